@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
@@ -20,6 +20,9 @@ use super::files::{end_process, retry_or_end};
 use super::record::{self, BatchNumbers, RecordPosition};
 use super::segment::{self, NewSegment, PAGE_BYTES, RECORDS_START, Segment};
 use crate::engine::Durability;
+
+/// Zeros in a segment make each sync cheaper, by about the time that the disk needs for this many of them.
+const ZEROS_PER_SYNC: u64 = 256 << 10;
 
 /// A segment that takes no more records.
 #[derive(Debug)]
@@ -64,6 +67,9 @@ pub(super) struct LogShared {
     progress: Mutex<LogProgress>,
     pub(super) closed: Mutex<VecDeque<ClosedSegment>>,
     next: Mutex<NextSegment>,
+    /// Whether the last segment was synced so often that zeros in the next one pay off. Otherwise they would halve the
+    /// speed of large writes, such as the copies of a node that joins.
+    needs_zeros: AtomicBool,
     /// Held during a sync. If two syncs ran at the same time, only one of them would see a failure.
     one_sync: Mutex<()>,
     pub(super) fsyncs_total: AtomicU64,
@@ -101,7 +107,8 @@ impl LogShared {
             Some(segment) => segment,
             None => next.create(&self.dir)?,
         };
-        let more = segment.prepare(&self.dir, self.segment_bytes)?;
+        let zeros = if self.needs_zeros.load(Ordering::Relaxed) { self.segment_bytes } else { 0 };
+        let more = segment.prepare(&self.dir, zeros)?;
         next.segment = Some(segment);
         Ok(more)
     }
@@ -170,6 +177,8 @@ pub(super) struct Log {
     offset: u64,
     /// Number of the last batch.
     last: u64,
+    /// The number of syncs before the current segment.
+    syncs_before: u64,
     syncer: Sender<()>,
 }
 
@@ -182,11 +191,12 @@ impl Log {
             progress: Mutex::new(LogProgress { file: None, bytes: 0, written: end.last, durable: end.last }),
             closed: Mutex::new(end.closed),
             next: Mutex::new(NextSegment { id: end.next_id, segment: None }),
+            needs_zeros: AtomicBool::new(true),
             one_sync: Mutex::default(),
             fsyncs_total: AtomicU64::new(0),
             bytes_total: AtomicU64::new(0),
         };
-        Self { shared: Arc::new(shared), current: None, offset: 0, last: end.last, syncer }
+        Self { shared: Arc::new(shared), current: None, offset: 0, last: end.last, syncs_before: 0, syncer }
     }
 
     /// Wakes the log syncer. If the channel is full, an earlier wake-up is still pending, which is enough.
@@ -254,6 +264,9 @@ impl Log {
         if let Some(left) = self.current.replace(next.clone()) {
             let closed = ClosedSegment { id: left.header.id, last: self.last, bytes: self.offset };
             self.shared.closed.lock().push_back(closed);
+            let syncs_total = self.shared.fsyncs_total.load(Ordering::Relaxed);
+            let syncs = syncs_total - std::mem::replace(&mut self.syncs_before, syncs_total);
+            self.shared.needs_zeros.store(syncs * ZEROS_PER_SYNC >= self.offset, Ordering::Relaxed);
         }
         self.offset = RECORDS_START;
         let mut progress = self.shared.progress.lock();
@@ -289,5 +302,25 @@ mod tests {
         assert!(closed.is_sorted() && closed.iter().is_sorted_by_key(|(_, last)| last));
         let files = segment::list(dir.path()).unwrap();
         assert_eq!(files.len(), 12, "every segment that was created was used: {files:?}");
+    }
+
+    #[test]
+    fn a_segment_gets_zeros_only_after_one_with_many_syncs() {
+        const SEGMENT_BYTES: u64 = 4 * ZEROS_PER_SYNC;
+        let dir = tempfile::tempdir().unwrap();
+        let end = LogEnd { next_id: 1, last: 0, closed: VecDeque::new() };
+        let mut log = Log::new(dir.path(), SEGMENT_BYTES, end, bounded(1).0);
+        let mut next_after = |durability| {
+            for _ in 0..7 {
+                log.append(&mut vec![0; 128 << 10], 1, durability).unwrap();
+            }
+            log.rotate().unwrap();
+            while log.shared.prepare_next().unwrap() {}
+            let next = segment::list(dir.path()).unwrap().pop().unwrap();
+            fs::metadata(segment::path(dir.path(), next)).unwrap().len()
+        };
+        assert_eq!(next_after(Durability::Interval), RECORDS_START);
+        assert_eq!(next_after(Durability::Fsync), SEGMENT_BYTES);
+        assert_eq!(next_after(Durability::Interval), RECORDS_START);
     }
 }
