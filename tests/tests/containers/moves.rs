@@ -89,23 +89,24 @@ fn a_first_pod_that_lost_its_volume_founds_no_second_cluster_and_comes_back() {
     pods.under_load(&[0, 1, 2], "later", |_| {});
 }
 
-/// Scaling up does not enlarge the cluster in this release. It does no harm either.
+/// The new pods know only the founders as seeds.
 #[test]
 #[ignore = "needs a container engine: make containers"]
-fn a_pod_beyond_the_founders_waits_and_disturbs_no_other() {
+fn pods_beyond_the_founders_join_and_disturb_no_other() {
     let mut pods = Pods::start(3);
     let id = pods.cluster_id(0);
-    pods.under_load(&[0, 1, 2], "scaled", |pods| {
+    let first = pods.under_load(&[0, 1, 2], "four", |pods| {
         pods.add(Pod::of_stateful_set(3, "shop", &[]));
-        waits_for(pods, 3, &id);
+        whole_again(pods, &id);
     });
-    // One more pod does no harm, and neither does a restart of a member: the members know each other.
-    pods.under_load(&[0, 2], "scaled", |pods| {
+    // A founder restarts at another address while the next pod joins.
+    let second = pods.under_load(&[0, 2], "five", |pods| {
         pods.add(Pod::of_stateful_set(4, "shop", &[]));
         pods.move_to_a_free_address(1);
-        pods.wait_ready(1);
-        waits_for(pods, 4, &id);
+        whole_again(pods, &id);
     });
+    pods.verify(3, "four", &first);
+    pods.verify(4, "five", &second);
 }
 
 /// Waits until the pod reports that it is not ready and waits for `what`.
