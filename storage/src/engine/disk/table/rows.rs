@@ -43,7 +43,7 @@ impl Rows<'_> {
                 let at = *next;
                 *next += 1;
                 let (part_at, part) = (self.next_part - 1, part.clone());
-                let block = self.ahead.block(part.place(at), || table.key_bounds(top, part_at, &part, at));
+                let block = self.ahead.block(&part, at, || table.key_bounds(top, part_at, &part, at));
                 let first = |block: &Block| block.lower_bound(self.from);
                 return Some(block.map(|block| (first(&block), block)).map(|(row, block)| (block, row)));
             }
@@ -95,8 +95,15 @@ struct ReadAhead<'a> {
 }
 
 impl ReadAhead<'_> {
-    fn block(&mut self, place: BlockHandle, keys: impl FnOnce() -> (Vec<u8>, Vec<u8>)) -> Result<Block, ReadError> {
-        if let Some(stored) = self.buffered(place).or_else(|| self.fetch(place))
+    /// Returns the block to which row `at` of a part of the index leads.
+    fn block(
+        &mut self,
+        part: &Block,
+        at: usize,
+        keys: impl FnOnce() -> (Vec<u8>, Vec<u8>),
+    ) -> Result<Block, ReadError> {
+        let place = part.place(at);
+        if let Some(stored) = self.buffered(place).or_else(|| self.fetch(place, whole_blocks(part, at, self.bytes)))
             && let Some(block) = Block::open(&stored, self.table.info.id, place)
         {
             return Ok(block);
@@ -111,11 +118,41 @@ impl ReadAhead<'_> {
         (to <= self.read.len()).then(|| self.read.slice(from..to))
     }
 
-    fn fetch(&mut self, place: BlockHandle) -> Option<Bytes> {
+    fn fetch(&mut self, place: BlockHandle, len: usize) -> Option<Bytes> {
         let left = usize::try_from(self.table.info.bytes.checked_sub(place.offset)?).unwrap_or(usize::MAX);
-        let len = self.bytes.max(place.len as usize).min(left);
-        self.read = self.table.content.as_ref()?.file.read(place.offset, len, IoMode::Blocking).ok()?;
+        self.read = self.table.content.as_ref()?.file.read(place.offset, len.min(left), IoMode::Blocking).ok()?;
         self.start = place.offset;
         self.buffered(place)
+    }
+}
+
+/// Returns the length of the blocks from row `at` of the index on that fit into `bytes_max`, and at least that of the first
+/// one. A block that is read only in part would be read again.
+fn whole_blocks(part: &Block, at: usize, bytes_max: usize) -> usize {
+    let mut bytes = part.place(at).len as usize;
+    for next in at + 1..part.rows() {
+        let with_next = bytes + part.place(next).len as usize;
+        if with_next > bytes_max {
+            break;
+        }
+        bytes = with_next;
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::block::{BlockBuilder, Codec};
+    use super::*;
+
+    #[test]
+    fn a_step_ends_with_a_block() {
+        let (mut index, mut stored) = (BlockBuilder::default(), Vec::new());
+        for (key, offset, len) in [(b"a", 0, 17), (b"b", 17, 17), (b"c", 34, 5), (b"d", 39, 40)] {
+            index.add(key, Some(&BlockHandle { offset, len }.encode()));
+        }
+        let place = index.finish(Codec::Plain, 1, 0, &mut stored);
+        let part = Block::open(&stored.into(), 1, place).unwrap();
+        assert_eq!([0, 1, 2, 3].map(|at| whole_blocks(&part, at, 32)), [17, 22, 5, 40]);
     }
 }
