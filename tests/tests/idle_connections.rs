@@ -1,7 +1,9 @@
-//! Idle connections do not keep new clients out. `make idle-connections` holds 10,000 of them.
+//! Idle connections and watchers cost little, and do not keep new clients out. `make idle-connections` holds 10,000 of them.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use rondo_tests::{Cluster, Node, RawClient, eventually, holds};
@@ -10,8 +12,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The node closes a connection to make room only after it has been idle for a second.
 const ROOM: Duration = Duration::from_secs(30);
 const NEWCOMERS: usize = 50;
-/// Files that the test itself needs: the logs of its nodes, and the sockets of its client.
-const OTHER_FILES: u64 = 200;
+const WATCHERS: u64 = 10_000;
+/// Files besides the connections of one test: the logs of the nodes, and the sockets of the other test.
+const OTHER_FILES: u64 = 1_000;
+const FILES_MAX: u64 = 1 << 20;
 
 fn wanted() -> u64 {
     std::env::var("RONDO_IDLE_CONNECTIONS")
@@ -21,7 +25,8 @@ fn wanted() -> u64 {
 /// Raises the limit of open files. Returns how many of the wanted connections the limit allows.
 fn affordable(wanted: u64) -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let current = maximum.map_or(wanted + OTHER_FILES, |maximum| maximum.min(wanted + OTHER_FILES));
+    // Always the same limit, because the tests share it.
+    let current = maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(current), maximum });
     let allowed = raised.map_or_else(|_| getrlimit(Resource::Nofile).current.unwrap_or(wanted), |()| current);
     let affordable = wanted.min(allowed.saturating_sub(OTHER_FILES));
@@ -40,6 +45,39 @@ fn ask(client: &mut RawClient) -> Result<(), String> {
 
 fn connect(node: &Node) -> RawClient {
     RawClient::connect(node.client_addr())
+}
+
+#[test]
+fn a_watcher_takes_less_than_20_kib_and_gets_every_write() {
+    let count = affordable(WATCHERS);
+    let cluster = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_LIMITS__CONNECTIONS", count + 100).start();
+    let node = &cluster[0];
+    let watch = |_| {
+        let mut stream = TcpStream::connect(node.client_addr()).unwrap();
+        stream.set_read_timeout(Some(ROOM)).unwrap();
+        stream.write_all(b"GET /v1/watch/b HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+        read_until(&mut stream, ": watching");
+        stream
+    };
+    let mut watchers = vec![watch(0)];
+    let before = node.resident_bytes();
+    watchers.extend((1..count).map(watch));
+    let bytes = node.resident_bytes().saturating_sub(before) / count;
+    println!("{count} watchers, {bytes} bytes of memory for each");
+    assert!(count < WATCHERS || bytes < 20 << 10, "{bytes} bytes for each of {count} watchers");
+
+    node.object("PUT", "b", "news").body("v").send().expect(204);
+    watchers.iter_mut().for_each(|stream| read_until(stream, r#""key":"news""#));
+}
+
+#[track_caller]
+fn read_until(stream: &mut TcpStream, wanted: &str) {
+    let (mut text, mut piece) = (String::new(), [0; 1_024]);
+    while !text.contains(wanted) {
+        let bytes = stream.read(&mut piece).unwrap();
+        assert!(bytes > 0, "the stream ended without {wanted}: {text}");
+        text.push_str(&String::from_utf8_lossy(&piece[..bytes]));
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use rondo_server::memory;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -38,6 +39,7 @@ pub async fn accept(
         match accepted {
             Ok((stream, _)) => {
                 pause = PAUSE_MIN;
+                memory::fit_pages_to(limit.open());
                 match limit.take() {
                     Some((permit, found)) => {
                         if found == PermitSource::ReplacedIdle {

@@ -80,6 +80,11 @@ impl ConnectionLimit {
         Some((ConnectionPermit(Arc::new(PermitInner { limit: self.clone(), number, state: connection })), source))
     }
 
+    /// The number of open connections.
+    pub(crate) fn open(&self) -> usize {
+        self.state.lock().connections.len()
+    }
+
     fn now_us(&self) -> u64 {
         (self.origin.elapsed().as_micros() as u64).max(1)
     }

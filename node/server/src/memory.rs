@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 /// The allocator belongs to the whole process, so this does too.
 static IS_SCARCE: AtomicBool = AtomicBool::new(false);
+static HAS_SMALL_PAGES: AtomicBool = AtomicBool::new(false);
 
 /// How often freed memory is returned to the operating system.
 const GIVE_BACK_EVERY: Duration = Duration::from_secs(10);
@@ -17,12 +18,37 @@ const GIVE_BACK_SOON: Duration = Duration::from_secs(1);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// Assumed maximum growth in bytes per second. Between two checks the process grows by a sixteenth of its limit at most.
 const GROWTH_MAX: u64 = 1 << 30;
+/// With more client connections than this, new memory comes in small pages.
+const HUGE_PAGES_CONNECTIONS_MAX: usize = 1_000;
 
 /// Whether new requests should be refused, because the process has used three quarters of its memory. Requests are
 /// taken again below five eighths.
 pub fn is_scarce() -> bool {
     IS_SCARCE.load(Ordering::Relaxed)
 }
+
+/// Chooses the size of new pages for the number of open client connections. Huge pages make GETs 5 % faster. But an idle
+/// connection touches only the beginning of its buffers, and in a huge page the rest takes memory too.
+pub fn fit_pages_to(connections: usize) {
+    let are_small = connections > HUGE_PAGES_CONNECTIONS_MAX;
+    if HAS_SMALL_PAGES.swap(are_small, Ordering::Relaxed) != are_small {
+        use_small_pages(are_small);
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn use_small_pages(are_small: bool) {
+    use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+    /// An operator may have turned huge pages off. They stay off then.
+    static WERE_SMALL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+    let were_small = *WERE_SMALL.get_or_init(|| transparent_huge_pages_are_disabled().unwrap_or(true));
+    if !were_small && let Err(error) = disable_transparent_huge_pages(are_small) {
+        tracing::debug!(%error, "the size of pages stays as it is");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn use_small_pages(_: bool) {}
 
 /// Watches the memory of this process on the calling thread. `give_back` returns freed memory to the operating system.
 pub fn watch(limit_bytes: u64, give_back: impl Fn()) -> ! {
