@@ -110,7 +110,7 @@ sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0)
 upgrade: ## tests a rolling upgrade from another release (FROM=v0.1.0)
 	rm -rf target/previous && git worktree prune && git worktree add --detach target/previous $(FROM)
 	cd target/previous && CARGO_TARGET_DIR=../previous-build cargo build --release -p rondo-node --bin rondo
-	RONDO_PREVIOUS_BINARY=$(CURDIR)/target/previous-build/release/rondo cargo test -p rondo-tests --test upgrade -- \
+	RONDO_PREVIOUS_BINARY=$(CURDIR)/target/previous-build/release/rondo cargo test --workspace --test upgrade -- \
 		--ignored --nocapture
 
 idle-connections: ## tests 10,000 idle connections: their cost, and that new clients still connect

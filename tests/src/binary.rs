@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use std::time::SystemTime;
 
 /// The directories whose sources go into the binary.
-const SOURCES: [&str; 17] = [
+const SOURCES: [&str; 18] = [
     "ring",
     "storage",
     "gossip",
@@ -24,6 +24,7 @@ const SOURCES: [&str; 17] = [
     "node/peers",
     "node/server",
     "node/tls",
+    "node/traces",
     "tests/linearizability",
 ];
 /// Environment variable with the path of another binary to test. The tests then build nothing.
