@@ -129,6 +129,8 @@ pub struct Settings {
     pub require_tokens: Option<bool>,
     /// Whether `/metrics` needs no access token.
     pub public_metrics: bool,
+    /// Folder or `s3://BUCKET/PREFIX` for the backups that this node writes when it is asked to.
+    pub backup_target: Option<String>,
     /// Allows listening beyond loopback without TLS, and without access tokens.
     pub insecure: bool,
     /// Origins whose web pages may use this node from a browser, such as `https://shop.example`, 64 at most. `*` allows
@@ -185,6 +187,7 @@ impl Default for Settings {
             peer_tls_optional: false,
             require_tokens: None,
             public_metrics: false,
+            backup_target: None,
             insecure: false,
             cors_origins: Vec::new(),
             partitions: PartitionCount::new(256).expect("256 is a power of two in range"),

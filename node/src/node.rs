@@ -52,8 +52,9 @@ impl Node {
         let tls = files.map(|(certificate, key)| rondo_tls::for_clients(certificate, key)).transpose()?;
         let (metrics, threads) = (Arc::new(Metrics::new()), usize::from(settings.worker_threads));
         let http = SharedHttpState::new(&settings, log, metrics.clone());
-        let measured = http.clone();
-        let (server, ports) = Server::start(settings, &metrics, Box::new(move || measured.latencies()))?;
+        let (measured, counted) = (http.clone(), http.clone());
+        let (latencies, requests) = (Box::new(move || measured.latencies()), Box::new(move || counted.requests()));
+        let (server, ports) = Server::start(settings, &metrics, latencies, requests)?;
         let drain = Drain::default();
         let workers = Workers::start(threads, worker(&server, &http, &tls, &drain))?;
         Ok(Self { server, ports, http, tls, workers, drain })

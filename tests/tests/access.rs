@@ -83,6 +83,9 @@ fn a_token_opens_what_it_is_for_and_nothing_else() {
         ("GET", "/v1/kv/other"),
         ("DELETE", "/v1/kv/other?prefix="),
         ("GET", "/v1/local/shop-1/a"),
+        ("GET", "/v1/replicas/shop-1/a"),
+        ("POST", "/v1/admin/drain"),
+        ("GET", "/v1/admin/backups"),
         ("DELETE", "/v1/buckets/shop-1"),
         ("POST", "/v1/admin/repair"),
         ("POST", "/v1/admin/backup/0"),
@@ -108,6 +111,12 @@ fn a_token_opens_what_it_is_for_and_nothing_else() {
         let all = buckets(&admin);
         holds(all == ["other", "shop-1"], || format!("{all:?}"))
     });
+    let is_hot = |token: &str| ask(&nodes[1], "GET", "/v1/nodes", token).expect(200).text().contains("\"other\"");
+    eventually(Duration::from_secs(10), "a hot bucket", || {
+        write(&nodes[0], "/v1/kv/other/a", &admin, "1").expect(204);
+        holds(is_hot(&admin), String::new)
+    });
+    assert!(!is_hot(&shop));
     assert_eq!(buckets(&shop), ["shop-1"]);
 
     // A client that knows only passwords.

@@ -87,7 +87,7 @@ fn the_copies_of_a_key_stand_side_by_side() {
     cluster[0].object("PUT", "fruit", "apple").w(2).body("green").send().expect(204);
     let shown = rondo(["inspect", "fruit/apple", "--endpoint", &endpoint]).run().expect(0).text();
     assert_eq!(shown.matches("green").count(), 2, "{shown}");
-    assert!(shown.contains("cannot connect") && !shown.contains("red"), "{shown}");
+    assert!(shown.contains("owner, does not answer") && !shown.contains("red"), "{shown}");
     rondo(["inspect", "fruit", "--endpoint", &endpoint]).run().expect(2).says(&["BUCKET/KEY"]);
 }
 

@@ -302,6 +302,7 @@ fn the_rest_is_answered_as_it_says() {
         "/ui/",
         "/v1/cluster",
         "/v1/partitions",
+        "/v1/nodes",
         "/v1/staleness",
         "/v1/repair",
         "/v1/hints",
@@ -333,6 +334,9 @@ fn the_rest_is_answered_as_it_says() {
     document.get(&cluster, LOCAL, "/v1/local/contract-l/k", 200);
     cluster[0].object("DELETE", "contract-l", "k").w("all").send().expect(204);
     document.get(&cluster, LOCAL, "/v1/local/contract-l/k", 200);
+    document.get(&cluster, "/v1/replicas/{bucket}/{key}", "/v1/replicas/contract-l/k", 200);
+    document.get(&cluster, "/v1/staleness", "/v1/staleness?n=2", 200);
+    document.get(&cluster, "/v1/staleness", "/v1/staleness?n=8", 400);
     const LOG: &str = "/v1/admin/log";
     document.get(&cluster, LOG, LOG, 200);
     let level = |body: Value| request("POST", &cluster[0].url(LOG)).body(body.to_string()).send();
@@ -368,6 +372,17 @@ fn backups_are_answered_as_it_says() {
     document.check("POST", PAGE, page("3", binary).expect(200));
     document.check("POST", PAGE, page("60000", binary).expect(400));
     document.check("POST", PAGE, page("3", "text/plain").expect(415));
+    const OWN: &str = "/v1/admin/backups";
+    let begin = |cluster: &Cluster| request("POST", &cluster[0].url(OWN)).send();
+    document.get(&cluster, OWN, OWN, 200);
+    document.check("POST", OWN, begin(&cluster).expect(409));
+    let folder = tempfile::tempdir().unwrap();
+    let with_target = Cluster::builder(1).env("RONDO_BACKUP_TARGET", folder.path().display()).start();
+    document.check("POST", OWN, begin(&with_target).expect(202));
+    eventually(Duration::from_secs(60), "a complete backup", || {
+        let answer = document.check("GET", OWN, with_target[0].get(OWN).expect(200));
+        holds(answer.json()["backups"][0]["state"] == "complete", || answer.text())
+    });
     every_success_was_seen(&document, "Backups");
 }
 
@@ -390,6 +405,7 @@ fn changes_of_the_members_are_answered_as_it_says() {
         document.check("POST", &path, sent.body(body.to_string()).send().expect(status));
     };
     for (command, body) in [
+        ("drain", json!({"node": other})),
         ("leave", json!({"node": other})),
         ("stay", json!({"node": other})),
         ("remove", json!({"node": one})),

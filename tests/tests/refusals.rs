@@ -77,8 +77,6 @@ fn no_option_is_ignored() {
     named(node.get("/v1/kv/b/k?ttl=1h"), "ttl");
     named(node.object("GET", "b", "k").header("If-Match", "\"x\"").send(), "If-Match");
     named(node.get("/v1/kv/b/k?sibling=x"), "sibling");
-    // Routes of later releases have their own error.
-    is(request("POST", &node.url("/v1/admin/drain")).send(), 501, "not-in-this-release");
     is(node.object("GET", "b", "k").send(), 404, "no-such-key");
 }
 

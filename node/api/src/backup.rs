@@ -97,6 +97,34 @@ pub struct LastBackup {
     pub last: Option<FinishedBackup>,
 }
 
+/// `GET /v1/admin/backups`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupList {
+    /// The node's `backup_target`. `null` if it has none.
+    pub target: Option<String>,
+    /// Whether the node writes a backup.
+    pub running: bool,
+    /// Why the last backup of the node is incomplete, or why the target cannot be read.
+    pub failure: Option<String>,
+    /// The last backups in the target, the newest one first.
+    pub backups: Vec<ListedBackup>,
+}
+
+/// A backup in a target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedBackup {
+    /// Name of the backup in its folder.
+    pub name: String,
+    /// When it began, RFC 3339.
+    pub started: String,
+    /// `complete`, `incomplete` or `unreadable`.
+    pub state: String,
+    /// Keys with a live value. `null` unless it is complete.
+    pub keys: Option<u64>,
+    /// Size of its files. `null` unless it is complete.
+    pub stored_bytes: Option<u64>,
+}
+
 /// Encodes a [`PageRequest`] or a [`Page`].
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     postcard::to_stdvec(message).expect("writing to a vector cannot fail")

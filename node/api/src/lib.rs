@@ -1,10 +1,12 @@
 //! The responses that nodes write and the command line reads. `docs/api.md` describes them. They are JSON, except for
-//! the pages of a backup.
+//! the pages of a backup and the [`reports`] from which a node computes some of them.
 //!
 //! States are texts, not enums: a newer node may report one that this release does not know.
 
 pub mod backup;
 mod dump_line;
+pub mod nodes;
+pub mod reports;
 
 use std::collections::BTreeMap;
 
@@ -107,6 +109,19 @@ pub struct Partitions {
     pub quorum: u32,
     /// Partitions without a majority of their owners.
     pub below_quorum: u32,
+}
+
+/// `POST /v1/admin/drain`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Drained {
+    /// Name of the member.
+    pub node: String,
+    /// False if it takes clients again.
+    pub drained: bool,
+    /// Names of the other members that take clients.
+    pub others_ready: Vec<String>,
+    /// How many owners the partitions would have if the member were stopped now.
+    pub if_stopped: Partitions,
 }
 
 /// A member of the cluster.
@@ -289,6 +304,29 @@ pub struct Staleness {
     pub too_few: Vec<TooFewSamples>,
     /// Estimates in the order of r, then w.
     pub estimates: Vec<StalenessEstimate>,
+    /// How long a request waits for 1 to N replicas. Empty like `estimates`.
+    #[serde(default)]
+    pub waits: Vec<QuorumWait>,
+}
+
+/// How long a request waits for its replicas, from the times in which each of them has answered.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct QuorumWait {
+    /// R or W.
+    pub replicas: usize,
+    /// The wait of a read for other nodes. `null` if too few reads were measured.
+    pub read: Option<Quantiles>,
+    /// The wait of a write, for the disks too.
+    pub write: Quantiles,
+}
+
+/// The median and the 99th percentile of a time.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Quantiles {
+    /// The median.
+    pub p50_ms: f64,
+    /// The 99th percentile.
+    pub p99_ms: f64,
 }
 
 /// A replica with too few measured writes.

@@ -50,6 +50,16 @@ pub struct BackupBucket {
     pub properties: Map<String, Value>,
 }
 
+impl BackupBucket {
+    /// The properties that differ from the cluster's defaults. R and W come with their N, without which another cluster
+    /// may refuse them.
+    pub fn own_properties(properties: &Map<String, Value>, defaults: &Map<String, Value>) -> Map<String, Value> {
+        let differs = |name: &str| properties.get(name).is_some_and(|value| defaults.get(name) != Some(value));
+        let is_own = |name: &str| differs(name) || name == "n" && (differs("r") || differs("w"));
+        properties.iter().filter(|(name, _)| is_own(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+}
+
 /// The file: the manifest as it stands there, and its checksum.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

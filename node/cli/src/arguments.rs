@@ -18,10 +18,12 @@ use super::inspect::InspectArgs;
 use super::log::LogArgs;
 use super::man::ManArgs;
 use super::members::arguments::{ChangeCommand, ChangeOptions, EventsArgs, RecoverArgs, TransfersArgs};
+use super::members::drain::DrainArgs;
 use super::object::arguments::{DelArgs, GetArgs, PutArgs};
 use super::output::Output;
 use super::secret::SecretCommand;
 use super::token::TokenCommand;
+use super::top::TopArgs;
 use super::watch::WatchArgs;
 use super::{credentials, tls};
 
@@ -42,6 +44,8 @@ pub(super) enum Command {
     Dev(DevArgs),
     /// Show the health of the cluster; exit code 4 unless it is healthy
     Status(StatusArgs),
+    /// Show live what all nodes do: rates, latency, load and the busiest buckets
+    Top(TopArgs),
     /// List the nodes of the cluster
     Members(Target),
     /// Show how many partition replicas each node owns, or the owners of one key
@@ -51,6 +55,8 @@ pub(super) enum Command {
     /// Show what a change of the members would move. Nothing changes
     #[command(subcommand)]
     Plan(ChangeCommand<Target>),
+    /// Let a member send its clients elsewhere, before you stop it. It keeps its data
+    Drain(DrainArgs),
     /// Continue without members that are lost for good, after the cluster has lost most of its voters
     Recover(RecoverArgs),
     /// Show the partitions that move between members

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-pub(super) use self::arguments::BenchArgs;
+pub(super) use self::arguments::{BenchArgs, duration};
 use self::generator::{Expected, Run, Running, Target, Until};
 use self::keys::Keys;
 use self::mix::{Mix, Operation};

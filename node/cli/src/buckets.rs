@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rondo_api::backup::LiveCount;
+use rondo_backup::BackupBucket;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -65,14 +66,8 @@ impl Buckets {
     /// The properties that differ from the cluster's defaults, of each bucket that has some. R and W come with their N,
     /// without which another cluster may refuse them.
     pub(super) fn own_properties(&self) -> BTreeMap<String, Map<String, Value>> {
-        let own = |bucket: &Bucket| {
-            let copied = |(name, value): (&String, &Value)| (name.clone(), value.clone());
-            let mut own: Map<_, _> = self.changed(bucket).map(copied).collect();
-            if own.contains_key("r") || own.contains_key("w") {
-                own.extend(bucket.properties.get_key_value("n").map(copied));
-            }
-            (bucket.name.clone(), own)
-        };
+        let own =
+            |bucket: &Bucket| (bucket.name.clone(), BackupBucket::own_properties(&bucket.properties, &self.defaults));
         self.buckets.iter().map(own).filter(|(_, properties)| !properties.is_empty()).collect()
     }
 }

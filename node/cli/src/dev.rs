@@ -93,6 +93,7 @@ fn other_number(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
 }
 
 async fn work(args: &DevArgs, cluster: &mut LocalCluster, directory: &Directory) -> Result<(), Failure> {
+    print(&format!("The console: {}/ui/", cluster.nodes[0].endpoint))?;
     print(&format!("starting {} nodes, data and logs in {}", cluster.nodes.len(), directory.path().display()))?;
     cluster.start().await?;
     print(&cluster.table())?;

@@ -1,19 +1,20 @@
 //! `rondo inspect`: what each node holds of a key, side by side.
 
 use clap::Args;
-use rondo_api::{Cluster, KeyPlacement};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::arguments::Target;
-use super::client::{Endpoint, Request, call, encoded};
+use super::client::{Request, call, encoded};
 use super::cluster::PATIENCE;
 use super::failure::Failure;
-use super::output::{Output, bytes, print, print_json, table};
+use super::output::{Output, bytes, print, print_json, table_as_named};
 use super::problem::successful;
 
 /// Maximum number of characters of a value in the table.
-const VALUE_CHARS_MAX: usize = 40;
+const VALUE_CHARS_MAX: usize = 30;
+/// The number of hex digits that are shown of an actor.
+const ACTOR_DIGITS: usize = 8;
 
 /// `rondo inspect`.
 #[derive(Clone, Debug, Args)]
@@ -30,11 +31,25 @@ fn name(text: &str) -> Result<(String, String), String> {
     Ok((bucket.into(), key.into()))
 }
 
-/// `GET /v1/local/{bucket}/{key}`, as far as this command reads it.
+/// `GET /v1/replicas/{bucket}/{key}`, as far as this command reads it.
+#[derive(Debug, Deserialize)]
+struct Replicas {
+    replicas: Vec<Replica>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Replica {
+    node: String,
+    owner: bool,
+    /// `None` if the node did not answer.
+    copy: Option<Copy>,
+}
+
 #[derive(Debug, Deserialize)]
 struct Copy {
     hint_for: Option<String>,
     damaged: bool,
+    clock: Vec<Dot>,
     versions: Vec<Version>,
 }
 
@@ -50,70 +65,82 @@ struct Version {
 }
 
 /// The write that made a version: the n-th write of an instance of a node's disk.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Deserialize)]
 struct Dot {
     actor: String,
     counter: u64,
 }
 
 pub(super) async fn run(args: &InspectArgs) -> Result<(), Failure> {
-    let (endpoint, (bucket, key)) = (&args.target.endpoint, &args.name);
-    let get = async |path: String| successful(call(endpoint, Request::get(path), PATIENCE).await?);
-    let (bucket, key) = (encoded(bucket), encoded(key));
-    let place: KeyPlacement = get(format!("/v1/ring?bucket={bucket}&key={key}")).await?.json()?;
-    let cluster: Cluster = get("/v1/cluster".into()).await?.json()?;
-    let (mut rows, mut all) = (Vec::new(), Vec::new());
-    for member in &cluster.members {
-        let owner = place.owners.iter().position(|owner| owner.id == member.id);
-        let copy = copy(&endpoint[0], &member.client_addr, &format!("/v1/local/{bucket}/{key}")).await;
-        let shown = copy.as_ref().map_err(|failure| failure.message().to_string());
-        rows.extend(lines(
-            &member.name,
-            owner,
-            shown.and_then(|copy| serde_json::from_value(copy.clone()).map_err(|error| error.to_string())),
-        ));
-        all.push(json!({"node": member.name, "owner": owner.is_some(), "copy": copy.ok()}));
-    }
-    // The owners come first, in their order.
-    rows.sort_by_key(|row| (row[1] == "-", row[1].clone()));
+    let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
+    let answer = successful(call(&args.target.endpoint, Request::get(path), PATIENCE).await?)?;
     match args.target.output {
-        Output::Table => print(&table(&["node", "role", "version", "modified", "expires", "size", "value"], &rows)),
-        Output::Json => print_json(&Value::Array(all)),
+        Output::Table => print(&side_by_side(&answer.json::<Replicas>()?.replicas)),
+        Output::Json => print_json(&answer.json::<Value>()?["replicas"]),
     }
 }
 
-/// Asks one member for what its disk holds.
-async fn copy(asked: &Endpoint, member: &str, path: &str) -> Result<Value, Failure> {
-    let unknown = || Failure::Failed(format!("{member} is no address"));
-    let node = asked.beside(member).ok_or_else(unknown)?;
-    successful(call(&[node], Request::get(path), PATIENCE).await?)?.json()
+/// A column for each node. A version has one row, so a node that lacks it shows as a gap.
+fn side_by_side(replicas: &[Replica]) -> String {
+    let row = |title: &str, cell: &dyn Fn(&Replica) -> Option<String>| -> Vec<String> {
+        let cells = replicas.iter().map(|replica| cell(replica).unwrap_or_else(|| "-".into()));
+        [title.to_owned()].into_iter().chain(cells).collect()
+    };
+    let clock = |copy: &Copy| copy.clock.iter().map(Dot::text).reduce(|all, dot| format!("{all}\n{dot}"));
+    let mut rows = vec![row("role", &|one| Some(one.role())), row("clock", &|one| clock(one.copy.as_ref()?))];
+    for dot in dots(replicas) {
+        let held = |replica: &Replica| replica.versions().find(|version| version.dot == *dot).map(Version::text);
+        rows.push(row(&format!("version\n{}", dot.text()), &held));
+    }
+    let header = row("node", &|replica| Some(replica.node.clone()));
+    format!("{}\n\n{}", table_as_named(header, &rows), verdict(replicas))
 }
 
-/// One line for each version that a node holds. A node that is no owner and holds nothing has none.
-fn lines(node: &str, owner: Option<usize>, copy: Result<Copy, String>) -> Vec<Vec<String>> {
-    let line = |role: &str, cells: [String; 5]| [node.into(), role.into()].into_iter().chain(cells).collect();
-    let role = owner.map(|place| format!("owner {}", place + 1));
-    let note = |text: &str| {
-        let cells = [text.into(), String::new(), String::new(), String::new(), String::new()];
-        vec![line(role.as_deref().unwrap_or("-"), cells)]
-    };
-    let copy = match copy {
-        Ok(copy) => copy,
-        Err(why) => return note(&why),
-    };
-    match (&role, copy.versions.is_empty()) {
-        _ if copy.damaged => return note("damaged"),
-        (Some(_), true) => return note("nothing"),
-        (None, true) => return Vec::new(),
-        _ => {}
+/// The dots of all versions, each of them once.
+fn dots(replicas: &[Replica]) -> Vec<&Dot> {
+    let mut dots: Vec<&Dot> = replicas.iter().flat_map(Replica::versions).map(|version| &version.dot).collect();
+    dots.sort_by_key(|dot| (dot.counter, &dot.actor));
+    dots.dedup();
+    dots
+}
+
+fn verdict(replicas: &[Replica]) -> &'static str {
+    let owners = || replicas.iter().filter(|replica| replica.owner);
+    let answered = owners().filter(|owner| owner.copy.is_some());
+    let held: Vec<Vec<&Dot>> = answered.map(|owner| owner.versions().map(|version| &version.dot).collect()).collect();
+    match held.len() {
+        0 => "no owner answers",
+        _ if held.iter().any(|dots| *dots != held[0]) => "the owners differ: a read or anti-entropy repairs that",
+        answers if answers < owners().count() => "the owners that answer agree",
+        _ => "all owners agree",
     }
-    let role = copy.hint_for.map(|target| format!("hint for {target}")).or(role).unwrap_or_else(|| "-".into());
-    copy.versions.into_iter().map(|version| line(&role, version.cells())).collect()
+}
+
+impl Replica {
+    fn role(&self) -> String {
+        let role = if self.owner { "owner" } else { "no owner" };
+        match &self.copy {
+            None => format!("{role}, does not answer"),
+            Some(Copy { damaged: true, .. }) => format!("{role}, damaged"),
+            Some(Copy { hint_for: Some(target), .. }) => format!("{role}, hint for {target}"),
+            Some(_) => role.into(),
+        }
+    }
+
+    fn versions(&self) -> impl Iterator<Item = &Version> {
+        self.copy.iter().flat_map(|copy| &copy.versions)
+    }
+}
+
+impl Dot {
+    fn text(&self) -> String {
+        format!("{}:{}", self.actor.get(..ACTOR_DIGITS).unwrap_or(&self.actor), self.counter)
+    }
 }
 
 impl Version {
-    fn cells(self) -> [String; 5] {
-        let value = match (self.deleted, self.value, self.text) {
+    fn text(&self) -> String {
+        let value = match (self.deleted, &self.value, &self.text) {
             (true, ..) => "(deleted)".into(),
             (_, Some(json), _) => json.to_string(),
             (_, _, Some(text)) => text.escape_debug().to_string(),
@@ -121,36 +148,54 @@ impl Version {
         };
         let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
         let dots = if shown.len() < value.len() { "…" } else { "" };
-        [
-            format!("{}:{}", self.dot.actor.get(..8).unwrap_or(&self.dot.actor), self.dot.counter),
-            self.modified,
-            self.expires.unwrap_or_else(|| "-".into()),
-            self.bytes.map_or_else(|| "-".into(), bytes),
-            shown + dots,
-        ]
+        let size = self.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
+        let expires = self.expires.as_ref().map(|time| format!("\nexpires {time}")).unwrap_or_default();
+        format!("{shown}{dots}\n{}{size}{expires}", self.modified)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
-    fn held(versions: Value, hint_for: Option<&str>) -> Result<Copy, String> {
-        Ok(serde_json::from_value(json!({"hint_for": hint_for, "damaged": false, "versions": versions})).unwrap())
+    fn holding(node: &str, versions: &[(u64, &str)]) -> Replica {
+        let dot = |counter| Dot { actor: "0011223344556677".into(), counter };
+        let version = |&(counter, text): &(u64, &str)| {
+            let dot = json!({"actor": "0011223344556677", "counter": counter});
+            serde_json::from_value(json!({"dot": dot, "deleted": false, "modified": "noon", "text": text})).unwrap()
+        };
+        let clock = versions.last().map(|(counter, _)| dot(*counter)).into_iter().collect();
+        let copy = Copy { hint_for: None, damaged: false, clock, versions: versions.iter().map(version).collect() };
+        Replica { node: node.into(), owner: true, copy: Some(copy) }
     }
 
     #[test]
-    fn each_version_is_a_line_with_its_clock() {
-        let version = |counter: u64, text: &str| {
-            json!({"dot": {"actor": "00112233445566778899", "counter": counter}, "deleted": false, "expires": null,
-                "modified": "2026-12-23T10:00:00Z", "bytes": 5, "text": text})
-        };
-        let two = lines("n1", Some(0), held(json!([version(7, "a\nb"), version(9, &"x".repeat(50))]), None));
-        assert_eq!((two.len(), &*two[0][1], &*two[0][2], &*two[0][6]), (2, "owner 1", "00112233:7", "a\\nb"));
-        assert_eq!(two[1][6], "x".repeat(40) + "…");
-        assert_eq!(lines("n4", None, held(json!([version(7, "a")]), Some("n2")))[0][1], "hint for n2");
-        assert_eq!(lines("n4", None, held(json!([]), None)), Vec::<Vec<String>>::new());
-        assert_eq!(lines("n2", Some(1), held(json!([]), None))[0][2], "nothing");
-        assert_eq!(lines("n2", Some(1), Err("cannot connect".into()))[0][2], "cannot connect");
+    fn each_node_is_a_column_and_each_version_a_row() {
+        let silent = Replica { copy: None, ..holding("n3", &[]) };
+        let replicas = [holding("n1", &[(7, "a\nb"), (9, "c")]), holding("n2", &[(7, "a\nb")]), silent];
+        let expected = [
+            "node        n1          n2          n3",
+            "role        owner       owner       owner, does not answer",
+            "clock       00112233:9  00112233:7  -",
+            "version     a\\nb        a\\nb        -",
+            "00112233:7  noon        noon",
+            "version     c           -           -",
+            "00112233:9  noon",
+            "",
+            "the owners differ: a read or anti-entropy repairs that",
+        ];
+        assert_eq!(side_by_side(&replicas), expected.join("\n"));
+        assert_eq!(
+            (verdict(&replicas[1..]), verdict(&replicas[..1])),
+            ("the owners that answer agree", "all owners agree")
+        );
+    }
+
+    #[test]
+    fn a_long_value_is_cut() {
+        let replica = holding("n1", &[(1, &"x".repeat(50))]);
+        assert_eq!(replica.versions().next().unwrap().text(), "x".repeat(VALUE_CHARS_MAX) + "…\nnoon");
     }
 }

@@ -38,6 +38,7 @@ mod serve;
 mod staleness;
 mod tls;
 mod token;
+mod top;
 mod transfers;
 mod watch;
 
@@ -77,10 +78,12 @@ fn run(command: Command, server: RunServer) -> Result<(), Failure> {
         Command::Status(args) if args.ready => on_one_thread(cluster::ready(&args.target)),
         Command::Status(args) if args.staleness => on_one_thread(staleness::staleness(&args.target)),
         Command::Status(args) => on_one_thread(cluster::status(&args.target)),
+        Command::Top(args) => on_one_thread(top::run(&args)),
         Command::Members(target) => on_one_thread(cluster::members(&target)),
         Command::Ring(args) => on_one_thread(cluster::ring(&args)),
         Command::Change(command) => on_one_thread(members::change(&command)),
         Command::Plan(command) => on_one_thread(members::plan(&command)),
+        Command::Drain(args) => on_one_thread(members::drain::run(&args)),
         Command::Recover(args) => on_one_thread(members::recover::run(&args)),
         Command::Transfers(args) => on_one_thread(transfers::run(&args)),
         Command::Events(args) => on_one_thread(events::run(&args)),

@@ -1,6 +1,7 @@
 //! `rondo leave | stay | remove | replace | weight | zone`, and what `rondo plan` says of them.
 
 pub(crate) mod arguments;
+pub(crate) mod drain;
 pub(crate) mod recover;
 
 use std::time::Duration;

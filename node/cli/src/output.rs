@@ -45,9 +45,14 @@ pub(super) fn say(line: &str) {
 
 /// Formats a table without borders, so that `awk` can read it as well.
 pub(super) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
+    table_as_named(header.iter().map(|name| name.to_uppercase()).collect(), rows)
+}
+
+/// Like [`table`], for a header with names whose case matters.
+pub(super) fn table_as_named(header: Vec<String>, rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(header.iter().map(|name| name.to_uppercase()));
+    table.set_header(header);
     for row in rows {
         table.add_row(row);
     }

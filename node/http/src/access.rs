@@ -12,8 +12,10 @@ use rondo_server::{Readiness, Scope, Sender, TokenRefused};
 
 use crate::audit::AuditedRequest;
 use crate::console::CONSOLE;
+use crate::local::LOCAL;
 use crate::path;
 use crate::problem::{Kind, Problem};
+use crate::replicas::REPLICAS;
 use crate::router::OBJECTS;
 use crate::state::HttpState;
 use crate::terraform::STATES;
@@ -61,12 +63,12 @@ impl Need {
             )
         } else if let Some(rest) = path.strip_prefix(WATCHES) {
             of_bucket(rest, READ)
-        } else if let Some(rest) = path.strip_prefix("/v1/local/") {
+        } else if let Some(rest) = path.strip_prefix(LOCAL).or_else(|| path.strip_prefix(REPLICAS)) {
             of_bucket(rest, ADMIN)
         } else if let Some(rest) = path.strip_prefix("/v1/buckets/") {
             of_bucket(rest, if is_read { READ } else { ADMIN })
         } else if path.starts_with("/v1/tokens")
-            || path == "/v1/admin/log"
+            || ["/v1/admin/log", "/v1/admin/backups"].contains(&path)
             || path.starts_with("/v1/admin/") && !is_read
         {
             Self::Cluster
@@ -198,7 +200,8 @@ mod tests {
             (need("POST", "/v1/admin/leave"), need("POST", "/v1/admin/backup/7")),
             (Need::Cluster, Need::Cluster)
         );
-        assert_eq!(need("GET", "/v1/admin/log"), Need::Cluster);
+        assert_eq!((need("GET", "/v1/admin/log"), need("GET", "/v1/admin/backups")), (Need::Cluster, Need::Cluster));
+        assert_eq!((need("GET", "/v1/replicas/b/k"), need("GET", "/v1/nodes")), (of(ADMIN, "b"), Need::Token));
         assert_eq!((need("GET", "/v1/admin/backup"), need("GET", "/v1/cluster")), (Need::Token, Need::Token));
         assert_eq!(
             (need("GET", "/metrics"), need("GET", "/v1/later"), need("GET", "/readyz")),

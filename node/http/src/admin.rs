@@ -1,5 +1,6 @@
 //! `/v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone` and `recover`: changes of the members.
-//! `/v1/admin/backup` is in `admin/backup.rs`, and `/v1/admin/log` in `admin/log.rs`.
+//! `/v1/admin/backup` is in `admin/backup.rs`, `/v1/admin/drain` in `admin/drain.rs`, and
+//! `/v1/admin/log` in `admin/log.rs`.
 //!
 //! The cluster carries out a change in the background, so the response to an accepted request is a 202 that links to the
 //! progress. With `?plan=true` nothing changes, and the response says what would move.
@@ -7,6 +8,7 @@
 pub(crate) mod backup;
 mod changes;
 pub(crate) mod command;
+mod drain;
 pub(crate) mod log;
 mod plan;
 mod recover;
@@ -28,6 +30,7 @@ use crate::state::HttpState;
 use changes::{ChangeBody, Members};
 pub(crate) use changes::{Leave, Remove, Replace, Stay, Weight, Zone};
 use command::Command;
+pub(crate) use drain::drain;
 use plan::PlannedChange;
 pub(crate) use recover::recover;
 

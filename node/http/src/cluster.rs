@@ -84,6 +84,11 @@ pub(crate) fn summary(service: &Service, view: &View) -> (Vec<Member>, Partition
     (members(&service.members(), view, is_failing), partitions(view, service.default_bucket().n, is_failing))
 }
 
+/// How many owners the partitions would have without one member.
+pub(crate) fn partitions_without(service: &Service, view: &View, absent: NodeId) -> Partitions {
+    partitions(view, service.default_bucket().n, |node| node == absent || service.is_failing(node))
+}
+
 /// What deleted and expired objects have to wait for, by member.
 fn reaping_delays(status: &ReapingStatus, view: &View) -> Vec<String> {
     let shown = status.delays.iter().filter_map(|(node, delay)| {

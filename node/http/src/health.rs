@@ -11,10 +11,13 @@ use rondo_server::Readiness;
 
 use crate::access;
 use crate::cluster_metrics::ClusterMetrics;
-use crate::problem::Problem;
+use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
 use crate::router::{json, with_type};
 use crate::state::HttpState;
+
+/// What a drained node waits for.
+const DRAINED: &str = "a restart or `rondo drain --undo`: this node is drained";
 
 /// Answers 200 and checks nothing. If it depended on load or on other nodes, an orchestrator would kill healthy nodes.
 pub(crate) async fn live(request: Request) -> Result<Response, Problem> {
@@ -25,14 +28,18 @@ pub(crate) async fn live(request: Request) -> Result<Response, Problem> {
 /// Answers 200 when clients should send requests to this node, and 503 otherwise.
 pub(crate) async fn ready(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
     let query = Query::parse(request.uri().query(), &SupportedParams { values: &[], flags: &["verbose"] })?;
-    let readiness = state.service().readiness();
+    let readiness = match state.service().readiness() {
+        Readiness::Ready if state.service().is_drained() => Readiness::Waiting(DRAINED.into()),
+        readiness => readiness,
+    };
     if query.get("verbose").is_some() {
         let has_details = access::may_see_details(&state, request.headers());
         return Ok(verbose(&state, &readiness, has_details));
     }
     match readiness {
         Readiness::Ready => Ok(with_type("text/plain; charset=utf-8", "ready\n")),
-        _ => Err(state.not_ready()),
+        Readiness::Waiting(what) => Err(Problem::new(Kind::NotReady, format!("it waits for {what}"))),
+        Readiness::Draining => Err(state.not_ready()),
     }
 }
 

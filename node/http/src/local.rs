@@ -5,8 +5,13 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
-use rondo_storage::store::{Store, Stored};
+use http::Uri;
+use rondo_api::reports::KeyCopy;
+use rondo_ring::NodeId;
+use rondo_server::Service;
+use rondo_storage::Key;
 use rondo_storage::versions::{Conflict, ETag, Object, Sibling};
+use serde_json::json;
 
 use crate::path::{self, PathTarget};
 use crate::problem::{Kind, Problem};
@@ -15,33 +20,29 @@ use crate::router::with_type;
 use crate::siblings::{etag, push, push_rest, rfc3339};
 use crate::state::HttpState;
 
+/// Path prefix of this route. The rest of the path is bucket and key.
+pub(crate) const LOCAL: &str = "/v1/local/";
+
 /// `GET /v1/local/{bucket}/{key}`
 pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
-    let rest = request.uri().path().strip_prefix("/v1/local/").unwrap_or_default();
-    let PathTarget::Object(key) = path::parse(rest)? else {
-        return Err(Problem::new(Kind::BadRequest, "a bucket and a key are needed").naming("key", ""));
-    };
-    let service = state.service();
-    let bucket = service.bucket(key.bucket());
-    let owner = service.view().is_some_and(|view| view.owners(key.token(), bucket.n).contains(&service.node_id()));
+    let (key, service) = (requested_key(request.uri(), LOCAL)?, state.service());
     let slow = || Problem::new(Kind::Busy, "this node's disk did not answer in time");
-    let stored = service.read_local(key.clone()).await.ok_or_else(slow)?;
-    let hinted = service.read_hints(key.clone()).await.ok_or_else(slow)?;
-    let hint_for = hinted.targets.first().map(|&id| {
-        let known = service.members().into_iter().find(|member| member.id == id);
-        known.map_or_else(|| id.to_string(), |member| member.name)
-    });
-    // A hint is shown if this node has no object of its own.
-    let object = Store::decode(&stored).or_else(|| Store::decode(&hinted.stored));
-    let context = object.as_ref().and_then(|object| Some(service.tokens()?.seal(&key, &object.seen())));
-    let conflict = bucket.conflict;
-    let damaged = [&stored, &hinted.stored].into_iter().any(|stored| matches!(stored, Stored::Unknown(_)));
-    let held = LocalCopy { owner, hint_for, damaged, conflict, object, context };
+    let copy = service.own_copy(key.clone()).await.ok_or_else(slow)?;
+    let held = LocalCopy::new(service, &key, service.node_id(), &copy);
     Ok(with_type("application/json", held.json(service.wall_us())))
 }
 
-struct LocalCopy {
+/// The key in the path of a request, behind the prefix of its route.
+pub(crate) fn requested_key(uri: &Uri, prefix: &str) -> Result<Key, Problem> {
+    Query::parse(uri.query(), &SupportedParams::NONE)?;
+    let PathTarget::Object(key) = path::parse(uri.path().strip_prefix(prefix).unwrap_or_default())? else {
+        return Err(Problem::new(Kind::BadRequest, "a bucket and a key are needed").naming("key", ""));
+    };
+    Ok(key)
+}
+
+/// What one node holds of a key.
+pub(crate) struct LocalCopy {
     owner: bool,
     /// Name of the node that a hint is kept for. If there are several, the first.
     hint_for: Option<String>,
@@ -54,7 +55,19 @@ struct LocalCopy {
 }
 
 impl LocalCopy {
-    fn json(&self, now_us: u64) -> Bytes {
+    pub(crate) fn new(service: &Service, key: &Key, node: NodeId, copy: &KeyCopy) -> Self {
+        let bucket = service.bucket(key.bucket());
+        let owner = service.view().is_some_and(|view| view.owners(key.token(), bucket.n).contains(&node));
+        let hint_for = copy.hint_for.map(NodeId).map(|id| {
+            let known = service.members().into_iter().find(|member| member.id == id);
+            known.map_or_else(|| id.to_string(), |member| member.name)
+        });
+        let object = copy.envelope.as_ref().and_then(|envelope| Object::decode(envelope).ok());
+        let context = object.as_ref().and_then(|object| Some(service.tokens()?.seal(key, &object.seen())));
+        Self { owner, hint_for, damaged: copy.is_damaged, conflict: bucket.conflict, object, context }
+    }
+
+    pub(crate) fn json(&self, now_us: u64) -> Bytes {
         let mut out = vec![b'{'];
         push(&mut out, "found", &self.object.is_some());
         let etag = self.object.as_ref().and_then(|object| object.etag(now_us, self.conflict));
@@ -69,6 +82,10 @@ impl LocalCopy {
         push(&mut out, "etag", &etag);
         out.push(b',');
         push(&mut out, "context", &self.context);
+        out.push(b',');
+        let clock = self.object.iter().flat_map(|object| object.context.actors());
+        let clock = clock.map(|(actor, counter)| json!({"actor": actor.to_string(), "counter": counter}));
+        push(&mut out, "clock", &clock.collect::<Vec<_>>());
         out.extend_from_slice(b",\"versions\":[");
         let siblings = self.object.iter().flat_map(|object| &object.siblings);
         for (index, sibling) in siblings.enumerate() {
@@ -102,7 +119,7 @@ fn push_version(out: &mut Vec<u8>, sibling: &Sibling) {
 mod tests {
     use super::*;
     use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata};
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     fn shown(held: &LocalCopy) -> Value {
         serde_json::from_slice(&held.json(10)).unwrap()
@@ -119,7 +136,7 @@ mod tests {
         let conflict = Conflict::Siblings;
         let held = LocalCopy { owner: true, hint_for: None, damaged: false, conflict, object: None, context: None };
         let expected = json!({"found":false,"owner":true,"hint_for":null,"damaged":false,"etag":null,"context":null,
-            "versions":[]});
+            "clock":[],"versions":[]});
         assert_eq!(shown(&held), expected);
     }
 
@@ -133,6 +150,7 @@ mod tests {
         let held = LocalCopy { owner: false, hint_for, damaged: true, conflict, object: Some(object), context };
         let shown = shown(&held);
         assert_eq!(shown["hint_for"], "n2");
+        assert_eq!(shown["clock"], json!([{"actor":"00000000000000ab","counter":8}]));
         assert_eq!((&shown["found"], &shown["damaged"], &shown["etag"]), (&json!(true), &json!(true), &json!("ab-7")));
         let expected = json!({"dot":{"actor":"00000000000000ab","counter":7},"etag":"ab-7","deleted":false,
             "expires":"1970-01-01T00:00:02Z","modified":"1970-01-01T00:00:01Z","bytes":1,

@@ -12,6 +12,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
+use rondo_api::reports::{BOUNDS_US, RequestCounts};
 use rondo_metrics::{Metrics, gauge, total};
 
 /// The kind of a request, by which it is counted.
@@ -70,12 +71,6 @@ const OPERATIONS: [&str; 14] = [
 /// Statuses with a counter of their own. Any other status counts as `other`.
 const STATUSES: [u16; 23] =
     [200, 201, 204, 304, 400, 401, 403, 404, 405, 408, 409, 412, 413, 414, 415, 423, 429, 431, 500, 501, 503, 504, 507];
-
-/// Upper bounds of the buckets of the latency histogram, in µs.
-const BOUNDS_US: [u64; 18] = [
-    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
-    5_000_000, 10_000_000, 30_000_000, 60_000_000,
-];
 
 /// The counters of one worker.
 #[derive(Debug, Default)]
@@ -140,6 +135,22 @@ impl HttpCounters {
             }
         }
         (BOUNDS_US.into_iter().map(Duration::from_micros).collect(), counts)
+    }
+
+    /// The requests on single objects since the start.
+    pub(crate) fn requests(&self) -> RequestCounts {
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let mut counts = RequestCounts::default();
+        for shard in self.shards.lock().iter() {
+            for (operation, counters) in shard.operations[..=Operation::Patch as usize].iter().enumerate() {
+                let classes = if operation == Operation::Get as usize { &mut counts.reads } else { &mut counts.writes };
+                classes.iter_mut().zip(&counters.by_latency).for_each(|(count, class)| *count += load(class));
+                let failed =
+                    STATUSES.iter().zip(&counters.by_status).filter(|(status, _)| matches!(status, 429 | 500..));
+                counts.errors += failed.map(|(_, count)| load(count)).sum::<u64>();
+            }
+        }
+        counts
     }
 
     /// Counts an open connection until the result is dropped.

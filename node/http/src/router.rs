@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::routing::{MethodRouter, any, delete, get, post};
+use axum::routing::{MethodRouter, delete, get, post};
 use bytes::Bytes;
-use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, HeaderName, ORIGIN};
+use http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, HeaderName, ORIGIN};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version};
 use http_body_util::{Either, Full};
 use hyper::body::{Body as _, Incoming};
@@ -27,7 +27,8 @@ use crate::trace::TraceParent;
 use crate::unread_body::{self, RequestBody};
 use crate::{
     access, admin, batch, buckets, cluster, compress, cross_origin, delete_many, events, health, hints, index, listing,
-    local, objects, openapi, partitions, path, repair, ring, staleness, terraform, tokens, transfers, watch,
+    local, nodes, objects, openapi, partitions, path, repair, replicas, ring, staleness, terraform, tokens, transfers,
+    watch,
 };
 
 /// Path prefix of objects. The rest of the path is bucket and key.
@@ -91,6 +92,7 @@ impl Http {
         let audited = request.extensions().get::<Arc<AuditedRequest>>().cloned();
         let service = self.state.service();
         let mut audited = audited.map(|request| AuditNote { request, service, request_id: &id, status: None });
+        let is_http_1 = request.version() < Version::HTTP_2;
         let (request, unread) = unread_body::wrap_body(request);
         let mut response = self.route(request, &id, &mut timing).await;
         if let Some(unread) = unread {
@@ -105,6 +107,10 @@ impl Http {
             let status = response.status().as_u16();
             tracing::debug!(request_id = id, trace = timing.trace_text(), operation = operation.name(), status, ?took);
             response.headers_mut().insert(SERVER_TIMING, timing.server_timing(took));
+            // A load balancer sends only new connections elsewhere.
+            if service.is_drained() && is_http_1 {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
         }
         if operation.is_of_one_object() {
             let status = response.status().as_u16();
@@ -194,7 +200,7 @@ struct Route(&'static str, &'static str, MethodRouter<Arc<HttpState>>);
 const READ: &str = "GET, HEAD";
 
 /// All routes except `/v1/kv`, `/v1/terraform` and `/v1/batch`. `openapi.json` describes each of them.
-fn routes() -> [Route; 34] {
+fn routes() -> [Route; 40] {
     let bucket = get(buckets::read).put(buckets::set).delete(buckets::reset);
     [
         Route("/", READ, get(index::page)),
@@ -211,6 +217,7 @@ fn routes() -> [Route; 34] {
         Route("/v1/tokens", "GET, HEAD, POST", get(tokens::list).post(tokens::create)),
         Route("/v1/tokens/{name}", "DELETE", delete(tokens::revoke)),
         Route("/v1/cluster", READ, get(cluster::read)),
+        Route("/v1/nodes", READ, get(nodes::read)),
         Route("/v1/ring", READ, get(ring::read)),
         Route("/v1/hints", READ, get(hints::read)),
         Route("/v1/staleness", READ, get(staleness::read)),
@@ -225,13 +232,18 @@ fn routes() -> [Route; 34] {
         Route("/v1/admin/replace", "POST", post(admin::change::<admin::Replace>)),
         Route("/v1/admin/weight", "POST", post(admin::change::<admin::Weight>)),
         Route("/v1/admin/zone", "POST", post(admin::change::<admin::Zone>)),
+        Route("/v1/admin/drain", "POST", post(admin::drain)),
         Route("/v1/admin/recover", "POST", post(admin::recover)),
         Route("/v1/admin/backup", "GET, HEAD, POST", get(admin::backup::last).post(admin::backup::note)),
         Route("/v1/admin/backup/{partition}", "POST", post(admin::backup::page)),
-        // The first two have no key. The handler refuses them with a 400.
+        Route("/v1/admin/backups", "GET, HEAD, POST", get(admin::backup::list).post(admin::backup::begin)),
+        // The first two of each kind have no key. The handlers refuse them with a 400.
         Route("/v1/local/{bucket}", READ, get(local::read)),
         Route("/v1/local/{bucket}/", READ, get(local::read)),
         Route("/v1/local/{bucket}/{*key}", READ, get(local::read)),
+        Route("/v1/replicas/{bucket}", READ, get(replicas::read)),
+        Route("/v1/replicas/{bucket}/", READ, get(replicas::read)),
+        Route("/v1/replicas/{bucket}/{*key}", READ, get(replicas::read)),
     ]
 }
 
@@ -255,24 +267,7 @@ fn router() -> Router<Arc<HttpState>> {
     let add = |router: Router<Arc<HttpState>>, Route(path, methods, handlers)| {
         router.route(path, handlers.fallback(async move || objects::not_allowed(methods)))
     };
-    with_other_paths(routes().into_iter().fold(Router::new(), add))
-}
-
-/// Adds the errors for all paths that are not served.
-fn with_other_paths<S: Clone + Send + Sync + 'static>(router: Router<S>) -> Router<S> {
-    LATER_ROUTES.into_iter().fold(router, |router, path| router.route(path, any(not_yet))).fallback(not_found)
-}
-
-/// Routes of later releases. They get an error of their own, whatever the method.
-const LATER_ROUTES: [&str; 1] = ["/v1/admin/drain"];
-
-async fn not_yet(request: Request) -> Problem {
-    later_route(&shown_path(&request))
-}
-
-/// A 501 for a route of a later release.
-pub(crate) fn later_route(route: &str) -> Problem {
-    Problem::new(Kind::LaterRoute, format!("this release does not have {route}"))
+    routes().into_iter().fold(Router::new(), add).fallback(not_found)
 }
 
 async fn not_found(request: Request) -> Problem {
@@ -305,8 +300,16 @@ fn check_expectation(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// Paths that are counted as [`Operation::Cluster`].
-const CLUSTER_PATHS: [&str; 7] =
-    ["/v1/partitions", "/v1/cluster", "/v1/ring", "/v1/staleness", "/v1/repair", "/v1/transfers", "/v1/events"];
+const CLUSTER_PATHS: [&str; 8] = [
+    "/v1/partitions",
+    "/v1/nodes",
+    "/v1/cluster",
+    "/v1/ring",
+    "/v1/staleness",
+    "/v1/repair",
+    "/v1/transfers",
+    "/v1/events",
+];
 
 /// Whether this is a request for a listing, or a delete of many keys. `rest` is the path after `/v1/kv/`.
 fn is_of_many_keys(method: &Method, rest: &str) -> bool {
@@ -328,7 +331,7 @@ fn operation(method: &Method, path: &str) -> Operation {
         _ if path.starts_with(terraform::STATES) => Operation::Terraform,
         _ if path.starts_with("/v1/buckets") => Operation::Bucket,
         _ if CLUSTER_PATHS.contains(&path) => Operation::Cluster,
-        _ if path.starts_with("/v1/local/") => Operation::Local,
+        _ if path.starts_with(local::LOCAL) || path.starts_with(replicas::REPLICAS) => Operation::Local,
         _ if ["/livez", "/readyz", "/metrics"].contains(&path) => Operation::Probe,
         _ => Operation::Other,
     }
@@ -360,7 +363,9 @@ pub(crate) mod tests {
     /// Every path as `openapi.json` writes it, sorted.
     pub(crate) fn paths() -> Vec<String> {
         let of_router = routes().into_iter().map(|Route(path, ..)| path.replace("{*", "{"));
-        let unfinished = |path: &String| path.starts_with("/v1/local/") && !path.ends_with("{key}");
+        let unfinished = |path: &String| {
+            [local::LOCAL, replicas::REPLICAS].iter().any(|route| path.starts_with(route)) && !path.ends_with("{key}")
+        };
         let others = [
             format!("{OBJECTS}{{bucket}}"),
             format!("{OBJECTS}{{bucket}}/{{key}}"),
@@ -373,20 +378,16 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_documentation_lists_every_route_and_says_which_come_later() {
+    fn the_documentation_lists_every_route() {
         let page = include_str!("../../../docs/api.md");
         let section = page.split("## Routes").nth(1).and_then(|rest| rest.split("\n## ").next()).unwrap();
-        let (existing, later) = section.split_once("A later release will have").unwrap();
         let described = |text: &str, path: &str| {
             // The commands for the members share a row.
             let command = path.strip_prefix("/v1/admin/").unwrap_or(path);
             [path, command].iter().any(|name| ["`", "?"].iter().any(|end| text.contains(&format!("`{name}{end}"))))
         };
         for path in paths() {
-            assert!(described(existing, &path), "{path} is not in docs/api.md");
-        }
-        for path in LATER_ROUTES.iter().filter(|path| !path.contains("{*")) {
-            assert!(described(later, path) && !described(existing, path), "{path} is not said to come later");
+            assert!(described(section, &path), "{path} is not in docs/api.md");
         }
     }
 
@@ -423,21 +424,5 @@ pub(crate) mod tests {
         assert_eq!(operation(&Method::GET, "/v1/terraform/b/n"), Operation::Terraform);
         assert_eq!(operation(&Method::GET, "/readyz"), Operation::Probe);
         assert_eq!(operation(&Method::GET, "/nowhere"), Operation::Other);
-    }
-
-    #[tokio::test]
-    async fn a_path_of_a_later_release_is_told_from_a_wrong_one() {
-        let all: Router = with_other_paths(Router::new());
-        let kind = |method: &'static str, path: &'static str| {
-            let request = Request::builder().method(method).uri(path).body(axum::body::Body::empty()).unwrap();
-            let answer = all.clone().oneshot(request);
-            async { answer.await.unwrap().extensions().get::<Problem>().unwrap().kind() }
-        };
-        for method in ["POST", "GET"] {
-            assert_eq!(kind(method, "/v1/admin/drain").await, Kind::LaterRoute, "{method}");
-        }
-        for path in ["/v1/batches", "/v1/watch/b/k", "/v1/admin/drains", "/ui"] {
-            assert_eq!(kind("GET", path).await, Kind::NoSuchRoute, "{path}");
-        }
     }
 }

@@ -4,6 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_api::reports::RequestCounts;
 use rondo_config::{HttpLimits, Settings};
 use rondo_coordinator::Bucket;
 use rondo_metrics::Metrics;
@@ -69,6 +70,11 @@ impl SharedHttpState {
     pub fn latencies(&self) -> (Vec<Duration>, Vec<u64>) {
         self.counters.foreground()
     }
+
+    /// The requests on single objects since the start.
+    pub fn requests(&self) -> RequestCounts {
+        self.counters.requests()
+    }
 }
 
 /// What the handlers of one worker use.
@@ -94,6 +100,7 @@ impl HttpState {
 
     /// Counts a request towards the limits of its bucket, and returns them. A 429 if they are used up.
     pub(crate) fn admit_to(&self, bucket: &str) -> Result<Option<Arc<RateLimits>>, Problem> {
+        self.service.count_operation(bucket);
         let rate = self.service.rate_limits(bucket);
         match rate.as_ref().map(|rate| rate.admit(self.service.now())) {
             Some(Err(wait)) => Err(access::over_limit(&format!("the bucket {bucket}"), wait)),

@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use process::Process;
-pub use process::cpu_time;
+pub use process::{cpu_time, resident_bytes};
 
 /// A text format for metrics. Prometheus asks for the first one. Older tools, and people with curl, get the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

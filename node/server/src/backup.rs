@@ -1,6 +1,8 @@
 //! Backups (docs/decisions/0037-backups.md): any node passes a request for a page on to an owner of the partition,
 //! which sends its rows. Every node notes the last complete backup.
 
+mod job;
+mod progress;
 mod source;
 
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_api::backup::{FinishedBackup, PageRequest, decode, encode};
+use rondo_api::reports::BackupShare;
 use rondo_metrics::Metrics;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, View};
 use rondo_storage::store::{DataDirectory, Store};
@@ -24,6 +27,10 @@ use crate::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::events::{EventKind, EventLog};
 use crate::membership::Membership;
+use crate::time::Clock;
+pub use job::BackupJobError;
+use job::JobState;
+use progress::AskedPartitions;
 use source::HintCursor;
 
 /// The record of the last complete backup in the data directory.
@@ -106,6 +113,10 @@ pub(crate) struct Backups {
     last: Mutex<Option<Noted>>,
     /// Limits the pages that this node reads at the same time.
     pages: Semaphore,
+    /// What a running backup has asked this node for.
+    asked: Mutex<AskedPartitions>,
+    /// The backup that this node writes itself.
+    job: Mutex<JobState>,
 }
 
 /// The components that [`Backups`] needs.
@@ -124,6 +135,10 @@ pub(crate) struct BackupParts {
     pub(crate) peers: Arc<PeerControl>,
     /// The event history.
     pub(crate) history: EventLog,
+    /// The monotonic clock.
+    pub(crate) clock: Clock,
+    /// Where this node writes backups itself.
+    pub(crate) target: Option<String>,
 }
 
 impl Backups {
@@ -135,7 +150,8 @@ impl Backups {
         });
         let last = Mutex::new(last);
         let pages = Semaphore::new(PAGES_MAX);
-        let backups = Arc::new(Self { parts, control: Handle::current(), last, pages });
+        let (asked, job) = (Mutex::default(), Mutex::default());
+        let backups = Arc::new(Self { parts, control: Handle::current(), last, pages, asked, job });
         let read = backups.clone();
         let help = "When the last complete backup began, since 1970; 0 if there is none";
         let unit = Some(prometheus_client::registry::Unit::Seconds);
@@ -146,6 +162,11 @@ impl Backups {
     fn last_seconds(&self) -> f64 {
         let began = |noted: &Noted| noted.backup.started_seconds();
         self.last.lock().as_ref().and_then(began).unwrap_or_default() as f64
+    }
+
+    /// The part of a running backup that goes through this node.
+    pub(crate) fn share(&self) -> Option<BackupShare> {
+        self.asked.lock().share(self.parts.clock.now())
     }
 
     fn view(&self) -> Result<Arc<View>, BackupError> {
@@ -159,6 +180,7 @@ impl Backups {
         if partition.0 > last {
             return Err(BackupError::NoSuchPartition { last });
         }
+        self.asked.lock().note(partition, self.parts.clock.now());
         if let Some(source) = request.source {
             return self.page_of(&view, NodeId(source), partition, request).await;
         }
@@ -234,6 +256,7 @@ impl Backups {
             }
             *last = Some(noted.clone());
         }
+        *self.asked.lock() = AskedPartitions::default();
         let FinishedBackup { name, target, keys, .. } = &noted.backup;
         let detail = format!("{name} with {keys} keys in {target}");
         self.parts.history.note(EventKind::Backup, "", &detail, &noted.by);

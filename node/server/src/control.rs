@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 
 use crate::handoff;
 use crate::membership::{Network, OnReply};
+use crate::overview::RoundTrips;
 use crate::replica::Handler;
 use crate::usage::NodeUsage;
 use crate::watch::{ChangePage, WatchQuestion};
@@ -36,6 +37,8 @@ const USAGE: u8 = 10;
 const BACKUP: u8 = 11;
 /// Precedes a question for the changes of watched buckets, or its answer.
 const WATCH: u8 = 12;
+/// Precedes a question for the console: how the receiver is, or what it holds of a key. Or precedes its answer.
+const OVERVIEW: u8 = 13;
 /// Maximum size of an answer about a node's disk. One object may exceed it.
 const ROWS_BYTES_MAX: usize = 512 << 10;
 /// Time limit for a control message, except those below.
@@ -67,7 +70,7 @@ fn decode_with_report(network: &rondo_peers::Network, from: NodeId, frame: &[u8]
 impl Handler {
     /// Answers a control message.
     pub(super) async fn answer(self, from: NodeId, body: &Bytes) -> Bytes {
-        let Self { driver, membership, anti_entropy, transfers, usage, backups, changes, network } = self;
+        let Self { driver, membership, anti_entropy, transfers, usage, backups, changes, reporter, network } = self;
         let store = driver.local.store().clone();
         match body.first() {
             Some(&MEMBERSHIP) => {
@@ -96,6 +99,7 @@ impl Handler {
             Some(&REPAIR) => anti_entropy.answer(from, &body[1..], vec![REPAIR]).await.into(),
             Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
             Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
+            Some(&OVERVIEW) => framed(OVERVIEW, &reporter.answer(&driver.local, &body[1..]).await),
             _ => Bytes::new(),
         }
     }
@@ -115,6 +119,8 @@ pub(crate) struct PeerControl {
     pub(crate) port: u16,
     /// Whether other nodes accept this node.
     pub(crate) acceptance: Arc<Mutex<Acceptance>>,
+    /// The times in which the members have answered membership messages.
+    pub(crate) round_trips: Arc<RoundTrips>,
 }
 
 /// Whether other nodes accept this one in their cluster, according to their answers so far.
@@ -177,6 +183,12 @@ impl PeerControl {
         (answer.first() == Some(&BACKUP)).then(|| answer.slice(1..))
     }
 
+    /// Returns the answer to a question for the console. `None` if there was none.
+    pub(crate) async fn overview(&self, node: NodeId, question: &[u8]) -> Option<Bytes> {
+        let answer = self.control.call_node(node, framed(OVERVIEW, question), CALL_LIMIT).await.ok()?;
+        (answer.first() == Some(&OVERVIEW)).then(|| answer.slice(1..))
+    }
+
     /// Returns the changes of watched buckets on a node. `None` if it did not answer.
     pub(crate) async fn watch(&self, node: NodeId, question: &WatchQuestion) -> Option<Vec<Option<ChangePage>>> {
         let answer = self.control.call_node(node, framed(WATCH, &encode(question)), WATCH_LIMIT).await.ok()?;
@@ -193,10 +205,12 @@ impl PeerControl {
 impl Network for PeerControl {
     fn call(&self, address: String, expected: Option<NodeId>, message: Message, reply: OnReply) {
         let (control, network, acceptance) = (self.control.clone(), self.network.clone(), self.acceptance.clone());
+        let round_trips = self.round_trips.clone();
         tokio::spawn(async move {
             let body = encode_with_report(&network, expected, &message);
             let (this, addresses) = (network.identity().node(), network.addresses());
             let known = expected.filter(|&node| addresses.get(node).as_deref() == Some(address.as_str()));
+            let sent = Instant::now();
             let answered = match known {
                 Some(node) => control.call_node(node, body, CALL_LIMIT).await.map(|answer| (node, answer)),
                 None => control.call_address(&address, body, CALL_LIMIT).await,
@@ -204,6 +218,9 @@ impl Network for PeerControl {
             acceptance.lock().note(this, &address, &answered);
             let answered = answered.inspect_err(|error| tracing::debug!(address, %error, "no answer"));
             let Ok((from, answer)) = answered else { return };
+            if known.is_some() {
+                round_trips.note(from, sent.elapsed());
+            }
             let message =
                 answer.strip_prefix(&[MEMBERSHIP]).and_then(|answer| decode_with_report(&network, from, answer).ok());
             if let Some(message) = message

@@ -59,6 +59,10 @@ pub enum EventKind {
     Recovered,
     /// A backup of the cluster is complete.
     Backup,
+    /// A member tells clients to go elsewhere.
+    Drained,
+    /// A member that was drained takes clients again.
+    Resumed,
 }
 
 impl fmt::Display for EventKind {

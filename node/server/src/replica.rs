@@ -21,6 +21,7 @@ use crate::anti_entropy::AntiEntropy;
 use crate::backup::Backups;
 use crate::drive::Driver;
 use crate::membership::Membership;
+use crate::overview::Reporter;
 use crate::register;
 use crate::transfers::TransferTable;
 use crate::usage::UsageCounter;
@@ -47,6 +48,8 @@ pub(crate) struct Handler {
     pub(crate) backups: Arc<Backups>,
     /// The last writes of watched buckets.
     pub(crate) changes: Arc<ChangeLog>,
+    /// Tells other nodes how this one is.
+    pub(crate) reporter: Arc<Reporter>,
     /// Provides and processes the disk report of each message.
     pub(crate) network: Arc<rondo_peers::Network>,
 }

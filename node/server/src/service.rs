@@ -10,12 +10,11 @@ use rondo_coordinator::{Bucket, FieldError, Now};
 use rondo_gossip::NodeInfo;
 use rondo_peers::Resolver;
 use rondo_ring::topology::Role;
-use rondo_ring::{Epoch, NodeId, View};
-use rondo_storage::Key;
-use rondo_storage::store::{HintCount, KeyHints, Stored, WallClock};
+use rondo_ring::{NodeId, ReplicationFactor, View};
+use rondo_storage::store::{HintCount, WallClock};
 use rondo_storage::versions::ContextTokens;
 use serde_json::{Map, Value};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use crate::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused};
 use crate::anti_entropy::{AntiEntropy, RepairStatus};
@@ -26,6 +25,7 @@ use crate::control::PeerControl;
 use crate::drive::Driver;
 use crate::events::EventLog;
 use crate::membership::Membership;
+use crate::overview::{BucketTally, Reporter};
 use crate::rate_limit::RateLimits;
 use crate::scrub::{ScrubStatus, Scrubber};
 use crate::stability::{ReapingStatus, StabilityDriver};
@@ -97,6 +97,8 @@ pub(crate) struct SharedServices {
     pub(crate) usage: Arc<UsageCounter>,
     /// The part of this node in backups.
     pub(crate) backups: Arc<Backups>,
+    /// Says how this node is.
+    pub(crate) reporter: Arc<Reporter>,
     /// The event history.
     pub(crate) history: EventLog,
     /// The watched buckets.
@@ -118,24 +120,25 @@ pub(crate) struct SharedServices {
 }
 
 /// The node, as the HTTP router sees it. Reads and writes are in `drive.rs`, listings in `list.rs`, the
-/// counts of buckets in `usage.rs`, and backups in `backup.rs`.
+/// counts of buckets in `usage.rs`, backups in `backup.rs`, and what all members do in `overview.rs`.
 pub struct Service {
     pub(crate) shared: Arc<SharedServices>,
     pub(crate) driver: Arc<Driver>,
+    /// The operations of this worker, by bucket.
+    pub(crate) tally: Arc<BucketTally>,
 }
 
 impl Service {
     /// Creates the service of one worker. The driver's connections belong to its thread.
     pub(crate) fn new(shared: Arc<SharedServices>, driver: Arc<Driver>) -> Self {
-        Self { shared, driver }
+        Self { tally: shared.reporter.tally(), shared, driver }
     }
 
-    /// Estimates the staleness of reads from a bucket with the default N.
-    pub async fn staleness(&self) -> Arc<Report> {
+    /// Estimates the staleness of reads from a bucket with this N.
+    pub async fn staleness(&self, n: ReplicationFactor) -> Arc<Report> {
         let this = self.shared.node;
         let others: Vec<_> = self.members().iter().map(|member| member.id).filter(|&id| id != this).collect();
-        let n = self.shared.buckets.defaults().n.get();
-        self.shared.staleness.report(this, &others, n.into(), self.now()).await
+        self.shared.staleness.report(this, &others, n.get().into(), self.now()).await
     }
 
     /// Monotonic time since the process started.
@@ -211,21 +214,6 @@ impl Service {
     /// Begins a scrub of this node's disk at once.
     pub fn begin_scrub(&self) {
         self.shared.scrubber.request_pass();
-    }
-
-    /// Reads a key from this node's store. Returns `None` if the disk is too slow.
-    pub async fn read_local(&self, key: Key) -> Option<Stored> {
-        let (sender, receiver) = oneshot::channel();
-        // The receiver is gone if the request was cancelled.
-        self.driver.local.read(key, Epoch::ANY, move |read| drop(sender.send(read)));
-        receiver.await.ok()?.ok()
-    }
-
-    /// Reads the hints that this node keeps for a key. Returns `None` if the disk is too slow.
-    pub async fn read_hints(&self, key: Key) -> Option<KeyHints> {
-        let (sender, receiver) = oneshot::channel();
-        self.driver.local.read_hints(key, move |read| drop(sender.send(read)));
-        receiver.await.ok()?.ok()
     }
 
     /// Counts of the hints that this node keeps, by owner.

@@ -36,11 +36,13 @@ pub(crate) struct StabilityDriver {
     clock: Clock,
     interval: Duration,
     status: Mutex<ReapingStatus>,
+    /// When the last attempt began.
+    began: Mutex<Duration>,
 }
 
 impl StabilityDriver {
     pub(crate) fn new(anti_entropy: Arc<AntiEntropy>, clock: Clock, interval: Duration) -> Arc<Self> {
-        Arc::new(Self { anti_entropy, clock, interval, status: Mutex::default() })
+        Arc::new(Self { anti_entropy, clock, interval, status: Mutex::default(), began: Mutex::default() })
     }
 
     /// Registers the metrics of reaping.
@@ -63,10 +65,16 @@ impl StabilityDriver {
         self.status.lock().clone()
     }
 
+    /// The time since the last attempt began, and the time between two attempts.
+    pub(crate) fn round(&self) -> (Duration, Duration) {
+        (self.clock.now().saturating_sub(*self.began.lock()), self.interval)
+    }
+
     /// Makes attempts for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             let began = self.clock.now();
+            *self.began.lock() = began;
             // A node that leads no partition has nothing to wait for.
             let outcome = self.attempt(began).await.unwrap_or_default();
             if !outcome.delays.is_empty() {

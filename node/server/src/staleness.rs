@@ -5,12 +5,15 @@
 //! write can be read there. docs/staleness.md lists the other assumptions.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
+use rondo_api::{Quantiles, QuorumWait};
 use rondo_coordinator::Now;
 use rondo_coordinator::staleness::{Delays, ReadsFrom, Staleness, Trials};
 use rondo_peers::{Latencies, LatencyWindow, Network, TrafficClass};
@@ -23,11 +26,13 @@ pub const SAMPLES_MIN: u64 = 1_000;
 const READS_MIN: u64 = 100;
 /// Number of trials. The resolution of a probability is 1 / `TRIALS`.
 const TRIALS: usize = 20_000;
+/// Number of trials for the time that a request waits.
+const WAIT_TRIALS: usize = 4_000;
 /// Fixed seed, so that the same measurements give the same estimate.
 const SEED: u64 = 2012;
 /// Ages of a write for which the probability is given, ms.
 pub const AGES_MS: [f64; 10] = [0.0, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 250.0, 1_000.0];
-/// Largest r and w that are estimated. Larger ones only make reads fresher.
+/// Up to this r and w, all pairs are estimated. Of the larger ones, only those whose quorums need not overlap.
 const QUORUM_MAX: usize = 2;
 /// How long a report is reused. Frequent requests therefore cost no more than one a second.
 const REUSE_FOR: Duration = Duration::from_secs(1);
@@ -45,6 +50,8 @@ pub struct Report {
     pub too_few: Vec<(NodeId, u64)>,
     /// Estimates in the order of r, then w.
     pub estimates: Vec<Estimate>,
+    /// How long a request waits for 1 to n replicas. Empty like `estimates`.
+    pub waits: Vec<QuorumWait>,
 }
 
 /// The estimate for one r and w.
@@ -65,7 +72,8 @@ pub(crate) struct Estimator {
     network: Arc<Network>,
     /// Commit times of the local store, as each worker measures them.
     commits: Mutex<Vec<Arc<LatencyWindow>>>,
-    last: tokio::sync::Mutex<Option<(Now, Arc<Report>)>>,
+    /// The last report for each N.
+    last: tokio::sync::Mutex<BTreeMap<usize, (Now, Arc<Report>)>>,
 }
 
 impl Estimator {
@@ -84,7 +92,7 @@ impl Estimator {
     /// Returns a report that is at most a second old. A new one takes another thread some milliseconds.
     pub(crate) async fn report(&self, this: NodeId, others: &[NodeId], n: usize, now: Now) -> Arc<Report> {
         let mut last = self.last.lock().await;
-        if let Some((_, report)) = last.as_ref().filter(|(made, _)| now < *made + REUSE_FOR) {
+        if let Some((_, report)) = last.get(&n).filter(|(made, _)| now < *made + REUSE_FOR) {
             return report.clone();
         }
         let own = Latencies::of(self.commits.lock().iter().map(|shard| &**shard), now);
@@ -93,7 +101,7 @@ impl Estimator {
         let window = LatencyWindow::window(now);
         let making = tokio::task::spawn_blocking(move || report(own, others, n, window));
         let report = Arc::new(making.await.expect("invariant: the model does not panic"));
-        *last = Some((now, report.clone()));
+        last.insert(n, (now, report.clone()));
         report
     }
 
@@ -128,16 +136,46 @@ fn report(own: ReplicaLatencies, mut others: Vec<ReplicaLatencies>, n: usize, wi
     let too_few = |replica: &&ReplicaLatencies| samples < SAMPLES_MIN && replica.has_too_few();
     let too_few = [&own].into_iter().chain(&others).filter(too_few).map(|r| (r.node, r.writes.count())).collect();
     others.retain(|other| !other.has_too_few());
-    let estimates = if samples < SAMPLES_MIN { Vec::new() } else { estimates(&own, &others, n) };
-    Report { n, samples, window, too_few, estimates }
+    let known = (samples >= SAMPLES_MIN).then(|| (estimates(&own, &others, n), waits(&own, &others, n)));
+    let (estimates, waits) = known.unwrap_or_default();
+    Report { n, samples, window, too_few, estimates, waits }
+}
+
+/// A write goes to all replicas, and waits for the fastest w. A read has its own copy, and waits for r − 1 others.
+fn waits(own: &ReplicaLatencies, others: &[ReplicaLatencies], n: usize) -> Vec<QuorumWait> {
+    let mut random = SmallRng::seed_from_u64(SEED);
+    let mut turn: Vec<&ReplicaLatencies> = others.iter().collect();
+    let read_from: Vec<_> = others.iter().filter(|other| other.reads.count() >= READS_MIN).collect();
+    let (mut reads, mut writes) = (vec![Vec::new(); n], vec![Vec::new(); n]);
+    for _ in 0..WAIT_TRIALS {
+        let owners = turn.partial_shuffle(&mut random, n - 1).0.iter().copied().chain([own]);
+        let mut times: Vec<f64> = owners.map(|owner| owner.writes.quantile_ms(random.random())).collect();
+        times.sort_by(f64::total_cmp);
+        writes.iter_mut().zip(times).for_each(|(all, time)| all.push(time));
+        let mut slowest = 0.0;
+        for all in reads.iter_mut().take(1 + read_from.len()) {
+            all.push(slowest);
+            let next = read_from.choose(&mut random).map(|other| other.reads.quantile_ms(random.random()));
+            slowest = next.map_or(slowest, |time| time.max(slowest));
+        }
+    }
+    let wait =
+        |(replicas, (reads, writes))| Some(QuorumWait { replicas, read: quantiles(reads), write: quantiles(writes)? });
+    (1..).zip(reads.into_iter().zip(writes)).filter_map(wait).collect()
+}
+
+fn quantiles(mut times_ms: Vec<f64>) -> Option<Quantiles> {
+    times_ms.sort_by(f64::total_cmp);
+    let at = |percent: usize| times_ms.get(times_ms.len() * percent / 100).map(|ms| (ms * 1e3).round() / 1e3);
+    Some(Quantiles { p50_ms: at(50)?, p99_ms: at(99)? })
 }
 
 fn estimates(own: &ReplicaLatencies, others: &[ReplicaLatencies], n: usize) -> Vec<Estimate> {
     let mut random = SmallRng::seed_from_u64(SEED);
     let mut turn: Vec<&ReplicaLatencies> = others.iter().collect();
     let trials = Trials::draw(n, TRIALS, |replicas| draw(own, &mut turn, &mut random, replicas));
-    let most = n.min(QUORUM_MAX);
-    let quorums = (1..=most).flat_map(|r| (1..=most).map(move |w| (r, w)));
+    let quorums = (1..=n).flat_map(|r| (1..=n).map(move |w| (r, w)));
+    let quorums = quorums.filter(|&(r, w)| r.max(w) <= QUORUM_MAX || r + w <= n);
     quorums.map(|(r, w)| Estimate::of(r, w, &trials.staleness(r, w, ReadsFrom::Nearest))).collect()
 }
 
@@ -229,6 +267,25 @@ mod tests {
         // W = 2 waits for an acknowledgement that is in transit for half a millisecond.
         near(at(1, 2, 0.0).0, 1.0, 0.02);
         assert_eq!(at(2, 2, 0.0), (1.0, 0.0));
+    }
+
+    #[test]
+    fn every_quorum_that_may_be_stale_is_estimated() {
+        let of = |node| replica(node, times(2_000, 3.0), Latencies::none());
+        let four = report(of(1), vec![of(2), of(3), of(4)], 4, Duration::ZERO);
+        let quorums: Vec<_> = four.estimates.iter().map(|estimate| (estimate.r, estimate.w)).collect();
+        assert_eq!(quorums, [(1, 1), (1, 2), (1, 3), (2, 1), (2, 2), (3, 1)]);
+    }
+
+    #[test]
+    fn a_request_waits_for_the_last_replica_of_its_quorum() {
+        let others = [replica(2, times(2_000, 40.0), times(5, 1.0)), replica(3, times(2_000, 10.0), times(500, 3.0))];
+        let waits = waits(&replica(1, times(2_000, 2.0), Latencies::none()), &others, 3);
+        for (wait, ms) in waits.iter().zip([2.0, 10.0, 40.0]) {
+            near(wait.write.p50_ms, ms, ms / 5.0);
+        }
+        near(waits[1].read.unwrap().p50_ms, 3.0, 0.6);
+        assert_eq!((waits[0].read.unwrap().p99_ms, waits[2].read), (0.0, None), "too few reads of one replica");
     }
 
     #[test]

@@ -34,6 +34,7 @@ use crate::join::Joining;
 use crate::local_store::LocalStore;
 use crate::mailbox::Acknowledgements;
 use crate::membership::{self, MembershipConfig, ProcessEnd};
+use crate::overview::{ClientRequests, Reporter, ReporterParts};
 use crate::pages::Pages;
 use crate::reexec::reexec;
 use crate::register::Elections;
@@ -132,6 +133,7 @@ impl Server {
         settings: Settings,
         registry: &Metrics,
         latencies: ClientLatencies,
+        requests: ClientRequests,
     ) -> Result<(Self, Ports), ServerError> {
         let clock = Clock::start();
         let credentials = Arc::new(Credentials::load(&settings)?);
@@ -151,7 +153,8 @@ impl Server {
         network.set_own_ip(bound.1.ip());
         let control = Arc::new(Control::new(&network));
         let port = bound.1.port();
-        let peers = Arc::new(PeerControl { control, network: network.clone(), port, acceptance: Arc::default() });
+        let (acceptance, round_trips) = (Arc::default(), Arc::default());
+        let peers = Arc::new(PeerControl { control, network: network.clone(), port, acceptance, round_trips });
         let buckets = Arc::new(Buckets::new(Bucket { n: settings.n, ..Bucket::default() }));
         let files = Files::open(directory.clone())?;
         let transfers = TransferTable::new(directory.node(), files.installed()?, store.clone(), clock);
@@ -199,8 +202,22 @@ impl Server {
             anti_entropy: anti_entropy.clone(),
             peers: peers.clone(),
             history: history.clone(),
+            clock,
+            target: settings.backup_target.clone(),
         };
         let backups = Backups::new(parts, registry);
+        let reporter = Reporter::new(ReporterParts {
+            node: directory.node(),
+            clock,
+            store: store.clone(),
+            membership: membership.clone(),
+            anti_entropy: anti_entropy.clone(),
+            stability: stability.clone(),
+            backups: backups.clone(),
+            peers: peers.clone(),
+            history: history.clone(),
+            requests,
+        });
         let changes = Arc::<ChangeLog>::default();
         store.observe(changes.clone());
         let control = tokio::runtime::Handle::current();
@@ -221,6 +238,7 @@ impl Server {
             transfers,
             usage,
             backups,
+            reporter,
             history,
             peers: peers.clone(),
             control,
@@ -259,6 +277,7 @@ impl Server {
                 usage: shared.usage.clone(),
                 backups: shared.backups.clone(),
                 changes: shared.watches.log().clone(),
+                reporter: shared.reporter.clone(),
                 network: network.clone(),
             });
             (Service::new(shared.clone(), driver), PeerServer::new(&network, handler))
@@ -309,6 +328,7 @@ impl Server {
         tokio::spawn(self.shared.anti_entropy.clone().run());
         tokio::spawn(self.shared.stability.clone().run());
         tokio::spawn(self.shared.scrubber.clone().run());
+        tokio::spawn(self.shared.reporter.clone().run());
         let moving = TransferDriver {
             table: self.shared.transfers.clone(),
             anti_entropy: self.shared.anti_entropy.clone(),

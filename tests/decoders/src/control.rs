@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rondo_antientropy::transfer::Progress;
 use rondo_antientropy::{OldestHint, OldestHintAge};
 use rondo_api::backup::{FinishedBackup, LiveCount, Page, PageRequest, PageRow};
+use rondo_api::reports::{BackupShare, Drain, KeyCopy, NodeReport, PeerReport, Question, Seen};
 use rondo_ring::Token;
 use rondo_storage::store::{DiskRecord, StableContext};
 use rondo_storage::versions::{ActorId, Dot};
@@ -25,6 +26,9 @@ pub fn control(bytes: &[u8]) {
     check::<PageRequest>(bytes);
     check::<Page>(bytes);
     check::<FinishedBackup>(bytes);
+    check::<Question>(bytes);
+    check::<NodeReport>(bytes);
+    check::<Option<KeyCopy>>(bytes);
 }
 
 fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
@@ -42,7 +46,19 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 2, bytes: 9 })]);
     let page = Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets };
     let asked = PageRequest { source: Some(1), after: Bytes::from("key"), known: vec![(1, 2)], known_upto: None };
-    vec![encoded(&record), encoded(&stable), encoded(&progress), encoded(&page), encoded(&asked)]
+    [vec![encoded(&record), encoded(&stable), encoded(&progress), encoded(&page), encoded(&asked)], reports()].concat()
+}
+
+fn reports() -> Vec<Vec<u8>> {
+    let report = NodeReport {
+        buckets: BTreeMap::from([("b".to_owned(), 7)]),
+        backup: Some(BackupShare { partitions: 3, age: Duration::from_secs(2) }),
+        peers: vec![PeerReport { node: 2, seen: Seen::Suspect, round_trip_us: Some(300) }],
+        ..NodeReport::default()
+    };
+    let copy = KeyCopy { envelope: Some(Bytes::from("envelope")), hint_for: Some(2), is_damaged: false };
+    let drain = Question::Drain(Drain { node: 2, is_drained: true, by: "ada".into() });
+    vec![encoded(&report), encoded(&Some(copy)), encoded(&Question::Copy(Bytes::from("key"))), encoded(&drain)]
 }
 
 fn encoded(message: &impl Serialize) -> Vec<u8> {

@@ -104,9 +104,14 @@ impl LocalNode {
         for variable in NOT_INHERITED {
             command.env_remove(variable);
         }
-        for (variable, value) in [("RONDO_N", self.n), ("RONDO_WORKER_THREADS", self.worker_threads)] {
+        let defaults = [
+            ("RONDO_N", self.n.to_string()),
+            ("RONDO_WORKER_THREADS", self.worker_threads.to_string()),
+            ("RONDO_BACKUP_TARGET", self.directory.with_file_name("backups").display().to_string()),
+        ];
+        for (variable, value) in defaults {
             if std::env::var_os(variable).is_none() {
-                command.env(variable, value.to_string());
+                command.env(variable, value);
             }
         }
         command.args(&self.arguments);

@@ -154,10 +154,7 @@ pub(super) fn to_try(cluster: &LocalCluster) -> String {
         format!("rondo status --endpoint {first}"),
         format!("rondo dev add --base-port {}", cluster.base_port),
     ];
-    format!(
-        "\nThe console: {first}/ui/\n\nTry these in another terminal (Ctrl-C here stops the nodes):\n  {}",
-        lines.join("\n  ")
-    )
+    format!("\nTry these in another terminal (Ctrl-C here stops the nodes):\n  {}", lines.join("\n  "))
 }
 
 #[cfg(test)]

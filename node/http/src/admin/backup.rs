@@ -1,14 +1,16 @@
 //! `/v1/admin/backup`: the pages that `rondo backup` copies, and the note of the last complete backup.
+//! `/v1/admin/backups`: the backups that a node writes itself.
 
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use rondo_api::backup::{FinishedBackup, LastBackup, PAGE_TYPE, PageRequest, decode};
 use rondo_ring::PartitionId;
 use rondo_server::BackupError;
+use serde::Deserialize;
 
 use super::command::Command;
 use crate::body::{self, BodyLimits};
@@ -44,6 +46,28 @@ pub(crate) async fn note(State(state): State<Arc<HttpState>>, request: Request) 
     let backup = checked(body, state.service().wall_us() / 1_000_000)?;
     state.service().note_backup(backup, by).await;
     Ok(json(&LastBackup { last: state.service().last_backup().await }))
+}
+
+/// `GET /v1/admin/backups`
+pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    Ok(json(&state.service().backups().await))
+}
+
+/// The body of a request for a backup.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BackupWanted {}
+
+/// `POST /v1/admin/backups`: this node begins a backup to its `backup_target`.
+pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let Command { by, .. } = Command::<BackupWanted>::read(&state, request, "{}").await?;
+    state.service().begin_backup(by).map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
+    let mut response = json(&state.service().backups().await);
+    *response.status_mut() = StatusCode::ACCEPTED;
+    Ok(response)
 }
 
 /// `POST /v1/admin/backup/{partition}`: a page of a partition's rows.

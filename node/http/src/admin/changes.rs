@@ -39,7 +39,8 @@ impl<'a> Members<'a> {
         self.find(given).ok_or_else(|| self.unknown(field, given, "no member has this name or id"))
     }
 
-    fn this(&self) -> Result<&'a TopologyMember, Problem> {
+    /// The member that has received the request.
+    pub(super) fn this(&self) -> Result<&'a TopologyMember, Problem> {
         let missing = || Problem::new(Kind::NoSuchMember, "this node is not a member any more");
         self.0.topology().member(self.0.this()).ok_or_else(missing)
     }

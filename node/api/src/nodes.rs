@@ -1,0 +1,116 @@
+//! `GET /v1/nodes`: what all members do at the moment.
+
+use serde::{Deserialize, Serialize};
+
+/// `GET /v1/nodes`. Rates and latencies are those of the last five seconds.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Nodes {
+    /// Name of the node that has asked the others.
+    pub answered_by: String,
+    /// The requests of all members that answered.
+    pub traffic: Traffic,
+    /// The busiest buckets, the busiest one first.
+    pub hot_buckets: Vec<HotBucket>,
+    /// The work in the background.
+    pub work: Work,
+    /// All members, by name.
+    pub nodes: Vec<NodeActivity>,
+}
+
+/// Requests on single keys.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// Reads and writes.
+    pub all: Requests,
+    /// GET and HEAD.
+    pub reads: Requests,
+    /// All other methods.
+    pub writes: Requests,
+    /// Responses with 429, or with 500 or above.
+    pub errors_per_second: f64,
+}
+
+/// The rate and the latency of some requests.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Requests {
+    /// The rate.
+    pub per_second: f64,
+    /// The median latency. `null` without requests.
+    pub p50_ms: Option<f64>,
+    /// The 99th percentile. `null` without requests.
+    pub p99_ms: Option<f64>,
+}
+
+/// A busy bucket.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HotBucket {
+    /// Name of the bucket.
+    pub name: String,
+    /// Requests and lines of batches. An estimate from samples.
+    pub operations_per_second: f64,
+}
+
+/// The work that all members do in the background.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Work {
+    /// Hints to deliver.
+    pub hints: Job,
+    /// Partitions to refill, on nodes that have lost data.
+    pub refill: Job,
+    /// Pairs of nodes to bring in sync. Each pair counts on both sides.
+    pub repair: Job,
+    /// Keys that anti-entropy has repaired since the members started.
+    pub keys_repaired: u64,
+    /// Seconds of the present round, in which the owners agree on the deleted objects that can go.
+    pub reaping: Job,
+    /// Rows of deleted and expired objects that the members have removed since they started.
+    pub rows_reaped: u64,
+    /// Partitions that a running backup has to begin. `null` if none runs.
+    pub backup: Option<Job>,
+}
+
+/// The progress of some work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// What is left.
+    pub left: u64,
+    /// What is left, and what is done.
+    pub total: u64,
+    /// The time left at the present rate. `null` if nothing is left, or if the work does not get on.
+    pub eta_seconds: Option<u64>,
+}
+
+/// One member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeActivity {
+    /// Name of the member.
+    pub name: String,
+    /// The number of other members for which it is up.
+    pub seen_up_by: usize,
+    /// Names of the members that suspect it.
+    pub suspected_by: Vec<String>,
+    /// Names of the members for which it is down.
+    pub seen_down_by: Vec<String>,
+    /// `null` if it did not answer within a second.
+    pub report: Option<Activity>,
+}
+
+/// What a member says about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Activity {
+    /// The requests of its clients.
+    pub traffic: Traffic,
+    /// CPU time per second: 1 is one core.
+    pub cpu: f64,
+    /// Resident memory. `null` where the system does not say.
+    pub memory_bytes: Option<u64>,
+    /// Time since its process started.
+    pub uptime_seconds: u64,
+    /// Whether it is drained.
+    pub drained: bool,
+    /// Hints that it keeps.
+    pub hints: u64,
+    /// Its round trip to each member, in the order of `nodes`. `null` for itself, for members that are down, and before
+    /// the first one.
+    pub round_trips_ms: Vec<Option<f64>>,
+}

@@ -1,0 +1,140 @@
+//! What members tell the node that a client asks about all of them (docs/decisions/0044-the-console.md). These types are
+//! the wire format (postcard). A node's id is a `u128` here.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// Upper bounds of the classes of a latency histogram, in µs. A last class has no bound.
+pub const BOUNDS_US: [u64; 18] = [
+    100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
+    5_000_000, 10_000_000, 30_000_000, 60_000_000,
+];
+
+/// Numbers of requests by their latency, in the classes of [`BOUNDS_US`].
+pub type Histogram = [u64; BOUNDS_US.len() + 1];
+
+/// A question to a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Question {
+    /// Asks how the member is. The answer is a [`NodeReport`].
+    Report,
+    /// Asks what its disk holds of the key with this row key. The answer is an `Option<KeyCopy>`.
+    Copy(Bytes),
+    /// Drains a member, or ends that. Every receiver notes it in its history. The answer is `true`.
+    Drain(Drain),
+}
+
+/// A member is drained, or takes clients again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Drain {
+    /// The member.
+    pub node: u128,
+    /// False if the member takes clients again.
+    pub is_drained: bool,
+    /// Who asked, for the event history.
+    pub by: String,
+}
+
+/// Answered requests on single keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestCounts {
+    /// GET and HEAD.
+    pub reads: Histogram,
+    /// All other methods.
+    pub writes: Histogram,
+    /// Those of both that were answered with 429, or with 500 or above.
+    pub errors: u64,
+}
+
+/// How a member is, and what it has done in the last seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// The time that `requests`, `buckets` and `cpu` cover.
+    pub window: Duration,
+    /// The requests of its clients.
+    pub requests: RequestCounts,
+    /// Estimated numbers of operations in its busiest buckets.
+    pub buckets: BTreeMap<String, u64>,
+    /// CPU time of its process.
+    pub cpu: Duration,
+    /// Resident memory of its process. `None` where the system does not say.
+    pub memory_bytes: Option<u64>,
+    /// Time since its process started.
+    pub uptime: Duration,
+    /// Whether it is drained.
+    pub is_drained: bool,
+    /// Hints that it has to deliver.
+    pub hints: Backlog,
+    /// Partitions that it has to refill.
+    pub refill: Backlog,
+    /// Nodes with which it is not known to be in sync, of all that share keys with it.
+    pub repair: Backlog,
+    /// Keys for which anti-entropy has brought it something new, since its start.
+    pub keys_repaired: u64,
+    /// Rows of deleted and expired objects that it has removed since its start.
+    pub rows_reaped: u64,
+    /// Time since it last began to find out what can be removed.
+    pub reaping_age: Duration,
+    /// How often it does that.
+    pub reaping_interval: Duration,
+    /// What a running backup has asked of it.
+    pub backup: Option<BackupShare>,
+    /// What it knows of the other members.
+    pub peers: Vec<PeerReport>,
+}
+
+/// Work that waits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
+    /// What is left.
+    pub left: u64,
+    /// What is left, and what is done.
+    pub total: u64,
+    /// By how much `left` has fallen within the window of the report.
+    pub fallen: u64,
+}
+
+/// The part of a running backup that went through one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupShare {
+    /// The number of partitions that it has begun.
+    pub partitions: u16,
+    /// Time since it began the first one.
+    pub age: Duration,
+}
+
+/// What a member knows of another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerReport {
+    /// The other member.
+    pub node: u128,
+    /// Whether it seems to be alive.
+    pub seen: Seen,
+    /// The median of the last round trips of gossip to it, in µs. `None` before the first one.
+    pub round_trip_us: Option<u32>,
+}
+
+/// What a member believes about another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Seen {
+    /// It answers.
+    Up,
+    /// It is suspect.
+    Suspect,
+    /// It is down.
+    Down,
+}
+
+/// What a disk holds of a key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyCopy {
+    /// The stored object, or the hints for the key if there is none.
+    pub envelope: Option<Bytes>,
+    /// The node that a hint is kept for. If there are several, the first.
+    pub hint_for: Option<u128>,
+    /// The data cannot be read or may be incomplete, so it does not count as a vote.
+    pub is_damaged: bool,
+}
