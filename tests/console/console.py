@@ -1,140 +1,65 @@
-"""The console in a real browser: what it shows, what its buttons do, and that everyone can use it."""
+"""The console in a real browser: what it shows, what its buttons do, and that everyone can use it.
 
-import json
+Arguments: the binary, Chromium, and perhaps the names of the tests to run. With CONSOLE_FROM_DISK=1, the browser gets
+the files of node/http/ui, and not those in the binary.
+"""
+
 import os
-import signal
-import subprocess
 import sys
-import tempfile
 import time
-import urllib.request
+import traceback
 
-from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import Error, expect, sync_playwright
 
-BINARY, CHROMIUM = sys.argv[1:]
-PORT = 17400
-NODE = f"http://127.0.0.1:{PORT}"
-IMAGES = "docs/images"
+import of_data
+import of_large_cluster
+import of_members
+import of_pages
+import of_tokens
+from browser import Tab
+from cluster import Cluster
 
-
-def send(method, path, body=b"", port=PORT, **headers):
-    headers = {name.replace("_", "-"): value for name, value in headers.items()}
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body or None, headers, method=method)
-    with urllib.request.urlopen(request) as answer:
-        return answer.headers
-
-
-def fill():
-    for number in range(30):
-        send("PUT", f"/v1/kv/fruit/apple-{number:02}", json.dumps({"ripe": number}).encode(), Content_Type="application/json")
-    send("PUT", "/v1/kv/fruit/exact", b'{"n": 12345678901234567890, "f": 1.0}', Content_Type="application/json", Rondo_Meta_Owner="ada", Rondo_Ttl="1h")
-    send("PUT", "/v1/kv/fruit/plum", b"one", Content_Type="text/plain")
-    context = send("GET", "/v1/kv/fruit/plum")["Rondo-Context"]
-    send("PUT", "/v1/kv/fruit/plum", b"two", Content_Type="text/plain", Rondo_Context=context)
-    send("PUT", "/v1/kv/fruit/plum", b"three", port=PORT + 10, Content_Type="text/plain", Rondo_Context=context)
+# The tests of a cluster run in this order. The last ones take it apart.
+OPEN = [
+    of_pages.first_load, of_data.browsing, of_data.types, of_data.writing, of_data.siblings, of_data.merges,
+    of_pages.ring, of_pages.tradeoffs, of_pages.properties, of_pages.backups, of_pages.live_numbers, of_pages.keyboard,
+    of_pages.narrow_screen, of_pages.backup_progress, of_large_cluster.speed,
+    of_members.drain, of_members.weight, of_members.failure,
+]
+SECURE = [of_tokens.tokens, of_tokens.failure_with_tls]
 
 
-def check_access(page, name):
-    """Finds what people with a screen reader or poor sight cannot use."""
-    found = Axe().run(page)
-    assert found.violations_count == 0, f"{name}: {found.generate_report()}"
+def passes(browser, cluster, test):
+    began = time.monotonic()
+    try:
+        with Tab(browser, cluster.url(), test.__name__) as tab:
+            test(tab, cluster)
+    except (AssertionError, Error):
+        print(f"{test.__name__}: FAILED\n{traceback.format_exc(limit=3)}", flush=True)
+        return False
+    print(f"{test.__name__}: ok, {time.monotonic() - began:.0f} s", flush=True)
+    return True
 
 
-def visit(page, name):
-    page.goto(f"{NODE}/ui/#{name}")
-    expect(page.locator("nav a[aria-current]")).to_have_text(name.capitalize())
-    page.wait_for_load_state("networkidle")
+def run(browser, cluster, tests):
+    with cluster:
+        of_data.fill(cluster)
+        return [passes(browser, cluster, test) for test in tests]
 
 
-def test(page, processes):
-    page.goto(NODE)
-    expect(page).to_have_url(f"{NODE}/ui/")
-    expect(page.get_by_role("status")).to_have_text("Everything is all right.")
-    for scheme in ["light", "dark"]:
-        page.emulate_media(color_scheme=scheme)
-        for name in ["home", "ring", "nodes", "data"]:
-            visit(page, name)
-            check_access(page, f"{name}, {scheme}")
-            if scheme == "light":
-                page.screenshot(path=f"{IMAGES}/{name}.png")
-    page.emulate_media(color_scheme="light")
-
-    visit(page, "ring")
-    page.get_by_label("Key").fill("apple-07")
-    expect(page.get_by_role("status")).to_contain_text("Owners: n")
-
-    visit(page, "data")
-    page.get_by_role("button", name="fruit").click()
-    page.get_by_role("button", name="Next keys").click()
-    page.get_by_role("button", name="plum").click()
-    expect(page.get_by_text("2 clients wrote this key")).to_be_visible()
-    page.screenshot(path=f"{IMAGES}/conflict.png")
-    check_access(page, "a conflict")
-    page.locator("section", has_text="three").get_by_role("button", name="Keep this one").click()
-    expect(page.get_by_text("2 clients wrote this key")).to_have_count(0)
-    page.get_by_role("button", name="Edit").click()
-    page.get_by_label("Value").fill("four")
-    page.get_by_role("button", name="Store").click()
-    expect(page.locator("pre")).to_have_text("four")
-
-    # What is not edited stays as it was, to the last digit.
-    page.get_by_role("button", name="fruit").click()
-    page.get_by_role("button", name="Next keys").click()
-    page.get_by_role("button", name="exact").click()
-    page.get_by_role("button", name="Edit").click()
-    page.get_by_role("button", name="Store").click()
-    expect(page.locator("pre")).to_have_text('{"n": 12345678901234567890, "f": 1.0}')
-    stored = send("GET", "/v1/kv/fruit/exact")
-    assert stored["Rondo-Meta-Owner"] == "ada" and stored["Rondo-Expires"], stored
-    # A new key does not replace an old one.
-    page.get_by_label("New key").fill("plum")
-    page.get_by_role("button", name="Create").click()
-    page.get_by_role("button", name="Store").click()
-    expect(page.get_by_role("alert").last).to_contain_text("the key has the ETag")
-
-    visit(page, "nodes")
-    # Three nodes are as few as N allows.
-    page.get_by_role("row", name="n2").get_by_role("button", name="Leave").click()
-    expect(page.get_by_role("alert").last).to_contain_text("2 members would remain")
-    page.get_by_role("button", name="Close").click()
-
-    visit(page, "home")
-    os.kill(processes["n3"], signal.SIGKILL)
-    killed = time.monotonic()
-    expect(page.get_by_text("n3 is down")).to_be_visible(timeout=15_000)
-    print(f"a killed node is shown as down after {time.monotonic() - killed:.1f} s")
+def main(binary, chromium, *names):
+    binary = os.path.abspath(binary)
+    clusters = [
+        (Cluster(binary, ["east", "west", "north", "east", "west"]), OPEN),
+        (Cluster(binary, ["a", "a", "a"], is_secure=True), SECURE),
+    ]
+    chosen = [(cluster, [test for test in tests if not names or test.__name__ in names]) for cluster, tests in clusters]
+    expect.set_options(timeout=30_000)
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        results = [result for cluster, tests in chosen if tests for result in run(browser, cluster, tests)]
+    print(f"{results.count(True)} passed, {results.count(False)} failed")
+    return 0 if results and all(results) else 1
 
 
-def main():
-    os.makedirs(IMAGES, exist_ok=True)
-    with tempfile.TemporaryDirectory() as folder, sync_playwright() as playwright:
-        command = [BINARY, "dev", "--base-port", str(PORT), "--data-dir", folder]
-        # Variables that begin like this are settings of the nodes.
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("RONDO_")}
-        cluster = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment)
-        try:
-            processes = {}
-            while "Try these" not in (line := cluster.stdout.readline()):
-                assert cluster.poll() is None, "the cluster has ended"
-                if line.startswith("n"):
-                    name, process = line.split()[:2]
-                    processes[name] = int(process)
-            fill()
-            browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
-            page = browser.new_page(viewport={"width": 1100, "height": 760})
-            troubles = []
-            page.on("console", lambda line: troubles.append(line.text) if line.type in ("error", "warning") else None)
-            page.on("pageerror", lambda error: troubles.append(str(error)))
-            test(page, processes)
-            # The browser notes every refused request, and two were refused on purpose.
-            unexpected = [text for text in troubles if "409" not in text and "412" not in text]
-            assert not unexpected, unexpected
-            browser.close()
-        finally:
-            cluster.terminate()
-            cluster.wait()
-    print("1 passed, 0 failed")
-
-
-main()
+sys.exit(main(*sys.argv[1:]))

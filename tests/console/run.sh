@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Drives the console in a real browser against a real cluster, and makes the pictures in docs/images. Needs python3 and
-# Chromium (CHROMIUM=/usr/bin/chromium).
+# Chromium (CHROMIUM=/usr/bin/chromium). Arguments are the names of the tests to run.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -16,4 +16,4 @@ if [ -z "$binary" ]; then
     cargo build --quiet --package rondo-node --bin rondo
     binary=$target/debug/rondo
 fi
-"$venv/bin/python" tests/console/console.py "$binary" "${CHROMIUM:-$(command -v chromium)}"
+"$venv/bin/python" -B tests/console/console.py "$binary" "${CHROMIUM:-$(command -v chromium)}" "$@"

@@ -1,47 +1,49 @@
-// The console: shows the page that the address names, and keeps it up to date.
+// The console: shows the page that the address names.
 
-import { el } from "./lib.js";
-import { home } from "./home.js";
-import { ring } from "./ring.js";
-import { nodes } from "./nodes.js";
+import { admin } from "./admin.js";
 import { data } from "./data.js";
+import { el } from "./dom.js";
+import { home } from "./home.js";
+import { nodes } from "./nodes.js";
+import { Page } from "./page.js";
+import { ring } from "./ring.js";
+import { tradeoffs } from "./tradeoffs.js";
 
-/** Each page gets an element to fill. What it returns is called every two seconds. */
-const PAGES = { home, ring, nodes, data };
-const REFRESH_MS = 2000;
+/** Each of these fills a `Page`, and returns once that has its first content. */
+const PAGES = new Map(Object.entries({ home, ring, nodes, data, tradeoffs, admin }));
+const main = document.querySelector("#page");
 
-let shown = 0;
+let shown;
 
 async function show() {
-  const name = location.hash.slice(1).split("/")[0] || "home";
-  const main = document.querySelector("#page");
-  const mine = ++shown;
-  document.querySelectorAll("nav a").forEach((link) => {
-    if (link.hash === `#${name}`) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
-  });
-  const place = el("div");
-  const trouble = el("p", { class: "error", role: "alert" });
-  main.replaceChildren(trouble, place);
-  document.title = `${name[0].toUpperCase()}${name.slice(1)} – Rondo`;
-  let refresh;
-  while (mine === shown) {
-    try {
-      if (refresh) await refresh();
-      else {
-        place.replaceChildren();
-        refresh = await (PAGES[name] ?? home)(place);
-      }
-      trouble.textContent = "";
-    } catch (error) {
-      trouble.textContent = error.status ? error.message : "This node does not answer. The page tries again.";
-    }
-    await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
+  const [wanted, query] = location.hash.slice(1).split("?");
+  const name = PAGES.has(wanted) ? wanted : "home";
+  shown?.close();
+  const page = (shown = new Page(new URLSearchParams(query)));
+  markLink(name);
+  main.setAttribute("aria-busy", "true");
+  try {
+    await PAGES.get(name)(page);
+  } catch (error) {
+    page.place.replaceChildren(el("h1", {}, "This page cannot be shown"), el("p", { class: "bad" }, error.message));
+  }
+  if (page !== shown) return;
+  // The page appears in one piece, so that nothing jumps while its parts arrive.
+  main.replaceChildren(page.place);
+  main.removeAttribute("aria-busy");
+}
+
+function markLink(name) {
+  for (const link of document.querySelectorAll("header nav a")) {
+    const isCurrent = link.hash === `#${name}`;
+    link.ariaCurrent = isCurrent ? "page" : null;
+    if (isCurrent) document.title = `${link.textContent} – Rondo`;
   }
 }
 
 window.addEventListener("hashchange", () => {
+  document.querySelectorAll("dialog.of-page").forEach((dialog) => dialog.close());
+  main.focus({ preventScroll: true });
   show();
-  document.querySelector("#page").focus();
 });
 show();

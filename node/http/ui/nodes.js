@@ -1,63 +1,62 @@
-// The members, and changes of them. Each change shows what it would move before it begins.
+// The members: how they are, how far they are from each other, and what can be done with them.
 
-import { bytes, duration, el, get, post, table } from "./lib.js";
+import { changeButtons } from "./changes.js";
+import { bar, el, patch, table } from "./dom.js";
+import { bytes, duration, latency, number, percent, some } from "./format.js";
+import { HeatMap } from "./heat-map.js";
+import { colour, nameTag, stateBadge } from "./members.js";
 
-const HEADER = ["name", "state", "zone", "weight", "share", "disk", "free", "release", "changes"];
+const COLUMNS = { Member: 8, State: 10, Zone: 6, Weight: 6, Disk: 7.5, Requests: 7.5, Load: 7, Changes: 16 };
 
-export async function nodes(place) {
-  const list = el("div", { class: "card" });
-  const plan = el("dialog", { "aria-label": "What this change would do" });
-  place.append(el("h1", {}, "Nodes"), list, plan,
-    el("p", { class: "note" }, "A new node joins by itself: start it with --seeds and the address of any member."));
-  let known = "";
-  const refresh = async () => {
-    const { members } = await get("/v1/cluster");
-    if (JSON.stringify(members) === known) return;
-    known = JSON.stringify(members);
-    list.replaceChildren(table(HEADER, members.map((member) => cells(member, plan))));
-  };
-  await refresh();
-  return refresh;
-}
-
-function cells(member, plan) {
-  const { name, state, zone, weight, share, disk, version } = member;
-  const change = (label, path, body) => el("button", { click: () => propose(plan, label, path, { node: name, ...body }) }, label);
-  const heavier = () => {
-    const wanted = Number(prompt(`New weight of ${name}, 1 to 1000`, weight));
-    if (wanted) propose(plan, "Change the weight", "weight", { node: name, weight: wanted });
-  };
-  const changes = {
-    down: [change("Remove", "remove")],
-    leaving: [change("Stay", "stay")],
-  }[state] ?? [change("Leave", "leave"), " ", el("button", { click: heavier }, "Weight")];
-  const shown = el("span", { class: state === "up" ? "healthy" : "degraded" }, state);
-  return [name, shown, zone, weight, `${(100 * share).toFixed(1)} %`, bytes(disk.used_bytes), bytes(disk.available_bytes), version, el("span", {}, changes)];
-}
-
-/** Shows what a change would move, and begins it if that is confirmed. */
-async function propose(dialog, label, path, body) {
-  const close = () => dialog.close();
-  const fill = (...content) => dialog.replaceChildren(el("h2", {}, `${label}: ${body.node}`), ...content);
-  const attempt = async (work) => {
-    try {
-      await work();
-    } catch (error) {
-      fill(el("p", { class: "error", role: "alert" }, error.message), el("button", { click: close }, "Close"));
-    }
-  };
-  fill(el("p", {}, "…"));
-  dialog.showModal();
-  await attempt(async () => {
-    const planned = await post(`/v1/admin/${path}?plan=true`, body);
-    const moved = `${planned.partitions} copies of partitions would move: ${bytes(planned.bytes)}, at least ${duration(planned.eta_seconds)}.`;
-    const begin = () => attempt(async () => {
-      await post(`/v1/admin/${path}`, body);
-      close();
-      location.hash = "#home";
-    });
-    const rows = planned.members.map((member) => [member.name, member.receives, member.gives, member.owns]);
-    fill(el("p", {}, moved), table(["member", "gets", "gives", "has in the end"], rows),
-      el("p", {}, el("button", { click: begin }, "Begin"), " ", el("button", { click: close }, "Cancel")));
+export async function nodes(page) {
+  const list = el("div", { class: "card members" });
+  const heatMap = new HeatMap();
+  const joining = "A new node joins by itself: start it with --seeds and the address of any member.";
+  page.place.append(
+    el("div", { class: "title" }, el("h1", {}, "Nodes"), el("p", { class: "note" }, joining)),
+    list,
+    heatMap.element,
+  );
+  let drawn = {};
+  await page.follow({ nodes: { path: "/v1/nodes", ms: 2000 } }, ({ cluster, nodes }) => {
+    // A new state is shown at once. The disks change all the time, and can wait for the other numbers.
+    const states = cluster.members.map(({ name, state, weight }) => [name, state, weight]).join();
+    if (nodes === drawn.nodes && states === drawn.states) return;
+    drawn = { nodes, states };
+    const activities = new Map(nodes.nodes.map((node) => [node.name, node]));
+    const rows = cluster.members.map((member) => cells(member, activities.get(member.name), page));
+    patch(list, table("Members", COLUMNS, rows));
+    heatMap.draw(nodes.nodes);
   });
+}
+
+const twoLines = (first, second) => [el("div", {}, first), el("small", { title: second }, second)];
+
+/** `activity` is missing for a member that has just joined, and its `report` if the member does not answer. */
+function cells(member, activity, page) {
+  const { name, state, zone, weight, share, disk, version } = member;
+  const report = state === "down" ? null : activity?.report;
+  const shown = report?.drained && state === "up" ? "drained" : state;
+  const { all } = report?.traffic ?? {};
+  const fullness = disk.used_bytes / (disk.used_bytes + disk.available_bytes);
+  return [
+    twoLines(nameTag(name), report ? `${version}, up ${duration(report.uptime_seconds)}` : version),
+    twoLines(stateBadge(shown), activity ? seen(activity) : "–"),
+    zone,
+    twoLines(weight, `${percent(share)} share`),
+    [twoLines(bytes(disk.used_bytes), `${bytes(disk.available_bytes)} free`), bar(fullness, colour(name))],
+    twoLines(all ? `${number(all.per_second)} / s` : "–", `p99 ${latency(all?.p99_ms)}`),
+    twoLines(report ? `${percent(report.cpu, 0)} CPU` : "–", report ? `${bytes(report.memory_bytes)} memory` : "–"),
+    el("div", { class: "changes" }, changeButtons(member, shown, page)),
+  ];
+}
+
+/** The state of a member as the others see it. */
+function seen({ seen_up_by: up, suspected_by: suspecting, seen_down_by: down }) {
+  const parts = [
+    down.length && `down for ${some(down, 3)}`,
+    suspecting.length && `suspect for ${some(suspecting, 3)}`,
+  ].filter(Boolean);
+  if (parts.length) return [...parts, ...(up ? [`up for ${up}`] : [])].join("; ");
+  return up ? `up for ${up === 1 ? "the other one" : `all ${up} others`}` : "no other member says";
 }

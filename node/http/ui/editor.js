@@ -1,0 +1,84 @@
+// The dialogs that write a value: a new key, an edit, and a merge of siblings.
+
+import { openDialog, tell } from "./dialog.js";
+import { el, field } from "./dom.js";
+import { isJsonType, parse } from "./json.js";
+import { hasConflict, merge } from "./merge.js";
+import { address } from "./page.js";
+import { valueView } from "./value.js";
+import { headersOf, write } from "./versions.js";
+
+const NEW_VERSION = { content_type: "text/plain", text: "" };
+
+/** The controls for a value, and a function that returns the body and the headers of what they have. */
+function valueControls(version, text = version.text) {
+  const value = el("textarea", { rows: 12, spellcheck: "false", disabled: text === undefined });
+  value.value = text ?? "";
+  const initial = value.value;
+  const type = el("input", { value: version.content_type, required: true });
+  const lifetime = el("input", { placeholder: version.expires ? "as before" : "as the bucket says" });
+  const file = el("input", { type: "file", onchange: () => (type.value = file.files[0]?.type || type.value) });
+  const read = () => {
+    // A text area changes line ends, so a text that was not edited is not taken from there.
+    const typed = value.value === initial ? (text ?? version.content) : value.value;
+    const body = file.files[0] ?? typed;
+    if (typeof body === "string" && isJsonType(type.value) && parse(body) === undefined) {
+      throw new Error("This is not valid JSON. Correct it, or change the type.");
+    }
+    const stored = file.files[0] ? { ...version, content_encoding: undefined } : version;
+    const headers = { ...headersOf(stored), "Content-Type": type.value };
+    return [body, lifetime.value ? { ...headers, "Rondo-Ttl": lifetime.value.trim() } : headers];
+  };
+  const details = [field("Type", type), field("Lifetime", lifetime), field("Or upload a file", file)];
+  return { value, read, controls: [field("Value", value), el("div", { class: "grid" }, details)] };
+}
+
+export function createKey(bucketName) {
+  const bucket = el("input", { value: bucketName, required: true });
+  const key = el("input", { required: true, autofocus: Boolean(bucketName) });
+  const { controls, read } = valueControls(NEW_VERSION);
+  const run = async () => {
+    await write(bucket.value, key.value, ...read()).catch((error) => {
+      throw error.status === 412 ? new Error("This key exists already. Open it to change its value.") : error;
+    });
+    location.hash = address("data", { bucket: bucket.value, key: key.value });
+  };
+  const content = [el("div", { class: "pair" }, field("Bucket", bucket), field("Key", key)), controls];
+  openDialog({ title: "New key", content, action: "Store", run, isWide: true });
+}
+
+export function editValue({ bucket, key, context, versions: [version = NEW_VERSION], reload }) {
+  const { controls, read } = valueControls(version);
+  const run = async () => {
+    await write(bucket, key, ...read(), context);
+    await reload();
+  };
+  openDialog({ title: `Edit ${key}`, content: controls, action: "Store", run, isWide: true });
+}
+
+/** The result has the type, the metadata and the lifetime of the latest sibling. `base` is their ancestor, if known. */
+export function mergeSiblings({ bucket, key, context, versions, reload }, base) {
+  const latest = versions.at(-1);
+  const merged = merge(
+    versions.map(({ text }) => text),
+    base?.text,
+    isJsonType(latest.content_type),
+  );
+  const { controls, value, read } = valueControls(latest, merged);
+  const run = async () => {
+    if (hasConflict(value.value)) throw new Error("Decide each conflict first, and remove the marks around it.");
+    await write(bucket, key, ...read(), context);
+    tell("The conflict is resolved.");
+    await reload();
+  };
+  const old = base && { ...latest, text: base.text };
+  const source = (title, version, others) => el("section", {}, el("h3", {}, title), valueView(version, others));
+  const sibling = (version, index) =>
+    source(`Sibling ${index + 1}`, version, old ? [old] : versions.filter((other) => other !== version));
+  const how = base
+    ? `The ancestor is the version that ${base.source}. Changes that do not collide are merged below.`
+    : "The common ancestor is not known, so each difference is marked below.";
+  const sources = el("div", { class: "side-by-side" }, old && source("Ancestor", old), versions.map(sibling));
+  const content = [el("p", {}, how), sources, controls];
+  openDialog({ title: `Merge ${key}`, content, action: "Store the merge", run, isWide: true });
+}

@@ -1,0 +1,127 @@
+// One key: its value or its siblings, and the copy of each replica.
+
+import { ask, get, keyPath } from "./api.js";
+import { attempt, openDialog, tell } from "./dialog.js";
+import { badge, button, card, el, empty, field } from "./dom.js";
+import { editValue, mergeSiblings } from "./editor.js";
+import { ago, bytes, duration, secondsUntil } from "./format.js";
+import { address } from "./page.js";
+import { replicasCard } from "./replicas.js";
+import { valueView } from "./value.js";
+import { ancestor, headersOf, readVersions, write } from "./versions.js";
+
+export async function keyPage(page, bucket, key) {
+  const show = async () => {
+    // The copies come first, because a read of the key repairs them.
+    const copies = await get(keyPath("replicas", bucket, key)).catch((error) => ({ replicas: [], error }));
+    const { context, versions } = await readVersions(bucket, key);
+    const object = { bucket, key, context, versions, reload: show };
+    const base = versions.length > 1 && ancestor(bucket, key, versions, copies.replicas);
+    page.place.replaceChildren(title(object), versionsCard(object, base), replicasCard(copies));
+  };
+  await Promise.all([show(), page.follow()]);
+}
+
+function title(object) {
+  const { bucket, key, versions, reload } = object;
+  const path = [el("a", { href: "#data" }, "Data"), " / ", el("a", { href: address("data", { bucket }) }, bucket)];
+  return el(
+    "div",
+    { class: "title" },
+    el("h1", {}, path, " / ", key),
+    el(
+      "div",
+      { class: "buttons" },
+      el("a", { class: "button", href: address("ring", { bucket, key }) }, "Show on the ring"),
+      button("Reload", attempt(reload)),
+      versions.length > 0 && button("Delete", () => remove(object), { class: "danger" }),
+    ),
+  );
+}
+
+function versionsCard(object, base) {
+  const { versions } = object;
+  const edit = (label) => button(label, () => editValue(object), { class: "primary" });
+  if (!versions.length) return card("Value", empty("This key has no value."), el("div", {}, edit("Write a value")));
+  if (versions.length > 1) return siblingsCard(object, base);
+  return card(
+    "Value",
+    facts(versions[0]),
+    valueView(versions[0]),
+    el(
+      "div",
+      { class: "buttons" },
+      edit("Edit"),
+      button("Set a lifetime", () => setLifetime(object)),
+    ),
+  );
+}
+
+function siblingsCard(object, base) {
+  const { bucket, key, context, versions, reload } = object;
+  const keep = (version) =>
+    attempt(async () => {
+      await write(bucket, key, version.content, headersOf(version), context);
+      tell("The conflict is resolved.");
+      await reload();
+    });
+  const sibling = (version, index) =>
+    el(
+      "section",
+      { class: "sibling" },
+      el("h3", {}, `Sibling ${index + 1}`),
+      facts(version),
+      valueView(
+        version,
+        versions.filter((other) => other !== version),
+      ),
+      el("div", {}, button("Keep this one", keep(version))),
+    );
+  const isText = versions.every(({ text }) => text !== undefined);
+  const why =
+    `${versions.length} clients wrote this key without knowing of each other. Nothing is lost: ` +
+    `keep one version${isText ? ", or merge them" : ""}.`;
+  const merge = button(base ? "Merge three-way" : "Merge by hand", () => mergeSiblings(object, base), {
+    class: "primary",
+  });
+  return el(
+    "section",
+    { class: "card conflict" },
+    el("div", { class: "title" }, el("div", {}, el("h2", {}, "A conflict"), el("p", {}, why)), isText && merge),
+    el("div", { class: "side-by-side" }, versions.map(sibling)),
+  );
+}
+
+function facts({ content_type: type, content_encoding: encoding, bytes: size, modified, expires, metadata = {} }) {
+  return el(
+    "p",
+    { class: "facts" },
+    badge(type),
+    encoding && badge(encoding),
+    badge(bytes(size)),
+    badge(`written ${ago(modified)}`, "", modified),
+    expires && badge(`expires in ${duration(secondsUntil(expires))}`, "info", expires),
+    Object.entries(metadata).map(([name, value]) => badge(`${name}: ${value}`)),
+  );
+}
+
+function setLifetime({ bucket, key, versions: [{ etag }], reload }) {
+  const lifetime = el("input", { required: true, placeholder: "1h" });
+  const run = async () => {
+    const headers = { "Rondo-Ttl": lifetime.value.trim(), "If-Match": `"${etag}"` };
+    await ask(keyPath("kv", bucket, key), { method: "PATCH", headers });
+    await reload();
+  };
+  const content = field("Lifetime from now", lifetime, "Such as 90s, 15m, 1h or 7d. After that, the value is gone.");
+  openDialog({ title: `Lifetime of ${key}`, content, action: "Set", run });
+}
+
+function remove({ bucket, key, context }) {
+  const run = async () => {
+    await ask(keyPath("kv", bucket, key), { method: "DELETE", headers: { "Rondo-Context": context } });
+    tell(`${key} is deleted.`);
+    location.hash = address("data", { bucket });
+  };
+  const content = el("p", {}, "This deletes the versions that you see. It cannot be undone.");
+  openDialog({ title: `Delete ${key}?`, content, action: "Delete", tone: "danger", run });
+}

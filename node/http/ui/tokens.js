@@ -1,0 +1,92 @@
+// Access tokens: list, create, revoke.
+
+import { ask, get, send } from "./api.js";
+import { openDialog, tell } from "./dialog.js";
+import { badge, button, el, empty, field, table } from "./dom.js";
+import { ago, duration, number, secondsUntil } from "./format.js";
+
+const SCOPES = ["read", "write", "admin"];
+const COLUMNS = { Name: 9, Scopes: 12, Buckets: 9, Created: 7, Expires: 7, "Requests / s": 7, Change: 6 };
+
+export async function tokensPart(page) {
+  const list = el("div");
+  const reload = async () => {
+    const { tokens } = await get("/v1/tokens");
+    const rows = tokens.map((token) => cells(token, reload));
+    list.replaceChildren(rows.length ? table("Tokens", COLUMNS, rows) : empty("There is no token yet."));
+  };
+  await reload();
+  await page.follow();
+  const about = el("p", { class: "note" }, "A node that other machines reach accepts a request only with a token.");
+  const add = button("New token", () => create(reload), { class: "primary" });
+  return el("div", { class: "card" }, el("div", { class: "title" }, about, add), list);
+}
+
+function cells({ name, scopes, buckets, created, expires, requests_per_second: rate }, reload) {
+  const left = expires && secondsUntil(expires);
+  return [
+    el("b", {}, name),
+    el(
+      "span",
+      { class: "facts" },
+      scopes.map((scope) => badge(scope, scope === "admin" ? "warn" : "info")),
+    ),
+    buckets.join(", "),
+    ago(created),
+    expires ? (left > 0 ? `in ${duration(left)}` : badge("expired", "bad")) : "never",
+    number(rate),
+    button("Revoke", () => revoke(name, reload), { "aria-label": `Revoke ${name}` }),
+  ];
+}
+
+function create(reload) {
+  const name = el("input", { required: true });
+  const scopes = SCOPES.map((value) => el("input", { type: "checkbox", value, checked: value === "read" }));
+  const buckets = el("input", { value: "*", required: true });
+  const expires = el("input", { value: "90d" });
+  const rate = el("input", { type: "number", min: 1 });
+  const run = async () => {
+    const { token } = await send("POST", "/v1/tokens", {
+      name: name.value,
+      scopes: scopes.filter((scope) => scope.checked).map((scope) => scope.value),
+      buckets: buckets.value.split(",").map((bucket) => bucket.trim()),
+      expires: expires.value.trim() || null,
+      ...(rate.value && { limits: { requests_per_second: Number(rate.value) } }),
+    });
+    showOnce(name.value, token);
+    await reload();
+  };
+  const content = [
+    field("Name", name),
+    el(
+      "fieldset",
+      {},
+      el("legend", {}, "Scopes"),
+      scopes.map((scope) => el("label", {}, scope, scope.value)),
+    ),
+    field("Buckets", buckets, "Separated by commas. A * at the end stands for any text."),
+    el(
+      "div",
+      { class: "pair" },
+      field("Expires after", expires, "Empty: never."),
+      field("Requests per second", rate, "Empty: no limit."),
+    ),
+  ];
+  openDialog({ title: "New token", content, action: "Create", run });
+}
+
+function showOnce(name, token) {
+  const text = el("input", { readonly: true, value: token, class: "secret", onfocus: () => text.select() });
+  const content = field("Token", text, "Copy it now. No node can show it again.");
+  openDialog({ title: `The token ${name}`, content, action: "Done", run: () => {}, isRequired: true });
+}
+
+function revoke(name, reload) {
+  const run = async () => {
+    await ask(`/v1/tokens/${encodeURIComponent(name)}`, { method: "DELETE" });
+    tell(`${name} is revoked.`);
+    await reload();
+  };
+  const content = el("p", {}, "Within a second, every node refuses requests with this token. This cannot be undone.");
+  openDialog({ title: `Revoke ${name}?`, content, action: "Revoke", tone: "danger", run });
+}

@@ -1,0 +1,77 @@
+// Reads and writes the versions of a key. What is not edited is written back byte for byte, with its headers.
+
+import { ask, get, keyPath } from "./api.js";
+import { secondsUntil } from "./format.js";
+
+/** The number of keys whose last version is remembered, and the longest text that is. */
+const REMEMBERED_MAX = 50;
+const REMEMBERED_CHARS_MAX = 256 * 1024;
+
+/** The last version that this tab has seen alone, by the path of its key. */
+const lastAlone = new Map();
+
+/**
+ * Returns the `context` and the `versions` of a key, the oldest one first. Each has the fields of the API, its
+ * `content` as bytes, and its `text` if it is one.
+ */
+export async function readVersions(bucket, key) {
+  const path = keyPath("kv", bucket, key);
+  const { context, siblings } = await get(`${path}?siblings=json`).catch((error) => {
+    if (error.status !== 404) throw error;
+    return { siblings: [] };
+  });
+  const versions = await Promise.all(siblings.map((sibling) => withContent(path, sibling)));
+  versions.sort((one, other) => one.modified.localeCompare(other.modified));
+  if (versions.length === 1) remember(path, versions[0]);
+  return { context, versions };
+}
+
+async function withContent(path, version) {
+  if ("base64" in version)
+    return { ...version, content: Uint8Array.from(atob(version.base64), (c) => c.charCodeAt(0)) };
+  if ("text" in version) return { ...version, content: new TextEncoder().encode(version.text) };
+  // Parsing the list has rounded large numbers in a JSON value, and lost its white space.
+  const content = new Uint8Array(
+    await (await ask(`${path}?sibling=${encodeURIComponent(version.etag)}`)).arrayBuffer(),
+  );
+  return { ...version, content, text: new TextDecoder("utf-8", { ignoreBOM: true }).decode(content) };
+}
+
+function remember(path, { etag, text }) {
+  lastAlone.delete(path);
+  if (text?.length <= REMEMBERED_CHARS_MAX) lastAlone.set(path, { etag, text });
+  if (lastAlone.size > REMEMBERED_MAX) lastAlone.delete(lastAlone.keys().next().value);
+}
+
+/**
+ * The `text` of the version that the siblings have replaced, and the `source` of that knowledge. Nodes keep no history.
+ * But this tab may have seen the version, or a replica that is behind may still have it.
+ */
+export function ancestor(bucket, key, versions, replicas) {
+  const isReplaced = (old) => versions.every(({ etag }) => etag !== old.etag);
+  const seen = lastAlone.get(keyPath("kv", bucket, key));
+  if (seen && isReplaced(seen)) return { text: seen.text, source: "this tab has seen before the conflict" };
+  for (const { node, copy } of replicas) {
+    const [old, ...others] = copy?.versions ?? [];
+    const isEarlier = old && !others.length && isReplaced(old) && old.modified <= versions[0].modified;
+    const text = isEarlier ? (old.text ?? JSON.stringify(old.value)) : undefined;
+    if (text !== undefined) return { text, source: `${node} still has` };
+  }
+}
+
+/** The headers that store a version again as it is. */
+export function headersOf({ content_type: type, content_encoding: encoding, metadata = {}, expires }) {
+  const asBytes = (text) => String.fromCharCode(...new TextEncoder().encode(text));
+  return {
+    "Content-Type": type,
+    ...(encoding && { "Content-Encoding": encoding }),
+    ...(expires && { "Rondo-Ttl": String(Math.max(1, Math.round(secondsUntil(expires)))) }),
+    ...Object.fromEntries(Object.entries(metadata).map(([name, value]) => [`Rondo-Meta-${name}`, asBytes(value)])),
+  };
+}
+
+/** Replaces the versions that the context covers. Without one, it creates the key, and fails if that exists. */
+export function write(bucket, key, body, headers, context) {
+  const condition = context ? { "Rondo-Context": context } : { "If-None-Match": "*" };
+  return ask(keyPath("kv", bucket, key), { method: "PUT", headers: { ...headers, ...condition }, body });
+}

@@ -1,0 +1,170 @@
+"""Buckets, keys, values and siblings."""
+
+import base64
+
+from playwright.sync_api import expect
+
+PNG = base64.b64decode(
+    "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQAAAABJRU5ErkJggg=="
+)
+EXACT = '{"n": 12345678901234567890,\r\n "f": 1.0, "a": {"b": {"deep": true}}}'
+CART = {"customer": "Ada", "items": {"apples": 2, "bread": 1}, "delivery": "Friday", "coupon": None}
+
+
+def fill(cluster):
+    for number in range(30):
+        cluster.put(f"fruit/apple-{number:02}", {"ripe": number})
+    cluster.put("fruit/exact", EXACT, "application/json", Rondo_Meta_Owner="ada", Rondo_Ttl="1h")
+    cluster.put("files/dot.png", PNG, "image/png")
+    cluster.put("files/raw", b"\xff\x00Hi", "application/octet-stream")
+    cluster.put("files/page", "<img src=x onerror=alert(1)>", "text/html")
+    conflict(cluster, "fruit/plum", cluster.put("fruit/plum", "one"), "two", "three")
+    cluster.put("fruit/gone", "soon")
+    cluster.send("DELETE", "/v1/kv/fruit/gone")
+
+
+def conflict(cluster, name, context, *values):
+    for value in values:
+        cluster.put(name, value, Rondo_Context=context)
+
+
+def browsing(tab, cluster):
+    tab.visit("data")
+    cells = tab.page.get_by_role("row", name="fruit").get_by_role("cell")
+    expect(cells).to_contain_text(["fruit", "32", " B", "1", "1", "N 3"])
+    tab.check_access("buckets")
+    tab.field("Buckets whose name has").fill("fru")
+    expect(tab.page.locator("tbody tr")).to_have_count(1)
+    tab.page.get_by_role("link", name="fruit").click()
+    keys = tab.page.get_by_role("group", name="Keys").get_by_role("link")
+    expect(keys).to_have_count(25)
+    tab.click("Next keys")
+    expect(keys).to_have_text([f"apple-{number}" for number in range(25, 30)] + ["exact", "plum"])
+    tab.check_access("keys")
+    tab.click("First keys")
+    expect(keys.first).to_have_text("apple-00")
+    tab.field("Keys that begin with").fill("apple-1")
+    tab.click("Show")
+    expect(keys).to_have_count(10)
+    keys.first.click()
+    owners = [owner["name"] for owner in cluster.get("/v1/ring?bucket=fruit&key=apple-10")["owners"]]
+    expect(tab.page.locator(".replica .name-tag")).to_have_text(owners)
+    [clock] = cluster.send("GET", "/v1/local/fruit/apple-10", node=owners[2]).json()["clock"]
+    expect(tab.page.locator(".replica").last).to_contain_text(f"Clock{clock['actor'][:6]}:{clock['counter']}")
+    tab.page.get_by_role("link", name="Show on the ring").click()
+    expect(tab.field("Key")).to_have_value("apple-10")
+
+
+def types(tab, _):
+    value = tab.page.locator(".value-view")
+    tab.visit("data?bucket=fruit&key=exact")
+    expect(value).to_contain_text('"n": 12345678901234567890')
+    expect(value).not_to_contain_text("deep")
+    value.get_by_text('"b"').click()
+    expect(value).to_contain_text('"deep": true')
+    tab.check_access("a value")
+    tab.visit("data?bucket=files&key=dot.png")
+    expect(value.get_by_role("img")).to_have_js_property("naturalWidth", 1)
+    tab.visit("data?bucket=files&key=raw")
+    expect(value).to_contain_text("0000 ff 00 48 69 ··Hi")
+    tab.visit("data?bucket=files&key=page")
+    expect(value).to_have_text("<img src=x onerror=alert(1)>")
+
+
+def writing(tab, cluster):
+    stored = lambda name: cluster.send("GET", f"/v1/kv/{name}")
+    # What is not edited stays as it was, to the last digit.
+    tab.visit("data?bucket=fruit&key=exact")
+    before = stored("fruit/exact")
+    tab.click("Edit")
+    tab.check_access("the editor")
+    tab.confirm("Store")
+    after = stored("fruit/exact")
+    assert after.headers["ETag"] != before.headers["ETag"] and after.body == EXACT.encode(), after.body
+    assert after.headers["Rondo-Meta-Owner"] == "ada" and after.headers["Rondo-Expires"], after.headers
+
+    tab.visit("data?bucket=files")
+    tab.click("New key")
+    tab.field("Key").fill("raw")
+    with tab.refused(412):
+        tab.click("Store")
+        tab.shows("This key exists already")
+    tab.field("Key").fill("a/ü ?#")
+    tab.field("Value").fill("first")
+    tab.confirm("Store")
+    name = "files/a/%C3%BC%20%3F%23"
+    assert stored(name).body == b"first" and not stored(name).headers["Rondo-Expires"]
+    tab.click("Set a lifetime")
+    tab.field("Lifetime from now").fill("3d")
+    tab.confirm("Set")
+    tab.shows("expires in 3 d")
+    cluster.put(name, "second")
+    tab.click("Reload")
+    expect(tab.page.locator(".value-view")).to_have_text("second")
+    tab.click("Delete")
+    tab.confirm("Cancel")
+    assert stored(name).status == 200
+    tab.click("Delete")
+    tab.confirm("Delete")
+    assert stored(name).status == 404
+
+    with tab.refused(404):
+        tab.visit("data?bucket=files&key=upload")
+    tab.click("Write a value")
+    tab.field("Or upload a file").set_input_files({"name": "dot.png", "mimeType": "image/png", "buffer": PNG})
+    tab.confirm("Store")
+    assert (stored("files/upload").body, stored("files/upload").headers["Content-Type"]) == (PNG, "image/png")
+
+
+def siblings(tab, cluster):
+    tab.visit("data?bucket=fruit&key=plum")
+    tab.page.locator(".sibling", has_text="three").get_by_role("button", name="Keep this one").click()
+    expect(tab.page.locator(".value-view")).to_have_text(["three"])
+    assert cluster.send("GET", "/v1/kv/fruit/plum").body == b"three"
+
+    # This tab has never seen the ancestor.
+    conflict(cluster, "fruit/list", cluster.put("fruit/list", "figs"), "figs\npears", "figs\nlimes")
+    tab.visit("data?bucket=fruit&key=list")
+    tab.click("Merge by hand")
+    tab.click("Store the merge")
+    tab.shows("Decide each conflict first")
+    tab.field("Value").fill("figs\npears\nlimes")
+    tab.confirm("Store the merge")
+    assert cluster.send("GET", "/v1/kv/fruit/list").body == b"figs\npears\nlimes"
+
+    context = cluster.put("carts/ada", CART)
+    tab.visit("data?bucket=carts&key=ada")
+    one = CART | {"items": {"apples": 2, "bread": 1, "coffee": 1}}
+    conflict(cluster, "carts/ada", context, one, CART | {"items": {"apples": 6}, "delivery": "Saturday"})
+    tab.click("Reload")
+    tab.shows("2 clients wrote this key")
+    tab.check_access("a conflict")
+    tab.picture("conflict")
+    tab.click("Merge three-way")
+    tab.check_access("a merge")
+    tab.picture("merge")
+    tab.confirm("Store the merge")
+    assert cluster.get("/v1/kv/carts/ada") == CART | {"items": {"apples": 6, "coffee": 1}, "delivery": "Saturday"}
+
+
+def merges(tab, _):
+    tab.visit("data")
+    marked = lambda one, other: f"{'<' * 7} sibling 1\n{one}{'=' * 7} sibling 2\n{other}{'>' * 7}"
+    for texts, base, is_json, expected in [
+        (["A\nb\nc", "a\nb\nC\nd"], "a\nb\nc", False, "A\nb\nC\nd"),
+        (["a\nc", "a\nb\nc", "a\nc"], "a\nb\nc", False, "a\nc"),
+        (["a\nX", "a\nY"], "a\nb", False, "a\n" + marked("X\n", "Y\n")),
+        (["a\nb", "a"], None, False, "a\n" + marked("b\n", "")),
+        (['{"a":1e400,"b":2}', '{"a":1}'], '{"a":1,"b":2}', True, '{\n  "a": 1e400\n}'),
+        (['{"a":2}', "{}"], '{"a":1}', True, "{\n" + marked('  "a": 2\n', "") + "\n}"),
+    ]:
+        merge = "async ([texts, base, isJson]) => (await import('./merge.js')).merge(texts, base ?? undefined, isJson)"
+        merged = tab.page.evaluate(merge, [texts, base, is_json])
+        assert merged == expected, (texts, merged)
+
+    # A replica that is behind knows the ancestor too. One that has a concurrent version does not.
+    find = "async (given) => (await import('./versions.js')).ancestor('b', 'k', ...given)?.text"
+    version = lambda etag, modified: {"etag": etag, "modified": modified, "text": etag}
+    current = [version("left", "2"), version("right", "3")]
+    for held, expected in [(version("old", "1"), "old"), (version("left", "2"), None), (version("new", "4"), None)]:
+        assert tab.page.evaluate(find, [current, [{"node": "n3", "copy": {"versions": [held]}}]]) == expected, held

@@ -1,0 +1,169 @@
+"""The pages of a healthy cluster."""
+
+import re
+
+from playwright.sync_api import expect
+
+from browser import NARROW
+from cluster import eventually
+
+# What the first load of the console may transfer, without the answers of the API.
+BYTES_MAX = 150_000
+ADDRESSES = [
+    "home", "ring", "nodes", "data", "data?bucket=fruit", "data?bucket=fruit&key=exact", "tradeoffs", "admin",
+    "admin?part=tokens", "admin?part=backups",
+]
+
+
+def first_load(tab, cluster):
+    tab.page.add_init_script("""new MutationObserver(() => {
+        if (document.querySelector("main h1")) window.shownAt ??= performance.now();
+    }).observe(document, { childList: true, subtree: true })""")
+    policy = tab.page.goto(cluster.url()).headers["content-security-policy"]
+    assert tab.page.url == f"{cluster.url()}/ui/" and "default-src 'none'" in policy and "unsafe" not in policy, policy
+    tab.shows("Everything is all right.")
+    entries = tab.page.evaluate("performance.getEntries().map((entry) => entry.toJSON())")
+    loaded = [entry for entry in entries if "decodedBodySize" in entry]
+    assert all(one["name"].startswith(cluster.url()) for one in loaded), "it needs another machine"
+    sizes = [one["decodedBodySize"] for one in loaded if "/ui/" in one["name"]]
+    print(f"{len(sizes)} files, {sum(sizes)} bytes, shown after {tab.page.evaluate('shownAt'):.0f} ms")
+    assert 0 < sum(sizes) < BYTES_MAX
+
+
+def ring(tab, cluster):
+    tab.visit("ring")
+    lit = lambda role: sorted(one.get_attribute("data-member") for one in tab.page.locator(f".member.{role}").all())
+    for key in ["cherry", "apple"]:
+        tab.field("Key").fill(key)
+        placed = cluster.get(f"/v1/ring?bucket=fruit&key={key}")
+        tab.shows(placed["token"])
+        for role in ["owner", "fallback"]:
+            assert lit(role) == sorted(node["name"] for node in placed[f"{role}s"]), (key, role)
+    hatch = lambda name: tab.page.locator(f"#member-{name} .hatch").get_attribute("d")
+    assert hatch("n1") == hatch("n4") and len({hatch("n1"), hatch("n2"), hatch("n3")}) == 3
+    tab.check_access("the ring")
+    tab.field("Key").blur()
+    tab.picture("ring")
+    tab.page.locator(".member[data-member=n2]").hover()
+    expect(tab.page.locator(".centre")).to_contain_text(f"{100 * cluster.member('n2')['share']:.1f} %")
+    expect(tab.page.locator(".arcs:not(.dim)")).to_have_attribute("data-member", "n2")
+    tab.page.get_by_role("button", name="n3").focus()
+    expect(tab.page.locator(".arcs:not(.dim)")).to_have_attribute("data-member", "n3")
+
+
+def tradeoffs(tab, cluster):
+    tab.visit("tradeoffs")
+    slide = lambda name, value: tab.page.get_by_role("slider", name=re.compile(f"^{name} ")).fill(str(value))
+    overlap = tab.page.get_by_role("listitem").filter(has_text="A read sees every acknowledged write")
+    expect(overlap).to_contain_text("yes")
+    tab.shows("is fresh always")
+    slide("R", 1)
+    slide("W", 1)
+    expect(overlap).to_contain_text("can miss each other")
+    tab.shows("writes that it needs")
+    tab.click("Send test traffic")
+    expect(tab.page.get_by_role("button", name="Send test traffic")).to_be_enabled(timeout=120_000)
+    tab.shows(re.compile(r"A read at R=1, 10 ms after a write at W=1, is fresh (more than )?[\d.]+ % of the time"))
+    expect(tab.page.locator(".waits [aria-current]").last).to_contain_text(re.compile(r"W = 1p50 [\d.]+ ms"))
+    slide("Age", 1)
+    tab.check_access("trade-offs")
+    tab.picture("tradeoffs")
+    slide("W", 3)
+    slide("N", 2)
+    expect(tab.page.locator(".waits li")).to_have_count(4)
+    tab.click("Use for a bucket")
+    tab.field("Bucket").fill("tuned")
+    tab.confirm("Apply")
+    assert {"n": 2, "r": 1, "w": 2}.items() <= cluster.get("/v1/buckets/tuned").items()
+    cluster.send("DELETE", "/v1/buckets/tuned")
+
+
+def properties(tab, cluster):
+    defaults = cluster.get("/v1/buckets/ledger")
+    tab.visit("admin")
+    tab.field("Bucket").fill("ledger")
+    tab.click("Open")
+    tab.shows("Properties of ledger")
+    tab.field("W").fill("9")
+    with tab.refused(400):
+        tab.click("Save")
+        expect(tab.page.locator("#message.bad")).to_contain_text("9")
+    tab.field("W").fill("all")
+    tab.field("Lifetime").fill("1h")
+    tab.field("Requests per second").fill("500")
+    tab.choose("Quorum", "sloppy")
+    tab.click("Save")
+    tab.shows("are saved")
+    changed = {"w": "all", "ttl": 3600, "quorum": "sloppy", "limits": {"requests_per_second": 500}}
+    assert cluster.get("/v1/buckets/ledger") == defaults | changed
+    tab.check_access("properties")
+    tab.click("Restore the defaults")
+    tab.confirm("Restore")
+    assert cluster.get("/v1/buckets/ledger") == defaults
+    tab.choose("Mode", "linearizable")
+    tab.choose("Reads with leases", "true")
+    tab.click("Save")
+    eventually("the other mode", lambda: cluster.get("/v1/buckets/ledger").get("lease_reads"))
+
+
+def backups(tab, cluster):
+    tab.visit("admin?part=backups")
+    tab.click("Back up now")
+    expect(tab.page.get_by_role("cell", name="complete", exact=True)).to_be_visible(timeout=120_000)
+    tab.shows("The last one is from")
+    tab.check_access("backups")
+    cluster.run("backup", "verify", "backups")
+
+
+def live_numbers(tab, cluster):
+    with cluster.traffic():
+        tab.visit("home")
+        tile = lambda title: tab.page.locator(".tile", has_text=title)
+        expect(tile("Requests per second").locator(".value")).to_have_text(re.compile(r"^[1-9]"))
+        expect(tile("Latency")).to_contain_text(re.compile(r"[\d.]+ msp99: [\d.]+ m?s"))
+        expect(tab.page.locator(".hot a").first).to_have_text("sessions")
+        expect(tab.page.get_by_role("row", name="backup")).to_contain_text("the console")
+        tab.check_access("home")
+        # The chart gets a point each second.
+        expect(tile("Requests").locator(".area")).to_have_attribute("d", re.compile(r"(L[^L]+){12}"))
+        tab.picture("home")
+        tab.visit("nodes")
+        for part in ["up for all 4 others", "west", "% CPU", "MiB memory", "p99", cluster.member("n2")["version"]]:
+            expect(tab.page.get_by_role("row", name="Drain n2")).to_contain_text(part)
+        expect(tab.page.locator(".heat td.measured")).to_have_count(5 * 4)
+        tab.check_access("nodes")
+        tab.picture("nodes", "dark")
+
+
+def backup_progress(tab, cluster):
+    """A whole backup of this cluster may be over between two looks. So the test asks for one partition, and stops."""
+    tab.visit("admin?part=backups")
+    cluster.send("POST", "/v1/admin/backup/7", bytes(4), "n3", Content_Type="application/vnd.rondo.backup")
+    expect(tab.page.locator(".work .busy")).to_contain_text(re.compile(r"1 of 64 partitions copied\d+ (s|min) left"))
+    expect(tab.page.get_by_role("button", name="Back up now")).to_be_disabled()
+
+
+def keyboard(tab, _):
+    tab.visit("home")
+    for key in ["Tab", "Tab", "Tab", "Enter"]:
+        tab.page.keyboard.press(key)
+    expect(tab.page.get_by_role("heading", level=1)).to_have_text("Nodes")
+    drain = tab.page.get_by_role("button", name="Drain n1")
+    for key in ["Tab", "Tab", "Enter"]:
+        tab.page.keyboard.press(key)
+    expect(tab.page.get_by_role("dialog", name="Drain n1")).to_be_visible()
+    tab.page.keyboard.press("Escape")
+    # The table is drawn anew with each answer, and the focus stays.
+    with tab.page.expect_response("**/v1/nodes"), tab.page.expect_response("**/v1/cluster"):
+        expect(drain).to_be_focused()
+    expect(drain).to_be_focused()
+
+
+def narrow_screen(tab, _):
+    tab.page.set_viewport_size(NARROW)
+    for address in ADDRESSES:
+        tab.visit(address)
+        assert tab.page.evaluate("document.documentElement.scrollWidth") <= NARROW["width"], address
+        if address == "home":
+            tab.check_access("a narrow screen")
+            tab.picture("narrow", "dark")
