@@ -200,6 +200,7 @@ fn the_shipped_file_shows_every_default() {
         worker_threads: 1,
         advertise: None,
         advertise_client: None,
+        backup_target: None,
         bootstrap_expect: None,
         tls_ca_file: None,
         peer_cert_file: None,
