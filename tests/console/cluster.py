@@ -109,6 +109,7 @@ class Cluster:
         return f"{'https' if self.is_secure else 'http'}://127.0.0.1:{self.ports[node][0]}"
 
     def is_ready(self, node):
+        assert self.processes[node].poll() is None, open(f"{self.folder}/{node}.log").read()
         with contextlib.suppress(OSError):
             return self.send("GET", "/readyz", node=node).status == 200
 

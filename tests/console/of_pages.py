@@ -67,6 +67,7 @@ def tradeoffs(tab, cluster):
     expect(tab.page.locator(".waits [aria-current]").last).to_contain_text(re.compile(r"W = 1p50 [\d.]+ ms"))
     slide("Age", 1)
     tab.check_access("trade-offs")
+    tab.page.evaluate("scrollTo(0, 0)")
     tab.picture("tradeoffs")
     slide("W", 3)
     slide("N", 2)
@@ -104,6 +105,14 @@ def properties(tab, cluster):
     tab.choose("Reads with leases", "true")
     tab.click("Save")
     eventually("the other mode", lambda: cluster.get("/v1/buckets/ledger").get("lease_reads"))
+    tab.visit("data?bucket=ledger")
+    for opening, value in [("New key", "1"), ("Edit", "2")]:
+        tab.click(opening)
+        if opening == "New key":
+            tab.field("Key").fill("balance")
+        tab.field("Value").fill(value)
+        tab.confirm("Store")
+        assert cluster.send("GET", "/v1/kv/ledger/balance").body == value.encode()
 
 
 def backups(tab, cluster):

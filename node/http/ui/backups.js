@@ -51,12 +51,12 @@ function where(target, node) {
   return el("p", { class: "note" }, text);
 }
 
-function list({ target, backups }) {
+function list({ target, backups, running }) {
   if (!backups.length) return target && empty("There is no backup in this place yet.");
-  const row = ({ name, started, state, keys, stored_bytes: size }) => [
+  const row = ({ name, started, state, keys, stored_bytes: size }, place) => [
     el("code", {}, name),
     ago(started),
-    badge(state, TONES[state]),
+    running && place === 0 && state === "incomplete" ? badge("running", "info") : badge(state, TONES[state]),
     number(keys),
     bytes(size),
   ];

@@ -5,7 +5,7 @@ import { ago, bytes, count, latency, number, percent, sum } from "./format.js";
 import { address } from "./page.js";
 import { workList } from "./work.js";
 
-/** The number of points in a chart. There is one each second while this page is shown. */
+/** The number of points in a chart. There is one a second while this page is shown. */
 const POINTS_MAX = 120;
 const EVENTS_STEP = 10;
 const EVENTS_MAX = 1000;

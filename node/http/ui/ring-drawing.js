@@ -7,6 +7,8 @@ import { colour } from "./members.js";
 
 const [OUTER, FIRST_BAND, FURTHER_BANDS, BAND_GAP] = [286, 36, 40, 3];
 const INNER = OUTER - FIRST_BAND - FURTHER_BANDS;
+/** The part of a partition that stays empty on each side. */
+const ARC_GAP = 0.06;
 /** The radius of the circle on which the members stand. */
 const MEMBERS = 132;
 /** With more members there is no room for all names. */
@@ -186,20 +188,17 @@ function patterns(names, members) {
   });
 }
 
-/** The path of each member. Neighbouring partitions of one owner are one arc. */
+/** The path of each member. */
 function arcsByOwner({ owners, members, n }) {
   const paths = members.map(() => "");
   const width = FURTHER_BANDS / Math.max(n - 1, 1);
   for (let place = 0; place < n; place++) {
     const outer = place ? OUTER - FIRST_BAND - (place - 1) * width - BAND_GAP : OUTER;
     const inner = OUTER - FIRST_BAND - place * width;
-    for (let [from, to] = [0, 1]; to <= owners.length; to++) {
-      const owner = owners[from][place];
-      if (to < owners.length && owners[to][place] === owner) continue;
-      if (owner !== undefined)
-        paths[owner] += arc((from + 0.06) / owners.length, (to - 0.06) / owners.length, outer, inner);
-      from = to;
-    }
+    owners.forEach(({ [place]: owner }, partition) => {
+      const [from, to] = [partition + ARC_GAP, partition + 1 - ARC_GAP].map((edge) => edge / owners.length);
+      if (owner !== undefined) paths[owner] += arc(from, to, outer, inner);
+    });
   }
   return paths;
 }
