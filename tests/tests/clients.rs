@@ -252,6 +252,40 @@ fn pages_of_configured_origins_may_use_a_node() {
     assert_eq!(ask("GET", "https://evil.example").send().header("Access-Control-Allow-Origin"), None);
 }
 
+/// A browser sends these without asking the node first.
+#[test]
+fn pages_of_other_origins_cannot_post_forms() {
+    let cluster = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_CORS_ORIGINS", "https://shop.example").start();
+    let node = &cluster[0];
+    let post = |path: &str, origin: &str| request("POST", &node.url(path)).header("Origin", origin);
+    let line = r#"{"op":"put","bucket":"b","key":"k","text":"planted"}"#;
+    for path in ["/v1/batch", "/v1/kv/b", "/v1/kv/b/k?add=1", "/v1/admin/repair", "/v1/admin/leave", "/v1/tokens"] {
+        let forged = || post(path, "https://evil.example").body(line);
+        forged().send().problem(415);
+        for simple in ["application/x-www-form-urlencoded", "text/plain", "text/plain; application/json"] {
+            forged().header("Content-Type", simple).send().problem(415);
+        }
+    }
+    node.get("/v1/kv/b/k").problem(404);
+
+    post("/v1/batch", "https://shop.example").body(line).send().expect(200);
+    // The console.
+    post("/v1/batch", &node.url("")).header("Content-Type", "application/x-ndjson").body(line).send().expect(200);
+}
+
+#[test]
+fn a_browser_runs_no_script_of_a_value() {
+    let cluster = Cluster::builder(1).env("RONDO_N", 1).start();
+    let types = ["text/html", "image/svg+xml", "text/plain, text/html", "application/json"];
+    let policies = types.map(|stored| {
+        cluster[0].object("PUT", "b", "k").header("Content-Type", stored).body("{}").send().expect(204);
+        let get = || cluster[0].object("GET", "b", "k");
+        let answers = [get().send().expect(200), get().header("Range", "bytes=0-0").send().expect(206)];
+        answers.iter().all(|answer| answer.header("Content-Security-Policy") == Some("sandbox"))
+    });
+    assert_eq!(policies, [true, true, true, false]);
+}
+
 /// If two different writes had the same idempotency key, one of them would be hidden.
 #[test]
 fn an_idempotency_key_names_one_write() {

@@ -21,7 +21,7 @@ use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
 use crate::range;
 use crate::registers;
-use crate::representation_headers::{add_times, describe};
+use crate::representation_headers::{add_times, confine, describe};
 use crate::request_timing::RequestTiming;
 use crate::siblings;
 use crate::state::HttpState;
@@ -240,6 +240,7 @@ pub(crate) fn value(sibling: &Sibling, unchanged: bool) -> Response<Full<Bytes>>
         true => add_times(headers, sibling),
         false => describe(headers, sibling),
     }
+    confine(headers, sibling);
     response
 }
 

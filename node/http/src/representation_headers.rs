@@ -1,13 +1,24 @@
 //! The headers that describe a version, in a response or in a part of a multipart response.
 
 use bytes::Bytes;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, LAST_MODIFIED};
+use http::header::{CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, LAST_MODIFIED};
 use http::{HeaderName, HeaderValue};
 use jiff::fmt::rfc2822::DateTimePrinter;
 use rondo_storage::versions::Sibling;
 
 use crate::objects::{self, EXPIRES};
 use crate::siblings;
+
+/// Usual types in which no browser runs a script. Their responses are spared a header.
+const HARMLESS_TYPES: [&str; 4] = ["", "application/json", "application/octet-stream", "text/plain"];
+
+/// Keeps a browser from running the scripts in a value, such as an HTML page or an SVG picture. They would have the origin of
+/// the console, and could use the token of an operator who opens them.
+pub(crate) fn confine(headers: &mut HeaderMap, sibling: &Sibling) {
+    if !HARMLESS_TYPES.iter().any(|harmless| sibling.metadata.content_type == harmless) {
+        headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    }
+}
 
 /// Adds everything that was stored with the value, and its times.
 pub(crate) fn describe(headers: &mut HeaderMap, sibling: &Sibling) {

@@ -142,8 +142,9 @@ impl Http {
 
     async fn route(&self, mut request: Request<RequestBody>, id: &str, timing: &mut RequestTiming) -> Response<Body> {
         tracing::trace!(target: "rondo::step", "route {} {}", request.method(), request.uri());
-        let checked =
-            check_host(request.headers(), request.version()).and_then(|()| check_expectation(request.headers()));
+        let checked = check_host(request.headers(), request.version())
+            .and_then(|()| check_expectation(request.headers()))
+            .and_then(|()| cross_origin::check_post(&self.state.shared.cors_origins, &request));
         match checked.and_then(|()| access::check(&self.state, &request)) {
             Err(problem) => return problem.respond(id).map(Either::Left),
             Ok(None) => {}

@@ -28,6 +28,7 @@ pub struct SharedHttpState {
     pub(crate) counters: Arc<HttpCounters>,
     admission: Admission,
     pub(crate) cross_origin: Option<CorsLayer>,
+    pub(crate) cors_origins: Vec<String>,
     /// Whether `/metrics` needs no access token.
     pub(crate) public_metrics: bool,
     pub(crate) slow: SlowLog,
@@ -59,6 +60,7 @@ impl SharedHttpState {
             counters,
             admission,
             cross_origin,
+            cors_origins: settings.cors_origins.clone(),
             public_metrics,
             slow,
             log,

@@ -14,7 +14,7 @@ use rondo_storage::store::Ttl;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::admin::command::{BODY_BYTES_MAX, check_origin, parse};
+use crate::admin::command::{BODY_BYTES_MAX, parse};
 use crate::audit;
 use crate::body::{self, BodyLimits};
 use crate::buckets::{check_type, failed};
@@ -57,7 +57,6 @@ pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request
     Query::parse(request.uri().query(), &SupportedParams::NONE)?;
     state.view()?;
     let (parts, mut incoming) = request.into_parts();
-    check_origin(&parts.headers)?;
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
     let sent = body::collect_small(&mut incoming, limits).await?;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use axum::extract::Request;
-use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::DeserializeOwned;
 
@@ -37,7 +36,6 @@ impl<B: DeserializeOwned> Command<B> {
     pub(super) async fn read(state: &HttpState, request: Request, allowed: &str) -> Result<Self, Problem> {
         let is_plan = Query::parse(request.uri().query(), &PARAMS)?.get("plan").is_some();
         let (parts, mut incoming) = request.into_parts();
-        check_origin(&parts.headers)?;
         check_type(&parts.headers)?;
         let by = sender(&parts.headers, parts.extensions.get::<Arc<AuditedRequest>>().map(|audited| &**audited))?;
         let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
@@ -46,18 +44,6 @@ impl<B: DeserializeOwned> Command<B> {
         let body = parse(&sent, allowed)?;
         Ok(Self { body, is_plan, by })
     }
-}
-
-/// Refuses what the web page of another origin can send without permission. A browser asks for permission first (CORS)
-/// only if the body is JSON.
-pub(crate) fn check_origin(headers: &HeaderMap) -> Result<(), Problem> {
-    let sent = headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
-    if !headers.contains_key(ORIGIN) || sent.to_ascii_lowercase().starts_with(b"application/json") {
-        return Ok(());
-    }
-    let detail = "a web page must send this request with Content-Type: application/json";
-    let problem = Problem::new(Kind::MediaType, detail).naming("Content-Type", &String::from_utf8_lossy(sent));
-    Err(problem.allowing("application/json"))
 }
 
 /// Parses an object. An empty body is an empty object.
@@ -106,18 +92,6 @@ mod tests {
     use super::super::tests::shown;
     use super::*;
     use crate::audit::tests::audited;
-
-    #[test]
-    fn a_web_page_needs_permission() {
-        let mut headers = HeaderMap::new();
-        assert!(check_origin(&headers).is_ok(), "curl sends no Origin");
-        headers.insert(ORIGIN, HeaderValue::from_static("http://evil.example"));
-        assert_eq!(check_origin(&headers).unwrap_err().kind(), Kind::MediaType);
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
-        assert_eq!(check_origin(&headers).unwrap_err().kind(), Kind::MediaType);
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("Application/JSON; charset=utf-8"));
-        assert!(check_origin(&headers).is_ok(), "a browser asked for permission first");
-    }
 
     #[test]
     fn the_sender_names_itself_or_is_an_address() {
