@@ -105,6 +105,25 @@ fn a_drained_member_sends_its_clients_away_and_still_serves() {
 }
 
 #[test]
+fn the_plan_of_a_drain_knows_other_drained_members_and_small_buckets() {
+    let cluster = Cluster::start(3);
+    cluster.settled(&[0, 1, 2], "healthy");
+    let lost_without_n3 = || {
+        let plan = post(&cluster[0], "/v1/admin/drain?plan=true", &json!({"node": "n3"})).expect(200).json();
+        plan["if_stopped"]["below_quorum"].as_u64().unwrap()
+    };
+    let drain_n2 = |undo: bool, lost: u64| {
+        post(&cluster[0], "/v1/admin/drain", &json!({"node": "n2", "undo": undo})).expect(202);
+        eventually(SOON, "another plan", || holds(lost_without_n3() == lost, || format!("not {lost}")));
+    };
+    assert_eq!(lost_without_n3(), 0);
+    drain_n2(false, 256);
+    drain_n2(true, 0);
+    request("PUT", &cluster[0].url("/v1/buckets/cache")).body(r#"{"n":1}"#).send().expect(200);
+    assert!((1..256).contains(&lost_without_n3()));
+}
+
+#[test]
 fn a_backup_that_a_node_writes_can_be_restored() {
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("mount").join("backups").display().to_string();

@@ -120,7 +120,8 @@ pub struct Drained {
     pub drained: bool,
     /// Names of the other members that take clients.
     pub others_ready: Vec<String>,
-    /// How many owners the partitions would have if the member were stopped now.
+    /// How many owners the partitions would have if this member and other drained ones were stopped now, in the
+    /// bucket that would suffer most.
     pub if_stopped: Partitions,
 }
 

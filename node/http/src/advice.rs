@@ -66,7 +66,11 @@ fn problems(cluster: &Cluster, own: &OwnTroubles) -> Vec<Advice> {
         add(format!("{name} does not resolve: {why}"), "Look at the name server".into());
     }
     for delay in &cluster.reaping_delays {
-        add(format!("deleted objects stay on disk: {delay}"), "They go once it answers, or is removed".into());
+        let remedy = match delay.ends_with("does not answer") || delay.ends_with("was down") {
+            true => "They go once that member answers, or is removed",
+            false => "This usually ends by itself within minutes",
+        };
+        add(format!("deleted objects stay on disk: {delay}"), remedy.into());
     }
     found
 }

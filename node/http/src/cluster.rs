@@ -1,5 +1,6 @@
 //! `/v1/cluster`: the members, and how many owners the partitions have.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -84,9 +85,13 @@ pub(crate) fn summary(service: &Service, view: &View) -> (Vec<Member>, Partition
     (members(&service.members(), view, is_failing), partitions(view, service.default_bucket().n, is_failing))
 }
 
-/// How many owners the partitions would have without one member.
-pub(crate) fn partitions_without(service: &Service, view: &View, absent: NodeId) -> Partitions {
-    partitions(view, service.default_bucket().n, |node| node == absent || service.is_failing(node))
+/// How many owners the partitions would have without these members, in the bucket that would suffer most.
+pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeId]) -> Partitions {
+    let counted = |n| partitions(view, n, |node| absent.contains(&node) || service.is_failing(node));
+    let others: BTreeSet<_> = service.buckets().iter().map(|(_, bucket)| bucket.n).collect();
+    let worse =
+        |worst: Partitions, other: Partitions| if other.below_quorum > worst.below_quorum { other } else { worst };
+    others.into_iter().map(counted).fold(counted(service.default_bucket().n), worse)
 }
 
 /// What deleted and expired objects have to wait for, by member.

@@ -46,10 +46,16 @@ pub(crate) async fn drain(State(state): State<Arc<HttpState>>, request: Request)
     if !is_plan && !service.set_drained(&view, Drain { node: member.id.0, is_drained: drained, by }).await {
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} does not answer, or runs an earlier release")));
     }
-    let if_stopped = cluster::partitions_without(service, &view, member.id);
+    // The others were drained to be stopped too.
+    let stopped = view.topology().members().iter().filter(|one| one.id == member.id || is_drained(&nodes, &one.name));
+    let if_stopped = cluster::partitions_without(service, &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
     let mut response = json(&Drained { node: name.clone(), drained, others_ready, if_stopped });
     *response.status_mut() = if is_plan { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok(response)
+}
+
+fn is_drained(nodes: &Nodes, name: &str) -> bool {
+    nodes.nodes.iter().any(|node| node.name == name && node.report.as_ref().is_some_and(|report| report.drained))
 }
 
 /// Names of the members that take clients, without the one with this name.
