@@ -7,7 +7,7 @@ import tempfile
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
-IMAGES = "docs/images"
+IMAGES = os.environ.get("CONSOLE_IMAGES", "docs/images")
 WIDE, NARROW = {"width": 1280, "height": 900}, {"width": 375, "height": 720}
 NOTE_SHIFTS = """
 new PerformanceObserver((list) => {

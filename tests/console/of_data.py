@@ -1,6 +1,7 @@
 """Buckets, keys, values and siblings."""
 
 import base64
+from datetime import datetime
 
 from playwright.sync_api import expect
 
@@ -116,6 +117,32 @@ def writing(tab, cluster):
     assert (stored("files/upload").body, stored("files/upload").headers["Content-Type"]) == (PNG, "image/png")
 
 
+def editing(tab, cluster):
+    """An edit changes only what was typed, also in a browser whose clock is a day ahead."""
+    stored = lambda: cluster.send("GET", "/v1/kv/files/table")
+    cluster.put("files/table", "a,b\r\n1,2\r\n", "text/csv", Rondo_Ttl="1h", Rondo_Meta_From="Orl\xe9ans")
+    expiry = lambda: datetime.fromisoformat(stored().headers["Rondo-Expires"][:19])
+    before = expiry()
+    tab.page.add_init_script("{ const now = Date.now; Date.now = () => now() + 86_400_000; }")
+    tab.visit("data?bucket=files&key=table")
+    tab.click("Edit")
+    tab.field("Value").fill("a,b\n1,3\n")
+    tab.confirm("Store")
+    assert (stored().body, stored().headers["Rondo-Meta-From"]) == (b"a,b\r\n1,3\r\n", "Orl\xe9ans"), stored().body
+    assert abs((expiry() - before).total_seconds()) < 30, (before, expiry())
+
+
+def hostile_pages(tab, cluster):
+    """A stored page runs no script with the origin of the console."""
+    cluster.put("files/evil", "<title>quiet</title><script>document.title = 'ran'</script>", "text/html")
+    with tab.expecting("sandboxed", "status of 404"):
+        tab.page.goto(f"{tab.url}/v1/kv/files/evil")
+        title = tab.page.title()
+        # Timers do not run in that page either, and the end of this block needs one.
+        tab.visit("data")
+    assert title == "quiet"
+
+
 def siblings(tab, cluster):
     tab.visit("data?bucket=fruit&key=plum")
     tab.page.locator(".sibling", has_text="three").get_by_role("button", name="Keep this one").click()
@@ -161,6 +188,10 @@ def merges(tab, _):
         merge = "async ([texts, base, isJson]) => (await import('./merge.js')).merge(texts, base ?? undefined, isJson)"
         merged = tab.page.evaluate(merge, [texts, base, is_json])
         assert merged == expected, (texts, merged)
+
+    assert not tab.page.evaluate("async () => (await import('./merge.js')).hasConflict('Heading\\n=======')")
+    held = tab.page.evaluate("async () => (await import('./versions.js')).readReplicas('fruit', 'exact')")
+    assert "12345678901234567890" in held["replicas"][0]["copy"]["versions"][0]["text"], held
 
     # A replica that is behind knows the ancestor too. One that has a concurrent version does not.
     find = "async (given) => (await import('./versions.js')).ancestor('b', 'k', ...given)?.text"

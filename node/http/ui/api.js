@@ -2,6 +2,7 @@
 
 import { openDialog } from "./dialog.js";
 import { el, field } from "./dom.js";
+import { noteTime } from "./format.js";
 
 const TOKEN = "rondo-token";
 /** Longer than any time limit of the node for the requests of the console. */
@@ -27,6 +28,7 @@ export async function ask(path, { method = "GET", headers = {}, body } = {}) {
     const response = await fetch(path, options).catch(() => {
       throw new Problem(0, { detail: "This node does not answer" });
     });
+    noteTime(response.headers.get("Date"));
     if (response.ok) return response;
     const problem = new Problem(response.status, await response.json().catch(() => ({})));
     if (response.status !== 401) throw problem;

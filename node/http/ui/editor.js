@@ -10,23 +10,32 @@ import { headersOf, write } from "./versions.js";
 
 const NEW_VERSION = { content_type: "text/plain", text: "" };
 
+/** The line end that most lines of a text have. An edited text gets it everywhere. */
+function lineEndOf(text) {
+  const count = (end) => text.split(end).length - 1;
+  return 2 * count("\r\n") > count("\n") ? "\r\n" : "\n";
+}
+
 /** The controls for a value, and a function that returns the body and the headers of what they have. */
 function valueControls(version, text = version.text) {
   const value = el("textarea", { rows: 12, spellcheck: "false", disabled: text === undefined });
   value.value = text ?? "";
   const initial = value.value;
+  const lineEnd = lineEndOf(version.text ?? "");
   const type = el("input", { value: version.content_type, required: true });
   const lifetime = el("input", { placeholder: version.expires ? "as before" : "as the bucket says" });
   const file = el("input", { type: "file", onchange: () => (type.value = file.files[0]?.type || type.value) });
   const read = () => {
     // A text area changes line ends, so a text that was not edited is not taken from there.
-    const typed = value.value === initial ? (text ?? version.content) : value.value;
+    const typed = value.value === initial ? (text ?? version.content) : value.value.replaceAll("\n", lineEnd);
     const body = file.files[0] ?? typed;
     if (typeof body === "string" && isJsonType(type.value) && parse(body) === undefined) {
       throw new Error("This is not valid JSON. Correct it, or change the type.");
     }
-    const stored = file.files[0] ? { ...version, content_encoding: undefined } : version;
-    const headers = { ...headersOf(stored), "Content-Type": type.value };
+    const kept = { ...version, content_type: type.value };
+    if (file.files[0]) delete kept.content_encoding;
+    if (lifetime.value) delete kept.expires;
+    const headers = headersOf(kept);
     return [body, lifetime.value ? { ...headers, "Rondo-Ttl": lifetime.value.trim() } : headers];
   };
   const details = [field("Type", type), field("Lifetime", lifetime), field("Or upload a file", file)];

@@ -31,7 +31,19 @@ export function duration(seconds) {
   return `${Math.max(Math.round(seconds / length), 0)} ${unit}`;
 }
 
-export const secondsUntil = (time) => (new Date(time) - Date.now()) / 1000;
+/** The `Date` of a response has whole seconds and takes a while, so a smaller difference says nothing about the clocks. */
+const SKEW_MS_MIN = 3000;
+/** How far the clock of the node is ahead of that of the browser. */
+let skewMs = 0;
+
+/** Takes the `Date` header of a response. */
+export function noteTime(date) {
+  const difference = date ? new Date(date) - Date.now() : skewMs;
+  skewMs = Math.abs(difference) < SKEW_MS_MIN ? 0 : difference;
+}
+
+/** By the clock of the node. */
+export const secondsUntil = (time) => (new Date(time) - Date.now() - skewMs) / 1000;
 
 export const ago = (time) => `${duration(-secondsUntil(time))} ago`;
 

@@ -1,6 +1,6 @@
 // One key: its value or its siblings, and the copy of each replica.
 
-import { ask, get, keyPath } from "./api.js";
+import { ask, keyPath } from "./api.js";
 import { attempt, openDialog, tell } from "./dialog.js";
 import { badge, button, card, el, empty, field } from "./dom.js";
 import { editValue, mergeSiblings } from "./editor.js";
@@ -8,12 +8,12 @@ import { ago, bytes, duration, secondsUntil } from "./format.js";
 import { address } from "./page.js";
 import { replicasCard } from "./replicas.js";
 import { valueView } from "./value.js";
-import { ancestor, headersOf, readVersions, write } from "./versions.js";
+import { ancestor, headersOf, readReplicas, readVersions, write } from "./versions.js";
 
 export async function keyPage(page, bucket, key) {
   const show = async () => {
     // The copies come first, because a read of the key repairs them.
-    const copies = await get(keyPath("replicas", bucket, key)).catch((error) => ({ replicas: [], error }));
+    const copies = await readReplicas(bucket, key).catch((error) => ({ replicas: [], error }));
     const { context, versions } = await readVersions(bucket, key);
     const object = { bucket, key, context, versions, reload: show };
     const base = versions.length > 1 && ancestor(bucket, key, versions, copies.replicas);

@@ -5,7 +5,7 @@ import { isSame, parse, print } from "./json.js";
 
 /** The largest table of a comparison by lines. Longer texts count as changed as a whole. */
 const CELLS_MAX = 4_000_000;
-const CONFLICT_MARK = /^(<{7}|={7}|>{7})( sibling \d+)?$/m;
+const CONFLICT_MARK = /^([<=]{7} sibling \d+|>{7})$/m;
 
 export const hasConflict = (text) => CONFLICT_MARK.test(text);
 

@@ -2,6 +2,7 @@
 
 import { ask, get, keyPath } from "./api.js";
 import { secondsUntil } from "./format.js";
+import { parse, print } from "./json.js";
 
 /** The number of keys whose last version is remembered, and the longest text that is. */
 const REMEMBERED_MAX = 50;
@@ -26,15 +27,33 @@ export async function readVersions(bucket, key) {
   return { context, versions };
 }
 
+/** The list has lost large numbers and white space of a JSON value, and the bytes of metadata that are not UTF-8. */
 async function withContent(path, version) {
-  if ("base64" in version)
-    return { ...version, content: Uint8Array.from(atob(version.base64), (c) => c.charCodeAt(0)) };
-  if ("text" in version) return { ...version, content: new TextEncoder().encode(version.text) };
-  // Parsing the list has rounded large numbers in a JSON value, and lost its white space.
-  const content = new Uint8Array(
-    await (await ask(`${path}?sibling=${encodeURIComponent(version.etag)}`)).arrayBuffer(),
+  const method = "value" in version ? "GET" : "HEAD";
+  const response = await ask(`${path}?sibling=${encodeURIComponent(version.etag)}`, { method });
+  const metaHeaders = [...response.headers].filter(([name]) => name.startsWith("rondo-meta-"));
+  const content = await contentOf(version, response);
+  const text = "base64" in version ? undefined : new TextDecoder("utf-8", { ignoreBOM: true }).decode(content);
+  return { ...version, metaHeaders, content, text };
+}
+
+/** Prefers what the list has, because a browser decompresses the response. */
+async function contentOf(version, response) {
+  if ("value" in version) return new Uint8Array(await response.arrayBuffer());
+  if ("text" in version) return new TextEncoder().encode(version.text);
+  return Uint8Array.from(atob(version.base64), (c) => c.charCodeAt(0));
+}
+
+/** Returns what each replica holds of a key. JSON values are in `text`, with their numbers as they were written. */
+export async function readReplicas(bucket, key) {
+  const text = await (await ask(keyPath("replicas", bucket, key))).text();
+  const [answer, exact] = [JSON.parse(text), parse(text)?.get('"replicas"')];
+  answer.replicas.forEach(({ copy }, replica) =>
+    copy?.versions?.forEach((version, at) => {
+      if ("value" in version) version.text = print(exact?.[replica].get('"copy"').get('"versions"')[at].get('"value"'));
+    }),
   );
-  return { ...version, content, text: new TextDecoder("utf-8", { ignoreBOM: true }).decode(content) };
+  return answer;
 }
 
 function remember(path, { etag, text }) {
@@ -54,19 +73,19 @@ export function ancestor(bucket, key, versions, replicas) {
   for (const { node, copy } of replicas) {
     const [old, ...others] = copy?.versions ?? [];
     const isEarlier = old && !others.length && isReplaced(old) && old.modified <= versions[0].modified;
-    const text = isEarlier ? (old.text ?? JSON.stringify(old.value)) : undefined;
-    if (text !== undefined) return { text, source: `${node} still has` };
+    if (isEarlier && old.text !== undefined) return { text: old.text, source: `${node} still has` };
   }
 }
 
 /** The headers that store a version again as it is. */
-export function headersOf({ content_type: type, content_encoding: encoding, metadata = {}, expires }) {
-  const asBytes = (text) => String.fromCharCode(...new TextEncoder().encode(text));
+export function headersOf({ content_type: type, content_encoding: encoding, metaHeaders = [], expires }) {
+  const seconds = expires && Math.round(secondsUntil(expires));
+  if (expires && seconds < 1) throw new Error("This value has expired meanwhile. Edit it, and give it a new lifetime.");
   return {
     "Content-Type": type,
     ...(encoding && { "Content-Encoding": encoding }),
-    ...(expires && { "Rondo-Ttl": String(Math.max(1, Math.round(secondsUntil(expires)))) }),
-    ...Object.fromEntries(Object.entries(metadata).map(([name, value]) => [`Rondo-Meta-${name}`, asBytes(value)])),
+    ...(expires && { "Rondo-Ttl": String(seconds) }),
+    ...Object.fromEntries(metaHeaders),
   };
 }
 
