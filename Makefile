@@ -114,7 +114,8 @@ upgrade: ## tests a rolling upgrade from another release (FROM=v0.1.0)
 		--ignored --nocapture
 
 idle-connections: ## tests 10,000 idle connections: their cost, and that new clients still connect
-	RONDO_IDLE_CONNECTIONS=10000 cargo test --release -p rondo-tests --test idle_connections -- --nocapture
+	RONDO_IDLE_CONNECTIONS=10000 cargo test --release -p rondo-tests --test idle_connections -- \
+		--nocapture --test-threads=1
 
 # The compiler of a fuzzer is a nightly one. New inputs stay outside of the repository.
 FUZZ_RUN = cargo +nightly fuzz run --fuzz-dir tests/fuzz --sanitizer none --target-dir target/fuzz
