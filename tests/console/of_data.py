@@ -149,6 +149,14 @@ def siblings(tab, cluster):
     expect(tab.page.locator(".value-view")).to_have_text(["three"])
     assert cluster.send("GET", "/v1/kv/fruit/plum").body == b"three"
 
+    conflict(cluster, "brief/note", cluster.put("brief/note", "one"), "two", "three")
+    cluster.send("PUT", "/v1/buckets/brief", b'{"ttl":"3h"}')
+    tab.visit("data?bucket=brief&key=note")
+    tab.page.get_by_role("button", name="Keep this one").first.click()
+    tab.shows("will let it expire in 3 h")
+    tab.confirm("Keep")
+    assert cluster.send("GET", "/v1/kv/brief/note").headers["Rondo-Expires"]
+
     # This tab has never seen the ancestor.
     conflict(cluster, "fruit/list", cluster.put("fruit/list", "figs"), "figs\npears", "figs\nlimes")
     tab.visit("data?bucket=fruit&key=list")

@@ -90,6 +90,8 @@ def failure(tab, cluster):
     expect(row(tab, "n5")).not_to_contain_text("leaving")
 
     tab.click("Replace n2")
+    tab.shows("lost for good")
+    expect(tab.page.get_by_role("button", name="Confirm")).to_be_disabled()
     tab.choose("New member", "n5")
     tab.confirm("Confirm")
     disappears(tab, "n2")

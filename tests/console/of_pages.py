@@ -72,8 +72,10 @@ def tradeoffs(tab, cluster):
     slide("W", 3)
     slide("N", 2)
     expect(tab.page.locator(".waits li")).to_have_count(4)
+    cluster.send("PUT", "/v1/buckets/tuned", b'{"quorum":"sloppy"}')
     tab.click("Use for a bucket")
     tab.field("Bucket").fill("tuned")
+    tab.shows("Its quorums are sloppy")
     tab.confirm("Apply")
     assert {"n": 2, "r": 1, "w": 2}.items() <= cluster.get("/v1/buckets/tuned").items()
     cluster.send("DELETE", "/v1/buckets/tuned")
@@ -98,6 +100,10 @@ def properties(tab, cluster):
     changed = {"w": "all", "ttl": 3600, "quorum": "sloppy", "limits": {"requests_per_second": 500}}
     assert cluster.get("/v1/buckets/ledger") == defaults | changed
     tab.check_access("properties")
+    tab.field("Requests per second").fill("")
+    tab.field("Bytes per second").fill("9000")
+    tab.click("Save")
+    eventually("other limits", lambda: cluster.get("/v1/buckets/ledger")["limits"] == {"bytes_per_second": 9000})
     tab.click("Restore the defaults")
     tab.confirm("Restore")
     assert cluster.get("/v1/buckets/ledger") == defaults

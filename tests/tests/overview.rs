@@ -105,7 +105,7 @@ fn a_drained_member_sends_its_clients_away_and_still_serves() {
 }
 
 #[test]
-fn the_plan_of_a_drain_knows_other_drained_members_and_small_buckets() {
+fn the_plan_of_a_drain_knows_other_drained_members_and_what_buckets_need() {
     let cluster = Cluster::start(3);
     cluster.settled(&[0, 1, 2], "healthy");
     let lost_without_n3 = || {
@@ -121,6 +121,8 @@ fn the_plan_of_a_drain_knows_other_drained_members_and_small_buckets() {
     drain_n2(true, 0);
     request("PUT", &cluster[0].url("/v1/buckets/cache")).body(r#"{"n":1}"#).send().expect(200);
     assert!((1..256).contains(&lost_without_n3()));
+    request("PUT", &cluster[0].url("/v1/buckets/ledger")).body(r#"{"w":"all"}"#).send().expect(200);
+    assert_eq!(lost_without_n3(), 256);
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub(crate) fn add_advice(cluster: &mut Cluster, own: &OwnTroubles) {
         "unavailable" => "Requests for some keys fail.",
         "healthy" if is_fine => "Everything is all right.",
         "healthy" => "Every request works, and every key has all its owners. But:",
-        _ => "Every request works, but some keys lack an owner.",
+        _ => "Some keys lack an owner. Requests with the default N, R and W work.",
     };
     cluster.verdict = verdict.into();
 }

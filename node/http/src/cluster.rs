@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use rondo_api::{Cluster, Disk, Member, Partitions};
-use rondo_coordinator::Bucket;
+use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_gossip::NodeInfo;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, TopologyMember, View};
@@ -85,13 +85,27 @@ pub(crate) fn summary(service: &Service, view: &View) -> (Vec<Member>, Partition
     (members(&service.members(), view, is_failing), partitions(view, service.default_bucket().n, is_failing))
 }
 
-/// How many owners the partitions would have without these members, in the bucket that would suffer most.
+/// How many owners the partitions would have without these members, in the bucket that would suffer most. Its quorum is
+/// what its R and W need.
 pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeId]) -> Partitions {
-    let counted = |n| partitions(view, n, |node| absent.contains(&node) || service.is_failing(node));
-    let others: BTreeSet<_> = service.buckets().iter().map(|(_, bucket)| bucket.n).collect();
+    let is_absent = |node| absent.contains(&node) || service.is_failing(node);
+    let counted = |(n, needed)| partitions_needing(view, n, is_absent, |owners| owners.min(needed));
+    let others: BTreeSet<_> = service.buckets().iter().map(|(_, bucket)| owners_needed(bucket)).collect();
     let worse =
         |worst: Partitions, other: Partitions| if other.below_quorum > worst.below_quorum { other } else { worst };
-    others.into_iter().map(counted).fold(counted(service.default_bucket().n), worse)
+    others.into_iter().map(counted).fold(counted(owners_needed(&service.default_bucket())), worse)
+}
+
+/// The N of a bucket, and how many of these owners its reads and writes need. Levels that depend on zones count as a
+/// majority.
+fn owners_needed(bucket: &Bucket) -> (ReplicationFactor, usize) {
+    let needed = |level| match level {
+        ConsistencyLevel::Count(count) => count,
+        ConsistencyLevel::One => 1,
+        ConsistencyLevel::All => bucket.n.get(),
+        _ => bucket.n.get() / 2 + 1,
+    };
+    (bucket.n, needed(bucket.r).max(needed(bucket.w)).into())
 }
 
 /// What deleted and expired objects have to wait for, by member.
@@ -127,6 +141,16 @@ fn present(view: &View, node: NodeId) -> Option<&TopologyMember> {
 /// lost, or if it fails this node's requests at the moment. In a cluster with fewer members than N, requests need a
 /// majority of the owners that there are.
 fn partitions(view: &View, n: ReplicationFactor, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
+    partitions_needing(view, n, is_failing, |owners| owners / 2 + 1)
+}
+
+/// `quorum` returns how many of a number of owners are needed.
+fn partitions_needing(
+    view: &View,
+    n: ReplicationFactor,
+    is_failing: impl Fn(NodeId) -> bool,
+    quorum: impl Fn(usize) -> usize,
+) -> Partitions {
     let is_there = |owner: &&NodeId| {
         view.liveness(**owner) != Liveness::Down && !is_failing(**owner) && present(view, **owner).is_some()
     };
@@ -137,7 +161,7 @@ fn partitions(view: &View, n: ReplicationFactor, is_failing: impl Fn(NodeId) -> 
         counted.total += 1;
         match there {
             _ if there == usize::from(n.get()) => counted.all_owners += 1,
-            _ if there > owners.len() / 2 => counted.quorum += 1,
+            _ if there >= quorum(owners.len()) => counted.quorum += 1,
             _ => counted.below_quorum += 1,
         }
     }

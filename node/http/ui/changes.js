@@ -6,9 +6,12 @@ import { button, el, field, select, table } from "./dom.js";
 import { bytes, count, duration, some } from "./format.js";
 import { nameTag } from "./members.js";
 
+const LOSS =
+  "What only this member has is lost for good: its keys in buckets with N=1, and writes that no other owner has got.";
+
 /**
- * Each change has its `route`, a `text` about it, and perhaps an `input` with its label. `body` makes the request from
- * the name of the member and the value of the input.
+ * Each change has its `route`, a `text` about it, perhaps a `warning`, and an `input` with its label. `body` makes the
+ * request from the name of the member and the value of the input.
  */
 const CHANGES = {
   Drain: {
@@ -40,14 +43,16 @@ const CHANGES = {
       "An empty node that you start with the same name replaces it without this step.",
     input: (old, members) => {
       const others = members.filter(({ name, state }) => name !== old.name && state !== "down");
-      return ["New member", select(others.map(({ name }) => name))];
+      return ["New member", Object.assign(select(["", ...others.map(({ name }) => name)]), { required: true })];
     },
+    warning: LOSS,
     body: (old, name) => ({ old, new: name }),
     tone: "danger",
   },
   Remove: {
     route: "remove",
     text: "The member is given up with its data. The others restore its share from their copies.",
+    warning: LOSS,
     tone: "danger",
   },
 };
@@ -61,7 +66,7 @@ export const changeButtons = (member, state, page) =>
   );
 
 function propose(label, member, page) {
-  const { route, text, input, tone, plan = movePlan, body = (node) => ({ node }) } = CHANGES[label];
+  const { route, text, warning, input, tone, plan = movePlan, body = (node) => ({ node }) } = CHANGES[label];
   const [inputLabel, control] = input?.(member, page.state.cluster.members) ?? [];
   const request = (query) => send("POST", `/v1/admin/${route}${query}`, body(member.name, control?.value));
   const planned = el("div", { class: "plan", tabindex: 0, role: "group", "aria-label": "Plan", "aria-live": "polite" });
@@ -70,7 +75,8 @@ function propose(label, member, page) {
     tell(`${label} ${member.name}: accepted.${route === "drain" ? "" : " It begins within seconds."}`);
     page.reload("nodes");
   };
-  const content = [el("p", {}, text), control && field(inputLabel, control), el("h3", {}, "The plan"), planned];
+  const about = [el("p", {}, text), warning && el("p", { class: "bad" }, warning)];
+  const content = [about, control && field(inputLabel, control), el("h3", {}, "The plan"), planned];
   const dialog = openDialog({ title: `${label} ${member.name}`, content, action: "Confirm", tone, run });
   const confirm = dialog.querySelector(".buttons button");
 
@@ -106,7 +112,7 @@ function drainPlan({ node, others_ready: others, if_stopped: { below_quorum: los
     ? el(
         "p",
         { class: "bad" },
-        `Do not stop ${node} afterwards: ${count(lost, "partition")} would be without a quorum.`,
+        `Do not stop ${node} afterwards: ${count(lost, "partition")} of some bucket would lack a quorum.`,
       )
     : el("p", { class: "good" }, `You can stop ${node} afterwards: every partition keeps its quorum.`);
   return [el("p", {}, `No data moves. Clients go to ${some(others)}.`), stopping];

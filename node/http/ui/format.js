@@ -31,7 +31,7 @@ export function duration(seconds) {
   return `${Math.max(Math.round(seconds / length), 0)} ${unit}`;
 }
 
-/** The `Date` of a response has whole seconds and takes a while, so a smaller difference says nothing about the clocks. */
+/** The `Date` of a response has whole seconds and takes a while, so a smaller difference means nothing. */
 const SKEW_MS_MIN = 3000;
 /** How far the clock of the node is ahead of that of the browser. */
 let skewMs = 0;

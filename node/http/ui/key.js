@@ -1,6 +1,6 @@
 // One key: its value or its siblings, and the copy of each replica.
 
-import { ask, keyPath } from "./api.js";
+import { ask, get, keyPath } from "./api.js";
 import { attempt, openDialog, tell } from "./dialog.js";
 import { badge, button, card, el, empty, field } from "./dom.js";
 import { editValue, mergeSiblings } from "./editor.js";
@@ -58,13 +58,7 @@ function versionsCard(object, base) {
 }
 
 function siblingsCard(object, base) {
-  const { bucket, key, context, versions, reload } = object;
-  const keep = (version) =>
-    attempt(async () => {
-      await write(bucket, key, version.content, headersOf(version), context);
-      tell("The conflict is resolved.");
-      await reload();
-    });
+  const { versions } = object;
   const sibling = (version, index) =>
     el(
       "section",
@@ -75,7 +69,7 @@ function siblingsCard(object, base) {
         version,
         versions.filter((other) => other !== version),
       ),
-      el("div", {}, button("Keep this one", keep(version))),
+      el("div", {}, button("Keep this one", attempt(() => keep(object, version)))),
     );
   const isText = versions.every(({ text }) => text !== undefined);
   const why =
@@ -90,6 +84,19 @@ function siblingsCard(object, base) {
     el("div", { class: "title" }, el("div", {}, el("h2", {}, "A conflict"), el("p", {}, why)), isText && merge),
     el("div", { class: "side-by-side" }, versions.map(sibling)),
   );
+}
+
+/** Writes a sibling again. One without a lifetime would get that of its bucket, so the user is asked first. */
+async function keep({ bucket, key, context, reload }, version) {
+  const run = async () => {
+    await write(bucket, key, version.content, headersOf(version), context);
+    tell("The conflict is resolved.");
+    await reload();
+  };
+  const { ttl } = version.expires ? {} : await get(`/v1/buckets/${encodeURIComponent(bucket)}`);
+  if (!ttl) return run();
+  const content = el("p", {}, `It has no lifetime now. Its bucket will let it expire in ${duration(ttl)}.`);
+  openDialog({ title: "Keep this sibling?", content, action: "Keep", run });
 }
 
 function facts({ content_type: type, content_encoding: encoding, bytes: size, modified, expires, metadata = {} }) {

@@ -61,7 +61,7 @@ function editor(bucket, properties, show) {
   enable();
   const save = attempt(async () => {
     const changed = valuesOf(controls, (control) => !control.disabled && isChanged(control));
-    if ([...limits.values()].some(isChanged)) changed.limits = limitsOf(limits);
+    if ([...limits.values()].some(isChanged)) changed.limits = valuesOf(limits, isChanged);
     show(await send("PUT", pathOf(bucket), changed));
     tell(`The properties of ${bucket} are saved.`);
   });
@@ -99,11 +99,6 @@ function valuesOf(controls, isWanted) {
   const typed = (text) => (/^(0|[1-9]\d*|true|false)$/.test(text) ? JSON.parse(text) : text || null);
   const wanted = [...controls].filter(([, control]) => isWanted(control));
   return Object.fromEntries(wanted.map(([name, control]) => [name, typed(control.value.trim())]));
-}
-
-function limitsOf(controls) {
-  const limits = valuesOf(controls, (control) => control.value.trim());
-  return Object.keys(limits).length ? limits : null;
 }
 
 function reset(bucket, show) {

@@ -107,10 +107,10 @@ function promises({ n, r, w }) {
       overlaps,
       "A read sees every acknowledged write",
       overlaps
-        ? "R + W is more than N, so they always share a copy."
+        ? "R + W is more than N, so strict quorums always share a copy."
         : "R + W is at most N, so they can miss each other.",
     ),
-    promise(w > 1, "A write survives the loss of a disk", `It is on ${count(w, "disk")} when it is acknowledged.`),
+    promise(w > 1, "A write survives the loss of a disk", `With fsync, it is on ${count(w, "disk")} at its response.`),
     promise(w < n, "Writes go on when an owner is down", down(n - w)),
     promise(r < n, "Reads go on when an owner is down", down(n - r)),
   );
@@ -127,12 +127,31 @@ function measureButton(page, n) {
   return start;
 }
 
+/** What a bucket has now, and which promises its other properties break. */
+function effectOn(bucket) {
+  if (!bucket) return [];
+  const warnings = [
+    bucket.quorum === "sloppy" && "Its quorums are sloppy: while an owner is down, a read can miss a write.",
+    bucket.durability === "interval" && "It acknowledges writes before they are on disk.",
+  ];
+  const now = `It has N ${bucket.n}, R ${bucket.r ?? "quorum"} and W ${bucket.w ?? "quorum"} now.`;
+  const shown = warnings.filter(Boolean).map((text) => el("p", { class: "bad" }, text));
+  return [el("p", {}, `${now} Another N copies or removes its data.`), ...shown];
+}
+
 function applyToBucket({ n, r, w }) {
   const bucket = el("input", { required: true });
   const run = async () => {
     await send("PUT", `/v1/buckets/${encodeURIComponent(bucket.value)}`, { n, r, w });
     tell(`${bucket.value} now has N ${n}, R ${r} and W ${w}.`);
   };
-  const content = field("Bucket", bucket, "A request can still choose its own R and W.");
+  const effect = el("div", { class: "plan", "aria-live": "polite" });
+  bucket.addEventListener("input", async () => {
+    const name = bucket.value;
+    const read = name ? get(`/v1/buckets/${encodeURIComponent(name)}`) : Promise.resolve();
+    const shown = await read.then(effectOn, (error) => [el("p", { class: "bad" }, error.message)]);
+    if (name === bucket.value) effect.replaceChildren(...shown);
+  });
+  const content = [field("Bucket", bucket, "A request can still choose its own R and W."), effect];
   openDialog({ title: `Use N ${n}, R ${r} and W ${w}`, content, action: "Apply", run });
 }

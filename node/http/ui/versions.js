@@ -8,6 +8,8 @@ import { parse, print } from "./json.js";
 const REMEMBERED_MAX = 50;
 const REMEMBERED_CHARS_MAX = 256 * 1024;
 
+const ATTEMPTS_MAX = 5;
+
 /** The last version that this tab has seen alone, by the path of its key. */
 const lastAlone = new Map();
 
@@ -16,7 +18,18 @@ const lastAlone = new Map();
  * `content` as bytes, and its `text` if it is one.
  */
 export async function readVersions(bucket, key) {
-  const path = keyPath("kv", bucket, key);
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await readOnce(keyPath("kv", bucket, key));
+    } catch (error) {
+      // A client has replaced a version since it was listed.
+      if (error.status !== 404) throw error;
+      if (attempt === ATTEMPTS_MAX) throw new Error("This key changes faster than the console can read it.");
+    }
+  }
+}
+
+async function readOnce(path) {
   const { context, siblings } = await get(`${path}?siblings=json`).catch((error) => {
     if (error.status !== 404) throw error;
     return { siblings: [] };
@@ -30,8 +43,9 @@ export async function readVersions(bucket, key) {
 /** The list has lost large numbers and white space of a JSON value, and the bytes of metadata that are not UTF-8. */
 async function withContent(path, version) {
   const method = "value" in version ? "GET" : "HEAD";
-  const response = await ask(`${path}?sibling=${encodeURIComponent(version.etag)}`, { method });
-  const metaHeaders = [...response.headers].filter(([name]) => name.startsWith("rondo-meta-"));
+  const isWhole = !("value" in version || "metadata" in version);
+  const response = isWhole ? undefined : await ask(`${path}?sibling=${encodeURIComponent(version.etag)}`, { method });
+  const metaHeaders = [...(response?.headers ?? [])].filter(([name]) => name.startsWith("rondo-meta-"));
   const content = await contentOf(version, response);
   const text = "base64" in version ? undefined : new TextDecoder("utf-8", { ignoreBOM: true }).decode(content);
   return { ...version, metaHeaders, content, text };
