@@ -121,8 +121,10 @@ fn the_plan_of_a_drain_knows_other_drained_members_and_what_buckets_need() {
     drain_n2(true, 0);
     request("PUT", &cluster[0].url("/v1/buckets/cache")).body(r#"{"n":1}"#).send().expect(200);
     assert!((1..256).contains(&lost_without_n3()));
-    request("PUT", &cluster[0].url("/v1/buckets/ledger")).body(r#"{"w":"all"}"#).send().expect(200);
-    assert_eq!(lost_without_n3(), 256);
+    for w in ["all", "each-quorum"] {
+        request("PUT", &cluster[0].url("/v1/buckets/ledger")).body(json!({"w": w}).to_string()).send().expect(200);
+        assert_eq!(lost_without_n3(), 256, "{w}");
+    }
 }
 
 #[test]

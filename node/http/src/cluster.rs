@@ -96,14 +96,14 @@ pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeI
     others.into_iter().map(counted).fold(counted(owners_needed(&service.default_bucket())), worse)
 }
 
-/// The N of a bucket, and how many of these owners its reads and writes need. Levels that depend on zones count as a
-/// majority.
+/// The N of a bucket, and how many of these owners its reads and writes need. `each-quorum` counts as all, which
+/// it is unless a zone has three owners. `local-quorum` counts as a majority.
 fn owners_needed(bucket: &Bucket) -> (ReplicationFactor, usize) {
     let needed = |level| match level {
         ConsistencyLevel::Count(count) => count,
         ConsistencyLevel::One => 1,
-        ConsistencyLevel::All => bucket.n.get(),
-        _ => bucket.n.get() / 2 + 1,
+        ConsistencyLevel::All | ConsistencyLevel::EachQuorum => bucket.n.get(),
+        ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => bucket.n.get() / 2 + 1,
     };
     (bucket.n, needed(bucket.r).max(needed(bucket.w)).into())
 }
