@@ -223,6 +223,11 @@ impl Question {
         }
     }
 
+    /// Whether the question belongs to the transfer of a partition that changes hands.
+    pub fn is_transfer(&self) -> bool {
+        matches!(self, Self::Leaves { .. } | Self::Rows { .. } | Self::Offer(_) | Self::Keep(_))
+    }
+
     /// Whether the question moves data, so that it is throttled while clients have to wait.
     pub fn is_bulk(&self) -> bool {
         match self {

@@ -1,7 +1,8 @@
 //! The throttle of background work. It slows the work down while clients have to wait longer than usual.
 //!
 //! Dynamo's admission controller does the same (section 6.5 of the paper): it watches the latency of client requests
-//! over a trailing window, and adjusts the share of the background tasks by feedback.
+//! over a trailing window, and adjusts the share of the background tasks by feedback. Here the pause between two batches
+//! grows and shrinks in each window by the ratio of p99 to its target (`docs/decisions/0046-the-pace-of-a-join.md`).
 
 use std::time::Duration;
 
@@ -9,21 +10,33 @@ use std::time::Duration;
 const REQUESTS_MIN: u64 = 20;
 /// Maximum pause between two batches.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// With this pause the work hardly costs anything. If requests are still slow, the cause is another, such as more clients.
+const PAUSE_LONG: Duration = Duration::from_millis(500);
 /// Minimum pause. A shorter one becomes zero.
 const PAUSE_MIN: Duration = Duration::from_millis(8);
-/// The normal latency is the lowest of the recent past. It may grow by this factor in each window.
-const DRIFT: f64 = 1.05;
-/// The same while the work is slowed down. It then takes 12 minutes until twice the latency counts as normal. Otherwise
-/// the latency that the work itself causes would soon do.
-const DRIFT_THROTTLED: f64 = 1.001;
-/// Differences in latency below this are noise.
-const SLACK: Duration = Duration::from_millis(2);
+/// The pause with which a transfer begins while there are clients. At full speed it would hurt them until the feedback acts.
+const PAUSE_FIRST: Duration = Duration::from_millis(256);
+/// A transfer has ended after this many windows without a batch.
+const TRANSFER_WINDOWS: u8 = 10;
+/// The target of p99, as a multiple of the usual one. Single windows are above it, and should stay below twice the usual.
+const TARGET: f64 = 1.5;
+/// A usual p99 below this counts as this. No batch is so short that it could keep a lower target.
+const USUAL_MIN: Duration = Duration::from_millis(1);
+/// The weight of one window in the usual p99.
+const WEIGHT: f64 = 1.0 / 8.0;
+/// During a transfer the usual p99 only grows by this factor, in each window in which a long pause does not help. It doubles
+/// in 140 such windows. Otherwise the latency that the transfer causes would soon count as usual.
+const DRIFT: f64 = 1.005;
 
 /// The throttle. It needs the distribution of client latencies once in each window of about a second.
 #[derive(Clone, Debug, Default)]
 pub struct Throttle {
     counts: Vec<u64>,
-    normal: Option<Duration>,
+    /// The p99 that clients would have without background work.
+    usual: Option<Duration>,
+    has_clients: bool,
+    /// The windows until a transfer counts as ended.
+    transfer_windows: u8,
     pause: Duration,
 }
 
@@ -36,12 +49,25 @@ impl Throttle {
             false => vec![0; counts.len()],
         };
         self.counts = counts.to_vec();
-        match p99(bounds, &window) {
+        self.transfer_windows = self.transfer_windows.saturating_sub(1);
+        let p99 = p99(bounds, &window);
+        let had_clients = std::mem::replace(&mut self.has_clients, p99.is_some());
+        match p99 {
             None => self.pause /= 2,
-            Some(p99) => self.adjust(p99),
+            // The clients have met a transfer at full speed, so this window does not show what is usual for them.
+            Some(_) if !had_clients && self.transfer_windows > 0 && self.pause.is_zero() => self.pause = PAUSE_FIRST,
+            Some(p99) => self.adjust(p99.max(USUAL_MIN)),
         }
         if self.pause < PAUSE_MIN {
             self.pause = Duration::ZERO;
+        }
+    }
+
+    /// Notes that this node takes part in the transfer of a partition. Call it for each batch.
+    pub fn note_transfer(&mut self) {
+        let begins = std::mem::replace(&mut self.transfer_windows, TRANSFER_WINDOWS) == 0;
+        if begins && self.has_clients {
+            self.pause = self.pause.max(PAUSE_FIRST);
         }
     }
 
@@ -51,68 +77,44 @@ impl Throttle {
     }
 
     fn adjust(&mut self, p99: Duration) {
-        let drift = if self.pause.is_zero() { DRIFT } else { DRIFT_THROTTLED };
-        let normal = self.normal.map_or(p99, |normal| normal.mul_f64(drift).min(p99));
-        self.normal = Some(normal);
-        self.pause = match p99 > 2 * normal + SLACK {
-            true => (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
-            false => self.pause / 2,
-        };
+        let usual = self.usual.get_or_insert(p99);
+        let excess = ratio(p99, usual.mul_f64(TARGET));
+        let is_crawling = self.pause >= PAUSE_LONG;
+        *usual = usual.mul_f64(match self.transfer_windows > 0 {
+            false if self.pause.is_zero() || is_crawling => ratio(p99, *usual).powf(WEIGHT),
+            // The transfer began when requests were unusually slow.
+            true if p99 < *usual / 2 => ratio(p99, *usual).powf(WEIGHT),
+            true if is_crawling && excess > 1.0 => DRIFT,
+            _ => 1.0,
+        });
+        let pause_min = if excess > 1.0 { PAUSE_MIN } else { Duration::ZERO };
+        self.pause = self.pause.mul_f64(excess).clamp(pause_min, PAUSE_MAX);
     }
 }
 
-/// The upper bound of the class in which the slowest hundredth of the requests begins.
+/// The ratio of two latencies, from a half to two. So one window with a stall changes little.
+fn ratio(latency: Duration, to: Duration) -> f64 {
+    latency.div_duration_f64(to).clamp(0.5, 2.0)
+}
+
+/// Estimates the latency that one request in a hundred exceeds. The classes are wider than the changes that matter. Within
+/// a class, the number of slower requests is taken to fall as a power of the latency.
 fn p99(bounds: &[Duration], counts: &[u64]) -> Option<Duration> {
     let total: u64 = counts.iter().sum();
     if total < REQUESTS_MIN {
         return None;
     }
-    let mut counted = 0;
-    let class = counts.iter().position(|count| {
-        counted += count;
-        counted * 100 >= total * 99
-    })?;
-    bounds.get(class).or(bounds.last()).copied()
+    let hundredth = total as f64 / 100.0;
+    let slower_than = |class: usize| counts.iter().skip(class + 1).sum::<u64>() as f64;
+    let Some(class) = (0..bounds.len()).find(|class| slower_than(*class) <= hundredth) else {
+        return bounds.last().copied();
+    };
+    let Some(before) = class.checked_sub(1) else { return Some(bounds[class]) };
+    // The logarithm needs a number above zero.
+    let (many, few) = (slower_than(before), slower_than(class).max(hundredth / 10.0));
+    let share = (many / hundredth).ln() / (many / few).ln();
+    Some(bounds[before].mul_f64(bounds[class].div_duration_f64(bounds[before]).powf(share)))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-
-    /// Adds `count` windows of a hundred requests each, all in one class.
-    fn windows(throttle: &mut Throttle, class: usize, count: usize) {
-        let bounds = [MS, 10 * MS, 100 * MS];
-        for _ in 0..count {
-            let mut counts = if throttle.counts.is_empty() { vec![0; 4] } else { throttle.counts.clone() };
-            counts[class] += 100;
-            throttle.observe(&bounds, &counts);
-        }
-    }
-
-    #[test]
-    fn it_waits_longer_while_requests_take_longer_than_they_used_to() {
-        let mut throttle = Throttle::default();
-        windows(&mut throttle, 0, 5);
-        assert_eq!(throttle.pause(), Duration::ZERO);
-        windows(&mut throttle, 2, 3);
-        assert_eq!(throttle.pause(), PAUSE_MIN * 4);
-        windows(&mut throttle, 2, 20);
-        assert!(throttle.pause() <= PAUSE_MAX && throttle.pause() > 100 * MS);
-        windows(&mut throttle, 0, 20);
-        assert_eq!(throttle.pause(), Duration::ZERO);
-    }
-
-    #[test]
-    fn what_lasts_becomes_normal_and_few_requests_say_nothing() {
-        let mut throttle = Throttle::default();
-        windows(&mut throttle, 0, 5);
-        windows(&mut throttle, 2, 5_000);
-        assert_eq!(throttle.pause(), Duration::ZERO);
-        let mut quiet = Throttle::default();
-        quiet.observe(&[MS], &[0, 0]);
-        quiet.observe(&[MS], &[0, REQUESTS_MIN - 1]);
-        assert_eq!(quiet.pause(), Duration::ZERO);
-    }
-}
+mod tests;

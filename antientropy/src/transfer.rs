@@ -40,7 +40,7 @@ use progress::Arrived;
 pub use progress::{Obstacle, PartitionProgress, Progress};
 
 /// Maximum number of partitions that a node copies at a time.
-const COPYING_MAX: usize = 8;
+pub const COPYING_MAX: usize = 8;
 /// Maximum number of partitions that a node leaves at a time.
 const LEAVING_MAX: usize = 2;
 /// How long a partition rests after no owner could take its rows.
@@ -270,6 +270,11 @@ impl Transfers {
         let (partition, leaving, owner) = due.find_map(|(p, l)| l.owner.map(|owner| (*p, l, owner)))?;
         leaving.stage = Stage::Comparing;
         Some(Step::Run(Box::new(Exchange::leave(partition, owner, leaving.since))))
+    }
+
+    /// Whether the next topology waits for the removal of this partition's rows. That removal must not be throttled.
+    pub fn holds_up_installation(&self, partition: PartitionId) -> bool {
+        self.preparation.partitions.contains(&partition)
     }
 
     /// Notes that all rows of a partition are removed.

@@ -286,7 +286,9 @@ fn a7_a_node_does_not_become_an_owner_while_it_removes_the_partition() {
     let &(leaver, partition) = cluster.removals.iter().find(comes_back).unwrap();
     let topology = cluster.topology.clone();
     let may_install = |cluster: &mut Cluster| cluster.movers[leaver].transfers.may_install(&topology);
-    assert!(!may_install(&mut cluster));
+    let holds_up = |cluster: &Cluster| cluster.movers[leaver].transfers.holds_up_installation(partition);
+    assert!(!holds_up(&cluster), "the removal may pause for clients");
+    assert!(!may_install(&mut cluster) && holds_up(&cluster));
     while let Some(Step::Remove(other)) = cluster.movers[leaver].transfers.next(Duration::ZERO) {
         assert_ne!(other, partition, "it is being removed already");
         cluster.remove(leaver, other);

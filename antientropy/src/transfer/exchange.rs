@@ -37,7 +37,7 @@ pub enum Event {
 pub enum Action {
     /// Ask the other node, and at the same time merge rows here. [`Event::Moved`] follows when both have ended.
     Move {
-        /// The question. It waits as long as the throttles of both nodes demand.
+        /// The question. It waits for its turn if the throttle of either node demands a pause.
         question: Option<Question>,
         /// Row keys and envelopes, to be merged with interval durability
         /// ([`Store::merge_copy`](rondo_storage::store::Store::merge_copy)).

@@ -343,6 +343,7 @@ impl AntiEntropy {
 
     /// Returns the answer, and how long the other node wants this one to pause before the next batch.
     pub(super) async fn ask(&self, peer: NodeId, question: &Question) -> Option<(Answer, Duration)> {
+        self.note(question);
         let body = question.encode();
         self.totals.bytes_sent.fetch_add(body.len() as u64, Ordering::Relaxed);
         let answer = self.peers.repair(peer, &body).await?;
@@ -355,7 +356,10 @@ impl AntiEntropy {
     pub(crate) async fn answer(self: &Arc<Self>, from: NodeId, body: &[u8], mut head: Vec<u8>) -> Vec<u8> {
         self.totals.bytes_received.fetch_add(body.len() as u64, Ordering::Relaxed);
         let answer = match Question::decode(body) {
-            Some(question) => self.answer_question(from, question).await,
+            Some(question) => {
+                self.note(&question);
+                self.answer_question(from, question).await
+            }
             None => Answer::Refused,
         };
         let pause_ms = u16::try_from(self.throttle.lock().pause().as_millis()).unwrap_or(u16::MAX);
@@ -363,6 +367,17 @@ impl AntiEntropy {
         let framed = answer.encode_after(head);
         self.totals.bytes_sent.fetch_add(framed.len() as u64, Ordering::Relaxed);
         framed
+    }
+
+    fn note(&self, question: &Question) {
+        if question.is_transfer() {
+            self.note_transfer();
+        }
+    }
+
+    /// Tells the throttle that rows of a partition that changes hands are copied or removed.
+    pub(super) fn note_transfer(&self) {
+        self.throttle.lock().note_transfer();
     }
 
     /// Answers a question of another node, or of this one.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_antientropy::transfer::{Action, Event, Exchange, Progress, Step};
+use rondo_antientropy::transfer::{Action, COPYING_MAX, Event, Exchange, Progress, Step};
 use rondo_antientropy::{Question, Transfers};
 use rondo_ring::topology::Copied;
 use rondo_ring::{Epoch, NodeId, PartitionId, Topology};
@@ -36,13 +36,15 @@ pub(crate) struct TransferTable {
     work: Notify,
     /// Notified when a partition was removed.
     removed: Notify,
+    /// Held during the pause before a page.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl TransferTable {
     /// `installed`: the topology for which the leftovers of this disk were removed last.
     pub(crate) fn new(this: NodeId, installed: Epoch, store: Arc<Store>, clock: Clock) -> Self {
         let machine = Mutex::new(Transfers::new(this, installed));
-        Self { machine, store, clock, work: Notify::new(), removed: Notify::new() }
+        Self { machine, store, clock, work: Notify::new(), removed: Notify::new(), turn: Default::default() }
     }
 
     /// Waits until this node may install a topology (A7).
@@ -109,8 +111,8 @@ impl TransferDriver {
 
     async fn remove(self, partition: PartitionId) {
         loop {
-            let store = self.table.store.clone();
-            let removed = spawn_blocking(move || remove_rows(&store, partition)).await;
+            let driver = self.clone();
+            let removed = spawn_blocking(move || driver.remove_rows(partition)).await;
             match removed.expect("invariant: the store does not panic and is not cancelled") {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%error, partition = partition.0, "a partition could not be removed"),
@@ -120,6 +122,22 @@ impl TransferDriver {
         self.table.machine.lock().on_removed(partition);
         self.table.removed.notify_one();
         self.table.wake();
+    }
+
+    /// Removes the rows page by page. Waits for the disk, and pauses for the clients.
+    fn remove_rows(&self, partition: PartitionId) -> Result<(), StoreError> {
+        let mut removal = self.table.store.remove_partition(partition);
+        loop {
+            match removal.advance()? {
+                Rebuild::Finished => return Ok(()),
+                Rebuild::Waiting => std::thread::sleep(REMOVAL_PAUSE),
+                Rebuild::Advanced if self.table.machine.lock().holds_up_installation(partition) => {}
+                Rebuild::Advanced => {
+                    self.anti_entropy.note_transfer();
+                    std::thread::sleep(self.anti_entropy.pause() / COPYING_MAX as u32);
+                }
+            }
+        }
     }
 
     async fn exchange(self, mut exchange: Box<Exchange>) {
@@ -157,7 +175,7 @@ impl TransferDriver {
         let asking = async {
             let question = question?;
             if question.is_bulk() {
-                tokio::time::sleep(self.anti_entropy.pause().max(*peers_pause)).await;
+                self.take_turn(self.anti_entropy.pause().max(*peers_pause)).await;
             }
             let (answer, pause) = self.anti_entropy.ask(peer, &question).await?;
             *peers_pause = pause;
@@ -171,20 +189,18 @@ impl TransferDriver {
         Event::Moved { answer, merged }
     }
 
+    /// Waits before a page. The exchanges take turns, each for its part of the pause. If they paused side by side, their
+    /// pages would arrive at the same moment, and clients would wait for all of them.
+    async fn take_turn(&self, pause: Duration) {
+        if !pause.is_zero() {
+            let _turn = self.table.turn.lock().await;
+            tokio::time::sleep(pause / COPYING_MAX as u32).await;
+        }
+    }
+
     async fn sync(&self) -> bool {
         let (sender, synced) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.table.store.sync(done).is_ok() && matches!(synced.await, Ok(Ok(())))
-    }
-}
-
-fn remove_rows(store: &Store, partition: PartitionId) -> Result<(), StoreError> {
-    let mut removal = store.remove_partition(partition);
-    loop {
-        match removal.advance()? {
-            Rebuild::Finished => return Ok(()),
-            Rebuild::Waiting => std::thread::sleep(REMOVAL_PAUSE),
-            Rebuild::Advanced => {}
-        }
     }
 }
