@@ -18,10 +18,6 @@ const VALUE_KIB: u64 = 16;
 const NEW: (&str, u16) = ("n4", 30);
 /// Interval between two requests for the progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The steady load runs in parts of this duration, because the end of the join is not known before.
-const PART: &str = "3s";
-/// Number of parts before the join.
-const PARTS: usize = 10;
 
 /// How the fourth node has joined.
 struct Join {
@@ -40,13 +36,14 @@ struct Loaded {
     before: Vec<Figures>,
     /// The parts while data arrived at the new node.
     during: Vec<Figures>,
+    after: Vec<Figures>,
 }
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     eprintln!("copying a file");
     let (file, stream) = (copy_file(sizes)?, stream_file(sizes)?);
     let (idle, cpu_seconds) = idle(sizes)?;
-    let Loaded { join, rate, before, during } = under_load(sizes)?;
+    let Loaded { join, rate, before, during, after } = under_load(sizes)?;
     Ok(format!(
         "{} GiB on each of three nodes, values of {VALUE_KIB} KiB, in {}\n\n\
          | | GiB | seconds | MiB/s | CPU s/GiB, all nodes | whole join, s |\n|---|---|---|---|---|---|\n\
@@ -54,9 +51,10 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
          | a fourth node joins, {rate:.0} requests/s | {} | {:.0} |\n\
          | one thread copies a file | {} | – |\n\
          | one core sends a file to itself and writes it | {} | – |\n\n\
-         | {rate:.0} requests/s | p99 ms, median of parts of {PART} | highest |\n|---|---|---|\n\
+         | {rate:.0} requests/s | p99 ms, median of parts of {} | highest |\n|---|---|---|\n\
          | before the join | {} |\n\
-         | while the new node copies | {} |",
+         | while the new node copies | {} |\n\
+         | after the join | {} |",
         sizes.join_gib,
         sizes.directory.display(),
         idle.copied(Some(cpu_seconds)).cells(),
@@ -65,8 +63,10 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         join.took.as_secs_f64(),
         file.cells(),
         stream.cells(),
+        sizes.duration,
         p99(&before),
         p99(&during),
+        p99(&after),
     ))
 }
 
@@ -102,11 +102,13 @@ fn under_load(sizes: &Sizes) -> Result<Loaded> {
     preload(sizes, &endpoints, &keys)?;
     let load = format!("{keys} --mix get=80,put=20");
     let rate = (bench::rounds(sizes, &endpoints, &load)?.requests_per_second / 3.0).round();
-    let short = Sizes { duration: PART.into(), warmup: "0s".into(), directory: sizes.directory.clone(), ..*sizes };
+    // The load runs in parts, because the end of the join is not known before.
+    let short =
+        Sizes { duration: sizes.duration.clone(), warmup: "0s".into(), directory: sizes.directory.clone(), ..*sizes };
     let part = || bench::run(&short, &endpoints, &format!("{load} --rate {rate}"));
 
     eprintln!("{rate} requests/s before the join");
-    let before = (0..PARTS).map(|_| part()).collect::<Result<Vec<_>>>()?;
+    let before = (0..sizes.rounds).map(|_| part()).collect::<Result<Vec<_>>>()?;
     eprintln!("a fourth node joins");
     let (join, parts) = thread::scope(|scope| -> Result<_> {
         let joining = scope.spawn(|| add_node(sizes, &cluster));
@@ -122,9 +124,10 @@ fn under_load(sizes: &Sizes) -> Result<Loaded> {
     let during = parts.into_iter().filter(|(middle, _)| join.copying.contains(middle));
     let during: Vec<Figures> = during.map(|(_, figures)| figures).collect();
     if during.is_empty() {
-        return Err(format!("the new node copied for less than {PART}; raise BENCH_JOIN_GIB").into());
+        return Err(format!("the new node copied for less than {}; raise BENCH_JOIN_GIB", sizes.duration).into());
     }
-    Ok(Loaded { join, rate, before, during })
+    let after = (0..sizes.rounds).map(|_| part()).collect::<Result<Vec<_>>>()?;
+    Ok(Loaded { join, rate, before, during, after })
 }
 
 /// Starts a fourth node, and waits until nothing moves any more.
