@@ -24,6 +24,18 @@ use samples::Samples;
 /// Time between two events, so that samples without one show how it usually is.
 const CALM: Duration = Duration::from_secs(20);
 
+/// The events of months follow each other within minutes here, so the nodes' own cycles are shortened too. With the default
+/// sizes, memtables and levels fill for hours, and that hides a leak. And the owners need an interval without an event to
+/// agree on what they can reap.
+const SETTINGS: [(&str, u64); 6] = [
+    ("RONDO_STORAGE__MEMTABLE_BYTES", 4 << 20),
+    ("RONDO_STORAGE__TABLE_BYTES", 4 << 20),
+    ("RONDO_STORAGE__LOG_SEGMENT_BYTES", 1 << 20),
+    ("RONDO_STORAGE__LOG_BYTES_MAX", 12 << 20),
+    ("RONDO_DISK__RECENT_BYTES", 2 << 20),
+    ("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 10_000),
+];
+
 /// Something that happens to the cluster, or to the node with this number.
 type Event = fn(&mut Cluster, usize, &Clients);
 
@@ -44,7 +56,8 @@ fn nothing_grows_and_nothing_is_lost() {
     let folder = workspace().join("target/soak");
     fs::create_dir_all(&folder).unwrap();
     let mut random = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::start(3);
+    let mut cluster =
+        SETTINGS.iter().fold(Cluster::builder(3), |cluster, (name, value)| cluster.env(name, value)).start();
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.client_addr()).collect();
     let clients = Clients::start(&addresses, seed);
     let mut samples = Samples::new(folder.join(format!("{seed}.csv")));

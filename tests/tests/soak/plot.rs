@@ -4,11 +4,13 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-use crate::samples::{COLUMNS, Sample, read};
+use crate::samples::{COLUMNS, Sample, median, read};
 
 const WIDTH: f64 = 960.0;
 const ROW: f64 = 90.0;
 const LEFT: f64 = 150.0;
+/// Maximum number of points in a line. Each is the median of its samples.
+const POINTS_MAX: usize = 400;
 const EVENT_COLOURS: [(&str, &str); 5] =
     [("kill", "#d33"), ("upgrade", "#36c"), ("pause", "#e90"), ("join and leave", "#393"), ("backup", "#888")];
 
@@ -38,10 +40,11 @@ fn svg(samples: &[Sample], pieces: &[f64]) -> String {
     let mut add = |text: String| writeln!(out, "{text}").unwrap();
     for (row, (name, _)) in COLUMNS.into_iter().enumerate() {
         let (top, bottom) = (ROW * row as f64 + 10.0, ROW * (row + 1) as f64 - 5.0);
-        let highest = samples.iter().map(|sample| sample.values[row]).fold(1e-9, f64::max);
+        let parts = samples.chunks(samples.len().div_ceil(POINTS_MAX).max(1));
+        let points: Vec<_> = parts.map(|part| (part[0].minutes, median(part, row))).collect();
+        let highest = points.iter().map(|(_, value)| *value).fold(1e-9, f64::max);
         let y = |value: f64| bottom - (bottom - top) * value / highest;
-        let points: Vec<_> =
-            samples.iter().map(|sample| format!("{:.1},{:.1}", x(sample.minutes), y(sample.values[row]))).collect();
+        let points: Vec<_> = points.iter().map(|(at, value)| format!("{:.1},{:.1}", x(*at), y(*value))).collect();
         add(format!("<text x='8' y='{}'>{name}</text>", top + 14.0));
         add(format!("<text x='{}' y='{}' text-anchor='end'>{highest:.0}</text>", LEFT - 6.0, top + 8.0));
         add(format!("<text x='{}' y='{bottom}' text-anchor='end'>0</text>", LEFT - 6.0));

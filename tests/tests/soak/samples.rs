@@ -14,10 +14,10 @@ pub(super) const COLUMNS: [(&str, f64); 7] = [
     ("requests per second", f64::INFINITY),
     ("median, ms", 1.5),
     ("p99, ms", 2.0),
-    ("memory, MiB", 1.3),
+    ("memory, MiB", 1.2),
     ("open files", 1.2),
     ("threads", 1.1),
-    ("disk, MiB", 1.5),
+    ("disk, MiB", 1.2),
 ];
 /// Shorter runs have not reached their usual state.
 const CHECKED: usize = 100;
@@ -75,16 +75,18 @@ impl Samples {
         }
         let quarter = samples.len() / 4;
         for (column, (name, allowed)) in COLUMNS.into_iter().enumerate() {
-            let median = |part: &[Sample]| {
-                let mut values: Vec<f64> = part.iter().map(|sample| sample.values[column]).collect();
-                values.sort_by(f64::total_cmp);
-                values[values.len() / 2]
-            };
-            let (before, after) = (median(&samples[quarter..2 * quarter]), median(&samples[3 * quarter..]));
+            let before = median(&samples[quarter..2 * quarter], column);
+            let after = median(&samples[3 * quarter..], column);
             eprintln!("{name}: {before:.1}, later {after:.1}");
             assert!(after <= before * allowed, "{name} grew from {before:.1} to {after:.1}");
         }
     }
+}
+
+pub(super) fn median(samples: &[Sample], column: usize) -> f64 {
+    let mut values: Vec<f64> = samples.iter().map(|sample| sample.values[column]).collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
 pub(super) fn read(file: &Path) -> Vec<Sample> {
