@@ -88,7 +88,9 @@ impl Client {
                 return;
             }
             let key = format!("{name}-{number}");
-            self.expect("PUT", &key, |put| put.w(2).body(vec![b'v'; 100 + number % 2_000]), 204);
+            // Without an idempotency key, a PUT that is repeated after an unknown outcome can leave a sibling of itself.
+            let value = vec![b'v'; 100 + number % 2_000];
+            self.expect("PUT", &key, |put| put.w(2).header("Idempotency-Key", &key).body(value.clone()), 204);
             keys.push_back(key);
             let some = &keys[number * 7_919 % keys.len()];
             self.expect("GET", some, |get| get.r(2), 200);
