@@ -64,7 +64,8 @@ fn nothing_grows_and_nothing_is_lost() {
     let (began, length) = (Instant::now(), Duration::from_secs(60 * minutes));
     while began.elapsed() < length {
         let (name, event) = EVENTS[random.random_range(0..EVENTS.len())];
-        let node = random.random_range(0..3);
+        // The first node is never restarted, because a restart hides what a process leaks.
+        let node = random.random_range(1..3);
         event(&mut cluster, node, &clients);
         samples.take(&cluster, &clients, name);
         let calm = Instant::now();
