@@ -1,26 +1,26 @@
 //! The throttle of background work. It slows the work down while clients have to wait longer than usual.
 //!
 //! Dynamo's admission controller does the same (section 6.5 of the paper): it watches the latency of client requests
-//! over a trailing window, and adjusts the share of the background tasks by feedback. Here the pause between two batches
+//! over a trailing window, and adjusts the share of the background tasks by feedback. Here the pause between two pages
 //! grows and shrinks in each window by the ratio of p99 to its target (`docs/decisions/0046-the-pace-of-a-join.md`).
 
 use std::time::Duration;
 
 /// Minimum number of requests in a window. Fewer are not representative.
 const REQUESTS_MIN: u64 = 20;
-/// Maximum pause between two batches.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Maximum pause between two pages. It leaves 4 MiB/s in full pages.
+const PAUSE_MAX: Duration = Duration::from_millis(125);
 /// With this pause the work hardly costs anything. If requests are still slow, the cause is another, such as more clients.
-const PAUSE_LONG: Duration = Duration::from_millis(500);
+const PAUSE_LONG: Duration = Duration::from_millis(62);
 /// Minimum pause. A shorter one becomes zero.
-const PAUSE_MIN: Duration = Duration::from_millis(8);
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The pause with which a transfer begins while there are clients. At full speed it would hurt them until the feedback acts.
-const PAUSE_FIRST: Duration = Duration::from_millis(256);
-/// A transfer has ended after this many windows without a batch.
+const PAUSE_FIRST: Duration = Duration::from_millis(32);
+/// A transfer has ended after this many windows without a page.
 const TRANSFER_WINDOWS: u8 = 10;
 /// The target of p99, as a multiple of the usual one. Single windows are above it, and should stay below twice the usual.
 const TARGET: f64 = 1.5;
-/// A usual p99 below this counts as this. No batch is so short that it could keep a lower target.
+/// A usual p99 below this counts as this. No page is so short that it could keep a lower target.
 const USUAL_MIN: Duration = Duration::from_millis(1);
 /// The weight of one window in the usual p99.
 const WEIGHT: f64 = 1.0 / 8.0;
@@ -63,7 +63,7 @@ impl Throttle {
         }
     }
 
-    /// Notes that this node takes part in the transfer of a partition. Call it for each batch.
+    /// Notes that this node takes part in the transfer of a partition. Call it for each page.
     pub fn note_transfer(&mut self) {
         let begins = std::mem::replace(&mut self.transfer_windows, TRANSFER_WINDOWS) == 0;
         if begins && self.has_clients {
@@ -71,9 +71,14 @@ impl Throttle {
         }
     }
 
-    /// How long to wait before the next batch.
+    /// How long to wait before the next page.
     pub fn pause(&self) -> Duration {
         self.pause
+    }
+
+    /// How long to wait before a page from or to a node that asks for `peers_pause`.
+    pub fn pause_with(&self, peers_pause: Duration) -> Duration {
+        self.pause.max(peers_pause.min(PAUSE_MAX))
     }
 
     fn adjust(&mut self, p99: Duration) {

@@ -40,7 +40,7 @@ use progress::Arrived;
 pub use progress::{Obstacle, PartitionProgress, Progress};
 
 /// Maximum number of partitions that a node copies at a time.
-pub const COPYING_MAX: usize = 8;
+const COPYING_MAX: usize = 8;
 /// Maximum number of partitions that a node leaves at a time.
 const LEAVING_MAX: usize = 2;
 /// How long a partition rests after no owner could take its rows.

@@ -52,7 +52,7 @@ impl Node {
     fn transfer(&mut self, windows: usize, p99_ms: impl Fn(f64) -> f64) -> Vec<f64> {
         let window = |_| {
             self.throttle.note_transfer();
-            let speed = 0.02 / (0.02 + self.throttle.pause().as_secs_f64());
+            let speed = 0.0025 / (0.0025 + self.throttle.pause().as_secs_f64());
             self.serve(1, p99_ms(speed));
             speed
         };
@@ -139,6 +139,11 @@ fn a_latency_that_no_pause_lowers_becomes_the_usual_one() {
     // More clients arrive during a transfer. It goes on, and does not crawl until its end.
     let speeds = Node::with(2.0).transfer(1_800, |_| 10.0);
     assert!(mean(&speeds[1_500..]) > 0.5, "{}", mean(&speeds[1_500..]));
+}
+
+#[test]
+fn a_peer_cannot_stop_the_work_by_a_long_pause() {
+    assert_eq!(Throttle::default().pause_with(Duration::from_secs(60)), PAUSE_MAX);
 }
 
 #[test]

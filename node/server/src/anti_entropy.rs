@@ -14,9 +14,7 @@ use parking_lot::Mutex;
 use rondo_antientropy::answer::{Reply, reply_installed};
 use rondo_antientropy::round::{Action, Event};
 use rondo_antientropy::schedule::PeerSyncStatus as PairStanding;
-use rondo_antientropy::{
-    Answer, AntiEntropyOptions, Pair, PairState, Question, Refill, Round, RoundOutcome, Schedule, Throttle,
-};
+use rondo_antientropy::{Answer, AntiEntropyOptions, Pair, PairState, Question, Refill, Round, RoundOutcome, Schedule};
 use rondo_metrics::Metrics;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, ReplicationFactor, View};
 use rondo_storage::engine::Durability;
@@ -29,6 +27,7 @@ use crate::control::PeerControl;
 use crate::drive::Driver;
 use crate::membership::Membership;
 use crate::merge::{self, Sender};
+use crate::pace::Pace;
 use crate::time::Clock;
 
 /// How often the members and their liveness are checked.
@@ -50,7 +49,8 @@ pub(crate) struct AntiEntropy {
     clock: Clock,
     latencies: ClientLatencies,
     schedule: Mutex<Schedule>,
-    throttle: Mutex<Throttle>,
+    /// The pace of all background work on this node.
+    pub(crate) pace: Arc<Pace>,
     /// Notified when an exchange becomes due earlier than planned.
     sooner: Notify,
     totals: ExchangeTotals,
@@ -123,7 +123,7 @@ impl AntiEntropy {
             buckets,
             clock,
             latencies,
-            throttle: Mutex::default(),
+            pace: Arc::default(),
             sooner: Notify::new(),
             totals: ExchangeTotals::default(),
             moving: AtomicUsize::new(0),
@@ -153,8 +153,8 @@ impl AntiEntropy {
         });
         let exchange = self.clone();
         let unit = Some(prometheus_client::registry::Unit::Seconds);
-        let help = "Pause between two batches of anti-entropy, which protects the latency of client requests";
-        metrics.register_gauge("repair_pause", help, unit, move || exchange.throttle.lock().pause().as_secs_f64());
+        let help = "Pause between two pages of background work, which protects the latency of client requests";
+        metrics.register_gauge("repair_pause", help, unit, move || exchange.pace.pause().as_secs_f64());
     }
 
     /// Runs for as long as the process lives.
@@ -165,7 +165,7 @@ impl AntiEntropy {
             if now >= window {
                 window = now + WINDOW;
                 let (bounds, counts) = (self.latencies)();
-                self.throttle.lock().observe(&bounds, &counts);
+                self.pace.observe(&bounds, &counts);
             }
             if let Some(view) = self.membership.now().view.clone() {
                 self.begin_due(&view, now);
@@ -295,8 +295,7 @@ impl AntiEntropy {
                 Action::Ask(question) => {
                     if question.is_bulk() {
                         moving.get_or_insert_with(|| MovingGuard::begin(&self.moving));
-                        let pause = self.throttle.lock().pause().max(peers_pause);
-                        tokio::time::sleep(pause).await;
+                        self.pace.take_turn_with(peers_pause).await;
                     }
                     match self.ask(peer, &question).await {
                         Some((answer, pause)) => {
@@ -362,7 +361,7 @@ impl AntiEntropy {
             }
             None => Answer::Refused,
         };
-        let pause_ms = u16::try_from(self.throttle.lock().pause().as_millis()).unwrap_or(u16::MAX);
+        let pause_ms = u16::try_from(self.pace.pause().as_millis()).unwrap_or(u16::MAX);
         head.extend(pause_ms.to_le_bytes());
         let framed = answer.encode_after(head);
         self.totals.bytes_sent.fetch_add(framed.len() as u64, Ordering::Relaxed);
@@ -371,13 +370,8 @@ impl AntiEntropy {
 
     fn note(&self, question: &Question) {
         if question.is_transfer() {
-            self.note_transfer();
+            self.pace.note_transfer();
         }
-    }
-
-    /// Tells the throttle that rows of a partition that changes hands are copied or removed.
-    pub(super) fn note_transfer(&self) {
-        self.throttle.lock().note_transfer();
     }
 
     /// Answers a question of another node, or of this one.
@@ -432,11 +426,6 @@ impl AntiEntropy {
             tokio::spawn(async move { exchange.ask(peer, &Question::StartExchange).await });
         }
         all
-    }
-
-    /// How long background work pauses before its next step, to protect the latency of client requests.
-    pub(crate) fn pause(&self) -> Duration {
-        self.throttle.lock().pause()
     }
 
     /// The status that the API shows.

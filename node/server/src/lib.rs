@@ -26,6 +26,7 @@ pub mod memory;
 mod merge;
 mod metrics;
 mod overview;
+mod pace;
 mod pages;
 mod rate_limit;
 mod reexec;

@@ -12,19 +12,17 @@ use rondo_storage::store::{Store, WallClock};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
+use crate::pace::Pace;
 use crate::time::{Clock, SystemClock};
 
 /// Name of the record that holds the time of the last complete pass.
 const LAST_PASS: &str = "scrubbed";
 
-/// How long background work pauses before its next step, to protect client requests.
-pub(crate) type ThrottlePause = Box<dyn Fn() -> Duration + Send + Sync>;
-
 /// Checks the tables of this node. Each node has one.
 pub(crate) struct Scrubber {
     store: Arc<Store>,
     clock: Clock,
-    pause: ThrottlePause,
+    pace: Arc<Pace>,
     machine: Mutex<Scrub>,
     requested: Notify,
     /// End of the last complete pass, µs since 1970; 0: never.
@@ -47,14 +45,14 @@ pub struct ScrubStatus {
 impl Scrubber {
     /// Creates a scrubber that is idle until [`run`](Self::run) is called. A pass takes this number of days; 0: on
     /// request only.
-    pub(crate) fn new(days: u32, store: Arc<Store>, clock: Clock, pause: ThrottlePause) -> Arc<Self> {
+    pub(crate) fn new(days: u32, store: Arc<Store>, clock: Clock, pace: Arc<Pace>) -> Arc<Self> {
         // A record that cannot be read counts as missing. The next pass then ends a little later.
         let note = store.get_meta(LAST_PASS).ok().flatten();
         let last_us = note.and_then(|note| Some(u64::from_le_bytes(note[..].try_into().ok()?)));
         let since_last = last_us.map(|last| Duration::from_micros(SystemClock.now_us().saturating_sub(last)));
         let machine = Mutex::new(Scrub::new(days, since_last, clock.now()));
         let last_complete_us = last_us.unwrap_or_default().into();
-        Arc::new(Self { store, clock, pause, machine, requested: Notify::new(), last_complete_us })
+        Arc::new(Self { store, clock, pace, machine, requested: Notify::new(), last_complete_us })
     }
 
     /// Registers the metrics of the scrub.
@@ -81,7 +79,7 @@ impl Scrubber {
                 biased;
                 () = self.requested.notified() => {}
                 () = due => {
-                    tokio::time::sleep((self.pause)()).await;
+                    self.pace.take_turn().await;
                     self.step().await;
                 }
             }

@@ -187,9 +187,7 @@ impl Server {
         let reap_interval = settings.anti_entropy.reap_interval();
         let stability = StabilityDriver::new(anti_entropy.clone(), clock, reap_interval);
         stability.register_metrics(registry);
-        let pausing = anti_entropy.clone();
-        let pause = Box::new(move || pausing.pause());
-        let scrubber = Scrubber::new(settings.anti_entropy.scrub_days, store.clone(), clock, pause);
+        let scrubber = Scrubber::new(settings.anti_entropy.scrub_days, store.clone(), clock, anti_entropy.pace.clone());
         scrubber.register_metrics(registry);
         metrics::register(registry, &store, &network, &membership);
         let hedged_total = metrics::register_hedges(registry);

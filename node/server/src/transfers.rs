@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_antientropy::transfer::{Action, COPYING_MAX, Event, Exchange, Progress, Step};
+use rondo_antientropy::transfer::{Action, Event, Exchange, Progress, Step};
 use rondo_antientropy::{Question, Transfers};
 use rondo_ring::topology::Copied;
 use rondo_ring::{Epoch, NodeId, PartitionId, Topology};
@@ -36,15 +36,13 @@ pub(crate) struct TransferTable {
     work: Notify,
     /// Notified when a partition was removed.
     removed: Notify,
-    /// Held during the pause before a page.
-    turn: tokio::sync::Mutex<()>,
 }
 
 impl TransferTable {
     /// `installed`: the topology for which the leftovers of this disk were removed last.
     pub(crate) fn new(this: NodeId, installed: Epoch, store: Arc<Store>, clock: Clock) -> Self {
         let machine = Mutex::new(Transfers::new(this, installed));
-        Self { machine, store, clock, work: Notify::new(), removed: Notify::new(), turn: Default::default() }
+        Self { machine, store, clock, work: Notify::new(), removed: Notify::new() }
     }
 
     /// Waits until this node may install a topology (A7).
@@ -133,8 +131,8 @@ impl TransferDriver {
                 Rebuild::Waiting => std::thread::sleep(REMOVAL_PAUSE),
                 Rebuild::Advanced if self.table.machine.lock().holds_up_installation(partition) => {}
                 Rebuild::Advanced => {
-                    self.anti_entropy.note_transfer();
-                    std::thread::sleep(self.anti_entropy.pause() / COPYING_MAX as u32);
+                    self.anti_entropy.pace.note_transfer();
+                    std::thread::sleep(self.anti_entropy.pace.pause());
                 }
             }
         }
@@ -175,7 +173,7 @@ impl TransferDriver {
         let asking = async {
             let question = question?;
             if question.is_bulk() {
-                self.take_turn(self.anti_entropy.pause().max(*peers_pause)).await;
+                self.anti_entropy.pace.take_turn_with(*peers_pause).await;
             }
             let (answer, pause) = self.anti_entropy.ask(peer, &question).await?;
             *peers_pause = pause;
@@ -187,15 +185,6 @@ impl TransferDriver {
         };
         let (answer, merged) = tokio::join!(asking, merging);
         Event::Moved { answer, merged }
-    }
-
-    /// Waits before a page. The exchanges take turns, each for its part of the pause. If they paused side by side, their
-    /// pages would arrive at the same moment, and clients would wait for all of them.
-    async fn take_turn(&self, pause: Duration) {
-        if !pause.is_zero() {
-            let _turn = self.table.turn.lock().await;
-            tokio::time::sleep(pause / COPYING_MAX as u32).await;
-        }
     }
 
     async fn sync(&self) -> bool {

@@ -47,7 +47,7 @@ impl Backups {
         if request.source.is_none() {
             self.catch_up(&view, partition).await?;
         }
-        tokio::time::sleep(self.parts.anti_entropy.pause()).await;
+        self.parts.anti_entropy.pace.take_turn().await;
         let (store, buckets, planned) = (self.parts.store.clone(), self.parts.buckets.clone(), view.clone());
         let reading = spawn_blocking(move || {
             let page = read(&store, &buckets, &planned, partition, &request)?;
