@@ -65,7 +65,7 @@ fn nothing_grows_and_nothing_is_lost() {
     while began.elapsed() < length {
         let (name, event) = EVENTS[random.random_range(0..EVENTS.len())];
         // The first node is never restarted, because a restart hides what a process leaks.
-        let node = random.random_range(1..3);
+        let node = random.random_range(usize::from(name != "pause")..3);
         event(&mut cluster, node, &clients);
         samples.take(&cluster, &clients, name);
         let calm = Instant::now();

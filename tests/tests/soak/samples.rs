@@ -10,10 +10,11 @@ use rondo_tests::Cluster;
 use crate::clients::Clients;
 
 /// The columns after the time and the event, and how much the last quarter of a run may exceed the second one.
-pub(super) const COLUMNS: [(&str, f64); 7] = [
+pub(super) const COLUMNS: [(&str, f64); 8] = [
     ("requests per second", f64::INFINITY),
     ("median, ms", 1.5),
     ("p99, ms", 2.0),
+    ("CPU µs per request", 1.5),
     ("memory, MiB", 1.2),
     ("open files", 1.2),
     ("threads", 1.1),
@@ -33,12 +34,14 @@ pub(super) struct Samples {
     file: PathBuf,
     began: Instant,
     last: Instant,
+    /// The CPU time of the first node at the last sample. Unlike latency, it hardly depends on what else the machine does.
+    cpu_seconds: f64,
 }
 
 impl Samples {
     pub(super) fn new(file: PathBuf) -> Self {
         File::create(&file).unwrap();
-        Self { file, began: Instant::now(), last: Instant::now() }
+        Self { file, began: Instant::now(), last: Instant::now(), cpu_seconds: 0.0 }
     }
 
     pub(super) fn take(&mut self, cluster: &Cluster, clients: &Clients, event: &str) {
@@ -49,10 +52,12 @@ impl Samples {
         let nodes = &cluster.nodes()[..3];
         let sum = |of: &dyn Fn(&rondo_tests::Node) -> f64| nodes.iter().map(of).sum::<f64>();
         let mib = f64::from(1 << 20);
+        let cpu_before = std::mem::replace(&mut self.cpu_seconds, nodes[0].metric("process_cpu_seconds_total"));
         let values = [
             latencies.len() as f64 / self.last.elapsed().as_secs_f64(),
             at(0.5) * 1e3,
             at(0.99) * 1e3,
+            (self.cpu_seconds - cpu_before) * 1e6 / latencies.len().max(1) as f64,
             sum(&|node| node.resident_bytes() as f64) / mib,
             sum(&|node| node.metric("process_open_fds")),
             sum(&|node| node.threads() as f64),
