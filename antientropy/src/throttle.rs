@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Minimum number of requests in a window. Fewer are not representative.
 const REQUESTS_MIN: u64 = 20;
-/// Maximum pause between two pages. It leaves 4 MiB/s in full pages.
+/// Maximum pause between two pages. Eight full pages a second are 4 MiB/s.
 const PAUSE_MAX: Duration = Duration::from_millis(125);
 /// With this pause the work hardly costs anything. If requests are still slow, the cause is another, such as more clients.
 const PAUSE_LONG: Duration = Duration::from_millis(62);
@@ -76,9 +76,9 @@ impl Throttle {
         self.pause
     }
 
-    /// How long to wait before a page from or to a node that asks for `peers_pause`.
-    pub fn pause_with(&self, peers_pause: Duration) -> Duration {
-        self.pause.max(peers_pause.min(PAUSE_MAX))
+    /// How much longer to wait before a page from or to a node that asks for `peers_pause`.
+    pub fn pause_beyond(&self, peers_pause: Duration) -> Duration {
+        peers_pause.min(PAUSE_MAX).saturating_sub(self.pause)
     }
 
     fn adjust(&mut self, p99: Duration) {

@@ -295,7 +295,7 @@ impl AntiEntropy {
                 Action::Ask(question) => {
                     if question.is_bulk() {
                         moving.get_or_insert_with(|| MovingGuard::begin(&self.moving));
-                        self.pace.take_turn_with(peers_pause).await;
+                        self.pace.take_turn_with(peer, peers_pause).await;
                     }
                     match self.ask(peer, &question).await {
                         Some((answer, pause)) => {
@@ -340,7 +340,7 @@ impl AntiEntropy {
         Some(changed)
     }
 
-    /// Returns the answer, and how long the other node wants this one to pause before the next batch.
+    /// Returns the answer, and how long the other node wants this one to pause before the next page.
     pub(super) async fn ask(&self, peer: NodeId, question: &Question) -> Option<(Answer, Duration)> {
         self.note(question);
         let body = question.encode();

@@ -1,18 +1,26 @@
 //! The pace of background work: repairs, refills, transfers, backups and the scrub. `antientropy/src/throttle.rs` decides
 //! how long the pause between two pages is.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_antientropy::Throttle;
+use rondo_ring::NodeId;
+use tokio::time::sleep;
 
-/// Lets the pages of all background work on this node take turns. If they paused side by side, they would arrive at the
-/// same moment, and clients would wait for all of them.
+/// Held during the pause before a page.
+type Turn = tokio::sync::Mutex<()>;
+
+/// Lets the pages that this node asks for take turns. If they paused side by side, they would arrive at the same moment,
+/// and clients would wait for all of them.
 #[derive(Default)]
 pub(crate) struct Pace {
     throttle: Mutex<Throttle>,
-    /// Held during the pause before a page.
-    turn: tokio::sync::Mutex<()>,
+    turn: Turn,
+    /// The peers for which pages are waiting.
+    peers_turns: Mutex<BTreeMap<NodeId, Arc<Turn>>>,
 }
 
 impl Pace {
@@ -31,26 +39,39 @@ impl Pace {
         self.throttle.lock().pause()
     }
 
-    /// Waits before a page of this node's own rows.
+    /// Waits before a page, as long as the clients of this node need.
     pub(crate) async fn take_turn(&self) {
-        self.take_turn_with(Duration::ZERO).await;
+        if !self.pause().is_zero() {
+            let _turn = self.turn.lock().await;
+            sleep(self.pause()).await;
+        }
     }
 
-    /// Waits before a page from or to another node, as long as both nodes want.
-    pub(crate) async fn take_turn_with(&self, peers_pause: Duration) {
-        let pause = self.throttle.lock().pause_with(peers_pause);
-        if !pause.is_zero() {
-            let _turn = self.turn.lock().await;
-            tokio::time::sleep(pause).await;
+    /// Waits before a page from or to another node, as long as both nodes want. What the peer wants beyond this node's
+    /// pause delays only the pages of that peer.
+    pub(crate) async fn take_turn_with(&self, peer: NodeId, peers_pause: Duration) {
+        let peers_turn = {
+            let mut turns = self.peers_turns.lock();
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            turns.entry(peer).or_default().clone()
+        };
+        let _turn = peers_turn.lock().await;
+        let longer = self.throttle.lock().pause_beyond(peers_pause);
+        if !longer.is_zero() {
+            sleep(longer).await;
         }
+        self.take_turn().await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use tokio::time::Instant;
 
     use super::*;
+
+    const SLOW: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
 
     /// A node with clients, on which a transfer has begun.
     fn throttled() -> Pace {
@@ -63,21 +84,25 @@ mod tests {
         pace
     }
 
-    #[tokio::test]
-    async fn pages_that_are_due_together_follow_each_other_with_the_longer_pause_of_both_nodes() {
-        let (pace, began) = (throttled(), Instant::now());
-        let pause = pace.pause();
-        tokio::join!(pace.take_turn(), pace.take_turn_with(pause / 2), pace.take_turn_with(pause * 2));
-        assert!(began.elapsed() >= pause * 4, "{:?}", began.elapsed());
+    async fn waited(turn: impl Future<Output = ()>) -> Duration {
+        let began = Instant::now();
+        turn.await;
+        began.elapsed()
     }
 
-    #[tokio::test]
-    async fn a_page_without_a_pause_does_not_wait_for_a_slow_peer() {
-        let pace = Pace::default();
-        tokio::select! {
-            biased;
-            () = pace.take_turn_with(Duration::from_millis(100)) => panic!("the slow peer's page came first"),
-            () = pace.take_turn() => {}
-        }
+    #[tokio::test(start_paused = true)]
+    async fn pages_that_are_due_together_follow_each_other() {
+        let pace = throttled();
+        let (pause, with_other) = (pace.pause(), || waited(pace.take_turn_with(OTHER, Duration::ZERO)));
+        let waits = tokio::join!(biased; waited(pace.take_turn()), with_other(), with_other());
+        assert_eq!(waits, (pause, pause * 2, pause * 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_peer_gets_its_pause_and_delays_no_other_work() {
+        let pace = throttled();
+        let (pause, with_slow) = (pace.pause(), || waited(pace.take_turn_with(SLOW, pace.pause() * 3)));
+        let waits = tokio::join!(biased; with_slow(), with_slow(), waited(pace.take_turn_with(OTHER, pause)));
+        assert_eq!(waits, (pause * 3, pause * 6, pause));
     }
 }
