@@ -39,9 +39,15 @@ const SETTINGS: [(&str, u64); 6] = [
 /// Something that happens to the cluster, or to the node with this number.
 type Event = fn(&mut Cluster, usize, &Clients);
 
-/// What can happen.
-const EVENTS: [(&str, Event); 5] =
-    [("kill", kill), ("upgrade", upgrade), ("pause", pause), ("join and leave", join_and_leave), ("backup", backup)];
+/// What can happen, and the first node to which it can. Node 0 is never restarted, because a restart hides what a process
+/// leaks.
+const EVENTS: [(&str, Event, usize); 5] = [
+    ("kill", kill, 1),
+    ("upgrade", upgrade, 1),
+    ("pause", pause, 0),
+    ("join and leave", join_and_leave, 0),
+    ("backup", backup, 0),
+];
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
@@ -63,9 +69,8 @@ fn nothing_grows_and_nothing_is_lost() {
     let mut samples = Samples::new(folder.join(format!("{seed}.csv")));
     let (began, length) = (Instant::now(), Duration::from_secs(60 * minutes));
     while began.elapsed() < length {
-        let (name, event) = EVENTS[random.random_range(0..EVENTS.len())];
-        // The first node is never restarted, because a restart hides what a process leaks.
-        let node = random.random_range(usize::from(name != "pause")..3);
+        let (name, event, first) = EVENTS[random.random_range(0..EVENTS.len())];
+        let node = random.random_range(first..3);
         event(&mut cluster, node, &clients);
         samples.take(&cluster, &clients, name);
         let calm = Instant::now();
