@@ -76,9 +76,9 @@ impl Throttle {
         self.pause
     }
 
-    /// How much longer to wait before a page from or to a node that asks for `peers_pause`.
-    pub fn pause_beyond(&self, peers_pause: Duration) -> Duration {
-        peers_pause.min(PAUSE_MAX).saturating_sub(self.pause)
+    /// How long to wait before a page from or to a node that asks for `peers_pause`.
+    pub fn pause_with(&self, peers_pause: Duration) -> Duration {
+        self.pause.max(peers_pause.min(PAUSE_MAX))
     }
 
     fn adjust(&mut self, p99: Duration) {

@@ -143,7 +143,7 @@ fn a_latency_that_no_pause_lowers_becomes_the_usual_one() {
 
 #[test]
 fn a_peer_cannot_stop_the_work_by_a_long_pause() {
-    assert_eq!(Throttle::default().pause_beyond(Duration::from_secs(60)), PAUSE_MAX);
+    assert_eq!(Throttle::default().pause_with(Duration::from_secs(60)), PAUSE_MAX);
 }
 
 #[test]

@@ -295,7 +295,7 @@ impl AntiEntropy {
                 Action::Ask(question) => {
                     if question.is_bulk() {
                         moving.get_or_insert_with(|| MovingGuard::begin(&self.moving));
-                        self.pace.take_turn_with(peer, peers_pause).await;
+                        self.pace.before_page(peers_pause).await;
                     }
                     match self.ask(peer, &question).await {
                         Some((answer, pause)) => {

@@ -1,13 +1,10 @@
 //! The pace of background work: repairs, refills, transfers, backups and the scrub. `antientropy/src/throttle.rs` decides
 //! how long the pause between two pages is.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_antientropy::Throttle;
-use rondo_ring::NodeId;
 use tokio::time::sleep;
 
 /// Held during the pause before a page.
@@ -18,9 +15,9 @@ type Turn = tokio::sync::Mutex<()>;
 #[derive(Default)]
 pub(crate) struct Pace {
     throttle: Mutex<Throttle>,
-    turn: Turn,
-    /// The peers for which pages are waiting.
-    peers_turns: Mutex<BTreeMap<NodeId, Arc<Turn>>>,
+    copies: Turn,
+    /// Other work has turns of its own, or each of its pages would wait for those of all partitions that are copied.
+    others: Turn,
 }
 
 impl Pace {
@@ -39,28 +36,22 @@ impl Pace {
         self.throttle.lock().pause()
     }
 
-    /// Waits before a page, as long as the clients of this node need.
-    pub(crate) async fn take_turn(&self) {
-        if !self.pause().is_zero() {
-            let _turn = self.turn.lock().await;
-            sleep(self.pause()).await;
-        }
+    /// Waits before a page of a partition that changes hands, as long as this node and the source want.
+    pub(crate) async fn before_copy(&self, peers_pause: Duration) {
+        self.wait(&self.copies, peers_pause).await;
     }
 
-    /// Waits before a page from or to another node, as long as both nodes want. What the peer wants beyond this node's
-    /// pause delays only the pages of that peer.
-    pub(crate) async fn take_turn_with(&self, peer: NodeId, peers_pause: Duration) {
-        let peers_turn = {
-            let mut turns = self.peers_turns.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            turns.entry(peer).or_default().clone()
-        };
-        let _turn = peers_turn.lock().await;
-        let longer = self.throttle.lock().pause_beyond(peers_pause);
-        if !longer.is_zero() {
-            sleep(longer).await;
+    /// Waits before a page of other work. `peers_pause` is zero if no other node takes part.
+    pub(crate) async fn before_page(&self, peers_pause: Duration) {
+        self.wait(&self.others, peers_pause).await;
+    }
+
+    async fn wait(&self, turn: &Turn, peers_pause: Duration) {
+        let pause = || self.throttle.lock().pause_with(peers_pause);
+        if !pause().is_zero() {
+            let _turn = turn.lock().await;
+            sleep(pause()).await;
         }
-        self.take_turn().await;
     }
 }
 
@@ -69,9 +60,6 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-
-    const SLOW: NodeId = NodeId(1);
-    const OTHER: NodeId = NodeId(2);
 
     /// A node with clients, on which a transfer has begun.
     fn throttled() -> Pace {
@@ -91,18 +79,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pages_that_are_due_together_follow_each_other() {
-        let pace = throttled();
-        let (pause, with_other) = (pace.pause(), || waited(pace.take_turn_with(OTHER, Duration::ZERO)));
-        let waits = tokio::join!(biased; waited(pace.take_turn()), with_other(), with_other());
-        assert_eq!(waits, (pause, pause * 2, pause * 3));
+    async fn a_node_without_clients_copies_one_page_at_a_time_if_its_sources_have_some() {
+        let (pace, pause) = (Pace::default(), Duration::from_millis(30));
+        let copy = |peers_pause| waited(pace.before_copy(peers_pause));
+        let waits = tokio::join!(biased; copy(pause), copy(pause), copy(Duration::ZERO));
+        assert_eq!(waits, (pause, pause * 2, Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_peer_gets_its_pause_and_delays_no_other_work() {
+    async fn other_work_waits_for_the_longer_pause_of_both_nodes_and_not_for_copies() {
         let pace = throttled();
-        let (pause, with_slow) = (pace.pause(), || waited(pace.take_turn_with(SLOW, pace.pause() * 3)));
-        let waits = tokio::join!(biased; with_slow(), with_slow(), waited(pace.take_turn_with(OTHER, pause)));
-        assert_eq!(waits, (pause * 3, pause * 6, pause));
+        let (pause, copy) = (pace.pause(), || waited(pace.before_copy(Duration::ZERO)));
+        let page = |peers_pause| waited(pace.before_page(peers_pause));
+        let waits = tokio::join!(biased; copy(), copy(), page(pause / 2), page(pause * 2));
+        assert_eq!(waits, (pause, pause * 2, pause, pause * 3));
     }
 }

@@ -79,7 +79,7 @@ impl Scrubber {
                 biased;
                 () = self.requested.notified() => {}
                 () = due => {
-                    self.pace.take_turn().await;
+                    self.pace.before_page(Duration::ZERO).await;
                     self.step().await;
                 }
             }

@@ -173,7 +173,7 @@ impl TransferDriver {
         let asking = async {
             let question = question?;
             if question.is_bulk() {
-                self.anti_entropy.pace.take_turn_with(peer, *peers_pause).await;
+                self.anti_entropy.pace.before_copy(*peers_pause).await;
             }
             let (answer, pause) = self.anti_entropy.ask(peer, &question).await?;
             *peers_pause = pause;

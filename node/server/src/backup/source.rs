@@ -2,6 +2,7 @@
 //! for them. Then any write that a majority has acknowledged before is among its rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::RoundOutcome;
@@ -47,7 +48,7 @@ impl Backups {
         if request.source.is_none() {
             self.catch_up(&view, partition).await?;
         }
-        self.parts.anti_entropy.pace.take_turn().await;
+        self.parts.anti_entropy.pace.before_page(Duration::ZERO).await;
         let (store, buckets, planned) = (self.parts.store.clone(), self.parts.buckets.clone(), view.clone());
         let reading = spawn_blocking(move || {
             let page = read(&store, &buckets, &planned, partition, &request)?;
