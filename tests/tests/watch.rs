@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use rondo_tests::{Cluster, Node, eventually, holds, request, rondo};
+use rondo_tests::{Cluster, Load, Node, eventually, holds, request, rondo};
 use serde_json::{Value, json};
 
 /// Longest wait for an event on a busy machine.
@@ -30,6 +30,11 @@ struct Watcher {
 impl Watcher {
     /// Returns when every later write will be reported.
     fn start(node: &Node, path: &str, after: Option<&str>) -> Self {
+        Self::start_late(node, path, after, || {})
+    }
+
+    /// Reads no event until `before_reading` has returned.
+    fn start_late(node: &Node, path: &str, after: Option<&str>, before_reading: impl FnOnce()) -> Self {
         let client = reqwest::blocking::Client::builder().timeout(None).build().unwrap();
         let mut request = client.get(node.url(&format!("/v1/watch/{path}")));
         if let Some(after) = after {
@@ -43,6 +48,7 @@ impl Watcher {
         let mut lines = BufReader::new(response).lines();
         let begun = lines.next().unwrap().unwrap().strip_prefix("id: ").unwrap().to_owned();
         assert_eq!(lines.next().unwrap().unwrap(), ": watching");
+        before_reading();
         let (sender, events) = channel();
         std::thread::spawn(move || {
             let (mut id, mut kind) = (String::new(), String::new());
@@ -87,6 +93,12 @@ impl Watcher {
 
 fn put(node: &Node, key: &str, value: &str) {
     node.object("PUT", "b", key).body(value).send().expect(204);
+}
+
+fn put_all(node: &Node, keys: impl Iterator<Item = String>) {
+    let line = |key| json!({"op": "put", "bucket": "b", "key": key, "text": "1"}).to_string() + "\n";
+    let answer = request("POST", &node.url("/v1/batch")).body(keys.map(line).collect::<String>()).send().expect(200);
+    assert_eq!(answer.text().lines().find(|line| !line.contains("\"status\":204")), None);
 }
 
 fn names(range: std::ops::Range<u32>) -> impl Iterator<Item = String> {
@@ -172,8 +184,7 @@ fn a_client_that_was_away_gets_everything_since_its_first_line() {
     let cluster = Cluster::start(3);
     let begun = Watcher::start(&cluster[0], "b", None).begun;
     let keys = || names(0..3_000);
-    let line = |key| json!({"op": "put", "bucket": "b", "key": key, "text": "1"}).to_string() + "\n";
-    request("POST", &cluster[1].url("/v1/batch")).body(keys().map(line).collect::<String>()).send().expect(200);
+    put_all(&cluster[1], keys());
     let again = Watcher::start(&cluster[2], "b", Some(&begun));
     assert_eq!(again.begun, begun, "nothing was sent yet");
     let seen = again.until(keys());
@@ -181,6 +192,53 @@ fn a_client_that_was_away_gets_everything_since_its_first_line() {
     put(&cluster[0], "last", "");
     let seen = again.until(["last".into()]);
     assert!(seen.len() < 100, "{} events came twice", seen.len() - 1);
+}
+
+#[test]
+fn a_node_that_is_cut_off_sends_its_clients_away() {
+    let cluster = Cluster::start(3);
+    let watcher = Watcher::start(&cluster[0], "b", None);
+    cluster.nodes()[1..].iter().for_each(Node::pause);
+    assert_eq!(watcher.events.recv_timeout(3 * SOON).unwrap_err(), RecvTimeoutError::Disconnected);
+    cluster[0].get("/v1/watch/b").expect(503);
+    cluster.nodes()[1..].iter().for_each(Node::resume);
+    cluster.settled(&[0, 1, 2], "healthy");
+    put(&cluster[2], "k", "1");
+    let next = Watcher::start(&cluster[1], "b", Some(&watcher.begun)).next();
+    assert_eq!((&*next.kind, &next.data["key"]), ("put", &json!("k")));
+}
+
+#[test]
+fn clients_miss_nothing_while_a_node_joins_and_another_one_leaves() {
+    let mut cluster = Cluster::start(3);
+    let watcher = Watcher::start(&cluster[0], "b", None);
+    let load = Load::start(&[cluster[0].client_addr(), cluster[1].client_addr()], "b", 1);
+    cluster.add(&[]).wait_ready();
+    cluster.still();
+    request("POST", &cluster[0].url("/v1/admin/leave")).body(json!({"node": "n3"}).to_string()).send().expect(202);
+    assert!(cluster[2].wait_end_within(6 * SOON).success());
+    load.wait_for(20);
+    let written = load.stop().written;
+    let seen = watcher.until(written.iter().cloned());
+    assert!(seen.iter().all(|event| event.kind == "put"), "there is no gap");
+
+    // The new node's log begins later, and the log of n3 is gone. A client from before both is told, and gets the rest.
+    let resumed = Watcher::start(&cluster[0], "b", Some(&watcher.begun));
+    assert_eq!(resumed.next().kind, "gap");
+    put(&cluster[3], "last", "");
+    resumed.until(["last".into()]);
+}
+
+/// The events are more than the connection and the node's queue take.
+#[test]
+fn a_client_that_does_not_read_delays_no_write_and_misses_none() {
+    let cluster = Cluster::builder(1).env("RONDO_LIMITS__BODY_STALL_MS", 600_000).start();
+    let keys = |from| names(from..from + 2_000).map(|name| name + &"-".repeat(1_000));
+    let parts = || (0..14_000).step_by(2_000);
+    let write = || parts().for_each(|from| put_all(&cluster[0], keys(from)));
+    let watcher = Watcher::start_late(&cluster[0], "b", None, write);
+    let seen = watcher.until(parts().flat_map(keys));
+    assert!(seen.iter().all(|event| event.kind == "put"), "there is no gap");
 }
 
 #[test]

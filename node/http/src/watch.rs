@@ -114,7 +114,7 @@ impl Watcher {
                     Err(RecvError::Closed) => return Ok(()),
                 },
                 _ = comments.tick() => {
-                    if !access::may_read(&state, &self.headers, &self.bucket) {
+                    if events.is_cut_off() || !access::may_read(&state, &self.headers, &self.bucket) {
                         return Ok(());
                     }
                     self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);

@@ -52,6 +52,8 @@ const FAILED_PAUSE: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The same while no bucket is watched here. Other nodes may still use the logs.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// A member that has not answered for this long is out of reach. It answers each second, even without changes.
+const SILENT_MAX: Duration = Duration::from_secs(10);
 /// How long a bucket is watched after its last watcher has gone.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 /// Maximum difference between the clocks of two nodes that have lost the same writes, in µs.
@@ -82,8 +84,15 @@ pub(crate) struct Watches {
     watched: Mutex<HashMap<String, Arc<WatchedBucket>>>,
     /// Changes when a bucket is added.
     added: watch::Sender<()>,
-    /// When members went away, in µs since 1970. Their logs went with them.
-    departed: Mutex<BTreeMap<NodeId, u64>>,
+    roster: Mutex<Roster>,
+}
+
+/// The members when this node last looked, and those that were members before.
+#[derive(Default)]
+struct Roster {
+    members: Vec<NodeId>,
+    /// When they went away, in µs since 1970. Their logs went with them.
+    departed: BTreeMap<NodeId, u64>,
 }
 
 struct WatchedBucket {
@@ -139,8 +148,8 @@ impl Watches {
     ) -> std::io::Result<Arc<Self>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (control, own) = (Handle::current(), runtime.handle().clone());
-        let (watched, added, departed) = (Mutex::default(), watch::Sender::new(()), Mutex::default());
-        let this = Arc::new(Self { log, peers, membership, buckets, control, own, watched, added, departed });
+        let (watched, added, roster) = (Mutex::default(), watch::Sender::new(()), Mutex::default());
+        let this = Arc::new(Self { log, peers, membership, buckets, control, own, watched, added, roster });
         let running = this.clone();
         std::thread::Builder::new().name("watch".into()).spawn(move || runtime.block_on(running.run()))?;
         Ok(this)
@@ -154,10 +163,10 @@ impl Watches {
     /// Asks the members for their changes, for as long as the process lives.
     async fn run(self: Arc<Self>) {
         let mut feeds: HashMap<NodeId, AbortHandle> = HashMap::new();
-        let (mut added, mut members) = (self.added.subscribe(), Vec::new());
+        let mut added = self.added.subscribe();
         loop {
             self.log.forget_unused();
-            members = self.note_departed(members);
+            let members = self.members();
             let is_idle = {
                 let mut watched = self.watched.lock();
                 watched.retain(|_, bucket| bucket.is_used());
@@ -175,20 +184,10 @@ impl Watches {
                 feeds.entry(*node).or_insert_with(|| tokio::spawn(self.clone().follow(*node)).abort_handle());
             }
             // The sender lives as long as this.
-            let _ = timeout(if is_idle { IDLE_INTERVAL } else { CHECK_INTERVAL }, added.changed()).await;
+            let _ =
+                timeout(if is_idle && !members.is_empty() { IDLE_INTERVAL } else { CHECK_INTERVAL }, added.changed())
+                    .await;
         }
-    }
-
-    /// Compares the members with earlier ones, and returns them.
-    fn note_departed(&self, before: Vec<NodeId>) -> Vec<NodeId> {
-        let (members, now) = (self.members(), SystemClock.now_us());
-        if members.is_empty() {
-            return before;
-        }
-        let mut departed = self.departed.lock();
-        departed.retain(|node, at| *at + KEPT.as_micros() as u64 > now && !members.contains(node));
-        departed.extend(before.into_iter().filter(|node| !members.contains(node)).map(|node| (node, now)));
-        members
     }
 
     /// Asks one node for its changes.
@@ -240,10 +239,16 @@ impl Watches {
         }
     }
 
+    /// Returns the members, and notes which ones have gone since the last call.
     fn members(&self) -> Vec<NodeId> {
-        let published = self.membership.now();
-        let members = published.view.iter().flat_map(|view| view.topology().members());
-        members.map(|member| member.id).collect()
+        let Roster { members, departed } = &mut *self.roster.lock();
+        if let Some(view) = &self.membership.now().view {
+            let before = std::mem::replace(members, view.topology().members().iter().map(|member| member.id).collect());
+            let now = SystemClock.now_us();
+            departed.extend(before.into_iter().map(|node| (node, now)));
+            departed.retain(|node, at| *at + KEPT.as_micros() as u64 > now && !members.contains(node));
+        }
+        members.clone()
     }
 
     fn is_down(&self, node: NodeId) -> bool {
@@ -287,7 +292,7 @@ impl Watches {
         let _ = timeout(BEGIN_MAX, begun).await;
         let (events, id) = {
             let state = bucket.state.lock();
-            if !state.has_half() {
+            if !state.has_half(Position::notes_writes) {
                 return Err(WatchRefused::Unreachable);
             }
             (bucket.events.subscribe(), state.id)
@@ -300,6 +305,11 @@ impl Subscription {
     /// The next event.
     pub async fn next(&mut self) -> Result<Arc<WatchEvent>, RecvError> {
         self.events.recv().await
+    }
+
+    /// Whether most members are out of reach. The client then learns more at another node.
+    pub fn is_cut_off(&self) -> bool {
+        !self.bucket.state.lock().has_half(Position::is_in_reach)
     }
 
     /// The stamp up to which everything was received. `None` while events wait.
@@ -331,7 +341,7 @@ impl WatchedBucket {
             used: Instant::now(),
         };
         state.set_members(members);
-        state.id = state.lowest();
+        state.id = state.lowest(1);
         let (events, progress) = (broadcast::Sender::new(EVENTS_WAITING_MAX), watch::Sender::new(()));
         Arc::new(Self { state: Mutex::new(state), events, progress })
     }
@@ -364,7 +374,7 @@ impl WatchedBucket {
         }
         // Only now: a client that has got some of these events must get the others too.
         state.positions.insert(node, Position { upto: page.upto, since: Some(page.since), answered: Instant::now() });
-        state.id = state.lowest();
+        state.id = state.lowest(writes_min);
         self.progress.send_replace(());
     }
 
@@ -378,6 +388,14 @@ impl Position {
     /// What a node writes from now on is unread.
     fn unread() -> Self {
         Self { upto: SystemClock.now_us(), since: None, answered: Instant::now() }
+    }
+
+    fn is_in_reach(&self) -> bool {
+        self.answered.elapsed() < SILENT_MAX
+    }
+
+    fn notes_writes(&self) -> bool {
+        self.since.is_some() && self.is_in_reach()
     }
 }
 
@@ -403,15 +421,19 @@ impl WatchState {
         up().all(|position| position.since.is_some() && position.upto + log::BEGIN_US >= latest)
     }
 
-    /// Whether half of the members note the writes of the bucket.
-    fn has_half(&self) -> bool {
-        self.positions.values().filter(|position| position.since.is_some()).count() * 2 >= self.positions.len()
+    /// Whether this holds for half of the members.
+    fn has_half(&self, holds: impl Fn(&Position) -> bool) -> bool {
+        self.positions.values().filter(|position| holds(position)).count() * 2 >= self.positions.len()
     }
 
     /// The stamp up to which all logs were read. A node that has not answered for a long time does not count, because the
-    /// others have forgotten by then what it still has.
-    fn lowest(&self) -> u64 {
+    /// others have forgotten by then what it still has. But if such nodes may be the only ones with a write, the id stands
+    /// still.
+    fn lowest(&self, writes_min: usize) -> u64 {
         let read = self.positions.values().filter(|position| position.answered.elapsed() < KEPT);
+        if self.positions.len() - read.clone().count() >= writes_min {
+            return self.id;
+        }
         read.map(|position| position.upto).min().unwrap_or(self.id)
     }
 }
@@ -435,17 +457,31 @@ mod tests {
     fn an_id_covers_only_what_every_member_has_reported() {
         let (bucket, _events, begun) = watched();
         let id = || bucket.state.lock().id;
-        assert!(!bucket.state.lock().has_half());
+        assert!(!bucket.state.lock().has_half(Position::notes_writes));
         bucket.take(NodeId(1), page(begun, begun + 10), 2, 9);
         bucket.take(NodeId(2), page(begun, begun + 7), 2, 9);
         assert_eq!((id(), bucket.state.lock().has_begun(|_| false)), (begun, false));
-        assert!(bucket.state.lock().has_half());
+        assert!(bucket.state.lock().has_half(Position::notes_writes));
         assert!(bucket.state.lock().has_begun(|node| node == NodeId(3)));
         bucket.take(NodeId(3), page(begun, begun + 20), 2, 9);
         assert_eq!(id(), begun + 7);
         bucket.state.lock().set_members(&[NodeId(1), NodeId(3)]);
         bucket.take(NodeId(1), page(begun, begun + 30), 2, 9);
         assert_eq!(id(), begun + 20);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_id_passes_silent_members_only_if_another_one_has_each_write() {
+        let (bucket, _events, begun) = watched();
+        let id_after = |nodes: &[u128], upto| {
+            nodes.iter().for_each(|node| bucket.take(NodeId(*node), page(begun, upto), 2, 9));
+            bucket.state.lock().id
+        };
+        tokio::time::advance(KEPT).await;
+        assert_eq!(id_after(&[1, 2], begun + 10), begun + 10);
+        tokio::time::advance(KEPT).await;
+        assert_eq!(id_after(&[1], begun + 20), begun + 10);
+        assert_eq!(id_after(&[2], begun + 30), begun + 20);
     }
 
     #[test]

@@ -59,8 +59,9 @@ impl Watches {
         after: u64,
         parts: mpsc::Sender<Missed>,
     ) -> Result<(), SendError<Missed>> {
-        let departed = self.departed.lock().values().filter(|at| **at > after).count();
-        let mut reading = Reading::new(self.members(), departed, after);
+        let members = self.members();
+        let departed = self.roster.lock().departed.values().filter(|at| **at > after).count();
+        let mut reading = Reading::new(members, departed, after);
         let (mut keys, mut id) = (KeyStates::new(CHANGES_MAX), after);
         while !reading.unread.is_empty() {
             let mut asked = JoinSet::new();
