@@ -6,9 +6,17 @@ use std::io::Read;
 use std::time::Duration;
 
 use flate2::read::GzDecoder;
-use rondo_tests::{Cluster, eventually, holds, request, rondo};
+use rondo_tests::{Cluster, Node, eventually, holds, request, rondo};
 
 const SOON: Duration = Duration::from_secs(10);
+
+#[track_caller]
+fn slow_line(node: &Node, request_id: &str) -> String {
+    eventually(SOON, "a line about the request", || {
+        let log = node.log_text();
+        log.lines().find(|line| line.contains("slow request") && line.contains(request_id)).map(Into::into).ok_or(log)
+    })
+}
 
 #[test]
 fn a_slow_request_is_logged_with_the_node_that_was_late() {
@@ -19,16 +27,25 @@ fn a_slow_request_is_logged_with_the_node_that_was_late() {
     let late = cluster[0].object("PUT", "fruit", "pear").w(3).header("Rondo-Timeout", "800ms");
     late.header("X-Request-Id", "night-7").body("green").send().expect(504);
     cluster[2].resume();
-    let line: String = eventually(SOON, "a line about the request", || {
-        let log = cluster[0].log_text();
-        log.lines().find(|line| line.contains("slow request")).map(Into::into).ok_or(log)
-    });
-    for part in ["night-7", "put", "504", "asked n3", "n2 answered", "own disk"] {
+    let line = slow_line(&cluster[0], "night-7");
+    for part in ["put", "504", "asked n3", "n2 answered", "queued for own disk", ", own disk"] {
         assert!(line.contains(part), "{part}: {line}");
     }
     assert!(!line.contains("pear") && !line.contains("n3 answered"), "{line}");
     let quick: Vec<_> = cluster[1].log_text().lines().filter(|line| line.contains("slow")).map(String::from).collect();
     assert_eq!(quick, Vec::<String>::new());
+}
+
+#[test]
+fn a_slow_request_on_a_linearizable_bucket_has_its_steps_too() {
+    let cluster = Cluster::start(3);
+    cluster.make_linearizable("locks");
+    cluster[0].object("PUT", "locks", "door").body("mine").send().expect(204);
+    cluster.nodes()[1..].iter().for_each(Node::pause);
+    let late = cluster[0].object("PUT", "locks", "door").header("Rondo-Timeout", "800ms");
+    assert!(late.header("X-Request-Id", "night-8").body("yours").send().status >= 500);
+    let line = slow_line(&cluster[0], "night-8");
+    assert!(line.contains("asked n") && !line.contains(" answered"), "{line}");
 }
 
 #[test]

@@ -87,7 +87,7 @@ async fn fetch_object(
     };
     tracing::trace!(target: "rondo::step", "read {:?}", request.key);
     let Answered { result: read, steps } = state.service().read(request, timing.trace.clone()).await;
-    timing.steps = steps;
+    timing.add_steps(steps);
     timing.quorum = Some(asked.elapsed(state));
     timing.store = read.as_ref().ok().and_then(|read| read.store);
     read

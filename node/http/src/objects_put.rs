@@ -199,7 +199,7 @@ pub(crate) async fn attempt(
     tracing::trace!(target: "rondo::step", "write {:?}", request.key);
     let before = asked.elapsed(state);
     let Answered { result: written, steps } = state.service().write(request, timing.trace.clone()).await;
-    timing.steps = steps;
+    timing.add_steps(steps);
     timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
     written
 }

@@ -7,6 +7,7 @@ use http::{HeaderValue, Response};
 use http_body_util::Full;
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, WriteAnswer};
+use rondo_server::Answered;
 use rondo_storage::Key;
 use rondo_storage::store::{BlindPut, Change, Operation};
 use rondo_storage::versions::{Conflict, ETag, Metadata};
@@ -119,7 +120,8 @@ async fn carry_out(
         origin: Origin::Client { write_id: state.ids().write_id() },
     };
     let before = asked.elapsed(state);
-    let answer = state.service().register(request, timing.trace.clone()).await;
+    let Answered { result: answer, steps } = state.service().register(request, timing.trace.clone()).await;
+    timing.add_steps(steps);
     timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
     answer
 }

@@ -37,6 +37,14 @@ impl RequestTiming {
         Self { trace, ..Self::default() }
     }
 
+    /// Adds what a slow read or write of the request waited for. A request can have several.
+    pub(crate) fn add_steps(&mut self, steps: Option<Box<str>>) {
+        self.steps = match (self.steps.take(), steps) {
+            (Some(earlier), Some(later)) => Some(format!("{earlier}; then {later}").into()),
+            (earlier, later) => earlier.or(later),
+        };
+    }
+
     /// The trace for the log, in the format of `traceparent`.
     pub(crate) fn trace_text(&self) -> Option<DisplayValue<&Trace>> {
         self.trace.as_deref().map(tracing::field::display)

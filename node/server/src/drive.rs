@@ -266,7 +266,8 @@ impl<M: Machine> PendingAnswer<M> {
         loop {
             if let Some(result) = running.answer.take() {
                 running.has_answered = true;
-                return Answered { result, steps: running.slow_steps() };
+                let took = running.now.saturating_sub(running.began);
+                return Answered { result, steps: running.driver.slow_steps(&running.steps, took) };
             }
             running.step().await;
         }
@@ -303,13 +304,6 @@ impl<M: Machine> RunningMachine<M> {
         while !self.machine.is_finished() {
             self.step().await;
         }
-    }
-
-    /// What the request waited for, if it was slow.
-    fn slow_steps(&self) -> Option<Box<str>> {
-        let is_slow = self.driver.slow.is_some_and(|limit| self.now.saturating_sub(self.began) >= limit);
-        let view = is_slow.then(|| (self.driver.newest_view)()).flatten()?;
-        Some(self.steps.describe(view.topology()))
     }
 
     /// Waits for events, or for the time at which the machine wants to be woken, and handles them.

@@ -6,6 +6,7 @@ mod leases;
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::register::{RegisterAction, RegisterEvent, StepNumber};
@@ -18,20 +19,17 @@ use tokio::time::timeout_at;
 
 use crate::drive::Driver;
 use crate::service::Service;
+use crate::steps::{Answered, Steps};
 
 pub(crate) use acceptor::serve;
 pub(crate) use elections::Elections;
 
 impl Service {
     /// Carries out a client's request on a linearizable bucket. The trace is sent with every operation to the peers.
-    pub async fn register(
-        &self,
-        request: RegisterRequest,
-        trace: Option<Arc<Trace>>,
-    ) -> Result<RegisterAnswer, Failure> {
+    pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
         match self.view() {
             Some(view) => self.driver.register(request, view, trace).await,
-            None => Err(Failure::Busy),
+            None => Failure::Busy.into(),
         }
     }
 }
@@ -62,21 +60,25 @@ impl Driver {
         mut request: RegisterRequest,
         mut view: Arc<View>,
         trace: Option<Arc<Trace>>,
-    ) -> Result<RegisterAnswer, Failure> {
+    ) -> Answered<RegisterAnswer> {
         if let Some(answer) = self.read_leased(&mut request, &view) {
-            return Ok(answer);
+            return Answered { result: Ok(answer), steps: None };
         }
         tracing::trace!(target: "rondo::step", "start a Register for {:?}", request.key);
         let (key, n, deadline) = (request.key.clone(), request.n, request.deadline);
         let mut wake_at = deadline;
-        let (mut register, mut actions) = Register::start(request, &view, &self.options, self.clock.now());
+        let (began, mut took, mut steps) = (self.clock.now(), Duration::ZERO, Steps::default());
+        let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
         let (events, mut received) = unbounded_channel();
         loop {
             let planned = register.planned();
             for action in actions {
                 let context = Context { key: &key, planned, trace: trace.as_deref(), events: &events };
+                if let RegisterAction::Send { to, .. } = action {
+                    steps.ask(took, to);
+                }
                 match action {
-                    RegisterAction::Answer(answer) => return answer,
+                    RegisterAction::Answer(result) => return Answered { result, steps: self.slow_steps(&steps, took) },
                     RegisterAction::WakeAt(at) => wake_at = at,
                     RegisterAction::Elect { step, above } => {
                         let events = events.clone();
@@ -91,14 +93,18 @@ impl Driver {
             }
             let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
             view = (self.newest_view)().unwrap_or(view);
+            let now = self.clock.now();
+            took = now.saturating_sub(began);
             actions = match event {
                 Ok(event) => {
                     let (step, event) = event.expect("invariant: `events` keeps the channel open");
-                    register.on_event(step, event, &view, self.clock.now())
+                    steps.note_of_register(took, &event);
+                    register.on_event(step, event, &view, now)
                 }
                 Err(_) => {
                     wake_at = deadline;
-                    register.on_wake(&view, self.clock.now())
+                    steps.note_of_register(took, &RegisterEvent::Wake);
+                    register.on_wake(&view, now)
                 }
             };
         }
@@ -117,7 +123,7 @@ impl Driver {
             deadline: self.clock.now() + SETTLING_TIMEOUT,
             origin: Origin::Client { write_id: NonZeroU64::MIN },
         };
-        self.register(request, view, None).await.map(drop)
+        self.register(request, view, None).await.result.map(drop)
     }
 
     fn carry_out_on_register(self: &Arc<Self>, action: RegisterAction, context: &Context<'_>) {

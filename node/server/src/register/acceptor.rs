@@ -75,7 +75,7 @@ pub(crate) fn serve(
         RegisterMessage::Propose(proposal) => match proposal.into_request(age, driver.clock.now()) {
             Err(refusal) => reply(Ok(ReplicaReply::Refused(refusal))),
             Ok(request) => drop(tokio::spawn(async move {
-                let answer = driver.register(request, view, trace).await;
+                let answer = driver.register(request, view, trace).await.result;
                 reply(Ok(ReplicaReply::Register(RegisterReply::Answered(answer))));
             })),
         },
