@@ -1,6 +1,6 @@
 //! Is the cluster all right, and if not, what to do: for `rondo status` and the console.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_api::{Advice, Cluster, Member};
 
@@ -72,6 +72,12 @@ fn problems(cluster: &Cluster, own: &OwnTroubles) -> Vec<Advice> {
         };
         add(format!("deleted objects stay on disk: {delay}"), remedy.into());
     }
+    let running = cluster.members.iter().filter(|member| member.state == "up" && !member.version.is_empty());
+    let versions = Vec::from_iter(BTreeSet::from_iter(running.map(|member| &*member.version)));
+    if versions.len() > 1 {
+        let problem = format!("the nodes run different releases: {}", versions.join(", "));
+        add(problem, "Finish the upgrade: new features wait for all nodes".into());
+    }
     found
 }
 
@@ -125,6 +131,14 @@ mod tests {
     #[test]
     fn a_healthy_cluster_needs_nothing() {
         assert_eq!(advised(cluster("healthy", "up"), &OwnTroubles::default()), "Everything is all right.");
+    }
+
+    #[test]
+    fn half_an_upgrade_is_not_all_right() {
+        let mut mixed = cluster("healthy", "up");
+        mixed.members.push(Member { version: "0.2.0".into(), ..mixed.members[0].clone() });
+        let text = advised(mixed, &OwnTroubles::default());
+        assert!(text.contains("different releases: 0.1.0, 0.2.0"), "{text}");
     }
 
     #[test]
