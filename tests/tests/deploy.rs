@@ -178,6 +178,9 @@ fn everything_selects_the_pods() {
     selectors.push(&policy["spec"]["ingress"][0]["from"][0]["podSelector"]);
     assert!(selectors.iter().all(|selector| selector["matchLabels"] == *labels), "{selectors:?}");
     assert_eq!(policy["spec"]["ingress"][0]["ports"][0]["port"], "peer", "only pods may reach the peer port");
+    let others =
+        serde_yaml_ng::from_str::<serde_yaml_ng::Value>("{from: [{namespaceSelector: {}}], ports: [{port: client}]}");
+    assert_eq!(policy["spec"]["ingress"][2], others.unwrap(), "Prometheus and an ingress may be in any namespace");
 
     let (clients, headless) = (object("Service", "rondo"), object("Service", "rondo-headless"));
     assert_eq!(set["serviceName"], headless["metadata"]["name"]);

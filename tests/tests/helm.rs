@@ -151,3 +151,56 @@ fn values_do_what_their_names_say() {
         assert!(refused.contains(says), "{value}: {refused}");
     }
 }
+
+#[test]
+#[ignore = "needs helm and kubectl: make helm"]
+fn a_cluster_with_fewer_pods_than_owners_spares_fewer() {
+    for (replicas, n, spare) in [(2, 3, 0), (1, 3, 0), (4, 5, 1), (3, 5, 0), (4, 2, 0)] {
+        let all = rendered("rondo", &[&format!("replicaCount={replicas}"), &format!("config.n={n}")]);
+        assert_eq!(all["PodDisruptionBudget rondo"]["spec"]["maxUnavailable"], spare, "{replicas} pods, {n} owners");
+    }
+}
+
+#[test]
+#[ignore = "needs helm and kubectl: make helm"]
+fn each_value_reaches_its_object() {
+    let (pod, claim) = ("/spec/template/spec", "/spec/volumeClaimTemplates/0/spec");
+    let values = [
+        ("image.tag", "0.9", "StatefulSet rondo", format!("{pod}/containers/0/image")),
+        ("resources.limits.memory", "9Gi", "StatefulSet rondo", format!("{pod}/containers/0/resources/limits/memory")),
+        (
+            "topologySpreadConstraints[0].topologyKey",
+            "rack",
+            "StatefulSet rondo",
+            format!("{pod}/topologySpreadConstraints/0/topologyKey"),
+        ),
+        ("persistence.size", "9Ti", "StatefulSet rondo", format!("{claim}/resources/requests/storage")),
+        ("persistence.storageClass", "fast", "StatefulSet rondo", format!("{claim}/storageClassName")),
+        ("tls.existingSecret", "mine", "StatefulSet rondo", format!("{pod}/volumes/1/secret/secretName")),
+        ("tls.existingSecret", "mine", "Certificate rondo", "/spec/secretName".into()),
+        ("tls.existingSecret", "mine", "ServiceMonitor rondo", "/spec/endpoints/0/tlsConfig/ca/secret/name".into()),
+        ("tls.certManager.issuerRef.name", "ours", "Certificate rondo", "/spec/issuerRef/name".into()),
+        ("podDisruptionBudget.maxUnavailable", "2", "PodDisruptionBudget rondo", "/spec/maxUnavailable".into()),
+        (
+            "networkPolicy.clients[0].ipBlock.cidr",
+            "10.0.0.0/8",
+            "NetworkPolicy rondo",
+            "/spec/ingress/2/from/0/ipBlock/cidr".into(),
+        ),
+        ("backup.schedule", "7 3 * * *", "CronJob rondo-backup", "/spec/schedule".into()),
+    ];
+    let set = values.each_ref().map(|(name, value, ..)| format!("{name}={value}"));
+    let enabled = ["tls.enabled=true", "tls.certManager.enabled=true", "serviceMonitor.enabled=true"];
+    let all = rendered("rondo", &[&set.each_ref().map(String::as_str)[..], &enabled].concat());
+    for (name, value, object, place) in values {
+        let found = all[object].pointer(&place).map(Value::to_string).unwrap_or_default();
+        assert!(found.contains(value), "{name}: {object} has {found} at {place}");
+    }
+    let names = all["Certificate rondo"]["spec"]["dnsNames"].as_array().unwrap();
+    for name in ["localhost", "rondo", "rondo.shop", "*.rondo-headless.shop.svc"] {
+        assert!(names.contains(&name.into()), "probes, clients and peers use {name}: {names:?}");
+    }
+
+    let without = rendered("rondo", &["networkPolicy.enabled=false", "podDisruptionBudget.enabled=false"]);
+    assert!(!without.contains_key("NetworkPolicy rondo") && !without.contains_key("PodDisruptionBudget rondo"));
+}

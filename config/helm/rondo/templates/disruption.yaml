@@ -1,5 +1,7 @@
 {{- if .Values.podDisruptionBudget.enabled }}
-{{- $spare := div (sub (int (include "rondo.n" .)) 1) 2 }}
+{{- $n := int (include "rondo.n" .) }}
+{{- /* With fewer pods than N, some owners are missing already. */}}
+{{- $spare := sub (min $n (int .Values.replicaCount)) (div $n 2 | add1) | max 0 }}
 # A quorum of the owners remains.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
