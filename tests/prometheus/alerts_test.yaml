@@ -68,3 +68,50 @@ tests:
           - {labels: '{alertname="RondoDiskFull", instance="n2"}', value: 1}
           - {labels: '{alertname="RondoDamage", instance="n3"}', value: 1}
           - {labels: '{alertname="RondoHintsRefused", instance="n1"}', value: 1}
+  - name: Prometheus loses all nodes
+    interval: 30s
+    input_series:
+      - {series: 'rondo_ready{instance="n1"}', values: "1x4 stale"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 3m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="RondoNoMetrics"}', value: 1}]
+  - name: one request in ten is slow and many are refused, while another cluster is fine
+    interval: 30s
+    input_series:
+      - {series: 'rondo_ready{instance="n1"}', values: "1x40"}
+      - {series: 'rondo_http_request_duration_seconds_bucket{job="a", operation="get", le="0.5"}', values: "0+900x40"}
+      - {series: 'rondo_http_request_duration_seconds_bucket{job="a", operation="get", le="1.0"}', values: "0+1000x40"}
+      - {series: 'rondo_http_request_duration_seconds_bucket{job="a", operation="get", le="+Inf"}', values: "0+1000x40"}
+      - {series: 'rondo_http_requests_total{job="a", operation="get", status="429"}', values: "0+60x40"}
+      - {series: 'rondo_http_request_duration_seconds_bucket{job="b", operation="get", le="0.5"}', values: "0+995x40"}
+      - {series: 'rondo_http_request_duration_seconds_bucket{job="b", operation="get", le="1.0"}', values: "0+1000x40"}
+      - {series: 'rondo_http_request_duration_seconds_bucket{job="b", operation="get", le="+Inf"}', values: "0+1000x40"}
+      - {series: 'rondo_http_requests_total{job="b", operation="get", status="429"}', values: "0+15x40"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: []}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="RondoSlow", job="a"}', value: 1}
+          - {labels: '{alertname="RondoRefusing", job="a"}', value: 1}
+  - name: n1 never recovers from a start, and n2 does within minutes
+    interval: 4m
+    input_series:
+      - {series: 'rondo_ready{instance="n1"}', values: "0x400"}
+      - {series: 'rondo_store_untrusted_partitions{instance="n1"}', values: "9x400"}
+      - {series: 'rondo_repair_peers_differing{instance="n1"}', values: "2x400"}
+      - {series: 'rondo_reaping_delayed_by_members{instance="n1"}', values: "1x400"}
+      - {series: 'rondo_ready{instance="n2"}', values: "0 1x400"}
+      - {series: 'rondo_store_untrusted_partitions{instance="n2"}', values: "9x5 0x400"}
+      - {series: 'rondo_repair_peers_differing{instance="n2"}', values: "2x5 0x400"}
+      - {series: 'rondo_reaping_delayed_by_members{instance="n2"}', values: "1x5 0x400"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (max_over_time(ALERTS{alertstate="firing"}[25h]))
+        eval_time: 25h
+        exp_samples:
+          - {labels: '{alertname="RondoNotReady", instance="n1"}', value: 1}
+          - {labels: '{alertname="RondoIncomplete", instance="n1"}', value: 1}
+          - {labels: '{alertname="RondoDiffering", instance="n1"}', value: 1}
+          - {labels: '{alertname="RondoReapingDelayed", instance="n1"}', value: 1}

@@ -261,6 +261,11 @@ fn changes_are_audited_and_secrets_appear_nowhere() {
     let file = guarded.secret.to_str().unwrap();
     let shown = rondo(["config", "show", "--cluster-secret-file", file]).env("RONDO_TOKEN", &admin).run().expect(0);
     assert!(!contains_any(&shown.stdout, &planted) && !contains_any(shown.stderr.as_bytes(), &planted));
+    let bundle = guarded.cluster.directory().join("diag.tar.gz");
+    rondo(["diag", "--endpoint", &node.url(""), bundle.to_str().unwrap()]).env("RONDO_TOKEN", &admin).run().expect(0);
+    let mut unpacked = Vec::new();
+    std::io::copy(&mut flate2::read::GzDecoder::new(fs::File::open(bundle).unwrap()), &mut unpacked).unwrap();
+    assert!(contains_any(&unpacked, &["Ada with the token ada"]) && !contains_any(&unpacked, &planted));
     assert_eq!(with_any(guarded.cluster.directory(), &planted), Vec::<PathBuf>::new(), "data directories and logs");
     for process in fs::read_dir("/proc").unwrap().map(|entry| entry.unwrap().path()) {
         let runs = fs::read(process.join("cmdline")).is_ok_and(|line| contains_any(&line, &[file]));

@@ -146,6 +146,8 @@ fn the_right_alerts_fire_while_nodes_are_killed_and_no_other() {
     cluster[1].kill();
     // n1 alone has no quorum, and clients get errors.
     prometheus.expect(&["RondoNodeDown", "RondoBelowQuorum", "RondoErrors"]);
+    let ever = prometheus.ask("series?match[]=ALERTS%7Balertstate%3D%22firing%22%7D").unwrap();
+    assert_eq!(ever.as_array().unwrap().len(), 3, "another alert has fired for a moment: {ever}");
     drop(load);
     cluster.start_missing();
     prometheus.expect(&[]);
