@@ -7,7 +7,8 @@
 #   cluster.sh down         ends it, and removes everything
 #
 # Needs Linux, root, docker with its containerd, iptables, and on the PATH: etcd, coredns, kubectl, kubeadm, kubelet,
-# kube-apiserver, kube-controller-manager, kube-scheduler and kube-proxy. CNI_PATH has the CNI plugins.
+# kube-apiserver, kube-controller-manager, kube-scheduler and kube-proxy. CNI_PATH has the CNI plugins. The test needs helm too.
+# conda-forge has them as etcd, coredns, kubernetes-client, kubernetes-node, kubernetes-server, cni-plugins and kubernetes-helm.
 set -euo pipefail
 
 dir=${RONDO_KUBERNETES_DIR:-/tmp/rondo-kubernetes}

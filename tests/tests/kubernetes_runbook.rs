@@ -140,8 +140,22 @@ fn the_commands_of_the_page_run_and_no_client_notices() {
     });
     kubernetes.under_load("drain", || drop(kubernetes.section("Draining a machine")));
     rotate(&kubernetes);
-    kubernetes.section("Copies on your own machine");
+    restore(&kubernetes);
     lose_a_zone(&kubernetes);
+}
+
+/// Loses all volumes after a backup, and restores it into a new cluster.
+#[track_caller]
+fn restore(kubernetes: &Kubernetes) {
+    let keys = || kubernetes.shell("kubectl exec -n rondo rondo-0 -- rondo ls drain");
+    let before = keys();
+    assert!(before.lines().count() > SOME / 4, "{before}");
+    kubernetes.section("Copies on your own machine");
+    kubernetes.shell("helm uninstall rondo -n rondo --wait && kubectl delete pvc -n rondo --all");
+    kubernetes.section("Installing");
+    assert_eq!(keys(), "");
+    kubernetes.section("Restoring");
+    assert_eq!(keys(), before);
 }
 
 /// Changes the secret in its three steps.
