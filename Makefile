@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := help
 .PHONY: help check fmt lint doc deny test fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
-	gossip-sim fuzz k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
+	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 
 # The suite starts the two programs that are built before it.
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node -p rondo-tests --bin rondo --example bare_axum && \
@@ -117,16 +117,23 @@ idle-connections: ## tests 10,000 idle connections: their cost, and that new cli
 	RONDO_IDLE_CONNECTIONS=10000 cargo test --release -p rondo-tests --test idle_connections -- \
 		--nocapture --test-threads=1
 
-# The compiler of a fuzzer is a nightly one. New inputs stay outside of the repository.
-FUZZ_RUN = cargo +nightly fuzz run --fuzz-dir tests/fuzz --sanitizer none --target-dir target/fuzz
+FUZZ_BUILD = --fuzz-dir tests/fuzz --sanitizer none --target-dir target/fuzz
 FUZZ_OPTIONS = -dict=tests/fuzz/dictionary -max_total_time=$(or $(FUZZ_SECONDS),60) -rss_limit_mb=2048 -timeout=10
+FUZZ_TARGETS = $(or $(TARGET),$(notdir $(basename $(wildcard tests/fuzz/fuzz_targets/*.rs))))
 
-fuzz: ## searches for bytes that break a decoder (FUZZ_SECONDS=60 TARGET=log; needs cargo-fuzz and a nightly toolchain)
+target/fuzz-corpus:
+	mkdir -p $@.new && tar -xf tests/fuzz/grown.tar.xz -C $@.new && mv $@.new $@
+
+fuzz: target/fuzz-corpus ## searches for bytes that break a decoder (FUZZ_SECONDS=60 TARGET=log; needs cargo-fuzz)
 	cp Cargo.lock tests/fuzz/Cargo.lock
-	for target in $(or $(TARGET),$(notdir $(basename $(wildcard tests/fuzz/fuzz_targets/*.rs)))); do \
-		mkdir -p target/fuzz-corpus/$$target && \
-		$(FUZZ_RUN) $$target target/fuzz-corpus/$$target tests/fuzz/corpus/$$target -- $(FUZZ_OPTIONS) || exit 1; \
+	for target in $(FUZZ_TARGETS); do \
+		mkdir -p $</$$target && \
+		cargo fuzz run $(FUZZ_BUILD) $$target $</$$target tests/fuzz/corpus/$$target -- $(FUZZ_OPTIONS) || exit 1; \
 	done
+
+fuzz-keep: target/fuzz-corpus ## keeps the inputs that reach new code, so that the next `make fuzz` goes on from them
+	for target in $(FUZZ_TARGETS); do cargo fuzz cmin $(FUZZ_BUILD) $$target $</$$target || exit 1; done
+	tar -cJf tests/fuzz/grown.tar.xz --sort=name --mtime=@0 --owner=0 --group=0 -C $< .
 
 anti-entropy: ## measures the cost of repairs among a million keys of 1 KiB (RONDO_ANTI_ENTROPY_KEYS)
 	RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} cargo test --release -p rondo-tests \
