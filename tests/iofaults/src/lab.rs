@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rondo_sim::Random;
 use rondo_tests::{Disk, copy_directory};
@@ -49,8 +50,11 @@ impl Lab {
     pub fn new(binary: &Path, seed: u64, keep: Option<PathBuf>) -> io::Result<Self> {
         let work = tempfile::Builder::new().prefix("rondo-iofaults-").tempdir()?;
         let program = work.path().join("rondo");
-        // A build may replace the program during the runs.
-        fs::copy(binary, &program)?;
+        // A build may replace the program during the runs. Another process makes the copy: a child that another thread
+        // starts meanwhile would inherit the open file, and Linux runs no program that is open for writing.
+        if !Command::new("cp").arg(binary).arg(&program).status()?.success() {
+            return Err(io::Error::other(format!("{} cannot be copied", binary.display())));
+        }
         let site = Site::new(program, work.path().to_owned())?;
         Ok(Self { site, seed, keep, work, prepared: BTreeMap::new() })
     }
