@@ -7,7 +7,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rondo_tests::{Child, Cluster, Load, command, encode, eventually, for_a_while, holds, request, workspace};
 use serde_json::Value;
@@ -141,13 +141,17 @@ fn the_right_alerts_fire_while_nodes_are_killed_and_no_other() {
     assert_eq!(prometheus.firing(), Ok(BTreeSet::new()));
     every_query_works(&prometheus);
 
+    let killed = Instant::now();
     cluster[2].kill();
     prometheus.expect(&["RondoNodeDown"]);
     cluster[1].kill();
     // n1 alone has no quorum, and clients get errors.
     prometheus.expect(&["RondoNodeDown", "RondoBelowQuorum", "RondoErrors"]);
-    let ever = prometheus.ask("series?match[]=ALERTS%7Balertstate%3D%22firing%22%7D").unwrap();
-    assert_eq!(ever.as_array().unwrap().len(), 3, "another alert has fired for a moment: {ever}");
+    // Before its first scrape, Prometheus rightly had no metrics. So this looks only at the time since the first kill.
+    let seconds = killed.elapsed().as_secs();
+    let ever = format!("query?query=max_over_time(ALERTS%7Balertstate%3D%22firing%22%7D%5B{seconds}s%5D)");
+    let ever = prometheus.ask(&ever).unwrap();
+    assert_eq!(ever["result"].as_array().unwrap().len(), 3, "another alert has fired for a moment: {ever}");
     drop(load);
     cluster.start_missing();
     prometheus.expect(&[]);
