@@ -33,7 +33,7 @@ pub use files::copy_directory;
 pub use http::{Answer, NO_CONNECTION, Request, encode, request};
 pub use load::{Load, LoadResult};
 pub use names::Names;
-pub use node::Node;
+pub use node::{Node, metric_in};
 pub use raw::{RawAnswer, RawClient};
 pub use records::{Record, records};
 pub use shared::Shared;

@@ -277,11 +277,16 @@ impl Node {
     /// Returns the value of a metric without labels.
     #[track_caller]
     pub fn metric(&self, name: &str) -> f64 {
-        let page = self.get("/metrics").expect(200).text();
-        let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        let parsed = value.and_then(|value| value.parse().ok());
-        parsed.unwrap_or_else(|| panic!("no metric {name} in\n{page}"))
+        metric_in(&self.get("/metrics").expect(200).text(), name)
     }
+}
+
+/// Returns the value of a metric without labels on a page of metrics.
+#[track_caller]
+pub fn metric_in(page: &str, name: &str) -> f64 {
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let parsed = value.and_then(|value| value.parse().ok());
+    parsed.unwrap_or_else(|| panic!("no metric {name} in\n{page}"))
 }
 
 fn addresses(published: &Path) -> Option<(SocketAddr, SocketAddr)> {

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Cluster, Node, RawClient, eventually, holds};
+use rondo_tests::{Cluster, Node, RawClient, eventually, holds, metric_in};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The node closes a connection to make room only after it has been idle for a second.
@@ -116,6 +116,9 @@ fn idle_connections_make_room_for_newcomers_and_used_ones_stay() {
     for (number, client) in idle.iter_mut().take(NEWCOMERS / 2).enumerate() {
         assert!(client.is_closed(), "number {number} was idle for longest");
     }
-    assert!(node.metric("rondo_http_connections_sent_away_total") >= NEWCOMERS as f64);
-    assert!(node.metric("rondo_http_connections") <= (places + 1) as f64);
+    // A new connection may be refused: every place is taken.
+    let page = used.send("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").answer().unwrap().body;
+    let page = String::from_utf8(page).unwrap();
+    assert!(metric_in(&page, "rondo_http_connections_sent_away_total") >= NEWCOMERS as f64);
+    assert!(metric_in(&page, "rondo_http_connections") <= (places + 1) as f64);
 }
