@@ -35,4 +35,12 @@ impl AddressBook {
             new
         });
     }
+
+    pub(super) fn remove(&self, node: NodeId) {
+        self.addresses.rcu(|old| {
+            let mut new = BTreeMap::clone(old);
+            new.remove(&node);
+            new
+        });
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -11,6 +11,7 @@ use rondo_coordinator::{Now, ReplicaError, ReplicaRequest, Replicas, ReplyTo, Tr
 use rondo_ring::{Epoch, NodeId};
 use rondo_storage::store::{DiskReport, Store};
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::address::AddressBook;
@@ -20,7 +21,7 @@ use super::options::PeerOptions;
 use super::refusal::{Cause, RefusalLog};
 use super::reply::Reply;
 use super::resolver::Resolver;
-use super::stats::{Evidence, Health};
+use super::stats::{Evidence, Health, PeerStats};
 use super::traffic_class::{ClassQueue, TrafficClass};
 
 /// State that all workers of this node share.
@@ -34,6 +35,8 @@ pub struct Network {
     refusals: RefusalLog,
     origin: Instant,
     store: OnceLock<Arc<Store>>,
+    /// Tells the workers that nodes were forgotten.
+    forgotten: watch::Sender<()>,
 }
 
 impl Network {
@@ -46,7 +49,16 @@ impl Network {
     ) -> Arc<Self> {
         let (health, refusals) = (Health::new(origin), RefusalLog::default());
         let (resolver, own_ip, store) = (Resolver::new(origin), ArcSwapOption::empty(), OnceLock::new());
-        Arc::new(Self { identity, addresses, resolver, own_ip, options, health, refusals, origin, store })
+        let forgotten = watch::Sender::new(());
+        Arc::new(Self { identity, addresses, resolver, own_ip, options, health, refusals, origin, store, forgotten })
+    }
+
+    /// Forgets a node that is no member any more: its address, its statistics, and the connections of all workers.
+    pub fn forget(&self, node: NodeId) {
+        self.addresses.remove(node);
+        // A node that has left may still greet this one. Then its statistics go with those of the next one.
+        self.health.retain(|node| self.addresses.get(node).is_some());
+        self.forgotten.send_replace(());
     }
 
     /// Sets the store whose disk state ([`DiskReport`]) every message carries from now on. Only the first call has an
@@ -139,23 +151,34 @@ pub struct Peers {
     network: Arc<Network>,
     runtime: Handle,
     peers: ArcSwap<BTreeMap<NodeId, Arc<PeerChannels>>>,
-    workers: Mutex<JoinSet<()>>,
 }
 
-#[derive(Default)]
+/// The connections of one worker to one peer. Dropping it ends their tasks.
 struct PeerChannels {
+    stats: Arc<PeerStats>,
     channels: [OnceLock<Arc<Channel>>; TrafficClass::ALL.len()],
+    tasks: Mutex<JoinSet<()>>,
 }
 
 impl Peers {
     /// Must be called on the worker's runtime, because the connections live there.
     pub fn new(network: &Arc<Network>) -> Arc<Self> {
-        Arc::new(Self {
-            network: Arc::clone(network),
-            runtime: Handle::current(),
-            peers: ArcSwap::default(),
-            workers: Mutex::default(),
-        })
+        let this =
+            Arc::new(Self { network: Arc::clone(network), runtime: Handle::current(), peers: ArcSwap::default() });
+        tokio::spawn(Self::drop_forgotten(Arc::downgrade(&this), network.forgotten.subscribe()));
+        this
+    }
+
+    async fn drop_forgotten(this: Weak<Self>, mut forgotten: watch::Receiver<()>) {
+        while forgotten.changed().await.is_ok()
+            && let Some(this) = this.upgrade()
+        {
+            this.peers.rcu(|old| {
+                let (mut new, health) = (BTreeMap::clone(old), &this.network.health);
+                new.retain(|node, peer| health.get(*node).is_some_and(|stats| Arc::ptr_eq(&stats, &peer.stats)));
+                new
+            });
+        }
     }
 
     /// Sends in a traffic class of the caller's choice, like [`TrafficClass::Background`] for repair. Otherwise like
@@ -172,7 +195,7 @@ impl Peers {
         reply: ReplyTo,
     ) {
         let classes = self.channels_to(to);
-        let channel = classes.channels[class as usize].get_or_init(|| self.open(class, to));
+        let channel = classes.channels[class as usize].get_or_init(|| self.open(&classes, class, to));
         let deadline = tokio::time::Instant::from_std(self.network.origin + deadline);
         if let Err(reply) = channel.queue.push(request, planned, trace, deadline, Reply::new(reply)) {
             // The reply runs in a task of its own, not inside this call (P1).
@@ -188,21 +211,24 @@ impl Peers {
             }
             self.peers.rcu(|old| {
                 let mut new = BTreeMap::clone(old);
-                new.entry(node).or_default();
+                new.entry(node).or_insert_with(|| {
+                    let stats = self.network.health.entry(node);
+                    Arc::new(PeerChannels { stats, channels: Default::default(), tasks: Mutex::default() })
+                });
                 new
             });
         }
     }
 
-    fn open(&self, class: TrafficClass, node: NodeId) -> Arc<Channel> {
+    fn open(&self, peer: &PeerChannels, class: TrafficClass, node: NodeId) -> Arc<Channel> {
         let network = Arc::clone(&self.network);
         let options = *network.options.class(class);
-        let stats = network.health.entry(node);
+        let stats = Arc::clone(&peer.stats);
         let queue = ClassQueue::new(class, options, Arc::clone(&stats));
         let channel = Arc::new(Channel { network, node, class, stats, queue });
-        let mut workers = self.workers.lock();
+        let mut tasks = peer.tasks.lock();
         for _ in 0..options.connections.max(1) {
-            workers.spawn_on(connection_worker::run(Arc::clone(&channel)), &self.runtime);
+            tasks.spawn_on(connection_worker::run(Arc::clone(&channel)), &self.runtime);
         }
         channel
     }

@@ -54,6 +54,14 @@ impl Control {
         answer.map(|(_, body)| body)
     }
 
+    /// Drops the idle connections to a node, and those that are closed.
+    pub fn forget(&self, node: NodeId) {
+        self.idle.lock().retain(|_, links| {
+            links.retain(|connection| connection.node != node && !connection.is_closed());
+            !links.is_empty()
+        });
+    }
+
     async fn call(
         &self,
         address: &str,

@@ -242,7 +242,7 @@ impl Drop for InFlightBatch {
     }
 }
 
-/// Statistics of all peers that were ever contacted.
+/// Statistics of the peers that were contacted.
 #[derive(Debug)]
 pub struct Health {
     origin: Instant,
@@ -267,6 +267,14 @@ impl Health {
     /// All peers, in order of node ids.
     pub fn all(&self) -> Arc<BTreeMap<NodeId, Arc<PeerStats>>> {
         self.peers.load_full()
+    }
+
+    pub(super) fn retain(&self, is_kept: impl Fn(NodeId) -> bool) {
+        self.peers.rcu(|old| {
+            let mut new = BTreeMap::clone(old);
+            new.retain(|node, _| is_kept(*node));
+            new
+        });
     }
 
     pub(super) fn entry(&self, node: NodeId) -> Arc<PeerStats> {

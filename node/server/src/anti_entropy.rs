@@ -267,7 +267,11 @@ impl AntiEntropy {
     pub(super) async fn round_about(&self, peer: NodeId, partitions: Vec<PartitionId>) -> Option<RoundOutcome> {
         let view = self.view()?;
         let configuration = self.configuration(&view);
-        let known = self.complete_rounds.lock().remove(&peer).filter(|(of, _)| *of == configuration);
+        let known = {
+            let mut rounds = self.complete_rounds.lock();
+            rounds.retain(|_, (of, _)| *of == configuration);
+            rounds.remove(&peer)
+        };
         let pair_state = known.map(|(_, pair_state)| pair_state).unwrap_or_default();
         let outcome = self.round(&view, peer, move |pair| Round::complete(pair, pair_state, partitions)).await;
         self.complete_rounds.lock().insert(peer, (configuration, outcome.pair_state.clone()));

@@ -242,6 +242,11 @@ impl Network for PeerControl {
         }
     }
 
+    fn forget(&self, node: NodeId) {
+        self.network.forget(node);
+        self.control.forget(node);
+    }
+
     fn learn(&self, peer_addr: &str, peer_socket: Option<SocketAddr>) {
         self.network.resolver().learn(peer_addr, peer_socket);
     }

@@ -55,6 +55,9 @@ pub(crate) trait Network: Send + Sync + 'static {
     /// Sets the addresses of these nodes.
     fn addresses(&self, members: &[NodeInfo]);
 
+    /// Frees what is kept of a node that is no member any more.
+    fn forget(&self, node: NodeId);
+
     /// Records the socket address that the node with this address has announced.
     fn learn(&self, peer_addr: &str, peer_socket: Option<SocketAddr>);
 

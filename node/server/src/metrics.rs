@@ -158,7 +158,7 @@ impl Collector for PeerMetrics {
         let known = self.network.health().all();
         let members = self.membership.now().members.clone();
         let name = |node: &NodeId| members.iter().find(|member| member.id == *node).map(|member| member.name.clone());
-        // A node that is no member any more keeps its counters, but no name.
+        // A node that is no member has no name.
         let peers: Vec<_> = known.iter().filter_map(|(node, stats)| Some((name(node)?, stats))).collect();
         for (name, help, read) in CLASS_COUNTERS {
             let total = ConstCounter::new(0_u64);

@@ -25,13 +25,14 @@ use samples::Samples;
 const CALM: Duration = Duration::from_secs(20);
 
 /// The events of months follow each other within minutes here, so the nodes' own cycles are shortened too. With the default
-/// sizes, memtables and levels fill for hours, and that hides a leak. And the owners need an interval without an event to
+/// sizes, caches and levels fill for hours, and that hides a leak. And the owners need an interval without an event to
 /// agree on what they can reap.
-const SETTINGS: [(&str, u64); 6] = [
+const SETTINGS: [(&str, u64); 7] = [
     ("RONDO_STORAGE__MEMTABLE_BYTES", 4 << 20),
     ("RONDO_STORAGE__TABLE_BYTES", 4 << 20),
     ("RONDO_STORAGE__LOG_SEGMENT_BYTES", 1 << 20),
     ("RONDO_STORAGE__LOG_BYTES_MAX", 12 << 20),
+    ("RONDO_STORAGE__CACHE_BYTES", 2 << 20),
     ("RONDO_DISK__RECENT_BYTES", 2 << 20),
     ("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 10_000),
 ];

@@ -10,12 +10,13 @@ use rondo_tests::Cluster;
 use crate::clients::Clients;
 
 /// The columns after the time and the event, and how much the last quarter of a run may exceed the second one.
-pub(super) const COLUMNS: [(&str, f64); 8] = [
+pub(super) const COLUMNS: [(&str, f64); 9] = [
     ("requests per second", f64::INFINITY),
     ("median, ms", 1.5),
     ("p99, ms", 2.0),
     ("CPU µs per request", 1.5),
     ("memory, MiB", 1.2),
+    ("of the first node", 1.1),
     ("open files", 1.2),
     ("threads", 1.1),
     ("disk, MiB", 1.2),
@@ -59,6 +60,7 @@ impl Samples {
             at(0.99) * 1e3,
             (self.cpu_seconds - cpu_before) * 1e6 / latencies.len().max(1) as f64,
             sum(&|node| node.resident_bytes() as f64) / mib,
+            nodes[0].resident_bytes() as f64 / mib,
             sum(&|node| node.metric("process_open_fds")),
             sum(&|node| node.threads() as f64),
             sum(&|node| node.metric("rondo_disk_used_bytes")) / mib,

@@ -312,3 +312,23 @@ async fn what_the_network_held_up_is_as_old_as_that() {
     // Neither the time between two requests counts, nor the delay of an earlier one.
     assert!([0, 1, 3].iter().all(|&quick| travelled[quick] < delay / 2), "{travelled:?}");
 }
+
+#[tokio::test]
+async fn nothing_is_kept_of_a_node_that_is_forgotten() {
+    let (one, two, peers) = pair_with(|_| ()).await;
+    let control = Control::new(&one.network);
+    until_it_answers(&one, &peers, two.id()).await;
+    control.call_node(two.id(), bytes::Bytes::new(), FAR).await.unwrap();
+    two.script.hold();
+    let waiting = one.ask(&peers, two.id(), read(0), FAR);
+    eventually(|| two.script.held() == 1).await;
+    // Every channel and every task has them.
+    let stats = std::sync::Arc::downgrade(&one.network.health().get(two.id()).unwrap());
+
+    one.network.forget(two.id());
+    control.forget(two.id());
+    assert_eq!(waiting.await.unwrap().unwrap_err(), ReplicaError::Lost);
+    two.script.release();
+    eventually(|| stats.strong_count() == 0 && two.server.connections() == 0).await;
+    assert_eq!(one.ask(&peers, two.id(), read(1), FAR).await.unwrap().unwrap_err(), ReplicaError::NotSent);
+}

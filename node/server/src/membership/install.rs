@@ -43,6 +43,7 @@ impl Task {
                 let before = std::mem::replace(&mut chain.in_force, latest);
                 self.announce_topology();
                 self.note_changes(&before);
+                self.forget_departed(&before);
             }
             return;
         }
@@ -100,8 +101,16 @@ impl Task {
         }
         self.publish_view();
         self.publish();
+        self.forget_departed(&before);
         self.raise_fences();
         self.install_topology();
+    }
+
+    /// Frees what this node keeps of the members of an earlier topology that are none any more.
+    fn forget_departed(&self, before: &Topology) {
+        let Some(chain) = &self.chain else { return };
+        let departed = before.members().iter().filter(|member| chain.in_force.member(member.id).is_none());
+        departed.for_each(|member| self.network.forget(member.id));
     }
 
     /// Tells gossip and the connections to other nodes which topology this node uses.
