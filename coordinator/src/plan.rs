@@ -190,3 +190,31 @@ fn liveness(view: &View, node: NodeId) -> Liveness {
         known => known,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rondo_ring::topology::Role;
+    use rondo_ring::{PartitionCount, Topology, TopologyMember};
+
+    use super::*;
+
+    #[test]
+    fn a_read_asks_the_own_zone_first_unless_that_owner_is_suspect() {
+        let member = |id: u128| {
+            let (name, zone) = (id.to_string(), (id % 3).to_string());
+            TopologyMember { id: NodeId(id), name, zone, weight: 1, role: Role::Normal }
+        };
+        let n = ReplicationFactor::new(3).unwrap();
+        let topology = Topology::found((0..6).map(member).collect(), PartitionCount::new(16).unwrap(), n);
+        let topology = Arc::new(topology.unwrap());
+        // Nodes 0 and 3 are in one zone.
+        let first_asked = |of_neighbour: Liveness, token: u64| {
+            let liveness = |node| if node == NodeId(3) { of_neighbour } else { Liveness::Up };
+            let view = Arc::new(View::new(NodeId(0), topology.clone(), liveness));
+            Plan::new(&view, Token(token << 60), n, Purpose::Read(ConsistencyLevel::Quorum)).read_set[0].node.0
+        };
+        let asked = |liveness| (0..16).map(|token| first_asked(liveness, token)).collect::<Vec<_>>();
+        assert!(asked(Liveness::Up).iter().all(|node| [0, 3].contains(node)) && asked(Liveness::Up).contains(&3));
+        assert!(!asked(Liveness::Suspect).contains(&3));
+    }
+}

@@ -139,3 +139,80 @@ fn a_node_that_is_started_again_while_it_leaves_stays() {
     settled(&cluster, 0, &["n1", "n2", "n3", "n4"]);
     assert!(cluster[3].is_running());
 }
+
+/// Keys with their names as values.
+fn stored(node: &Node, bucket: &str, w: &str) -> Vec<String> {
+    let keys: Vec<String> = (0..60).map(|number| format!("key-{number}")).collect();
+    keys.iter().for_each(|key| drop(node.object("PUT", bucket, key).w(w).body(key.clone()).send().expect(204)));
+    keys
+}
+
+#[test]
+fn each_level_of_a_quorum_needs_its_zones() {
+    let mut cluster = Cluster::builder(5).zones(&["a", "b", "b", "c", "c"]).start();
+    cluster.still();
+    let keys = stored(&cluster[1], "b", "each-quorum");
+    // Only zone a is left, and its one node owns every key.
+    (1..5).for_each(|node| cluster[node].kill());
+    for key in &keys {
+        assert_eq!(cluster[0].object("GET", "b", key).r("local-quorum").send().expect(200).text(), *key);
+        cluster[0].object("PUT", "b", key).w("local-quorum").body("later").send().expect(204);
+    }
+    cluster[0].object("GET", "b", &keys[0]).r("quorum").send().expect(503);
+
+    (1..3).for_each(|node| cluster[node].start());
+    for key in &keys {
+        eventually(CHANGED, "a quorum of two zones", || {
+            let answer = cluster[1].object("GET", "b", key).r("quorum").try_send()?;
+            holds(answer.status != 503, || answer.text()).map(|()| assert_eq!(answer.expect(200).text(), "later"))
+        });
+    }
+    cluster[1].object("PUT", "b", "new").w("each-quorum").body("v").send().expect(503);
+}
+
+#[test]
+fn members_change_their_zones_and_one_is_replaced_by_name() {
+    let mut cluster = Cluster::builder(4).zones(&["a", "a", "b", "c"]).start();
+    let load = Load::start(&[cluster[0].client_addr()], "b", 2);
+    load.wait_for(200);
+    ask(&cluster[0], "zone", &json!({"node": "n2", "zone": "b"})).expect(202);
+    // Now n1 is alone in its zone, and owns as much as n4.
+    eventually(CHANGED, "the new shares", || {
+        let members = members(&cluster[0])?;
+        let owned = |name: &str| &members[name]["owned_partitions"];
+        holds(members["n2"]["zone"] == "b" && owned("n1") == owned("n4"), || format!("{members:?}"))
+    });
+    cluster.add(&["--zone", "c"]);
+    settled(&cluster, 0, &["n1", "n2", "n3", "n4", "n5"]);
+    cluster[3].kill();
+    eventually(CHANGED, "n4 to be given up", || {
+        let answer = ask(&cluster[0], "replace", &json!({"old": "n4", "new": "n5"}));
+        holds(answer.status == 202, || answer.text())
+    });
+    settled(&cluster, 0, &["n1", "n2", "n3", "n5"]);
+    kept(&cluster, load, "b", 4);
+}
+
+/// The procedure of `docs/membership.md`.
+#[test]
+fn a_bucket_gets_more_owners_one_at_a_time() {
+    let cluster = Cluster::start(3);
+    let set_n = |n: usize| {
+        request("PUT", &cluster[0].url("/v1/buckets/b")).body(json!({ "n": n }).to_string()).send().expect(200);
+        eventually(CHANGED, "the new N", || {
+            holds(cluster.nodes().iter().all(|node| node.get("/v1/buckets/b").json()["n"] == n), String::new)
+        });
+    };
+    set_n(1);
+    let keys = stored(&cluster[0], "b", "quorum");
+    for n in [2, 3] {
+        set_n(n);
+        for (node, key) in cluster.nodes().iter().cycle().zip(&keys[..30]) {
+            assert_eq!(node.object("GET", "b", key).send().expect(200).text(), *key, "at once");
+        }
+        // Nothing has read the other keys.
+        for key in &keys {
+            eventually(CHANGED, "anti-entropy", || holds(holders(&cluster, "b", key).len() == n, || key.clone()));
+        }
+    }
+}
