@@ -247,7 +247,7 @@ impl Settings {
         let parts = [
             ("TLS", clients && self.tls_cert_file.is_none()),
             ("access tokens", clients && !self.requires_tokens()),
-            ("TLS between nodes", nodes && self.tls_ca_file.is_none()),
+            ("TLS between nodes", nodes && (self.tls_ca_file.is_none() || self.peer_tls_optional)),
         ];
         parts.into_iter().filter(|(_, is_missing)| *is_missing).map(|(name, _)| name).collect()
     }

@@ -157,6 +157,10 @@ fn beyond_loopback_a_secret_and_tls_are_needed_or_one_word() {
     assert_eq!((settings.requires_tokens(), &settings.given_up()[..]), (false, &["TLS", "access tokens"][..]));
     let behind_a_proxy = [&insecure[..], &[("require_tokens", "true")]].concat();
     assert_eq!(given("", &[], &behind_a_proxy).load().settings.given_up(), ["TLS"]);
+    let peer_addr = ([10, 0, 0, 1], 7701).into();
+    let changing =
+        Settings { peer_addr, tls_ca_file: Some("a".into()), peer_tls_optional: true, ..Settings::default() };
+    assert_eq!(changing.given_up(), ["TLS between nodes"]);
     assert!(!Settings::default().requires_tokens() && Settings::default().given_up().is_empty());
 }
 

@@ -6,12 +6,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rondo_tests::{Answer, Cluster, Node, Output, eventually, holds, request, rondo};
+use rondo_tests::{Answer, Builder, Cluster, Node, Output, RawClient, eventually, holds, request, rondo};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// The time in which a change of the tokens reaches every node.
 const SPREAD: Duration = Duration::from_secs(1);
+const MIB: usize = 1 << 20;
 
 /// A cluster whose clients need tokens.
 struct Guarded {
@@ -22,14 +23,15 @@ struct Guarded {
 
 impl Guarded {
     fn start(nodes: usize) -> Self {
+        Self::of(Cluster::builder(nodes))
+    }
+
+    fn of(builder: Builder) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let secret = directory.path().join("secret");
         let file = secret.to_str().unwrap();
         rondo(["config", "secret", file]).run().expect(0);
-        let cluster = Cluster::builder(nodes)
-            .arguments(&["--cluster-secret-file", file])
-            .env("RONDO_REQUIRE_TOKENS", true)
-            .start();
+        let cluster = builder.arguments(&["--cluster-secret-file", file]).env("RONDO_REQUIRE_TOKENS", true).start();
         Self { cluster, secret, _directory: directory }
     }
 
@@ -90,6 +92,8 @@ fn a_token_opens_what_it_is_for_and_nothing_else() {
         ("POST", "/v1/admin/repair"),
         ("POST", "/v1/admin/backup/0"),
         ("GET", "/v1/tokens"),
+        ("GET", "/v1/watch/other"),
+        ("LOCK", "/v1/terraform/other/state"),
     ] {
         ask(&nodes[0], method, path, &shop).problem(403);
     }
@@ -191,6 +195,104 @@ fn one_bucket_or_token_leaves_room_for_others() {
     ask(node, "GET", "/v1/cluster", &admin).expect(200);
 }
 
+/// One node with N = 1 and room for eight values of a MiB in flight.
+fn small_node() -> Guarded {
+    let builder = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_LIMITS__VALUE_BYTES", MIB);
+    Guarded::of(builder.env("RONDO_LIMITS__BODY_BYTES_IN_FLIGHT", 8 * MIB))
+}
+
+/// Sends the head of a batch.
+fn begin_batch(node: &Node, token: &str, bytes: usize, more: &str) -> RawClient {
+    let mut client = RawClient::connect(node.client_addr());
+    let head = format!("Host: x\r\nAuthorization: Bearer {token}\r\nContent-Length: {bytes}\r\n{more}");
+    client.send(format!("POST /v1/batch HTTP/1.1\r\n{head}\r\n"));
+    client
+}
+
+#[test]
+fn a_token_with_unfinished_uploads_leaves_room_for_others() {
+    let guarded = small_node();
+    let node = &guarded.cluster[0];
+    let (greedy, other) = (guarded.create(&["greedy", "--scope", "read"]), guarded.create(&["other"]));
+    let announce = |_| {
+        let mut client = begin_batch(node, &greedy, MIB, "Expect: 100-continue\r\n");
+        (client.answer().unwrap().status, client)
+    };
+    assert_eq!(begin_batch(node, &greedy, 7 * MIB, "").answer().unwrap().status, 413, "more than its share");
+    // Refused connections are closed, and hold nothing.
+    let held: Vec<_> = (0..10).map(announce).filter(|(status, _)| *status == 100).collect();
+    write(node, "/v1/kv/b/k", &other, &"v".repeat(MIB)).expect(204);
+    assert_eq!(held.len(), 6, "three quarters");
+}
+
+#[test]
+fn the_results_of_a_batch_count_among_the_responses() {
+    const KEYS: usize = 30;
+    let guarded = small_node();
+    let node = &guarded.cluster[0];
+    let (greedy, other) = (guarded.create(&["greedy", "--scope", "read"]), guarded.create(&["other"]));
+    (0..KEYS).for_each(|key| drop(write(node, &format!("/v1/kv/b/{key}"), &other, &"v".repeat(MIB)).expect(204)));
+    let get = |key: usize| format!("{}\n", json!({"op": "get", "bucket": "b", "key": key.to_string()}));
+    let lines: String = (0..KEYS).map(get).collect();
+    let batch = request("POST", &node.url("/v1/batch")).token(&other).body(lines.clone()).send().text();
+    assert_eq!(batch.matches(r#"{"status":200,"#).count(), KEYS, "a client that reads gets them all");
+    let mut unread = Vec::new();
+    eventually(Duration::from_secs(20), "the token to have its share", || {
+        unread.push(begin_batch(node, &greedy, lines.len(), ""));
+        unread.last_mut().unwrap().send(&lines);
+        let answer = ask(node, "GET", "/v1/kv/b/0", &greedy);
+        holds(answer.status == 429 && answer.text().contains("its share"), || answer.status.to_string())
+    });
+    ask(node, "GET", "/v1/kv/b/0", &other).expect(200);
+}
+
+#[test]
+fn the_limits_of_a_token_count_bytes_and_every_key() {
+    let guarded = small_node();
+    let node = &guarded.cluster[0];
+    let small = guarded.create(&["small", "--value-bytes", "1000", "--bytes-per-second", "100"]);
+    write(node, "/v1/kv/b/large", &small, &"v".repeat(1_001)).problem(413);
+    write(node, "/v1/kv/b/large", &small, &"v".repeat(1_000)).expect(204);
+    ask(node, "GET", "/v1/kv/b/large", &small).problem(429);
+
+    let (free, slow) = (guarded.create(&["free"]), guarded.create(&["slow", "--requests-per-second", "10"]));
+    (0..30).for_each(|key| drop(write(node, &format!("/v1/kv/b/k{key}"), &free, "v").expect(204)));
+    let deleted = ask(node, "DELETE", "/v1/kv/b?prefix=k", &slow).expect(200);
+    assert!(deleted.text().contains(r#""end":true,"deleted":30"#), "{}", deleted.text());
+    assert!(deleted.took >= Duration::from_secs(2), "30 keys took {:?}", deleted.took);
+    let listed = guarded.token(&["ls"]).expect(0).text();
+    assert!(listed.contains("10 requests/s") && listed.contains("a value"), "{listed}");
+}
+
+#[test]
+fn a_revocation_ends_long_requests_and_needs_no_disk() {
+    let guarded = Guarded::start(3);
+    let node = &guarded.cluster[1];
+    let (free, slow) = (guarded.create(&["free"]), guarded.create(&["slow", "--requests-per-second", "5"]));
+    let late = guarded.create(&["late"]);
+    (0..200).for_each(|key| drop(write(node, &format!("/v1/kv/b/k{key}"), &free, "v").expect(204)));
+    let begin = |path: &str| {
+        let asked = reqwest::blocking::Client::builder().no_proxy().build().unwrap().get(node.url(path));
+        asked.bearer_auth(&slow).header("Accept", "application/x-ndjson").send().unwrap().error_for_status().unwrap()
+    };
+    let (mut watch, mut dump) = (begin("/v1/watch/b"), begin("/v1/kv/b?values=true"));
+    let mut upload = RawClient::connect(node.client_addr());
+    let head = format!("Host: x\r\nAuthorization: Bearer {late}\r\nContent-Length: 1\r\nExpect: 100-continue");
+    assert_eq!(upload.send(format!("PUT /v1/kv/b/late HTTP/1.1\r\n{head}\r\n\r\n")).answer().unwrap().status, 100);
+    // The node cannot store its list of tokens any more.
+    fs::create_dir(node.data_dir().join("buckets.json.new")).unwrap();
+    guarded.token(&["revoke", "late"]).expect(0);
+    guarded.token(&["revoke", "slow"]).expect(0);
+    eventually(SPREAD, "the token to be refused", || {
+        holds(ask(node, "GET", "/v1/cluster", &slow).status == 401, String::new)
+    });
+    assert_eq!(upload.send("v").answer().unwrap().status, 401);
+    write(node, "/v1/kv/b/later", &free, "v").expect(204);
+    let (watched, dumped) = (std::io::read_to_string(&mut watch).unwrap(), std::io::read_to_string(&mut dump).unwrap());
+    assert!(watched.contains(": watching") && !watched.contains("later"), "{watched}");
+    assert!(dumped.lines().last().unwrap().contains("unauthorized"), "{dumped}");
+}
+
 /// Returns the files below a directory that contain one of these texts.
 fn with_any(directory: &Path, texts: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -226,14 +328,30 @@ fn changes_are_audited_and_secrets_appear_nowhere() {
     by("/v1/admin/weight", r#"{"node":"n9","weight":2}"#).expect(404);
     let guess = || request("POST", &node.url("/v1/admin/leave")).header("Authorization", "Bearer rondo_guessed").send();
     (0..10).for_each(|_| drop(guess().expect(401)));
+    // These are refused before anything looks at a token.
+    let malformed = || request("POST", &node.url("/v1/admin/leave")).header("Expect", "tea").send();
+    (0..10).for_each(|_| drop(malformed().expect(417)));
     write(node, "/v1/buckets/b", &admin, r#"{"n":2}"#).expect(200);
+    for path in ["/v1/local/b/k", "/v1/replicas/b/k"] {
+        ask(node, "GET", path, &admin);
+    }
 
-    let audit = node.data_dir().join("audit.jsonl");
-    let lines = eventually(Duration::from_secs(10), "the audit log", || {
-        let text = fs::read_to_string(&audit).unwrap_or_default();
-        let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        if lines.len() >= 5 { Ok(lines) } else { Err(text) }
-    });
+    let audited = |file: &str, is_complete: &dyn Fn(&[Value]) -> bool| {
+        eventually(Duration::from_secs(10), file, || {
+            let text = fs::read_to_string(node.data_dir().join(file)).unwrap_or_default();
+            let lines: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+            if is_complete(&lines) {
+                Ok(lines)
+            } else {
+                guess();
+                Err(text)
+            }
+        })
+    };
+    let refused = audited("audit-refused.jsonl", &|lines| lines.len() >= 2);
+    assert_eq!((&refused[0]["token"], &refused[0]["status"]), (&Value::Null, &json!(401)));
+    assert!(refused[1]["omitted"].as_u64() >= Some(8), "{}", refused[1]);
+    let lines = audited("audit.jsonl", &|lines| lines.len() >= 6);
     let seen: Vec<_> =
         lines.iter().map(|line| (line["action"].as_str().unwrap(), &line["token"], &line["status"])).collect();
     let (ada, of_secret) = (json!("ada"), json!("(cluster secret)"));
@@ -243,11 +361,11 @@ fn changes_are_audited_and_secrets_appear_nowhere() {
             ("POST /v1/tokens", &of_secret, &json!(201)),
             ("POST /v1/admin/weight", &ada, &json!(202)),
             ("POST /v1/admin/weight", &ada, &json!(404)),
-            ("POST /v1/admin/leave", &Value::Null, &json!(401)),
             ("PUT /v1/buckets/b", &ada, &json!(200)),
+            ("GET /v1/local/b/k", &ada, &json!(200)),
+            ("GET /v1/replicas/b/k", &ada, &json!(200)),
         ]
     );
-    assert!(lines[4]["omitted"].as_u64() >= Some(8), "{}", lines[4]);
     assert_eq!((&lines[1]["body"], &lines[1]["node"]), (&json!(r#"{"node":"n2","weight":2}"#), &json!("n1")));
     eventually(Duration::from_secs(10), "the history to name who asked", || {
         let events = ask(node, "GET", "/v1/events", &admin).text();

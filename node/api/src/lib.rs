@@ -86,6 +86,10 @@ pub struct AccessToken {
     pub expires: Option<String>,
     /// How many requests each node accepts with it in a second. `null`: any number.
     pub requests_per_second: Option<u64>,
+    /// How many bytes of values each node reads and writes for it in a second. `null`: any number.
+    pub bytes_per_second: Option<u64>,
+    /// Size of the largest value that it can store. `null`: as the node and the bucket allow.
+    pub value_bytes: Option<u64>,
 }
 
 /// The response to `POST /v1/tokens`.

@@ -12,7 +12,7 @@ use super::client::{Request, call, encoded};
 use super::cluster::{PATIENCE, show};
 use super::credentials;
 use super::failure::Failure;
-use super::output::{Output, print, print_json, say, table};
+use super::output::{Output, bytes, print, print_json, say, table};
 use super::problem::successful;
 
 /// `rondo token`.
@@ -34,6 +34,12 @@ pub(super) enum TokenCommand {
         /// How many requests each node accepts with it in a second [default: any number]
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
         requests_per_second: Option<u64>,
+        /// How many bytes of values each node reads and writes for it in a second [default: any number]
+        #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+        bytes_per_second: Option<u64>,
+        /// Size of the largest value that it can store [default: as the node and the bucket allow]
+        #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+        value_bytes: Option<u64>,
         #[command(flatten)]
         target: AdminTarget,
     },
@@ -71,13 +77,24 @@ pub(super) enum Scope {
 
 pub(super) async fn run(command: &TokenCommand) -> Result<(), Failure> {
     match command {
-        TokenCommand::Create { name, scope, bucket, expires, requests_per_second, target } => {
+        TokenCommand::Create {
+            name,
+            scope,
+            bucket,
+            expires,
+            requests_per_second,
+            bytes_per_second,
+            value_bytes,
+            target,
+        } => {
             let scopes: Vec<_> =
                 scope.iter().filter_map(|scope| Some(scope.to_possible_value()?.get_name().to_owned())).collect();
-            let mut body = json!({"name": name, "scopes": scopes, "buckets": bucket, "expires": expires});
-            if let Some(rate) = requests_per_second {
-                body["limits"] = json!({"requests_per_second": rate});
-            }
+            let limits = json!({
+                "requests_per_second": requests_per_second,
+                "bytes_per_second": bytes_per_second,
+                "value_bytes": value_bytes,
+            });
+            let body = json!({"name": name, "scopes": scopes, "buckets": bucket, "expires": expires, "limits": limits});
             create(&target.target, &body.to_string()).await
         }
         TokenCommand::Ls(AdminTarget { target, .. }) => {
@@ -110,9 +127,22 @@ async fn create(target: &Target, body: &str) -> Result<(), Failure> {
 
 fn listed(tokens: &[AccessToken]) -> String {
     let row = |token: &AccessToken| {
-        let rate = token.requests_per_second.map_or_else(|| "-".into(), |rate| format!("{rate}/s"));
+        let limits = [
+            token.requests_per_second.map(|rate| format!("{rate} requests/s")),
+            token.bytes_per_second.map(|rate| format!("{}/s", bytes(rate))),
+            token.value_bytes.map(|size| format!("{} a value", bytes(size))),
+        ];
+        let limits =
+            limits.into_iter().flatten().reduce(|all, limit| all + ", " + &limit).unwrap_or_else(|| "-".into());
         let expires = token.expires.clone().unwrap_or_else(|| "never".into());
-        vec![token.name.clone(), token.scopes.join(","), token.buckets.join(","), rate, token.created.clone(), expires]
+        vec![
+            token.name.clone(),
+            token.scopes.join(","),
+            token.buckets.join(","),
+            limits,
+            token.created.clone(),
+            expires,
+        ]
     };
-    table(&["name", "scopes", "buckets", "requests", "created", "expires"], &tokens.iter().map(row).collect::<Vec<_>>())
+    table(&["name", "scopes", "buckets", "limits", "created", "expires"], &tokens.iter().map(row).collect::<Vec<_>>())
 }

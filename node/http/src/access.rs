@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
-use http::{HeaderMap, HeaderValue, Method, Request};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Request};
 use rondo_server::{Readiness, Scope, Sender, TokenRefused};
 
 use crate::audit::AuditedRequest;
@@ -80,6 +80,28 @@ impl Need {
     }
 }
 
+/// Who has sent a request. It has no sender if clients need no access tokens.
+#[derive(Clone, Debug)]
+pub(crate) struct Client(Option<Arc<Sender>>);
+
+impl Client {
+    pub(crate) const ANYONE: Self = Self(None);
+
+    /// The client of a request that has passed [`check`].
+    pub(crate) fn of(extensions: &Extensions) -> Self {
+        Self(extensions.get().cloned())
+    }
+
+    pub(crate) fn sender(&self) -> Option<&Sender> {
+        self.0.as_deref()
+    }
+
+    /// Returns a 401 if the access token was revoked or has expired during a long request.
+    pub(crate) fn confirm(&self, state: &HttpState) -> Result<(), Problem> {
+        self.sender().map_or(Ok(()), |sender| state.service().confirm(sender)).map_err(invalid)
+    }
+}
+
 /// Checks the access token of a request. `None` if clients need none, or not for this request.
 pub(crate) fn check<B>(state: &HttpState, request: &Request<B>) -> Result<Option<Arc<Sender>>, Problem> {
     if !state.service().requires_tokens() {
@@ -104,27 +126,18 @@ pub(crate) fn check<B>(state: &HttpState, request: &Request<B>) -> Result<Option
         Need::Cluster if sender.grant.allows(Scope::Admin, None) => {}
         Need::Cluster => return Err(forbidden(&sender, Scope::Admin, "all buckets (*)")),
     }
-    sender.admit(state.service().now()).map_err(|wait| over_limit("the access token", wait))?;
+    admit(state, &sender)?;
     Ok(Some(sender))
+}
+
+/// Counts a request towards the limits of its access token. A 429 if they are used up.
+pub(crate) fn admit(state: &HttpState, sender: &Sender) -> Result<(), Problem> {
+    sender.rate.admit(state.service().now()).map_err(|wait| over_limit("the access token", wait))
 }
 
 /// Whether the client of an open page may see what it says about other nodes and the disk.
 pub(crate) fn may_see_details(state: &HttpState, headers: &HeaderMap) -> bool {
     !state.service().requires_tokens() || sender(state, headers).is_ok()
-}
-
-/// The header with the access token, for a request that goes on for long. The other headers would keep the memory of the
-/// whole head.
-pub(crate) fn copied(state: &HttpState, headers: &HeaderMap) -> HeaderMap {
-    let sent = headers.get(AUTHORIZATION).filter(|_| state.service().requires_tokens());
-    let copy = |value: &HeaderValue| HeaderValue::from_bytes(value.as_bytes());
-    sent.and_then(|value| copy(value).ok()).map(|value| (AUTHORIZATION, value)).into_iter().collect()
-}
-
-/// Whether the client of a request that goes on for long may still read a bucket.
-pub(crate) fn may_read(state: &HttpState, headers: &HeaderMap, bucket: &str) -> bool {
-    !state.service().requires_tokens()
-        || sender(state, headers).is_ok_and(|sender| sender.grant.allows(Scope::Read, Some(bucket)))
 }
 
 /// Requires a scope for a bucket.
@@ -142,11 +155,14 @@ pub(crate) fn over_limit(whose: &str, wait: Duration) -> Problem {
 }
 
 fn sender(state: &HttpState, headers: &HeaderMap) -> Result<Arc<Sender>, Problem> {
-    let token = token(headers)?;
-    state.service().sender(&token).map_err(|refused| match refused {
+    state.service().sender(&token(headers)?).map_err(invalid)
+}
+
+fn invalid(refused: TokenRefused) -> Problem {
+    match refused {
         TokenRefused::Unknown => unauthorized("the access token is not valid"),
         TokenRefused::Expired => unauthorized("the access token has expired"),
-    })
+    }
 }
 
 /// The token in `Authorization`: after `Bearer`, or as the password of `Basic`, with any name.

@@ -1,5 +1,8 @@
 //! Admission control. A request above a limit is refused before any work, instead of waiting in a queue until its
 //! deadline.
+//!
+//! One access token cannot use up a limit: it may hold three times as much as is still free. Alone, it thus gets three
+//! quarters, and two such tokens leave a seventh. (Choudhury and Hahne, *Dynamic queue length thresholds*, 1998.)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,53 +11,59 @@ use bytes::Bytes;
 use http::Response;
 use http_body_util::{BodyExt, Collected, Full};
 use hyper::body::Body;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::access::Client;
 use crate::problem::{Kind, Problem};
 use rondo_config::HttpLimits;
-use rondo_server::memory;
+use rondo_server::{InFlight, memory};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Admission(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    requests: AtomicU64,
+    in_flight: InFlight,
     requests_max: u64,
-    listings: Arc<Semaphore>,
-    uploads: Arc<BytesInFlight>,
-    /// Has a limit of its own, so that clients that read slowly do not stop the writes of others.
-    responses: Arc<BytesInFlight>,
-}
-
-/// The bytes of all uploads, or of all large responses.
-#[derive(Debug)]
-struct BytesInFlight {
-    bytes: AtomicU64,
+    /// For uploads, and once more for responses. So clients that read slowly do not stop the writes of others.
     bytes_max: u64,
 }
 
 /// Maximum number of listings in flight. Each holds pages of keys in memory.
-const LISTINGS_MAX: usize = 128;
-
+const LISTINGS_MAX: u64 = 128;
 /// Smallest response that is counted. All smaller ones together take little memory.
 const LARGE_BYTES: usize = 64 << 10;
+/// An access token may hold this many times what is still free.
+const SHARE_FACTOR: u64 = 3;
 
-/// A request in flight, until this is dropped.
+/// What has a limit.
+#[derive(Clone, Copy, Debug)]
+enum Limited {
+    Requests,
+    Listings,
+    UploadBytes,
+    ResponseBytes,
+}
+
+/// A part of a limit, until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Admitted(Arc<Inner>);
+pub(crate) struct Held {
+    node: Arc<Inner>,
+    client: Client,
+    what: Limited,
+    amount: u64,
+}
 
 /// A listing in flight, until this is dropped.
 #[derive(Debug)]
 pub(crate) struct AdmittedListing {
-    _request: Admitted,
-    _listing: OwnedSemaphorePermit,
+    _request: Held,
+    _listing: Held,
 }
 
 /// A value that is being sent.
 struct Sending {
     value: Bytes,
-    _held: BytesHeld,
+    _held: Held,
 }
 
 impl AsRef<[u8]> for Sending {
@@ -63,106 +72,139 @@ impl AsRef<[u8]> for Sending {
     }
 }
 
-/// The bytes of one upload or response, until this is dropped.
-#[derive(Debug)]
-pub(crate) struct BytesHeld {
-    of: Arc<BytesInFlight>,
-    bytes: u64,
-}
-
 impl Admission {
     pub(crate) fn new(limits: &HttpLimits) -> Self {
         Self::bounded(limits.requests_in_flight, limits.body_bytes_in_flight)
     }
 
     fn bounded(requests_max: u64, bytes_max: u64) -> Self {
-        let listings = Arc::new(Semaphore::new(LISTINGS_MAX));
-        let bytes = || Arc::new(BytesInFlight { bytes: 0.into(), bytes_max });
-        Self(Arc::new(Inner { requests: 0.into(), requests_max, listings, uploads: bytes(), responses: bytes() }))
+        Self(Arc::new(Inner { in_flight: InFlight::default(), requests_max, bytes_max }))
     }
 
     /// For bodies that are too small to be worth counting.
-    pub(crate) fn unlimited() -> BytesHeld {
-        Self::bounded(u64::MAX, u64::MAX).hold_upload()
+    pub(crate) fn unlimited() -> Held {
+        Self::bounded(u64::MAX, u64::MAX).hold_upload(&Client::ANYONE)
     }
 
     /// Admits a request, or returns a 429 if too many are in flight.
-    pub(crate) fn admit(&self) -> Result<Admitted, Problem> {
+    pub(crate) fn admit(&self, client: &Client) -> Result<Held, Problem> {
         if memory::is_scarce() {
             return Err(Problem::new(Kind::Busy, "this node's memory is nearly used up; nothing was begun"));
         }
-        if self.0.requests.fetch_add(1, Ordering::Relaxed) < self.0.requests_max {
-            return Ok(Admitted(self.0.clone()));
-        }
-        self.0.requests.fetch_sub(1, Ordering::Relaxed);
-        let detail = format!("{} requests are in flight, which is the limit; nothing was begun", self.0.requests_max);
-        Err(Problem::new(Kind::Busy, detail))
+        self.take(Limited::Requests, 1, client)
     }
 
     /// Admits a listing, which also counts as a request.
-    pub(crate) fn admit_listing(&self) -> Result<AdmittedListing, Problem> {
-        let full = |_| Problem::new(Kind::Busy, format!("{LISTINGS_MAX} listings are in flight, which is the limit"));
-        let listing = self.0.listings.clone().try_acquire_owned().map_err(full)?;
-        Ok(AdmittedListing { _request: self.admit()?, _listing: listing })
+    pub(crate) fn admit_listing(&self, client: &Client) -> Result<AdmittedListing, Problem> {
+        Ok(AdmittedListing { _listing: self.take(Limited::Listings, 1, client)?, _request: self.admit(client)? })
     }
 
-    /// For the values that a response reads and sends one after the other; see [`BytesHeld::grow_to`].
-    pub(crate) fn hold_response(&self) -> BytesHeld {
-        BytesHeld { of: self.0.responses.clone(), bytes: 0 }
+    /// For the values that a response reads and sends one after the other.
+    pub(crate) fn hold_response(&self, bytes: usize, client: &Client) -> Result<Held, Problem> {
+        self.take(Limited::ResponseBytes, bytes, client)
     }
 
-    /// Counts a large response until it is sent. Returns a 429 if responses with too many bytes are being sent.
-    pub(crate) async fn sending(&self, response: Response<Full<Bytes>>) -> Result<Response<Full<Bytes>>, Problem> {
-        let bytes = response.body().size_hint().lower() as usize;
-        if bytes < LARGE_BYTES {
+    /// Counts a large part of a response until it is sent. Returns a 429 if too many bytes are being sent.
+    pub(crate) fn sending_part(&self, value: Bytes, client: &Client) -> Result<Bytes, Problem> {
+        if value.len() < LARGE_BYTES {
+            return Ok(value);
+        }
+        Ok(Bytes::from_owner(Sending { _held: self.hold_response(value.len(), client)?, value }))
+    }
+
+    /// Like [`sending_part`](Self::sending_part), for a whole response.
+    pub(crate) async fn sending(
+        &self,
+        response: Response<Full<Bytes>>,
+        client: &Client,
+    ) -> Result<Response<Full<Bytes>>, Problem> {
+        if (response.body().size_hint().lower() as usize) < LARGE_BYTES {
             return Ok(response);
         }
-        let mut held = self.hold_response();
-        held.grow_to(bytes)?;
         let (head, body) = response.into_parts();
         let Ok(value) = body.collect().await.map(Collected::to_bytes);
-        Ok(Response::from_parts(head, Full::new(Bytes::from_owner(Sending { value, _held: held }))))
+        Ok(Response::from_parts(head, Full::new(self.sending_part(value, client)?)))
     }
 
-    /// For a new upload; see [`BytesHeld::grow_to`].
-    pub(crate) fn hold_upload(&self) -> BytesHeld {
-        BytesHeld { of: self.0.uploads.clone(), bytes: 0 }
+    /// The size of the largest upload that leaves room for other access tokens.
+    pub(crate) fn upload_bytes_max(&self, client: &Client) -> usize {
+        let free = client.sender().map_or(0, |_| self.0.bytes_max / (SHARE_FACTOR + 1));
+        (self.0.bytes_max - free) as usize
+    }
+
+    /// For a new upload; see [`Held::grow_to`].
+    pub(crate) fn hold_upload(&self, client: &Client) -> Held {
+        self.nothing_of(Limited::UploadBytes, client)
     }
 
     /// Requests and uploaded bytes in flight.
     pub(crate) fn in_flight(&self) -> (u64, u64) {
-        (self.0.requests.load(Ordering::Relaxed), self.0.uploads.bytes.load(Ordering::Relaxed))
+        let InFlight { requests, upload_bytes, .. } = &self.0.in_flight;
+        (requests.load(Ordering::Relaxed), upload_bytes.load(Ordering::Relaxed))
+    }
+
+    fn nothing_of(&self, what: Limited, client: &Client) -> Held {
+        Held { node: self.0.clone(), client: client.clone(), what, amount: 0 }
+    }
+
+    fn take(&self, what: Limited, amount: usize, client: &Client) -> Result<Held, Problem> {
+        let mut held = self.nothing_of(what, client);
+        held.grow_to(amount).map(|()| held)
     }
 }
 
-impl BytesHeld {
-    /// Counts `bytes` for this value in total, or returns a 429 if all values in flight have too many. A value that is
+impl Limited {
+    fn counter(self, of: &InFlight) -> &AtomicU64 {
+        match self {
+            Self::Requests => &of.requests,
+            Self::Listings => &of.listings,
+            Self::UploadBytes => &of.upload_bytes,
+            Self::ResponseBytes => &of.response_bytes,
+        }
+    }
+
+    /// The limit, and the name of what it counts.
+    fn limit(self, node: &Inner) -> (u64, &'static str) {
+        match self {
+            Self::Requests => (node.requests_max, "requests"),
+            Self::Listings => (LISTINGS_MAX, "listings"),
+            Self::UploadBytes => (node.bytes_max, "bytes of uploads"),
+            Self::ResponseBytes => (node.bytes_max, "bytes of responses"),
+        }
+    }
+}
+
+impl Held {
+    /// Holds `amount` in total. Returns a 429 if the node, or the share of the access token, has no room for it. What is
     /// alone is admitted whatever its size.
-    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), Problem> {
-        let more = (bytes as u64).saturating_sub(self.bytes);
-        if more == 0 {
+    pub(crate) fn grow_to(&mut self, amount: usize) -> Result<(), Problem> {
+        let (amount, before) = (amount as u64, self.amount);
+        if amount <= before {
             return Ok(());
         }
-        let others = self.of.bytes.fetch_add(more, Ordering::Relaxed).saturating_sub(self.bytes);
-        self.bytes += more;
-        if others == 0 || others.saturating_add(self.bytes) <= self.of.bytes_max {
+        self.amount = amount;
+        let others = |of: &InFlight| self.what.counter(of).fetch_add(amount - before, Ordering::Relaxed) - before;
+        let of_node = others(&self.node.in_flight);
+        let of_token = self.client.sender().map_or(0, |sender| others(&sender.in_flight));
+        let (max, name) = self.what.limit(&self.node);
+        let free = max.checked_sub(of_node + amount);
+        let detail = if of_node > 0 && free.is_none() {
+            format!("{of_node} {name} are in flight, and the limit is {max}")
+        } else if of_token > 0 && of_token + amount > free.unwrap_or(0).saturating_mul(SHARE_FACTOR) {
+            format!("the access token has {of_token} {name} in flight, which is its share of {max}")
+        } else {
             return Ok(());
-        }
-        let detail =
-            format!("values of {others} bytes are in flight, there is no room for this one; nothing was begun");
-        Err(Problem::new(Kind::Busy, detail))
+        };
+        Err(Problem::new(Kind::Busy, detail + "; nothing was begun"))
     }
 }
 
-impl Drop for Admitted {
+impl Drop for Held {
     fn drop(&mut self) {
-        self.0.requests.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Drop for BytesHeld {
-    fn drop(&mut self) {
-        self.of.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.what.counter(&self.node.in_flight).fetch_sub(self.amount, Ordering::Relaxed);
+        if let Some(sender) = self.client.sender() {
+            self.what.counter(&sender.in_flight).fetch_sub(self.amount, Ordering::Relaxed);
+        }
     }
 }
 
@@ -170,51 +212,55 @@ impl Drop for BytesHeld {
 mod tests {
     use super::*;
 
+    const ANY: &Client = &Client::ANYONE;
+
     #[test]
     fn one_request_too_many_is_turned_away_until_another_ends() {
         let admission = Admission::bounded(2, 0);
-        let (first, _second) = (admission.admit().unwrap(), admission.admit().unwrap());
-        assert_eq!(admission.admit().unwrap_err().kind(), Kind::Busy);
+        let (first, _second) = (admission.admit(ANY).unwrap(), admission.admit(ANY).unwrap());
+        assert_eq!(admission.admit(ANY).unwrap_err().kind(), Kind::Busy);
         assert_eq!(admission.in_flight().0, 2);
         drop(first);
-        assert!(admission.admit().is_ok());
+        assert!(admission.admit(ANY).is_ok());
     }
 
     #[test]
     fn listings_have_a_bound_of_their_own() {
         let admission = Admission::bounded(1_000, 0);
-        let all: Vec<_> = (0..LISTINGS_MAX).map(|_| admission.admit_listing().unwrap()).collect();
-        assert_eq!(admission.admit_listing().unwrap_err().kind(), Kind::Busy);
-        assert!(admission.admit().is_ok() && admission.in_flight().0 == LISTINGS_MAX as u64);
+        let all: Vec<_> = (0..LISTINGS_MAX).map(|_| admission.admit_listing(ANY).unwrap()).collect();
+        assert_eq!(admission.admit_listing(ANY).unwrap_err().kind(), Kind::Busy);
+        assert!(admission.admit(ANY).is_ok() && admission.in_flight().0 == LISTINGS_MAX);
         drop(all);
-        assert!(admission.admit_listing().is_ok());
+        assert!(admission.admit_listing(ANY).is_ok());
     }
 
     #[tokio::test]
     async fn large_responses_do_not_stop_uploads() {
         let admission = Admission::bounded(1, LARGE_BYTES as u64);
         let large = || Response::new(Full::new(Bytes::from(vec![0; LARGE_BYTES])));
-        let sending = admission.sending(large()).await.unwrap();
-        assert_eq!(admission.sending(large()).await.unwrap_err().kind(), Kind::Busy);
-        assert!(admission.sending(Response::default()).await.is_ok() && admission.hold_upload().grow_to(9).is_ok());
+        let sending = admission.sending(large(), ANY).await.unwrap();
+        assert_eq!(admission.sending(large(), ANY).await.unwrap_err().kind(), Kind::Busy);
+        assert!(
+            admission.sending(Response::default(), ANY).await.is_ok() && admission.hold_upload(ANY).grow_to(9).is_ok()
+        );
         drop(sending);
-        assert!(admission.sending(large()).await.is_ok());
+        assert!(admission.sending(large(), ANY).await.is_ok());
     }
 
     #[test]
     fn bytes_are_counted_once_and_given_back() {
         let admission = Admission::bounded(1, 10);
-        let mut first = admission.hold_upload();
+        let mut first = admission.hold_upload(ANY);
         first.grow_to(4).unwrap();
         first.grow_to(6).unwrap();
         first.grow_to(5).unwrap();
         assert_eq!(admission.in_flight().1, 6);
-        let mut second = admission.hold_upload();
+        let mut second = admission.hold_upload(ANY);
         assert_eq!(second.grow_to(5).unwrap_err().kind(), Kind::Busy);
         drop(second);
         assert_eq!(admission.in_flight().1, 6);
         drop(first);
         assert_eq!(admission.in_flight().1, 0);
-        assert!(admission.hold_upload().grow_to(11).is_ok(), "a value that is alone");
+        assert!(admission.hold_upload(ANY).grow_to(11).is_ok(), "a value that is alone");
     }
 }

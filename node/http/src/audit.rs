@@ -4,20 +4,32 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use http::{Extensions, Method, Request};
-use rondo_server::{AuditEntry, Sender, Service};
+use rondo_server::{AuditEntry, Scope, Sender, Service};
+
+use crate::local::LOCAL;
+use crate::replicas::REPLICAS;
 
 /// Maximum size of a noted body, in characters. It has names and numbers, but no values.
 const BODY_CHARS_MAX: usize = 2_000;
 /// Maximum length of a noted method and path, in characters.
 const ACTION_CHARS_MAX: usize = 400;
 
+/// Why a request is audited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Audited {
+    Change,
+    /// An administrator reads the replicas of a key.
+    Read,
+    /// A page of a backup.
+    Page,
+}
+
 /// What is known of a request for an administrative action. It is an extension of the request, and handlers add to it.
 #[derive(Debug)]
 pub(crate) struct AuditedRequest {
     client: IpAddr,
     action: String,
-    /// Whether the request only reads.
-    is_read: bool,
+    kind: Audited,
     sender: OnceLock<Arc<Sender>>,
     body: OnceLock<String>,
 }
@@ -26,10 +38,10 @@ impl AuditedRequest {
     /// Begins to note a request, if it is one for the audit log. Others do without, because it takes allocations.
     pub(crate) fn begin<B>(request: &mut Request<B>, client: Option<SocketAddr>) {
         let (method, path) = (request.method(), request.uri().path());
-        let Some((client, is_read)) = client.zip(audited_as_read(method, path)) else { return };
+        let Some((client, kind)) = client.zip(Audited::of(method, path)) else { return };
         let action = format!("{method} {path}").chars().take(ACTION_CHARS_MAX).collect();
         let (client, sender, body) = (client.ip().to_canonical(), OnceLock::new(), OnceLock::new());
-        request.extensions_mut().insert(Arc::new(Self { client, action, is_read, sender, body }));
+        request.extensions_mut().insert(Arc::new(Self { client, action, kind, sender, body }));
     }
 
     /// The address of the client.
@@ -61,9 +73,15 @@ impl Drop for AuditNote<'_> {
     fn drop(&mut self) {
         let Self { request, service, request_id, status } = self;
         let sender = request.sender();
-        if request.is_read && sender.is_none_or(|sender| !sender.notes_read(service.now())) {
+        let is_noted = match request.kind {
+            Audited::Change => true,
+            Audited::Read => sender.is_some(),
+            Audited::Page => sender.is_some_and(|sender| sender.notes_page(service.now())),
+        };
+        if !is_noted {
             return;
         }
+        let is_admin = sender.is_some_and(|sender| sender.grant.scopes.contains(&Scope::Admin)) && *status != Some(403);
         service.audit(&AuditEntry {
             client: &request.client.to_string(),
             token: sender.map(|sender| &*sender.name),
@@ -71,6 +89,7 @@ impl Drop for AuditNote<'_> {
             body: request.body.get().map_or("", String::as_str),
             status: *status,
             request_id,
+            is_of_stranger: service.requires_tokens() && !is_admin,
         });
     }
 }
@@ -83,13 +102,18 @@ pub(crate) fn note_body(extensions: &Extensions, body: &[u8]) {
     }
 }
 
-/// Returns whether a request for the audit log only reads. `None` for all other requests.
-fn audited_as_read(method: &Method, path: &str) -> Option<bool> {
-    let is_change = !matches!(*method, Method::GET | Method::HEAD);
-    let is_of_admin = ["/v1/admin/", "/v1/buckets/", "/v1/tokens"].iter().any(|prefix| path.starts_with(prefix));
-    match path.starts_with("/v1/admin/backup/") || path.starts_with("/v1/local/") {
-        true => Some(true),
-        false => (is_change && is_of_admin).then_some(false),
+impl Audited {
+    /// `None` for a request that is not audited.
+    fn of(method: &Method, path: &str) -> Option<Self> {
+        let is_below = |prefixes: &[&str]| prefixes.iter().any(|prefix| path.starts_with(prefix));
+        let is_change = !matches!(*method, Method::GET | Method::HEAD);
+        if is_below(&["/v1/admin/backup/"]) {
+            Some(Self::Page)
+        } else if is_below(&[LOCAL, REPLICAS]) {
+            Some(Self::Read)
+        } else {
+            (is_change && is_below(&["/v1/admin/", "/v1/buckets/", "/v1/tokens"])).then_some(Self::Change)
+        }
     }
 }
 
@@ -111,11 +135,14 @@ pub(crate) mod tests {
         assert_eq!((change.client.to_string(), &*change.action), ("10.0.0.7".into(), "POST /v1/admin/leave"));
         assert_eq!(change.body.get().map(String::as_str), Some("{}"));
         assert!(audited("/v1/kv/b/k", "10.0.0.7:1").is_none());
-        let read = |method: Method, path: &str| audited_as_read(&method, path);
-        assert_eq!((read(Method::GET, "/v1/tokens"), read(Method::DELETE, "/v1/tokens/ci")), (None, Some(false)));
+        let read = |method: Method, path: &str| Audited::of(&method, path);
+        assert_eq!(
+            (read(Method::GET, "/v1/tokens"), read(Method::DELETE, "/v1/tokens/ci")),
+            (None, Some(Audited::Change))
+        );
         assert_eq!(
             (read(Method::GET, "/v1/local/b/k"), read(Method::POST, "/v1/admin/backup/7")),
-            (Some(true), Some(true))
+            (Some(Audited::Read), Some(Audited::Page))
         );
     }
 }

@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use tokio::time::Instant;
 
-use crate::admission::{Admission, BytesHeld};
+use crate::admission::{Admission, Held};
 use crate::problem::{Kind, Problem};
 
 /// Limits of a request body.
@@ -33,11 +33,7 @@ pub(crate) const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 const ANNOUNCED_MAX: usize = 4 << 20;
 
 /// Reads the whole body. A single piece is returned without a copy. Several pieces are joined in one buffer.
-pub(crate) async fn collect<B: Upload>(
-    body: &mut B,
-    limits: BodyLimits,
-    held: &mut BytesHeld,
-) -> Result<Bytes, Problem> {
+pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &mut Held) -> Result<Bytes, Problem> {
     let declared = body.size_hint().exact();
     let declared = usize::try_from(declared.unwrap_or(0)).unwrap_or(usize::MAX);
     check_length(declared, limits.bytes_max)?;

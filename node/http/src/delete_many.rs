@@ -13,6 +13,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
+use crate::access::Client;
 use crate::admission::AdmittedListing;
 use crate::conditions::Preconditions;
 use crate::listing::ListingRequest;
@@ -62,7 +63,8 @@ pub(crate) async fn answer(
     id: &str,
     timing: &mut RequestTiming,
 ) -> Result<Response<Body>, Problem> {
-    let admitted = state.admission().admit_listing()?;
+    let client = Client::of(&parts.extensions);
+    let admitted = state.admission().admit_listing(&client)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     if !query.has("prefix") {
         let detail = "prefix is missing: it names the keys to delete; an empty one, ?prefix=, deletes all keys";
@@ -72,7 +74,8 @@ pub(crate) async fn answer(
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
     state.admit_to(&bucket)?;
-    let listing = ListingRequest::new(state, bucket, &query, &headers, timing.trace.clone())?.with_a_majority(state);
+    let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
+    let listing = listing.with_a_majority(state);
     let first = listing.first_page(state, true, timing).await?;
     let (pieces, response) = stream::lines();
     let next_line = Instant::now() + LINE_INTERVAL;
@@ -112,7 +115,8 @@ impl Deletes {
             let free = CONCURRENT_MAX - running.len();
             for ListItem { key, .. } in items.by_ref().take(free) {
                 let key = Key::new(&self.listing.bucket, &key).map_err(|e| Stopped::Failed(path::refused(e)))?;
-                running.spawn(delete(self.state.clone(), key, self.listing.options, self.listing.trace.clone()));
+                let ListingRequest { client, options, trace, .. } = &self.listing;
+                running.spawn(delete(self.state.clone(), client.clone(), key, *options, trace.clone()));
             }
             match timeout_at(self.next_line, running.join_next()).await {
                 Ok(None) => return Ok(()),
@@ -145,13 +149,14 @@ impl Deletes {
 /// Deletes everything that was acknowledged for the key. A repeated delete has the same effect.
 async fn delete(
     state: Arc<HttpState>,
+    client: Client,
     key: Key,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
 ) -> Result<(), Problem> {
     retried(|| async {
-        let _admitted = state.admission().admit()?;
-        let asked = ObjectRequest::of_many(&state, key.clone(), options).await?;
+        let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
+        let _admitted = state.admission().admit(&client)?;
         let removal = WriteContent { value: None, metadata: Metadata::default(), condition: None };
         objects_put::coordinate(&state, &asked, removal, &mut RequestTiming::of(trace.clone())).await.map(drop)
     })

@@ -12,6 +12,7 @@ use rondo_coordinator::{ListItem, Trace};
 use rondo_storage::Key;
 use tokio::task::JoinHandle;
 
+use crate::access::Client;
 use crate::listing::ListingRequest;
 use crate::objects::{ObjectRequest, RequestKind, failed};
 use crate::params::RequestOptions;
@@ -33,6 +34,12 @@ const PIECE_BYTES: usize = 64 << 10;
 struct RunningRead {
     bytes: u64,
     line: JoinHandle<Result<Vec<u8>, Problem>>,
+}
+
+impl Drop for RunningRead {
+    fn drop(&mut self) {
+        self.line.abort();
+    }
 }
 
 /// The lines of one page, on their way to the client.
@@ -57,7 +64,8 @@ pub(crate) async fn send(
             lines.next().await?;
         }
         let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
-        let line = tokio::spawn(read(state.clone(), key, listing.options, listing.trace.clone()));
+        let line =
+            tokio::spawn(read(state.clone(), listing.client.clone(), key, listing.options, listing.trace.clone()));
         lines.bytes += bytes;
         lines.running.push_back(RunningRead { bytes: *bytes, line });
     }
@@ -70,13 +78,17 @@ pub(crate) async fn send(
 impl Lines<'_> {
     /// Waits for the line of the first key that is being read.
     async fn next(&mut self) -> Result<(), Stopped> {
-        let Some(RunningRead { bytes, line }) = self.running.pop_front() else { return Ok(()) };
+        let Some(RunningRead { line, .. }) = self.running.front_mut() else { return Ok(()) };
         if !self.out.is_empty() && (self.out.len() >= PIECE_BYTES || !line.is_finished()) {
             let piece = std::mem::take(&mut self.out);
             self.pieces.send(piece.into()).await.map_err(|_| Stopped::Gone)?;
         }
-        let line = line.await.expect("a read neither panics nor is cancelled").map_err(Stopped::Failed)?;
-        self.bytes -= bytes;
+        // A read can wait long for the limits of its bucket or token.
+        let line = tokio::select! {
+            line = line => line.expect("a read does not panic").map_err(Stopped::Failed)?,
+            () = self.pieces.closed() => return Err(Stopped::Gone),
+        };
+        self.bytes -= self.running.pop_front().map_or(0, |read| read.bytes);
         self.count += usize::from(!line.is_empty());
         if self.out.is_empty() {
             self.out = line;
@@ -89,13 +101,14 @@ impl Lines<'_> {
 
 async fn read(
     state: Arc<HttpState>,
+    client: Client,
     key: Key,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
 ) -> Result<Vec<u8>, Problem> {
     let read = retried(|| async {
-        let _admitted = state.admission().admit()?;
-        let asked = ObjectRequest::of_many(&state, key.clone(), options).await?;
+        let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
+        let _admitted = state.admission().admit(&client)?;
         let read = objects_get::fetch(&state, &asked, &mut RequestTiming::of(trace.clone())).await;
         read.map_err(|failure| failed(&state, failure, &asked, RequestKind::Read))
     });

@@ -12,7 +12,8 @@ use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Trace};
 use rondo_storage::Key;
 use serde::Serialize;
 
-use crate::admission::{AdmittedListing, BytesHeld};
+use crate::access::Client;
+use crate::admission::{AdmittedListing, Held};
 use crate::params::{self, RequestOptions, RondoHeaders};
 use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
@@ -42,6 +43,7 @@ pub(crate) struct ListingRequest {
     pub(crate) options: RequestOptions,
     /// The trace that every page's requests carry to the other nodes.
     pub(crate) trace: Option<Arc<Trace>>,
+    pub(crate) client: Client,
 }
 
 /// What a client sees of a key.
@@ -85,20 +87,21 @@ pub(crate) async fn answer(
     id: &str,
     timing: &mut RequestTiming,
 ) -> Result<Response<Body>, Problem> {
-    let admitted = state.admission().admit_listing()?;
+    let client = Client::of(&parts.extensions);
+    let admitted = state.admission().admit_listing(&client)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_listing()?;
     state.admit_to(&bucket)?;
-    let asked = ListingRequest::new(state, bucket, &query, &headers, timing.trace.clone())?;
+    let asked = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
     let as_lines = accepts_lines(&parts.headers);
     if asked.with_values && !as_lines {
         let detail = "values=true returns a stream; send Accept: application/x-ndjson";
         return Err(Problem::new(Kind::BadParameter, detail).naming("values", "true").allowing(NDJSON));
     }
     let asked = if asked.with_values { asked.with_a_majority(state) } else { asked };
-    let mut held = state.admission().hold_response();
-    held.grow_to(if asked.with_values { dump::BYTES_MAX as usize } else { 0 })?;
+    let bytes = if asked.with_values { dump::BYTES_MAX as usize } else { 0 };
+    let held = state.admission().hold_response(bytes, &asked.client)?;
     let first = asked.first_page(state, as_lines, timing).await?;
     let mut response = match as_lines {
         false => asked.json(&first),
@@ -115,7 +118,7 @@ pub(crate) async fn answer(
 }
 
 /// What a stream holds until it ends.
-type Held = (AdmittedListing, BytesHeld);
+type Kept = (AdmittedListing, Held);
 
 fn lines_of(items: &[ListItem]) -> Vec<u8> {
     let mut lines = Vec::with_capacity(128 * items.len());
@@ -131,6 +134,7 @@ impl ListingRequest {
     /// Checks the parameters and headers. Those that a route does not support are absent.
     pub(crate) fn new(
         state: &HttpState,
+        client: Client,
         bucket: String,
         query: &Query<'_>,
         headers: &RondoHeaders<'_>,
@@ -155,7 +159,7 @@ impl ListingRequest {
             (cursor, None) => cursor.map(place).transpose()?,
         };
         state.view()?;
-        Ok(Self { bucket, prefix, after, limit, with_values: query.has("values"), options, trace })
+        Ok(Self { bucket, prefix, after, limit, with_values: query.has("values"), options, trace, client })
     }
 
     /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one.
@@ -192,6 +196,7 @@ impl ListingRequest {
     }
 
     async fn page(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Problem> {
+        self.client.confirm(state)?;
         let service = state.service();
         let bucket = service.bucket(&self.bucket);
         let request = ListRequest {
@@ -218,7 +223,7 @@ impl ListingRequest {
     }
 
     /// Sends all pages. Each one is read while the client receives the one before. Stops when the client is gone.
-    async fn stream(self, state: Arc<HttpState>, first: ListAnswer, pieces: BodySender, id: String, _held: Held) {
+    async fn stream(self, state: Arc<HttpState>, first: ListAnswer, pieces: BodySender, id: String, _kept: Kept) {
         let mut last = Vec::new();
         match self.send_pages(&state, first, &pieces).await {
             Ok(lines) => last = lines,

@@ -13,6 +13,7 @@ use rondo_server::RateLimits;
 use rondo_storage::Key;
 use rondo_storage::versions::{CausalContext, ContextTokens, ETag};
 
+use crate::access::Client;
 use crate::params::{RequestOptions, RondoHeaders};
 use crate::path::{self, PathTarget};
 use crate::problem::{Kind, Problem};
@@ -31,6 +32,9 @@ pub(crate) const EXPIRES: HeaderName = HeaderName::from_static("rondo-expires");
 pub(crate) const QUORUM: HeaderName = HeaderName::from_static("rondo-quorum");
 pub(crate) const SIBLINGS: HeaderName = HeaderName::from_static("rondo-siblings");
 
+/// How often an operation that waits for a limit checks its access token.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The result of an object handler. The body of the response is in one piece.
 pub(crate) type HandlerResult = Result<Response<Full<Bytes>>, Problem>;
 
@@ -47,6 +51,7 @@ pub(crate) struct ObjectRequest {
     pub(crate) deadline: Now,
     /// The limits on the traffic of the bucket, if it has some.
     pub(crate) rate: Option<Arc<RateLimits>>,
+    pub(crate) client: Client,
 }
 
 impl ObjectRequest {
@@ -58,13 +63,14 @@ impl ObjectRequest {
         }
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let kind = if is_read { RequestKind::Read } else { RequestKind::Write };
-        let asked = Self::with_options(state, key, kind, &headers, query)?;
+        let asked = Self::with_options(state, Client::of(&parts.extensions), key, kind, &headers, query)?;
         Ok(Self { idempotency_key: IdempotencyKey::read(&parts.headers)?, ..asked })
     }
 
     /// Checks the options of a plain request or of a line in a batch, and fills in the defaults.
     pub(crate) fn with_options(
         state: &HttpState,
+        client: Client,
         key: Key,
         kind: RequestKind,
         headers: &RondoHeaders<'_>,
@@ -80,25 +86,52 @@ impl ObjectRequest {
         let context = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?;
         let rate = state.admit_to(key.bucket()).map_err(nothing_begun)?;
         let deadline = state.service().now() + options.timeout;
-        Ok(Self { key, bucket, tokens, options, context, idempotency_key: None, deadline, rate })
+        Ok(Self { key, bucket, tokens, options, context, idempotency_key: None, deadline, rate, client })
     }
 
-    /// One of the operations of a request on many keys. Waits while the bucket is at its limits, before the timeout begins.
-    pub(crate) async fn of_many(state: &HttpState, key: Key, options: RequestOptions) -> Result<Self, Problem> {
-        let (bucket, tokens) = (state.service().bucket(key.bucket()), state.tokens()?);
-        let rate = state.service().rate_limits(key.bucket());
-        if let Some(rate) = &rate {
-            rate.admitted(|| state.service().now()).await;
+    /// One of the operations of a request on many keys. Waits while the bucket or the access token is at its limits,
+    /// before the timeout begins.
+    pub(crate) async fn of_many(
+        state: &HttpState,
+        client: &Client,
+        key: Key,
+        options: RequestOptions,
+    ) -> Result<Self, Problem> {
+        let of_bucket = state.service().rate_limits(key.bucket());
+        for rate in client.sender().map(|sender| &sender.rate).into_iter().chain(of_bucket.as_deref()) {
+            while let Err(wait) = rate.admit(state.service().now()) {
+                client.confirm(state)?;
+                tokio::time::sleep(wait.min(CONFIRM_INTERVAL)).await;
+            }
         }
-        let deadline = state.service().now() + options.timeout;
-        Ok(Self { key, bucket, tokens, options, context: None, idempotency_key: None, deadline, rate })
+        client.confirm(state)?;
+        Self::admitted(state, client, key, options)
     }
 
-    /// Counts the bytes of these values towards the limits of the bucket.
+    /// An operation of a request that the limits of its bucket have admitted.
+    pub(crate) fn admitted(
+        state: &HttpState,
+        client: &Client,
+        key: Key,
+        options: RequestOptions,
+    ) -> Result<Self, Problem> {
+        let service = state.service();
+        let (bucket, rate, tokens) = (service.bucket(key.bucket()), service.rate_limits(key.bucket()), state.tokens()?);
+        let (deadline, client) = (service.now() + options.timeout, client.clone());
+        Ok(Self { key, bucket, tokens, options, context: None, idempotency_key: None, deadline, rate, client })
+    }
+
+    /// Counts the bytes of these values towards the limits of the bucket and of the access token.
     pub(crate) fn note_values<'a>(&self, state: &HttpState, values: impl Iterator<Item = &'a Bytes>) {
-        if let Some(rate) = &self.rate {
-            rate.note_bytes(values.map(Bytes::len).sum(), state.service().now());
+        let bytes = values.map(Bytes::len).sum();
+        for rate in self.client.sender().map(|sender| &sender.rate).into_iter().chain(self.rate.as_deref()) {
+            rate.note_bytes(bytes, state.service().now());
         }
+    }
+
+    /// The largest value that this request can store, in bytes.
+    pub(crate) fn value_bytes_max(&self, state: &HttpState) -> usize {
+        state.value_bytes_max(&self.bucket, &self.client)
     }
 
     /// Starts the timeout again. Called after an upload, because its time does not count.

@@ -6,6 +6,7 @@ use rondo_storage::Key;
 use rondo_storage::store::Condition;
 use rondo_storage::versions::Metadata;
 
+use crate::access::Client;
 use crate::conditions::Preconditions;
 use crate::objects::{HandlerResult, ObjectRequest, SIBLINGS};
 use crate::objects_put::{WriteContent, acknowledge, coordinate, empty};
@@ -18,7 +19,7 @@ const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", 
 
 /// `DELETE /v1/kv/{bucket}/{key...}`
 pub(crate) async fn delete(state: &HttpState, key: Key, parts: &Parts, timing: &mut RequestTiming) -> HandlerResult {
-    let _admitted = state.admission().admit()?;
+    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let condition = Preconditions::read(&parts.headers)?.of_change()?;
     refuse_metadata(&parts.headers)?;

@@ -12,6 +12,7 @@ use rondo_storage::Key;
 use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling};
 use smallvec::SmallVec;
 
+use crate::access::Client;
 use crate::conditions::{self, Preconditions};
 use crate::content_negotiation::{ListFormat, ResponseFormat};
 use crate::multipart::{self, Multipart};
@@ -31,13 +32,14 @@ const PARAMS: SupportedParams =
 
 /// `GET | HEAD /v1/kv/{bucket}/{key...}`
 pub(crate) async fn get(state: &HttpState, key: Key, parts: &Parts, timing: &mut RequestTiming) -> HandlerResult {
-    let _admitted = state.admission().admit()?;
+    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let format = ResponseFormat::read(&parts.headers, &query)?;
     let known = Unchanged::read(&Preconditions::read(&parts.headers)?)?;
     params::refuse_metadata(&parts.headers)?;
     let asked = ObjectRequest::new(state, key, parts, &query)?;
-    let response = state.admission().sending(read(state, &asked, &format, &known, timing).await?).await?;
+    let response = read(state, &asked, &format, &known, timing).await?;
+    let response = state.admission().sending(response, &asked.client).await?;
     if parts.method == Method::GET { range::part(response, &parts.headers).await } else { Ok(response) }
 }
 

@@ -16,6 +16,7 @@ use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
 use rondo_storage::versions::{Metadata, Sibling};
 
+use crate::access::Client;
 use crate::body::{self, BodyLimits};
 use crate::conditions::{Preconditions, PreferredReturn};
 use crate::objects::{EXPIRES, HandlerResult, ObjectRequest, RequestKind, condition_failed, failed, header_text};
@@ -42,7 +43,7 @@ pub(crate) async fn patch(
     incoming: &mut RequestBody,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
-    let _admitted = state.admission().admit()?;
+    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let condition = Preconditions::read(&parts.headers)?.of_change()?;
     params::refuse_metadata(&parts.headers)?;
@@ -80,7 +81,7 @@ async fn renew(
     preferred: PreferredReturn,
     timing: &mut RequestTiming,
 ) -> Result<CompletedWrite, Problem> {
-    let mut held = state.admission().hold_upload();
+    let mut held = state.admission().hold_upload(&asked.client);
     let mut has_met_another = false;
     while state.service().now() < asked.deadline {
         let read = match objects_get::fetch(state, &asked, timing).await {

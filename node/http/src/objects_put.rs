@@ -15,6 +15,7 @@ use rondo_storage::store::{Change, Condition};
 use rondo_storage::versions::{ETag, Metadata, Sibling};
 use smallvec::SmallVec;
 
+use crate::access::Client;
 use crate::body::{self, BodyLimits};
 use crate::conditions::{PREFERENCE_APPLIED, Preconditions, PreferredReturn, REPRESENTATION};
 use crate::objects::{self, CONTEXT, HINTED, HandlerResult, ObjectRequest, SIBLINGS};
@@ -108,15 +109,16 @@ async fn write(
     condition: Option<Condition>,
     timing: &mut RequestTiming,
 ) -> Result<CompletedWrite, Problem> {
-    let _admitted = state.admission().admit()?;
+    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let mut asked = ObjectRequest::new(state, key, parts, &query)?;
     let (metadata, preferred) = (metadata(&parts.headers)?, PreferredReturn::read(&parts.headers));
-    let mut held = state.admission().hold_upload();
-    let limits = BodyLimits { bytes_max: state.value_bytes_max(&asked.bucket), stall: state.limits().body_stall() };
+    let mut held = state.admission().hold_upload(&asked.client);
+    let limits = BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() };
     let value = body::collect(incoming, limits, &mut held).await;
     timing.body = Some(asked.elapsed(state));
     let value = value?;
+    asked.client.confirm(state)?;
     asked.restart_timeout(state);
     store(state, asked, PutOptions { condition, metadata, preferred }, value, timing).await
 }

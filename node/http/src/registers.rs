@@ -12,6 +12,7 @@ use rondo_storage::Key;
 use rondo_storage::store::{BlindPut, Change, Operation};
 use rondo_storage::versions::{Conflict, ETag, Metadata};
 
+use crate::access::Client;
 use crate::conditions::Preconditions;
 use crate::objects::{HandlerResult, ObjectRequest, RequestKind, failed, quoted};
 use crate::objects_put::{WriteContent, acknowledge};
@@ -49,7 +50,7 @@ pub(crate) async fn write(
 
 /// `POST /v1/kv/{bucket}/{key...}?add=N`: adds to the number that the register holds, and returns the new one.
 pub(crate) async fn add(state: &HttpState, key: Key, parts: &Parts, timing: &mut RequestTiming) -> HandlerResult {
-    let _admitted = state.admission().admit()?;
+    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let text = query.required("add")?;
     let summand = text

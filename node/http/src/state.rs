@@ -13,6 +13,7 @@ use rondo_server::{RateLimits, Readiness, Service};
 use rondo_storage::versions::ContextTokens;
 use tower_http::cors::CorsLayer;
 
+use crate::access::Client;
 use crate::admin::log::Log;
 use crate::admission::Admission;
 use crate::metrics::HttpCounters;
@@ -110,10 +111,10 @@ impl HttpState {
         }
     }
 
-    /// The largest value that a bucket takes, in bytes.
-    pub(crate) fn value_bytes_max(&self, bucket: &Bucket) -> usize {
-        let of_bucket = bucket.limits.value_bytes.map_or(u64::MAX, NonZeroU64::get);
-        self.limits().value_bytes.min(of_bucket) as usize
+    /// The largest value that a bucket takes from a client, in bytes.
+    pub(crate) fn value_bytes_max(&self, bucket: &Bucket, client: &Client) -> usize {
+        let limits = [bucket.limits.value_bytes, client.sender().and_then(|sender| sender.grant.limits.value_bytes)];
+        limits.into_iter().flatten().map(NonZeroU64::get).fold(self.limits().value_bytes, u64::min) as usize
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {

@@ -11,6 +11,8 @@
 //! lock to another client between the two. For T3, an upload replaces only the version of the state that was there
 //! before the check. For T2, it checks the lock again after the write, and fails if the lock is gone.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response};
@@ -21,6 +23,7 @@ use rondo_storage::store::Condition;
 use rondo_storage::versions::Metadata;
 use serde_json::{Map, Value};
 
+use crate::access::{self, Client};
 use crate::body::{self, BodyLimits};
 use crate::conditions::Preconditions;
 use crate::objects::{HandlerResult, ObjectRequest, RequestKind, failed, not_allowed};
@@ -40,6 +43,8 @@ pub(crate) const STATES: &str = "/v1/terraform/";
 const METHODS: &str = "GET, HEAD, POST, DELETE, LOCK, UNLOCK";
 /// The lock of the state `a` is the object `a.tflock`.
 const LOCK_SUFFIX: &str = ".tflock";
+/// How long a change waits for the limits of its bucket. Terraform repeats a request only twice.
+const LIMIT_PATIENCE: Duration = Duration::from_secs(5);
 /// The parameters of an upload: the ID of the client's lock.
 const UPLOAD_PARAMS: SupportedParams = SupportedParams { values: &["ID"], flags: &[] };
 /// The members of [`LockInfo`] that a client shows when another one has the lock.
@@ -59,10 +64,11 @@ pub(crate) async fn answer(
     let operation = if is_read { None } else { Some(Operation::of(&parts.method, &key)?) };
     check_mode(key.bucket(), &http.service().bucket(key.bucket()))?;
     let Some(operation) = operation else { return objects_get::get(http, key, parts, timing).await };
-    let _admitted = http.admission().admit()?;
+    let client = Client::of(&parts.extensions);
+    let _admitted = http.admission().admit(&client)?;
     let query = Query::parse(parts.uri.query(), operation.params())?;
-    let mut held = http.admission().hold_upload();
-    let bytes_max = http.value_bytes_max(&http.service().bucket(key.bucket()));
+    let mut held = http.admission().hold_upload(&client);
+    let bytes_max = http.value_bytes_max(&http.service().bucket(key.bucket()), &client);
     let limits = BodyLimits { bytes_max, stall: http.limits().body_stall() };
     let body = body::collect(&mut incoming, limits, &mut held).await?;
     let mut request = StateRequest::new(http, &key, parts, timing).await?;
@@ -141,11 +147,11 @@ impl<'a> StateRequest<'a> {
         // A state must not expire, whatever the bucket's `ttl` is.
         let options = RequestOptions { ttl: None, ..options };
         let name = key.key().strip_suffix(LOCK_SUFFIX).unwrap_or(key.key());
-        let object = async |name: String| {
-            let key = Key::new(key.bucket(), &name).map_err(path::refused)?;
-            ObjectRequest::of_many(http, key, options).await
-        };
-        let (state, lock) = (object(name.into()).await?, object(format!("{name}{LOCK_SUFFIX}")).await?);
+        let key = |name: &str| Key::new(key.bucket(), name).map_err(path::refused);
+        let (state, lock, client) = (key(name)?, key(&format!("{name}{LOCK_SUFFIX}"))?, Client::of(&parts.extensions));
+        let state = tokio::time::timeout(LIMIT_PATIENCE, ObjectRequest::of_many(http, &client, state, options)).await;
+        let state = state.map_err(|_| access::over_limit("the bucket or the access token", LIMIT_PATIENCE))??;
+        let lock = ObjectRequest::admitted(http, &client, lock, options)?;
         Ok(Self { http, state, lock, timing })
     }
 

@@ -1,5 +1,6 @@
 //! `/v1/tokens`: the access tokens of the cluster.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -125,9 +126,6 @@ impl Wanted {
         let expires = expires.filter(|value| !value.is_null()).map(lifetime).transpose()?;
         let limits = TrafficLimits::default().changed(&limits);
         let limits = limits.map_err(|allowed| Problem::parameter("limits", "", allowed))?;
-        if limits.value_bytes.is_some() || limits.bytes_per_second.is_some() {
-            return Err(Problem::parameter("limits", "", "requests_per_second; the other limits belong to buckets"));
-        }
         let expires_s = expires.map(|ttl| now_s + u64::from(ttl.seconds()));
         Ok((name, Grant { scopes, buckets, created_s: now_s, expires_s, limits }))
     }
@@ -145,7 +143,9 @@ fn described(name: String, grant: &Grant) -> AccessToken {
         buckets: grant.buckets.clone(),
         created: time(grant.created_s),
         expires: grant.expires_s.map(time),
-        requests_per_second: grant.limits.requests_per_second.map(std::num::NonZeroU64::get),
+        requests_per_second: grant.limits.requests_per_second.map(NonZeroU64::get),
+        bytes_per_second: grant.limits.bytes_per_second.map(NonZeroU64::get),
+        value_bytes: grant.limits.value_bytes.map(NonZeroU64::get),
     }
 }
 
@@ -176,7 +176,7 @@ mod tests {
             (r#"{"name":"a","scopes":["read"],"buckets":["a*b"]}"#, "buckets"),
             (r#"{"name":"a","scopes":["read"],"buckets":[]}"#, "buckets"),
             (r#"{"name":"a","scopes":["read"],"expires":"1w"}"#, "expires"),
-            (r#"{"name":"a","scopes":["read"],"limits":{"value_bytes":5}}"#, "limits"),
+            (r#"{"name":"a","scopes":["read"],"limits":{"value_bytes":0}}"#, "limits"),
         ] {
             let problem: Value = serde_json::from_slice(&checked(body).unwrap_err().json("-")).unwrap();
             assert_eq!(problem["parameter"], named, "{body}");

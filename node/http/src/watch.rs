@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, interval_at};
 
-use crate::access;
+use crate::access::Client;
 use crate::path;
 use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
@@ -52,8 +52,7 @@ struct Watcher {
     state: Arc<HttpState>,
     bucket: String,
     prefix: String,
-    /// The header with the access token, if one is needed.
-    headers: HeaderMap,
+    client: Client,
     pieces: BodySender,
     /// Everything up to this id was sent.
     id: u64,
@@ -61,7 +60,7 @@ struct Watcher {
     sent: Option<(Instant, KeyStates)>,
 }
 
-/// The client is gone, or this node shuts down.
+/// The client is gone, or its access token is not valid any more.
 struct Ended;
 
 /// `GET /v1/watch/{bucket}`
@@ -80,8 +79,8 @@ pub(crate) async fn watch(State(state): State<Arc<HttpState>>, request: Request)
     })?;
     let (pieces, mut response) = stream::events();
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    let (headers, id) = (access::copied(&state, request.headers()), after.unwrap_or(events.id));
-    let watcher = Watcher { state, bucket, prefix, headers, pieces, id, sent: None };
+    let (client, id) = (Client::of(request.extensions()), after.unwrap_or(events.id));
+    let watcher = Watcher { state, bucket, prefix, client, pieces, id, sent: None };
     // It ends with the client.
     tokio::spawn(async move { drop(watcher.run(events, after.is_some()).await) });
     Ok(response)
@@ -114,7 +113,7 @@ impl Watcher {
                     Err(RecvError::Closed) => return Ok(()),
                 },
                 _ = comments.tick() => {
-                    if events.is_cut_off() || !access::may_read(&state, &self.headers, &self.bucket) {
+                    if events.is_cut_off() {
                         return Ok(());
                     }
                     self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);
@@ -176,6 +175,7 @@ impl Watcher {
     }
 
     async fn send(&self, piece: Bytes) -> Result<(), Ended> {
+        self.client.confirm(&self.state).map_err(|_| Ended)?;
         self.pieces.send(piece).await.map_err(|_| Ended)
     }
 

@@ -4,10 +4,9 @@
 //! The registry keeps an entry for ever, because a node that was away may still have its old value. So the entries of
 //! tokens have numbers for names, and a new token takes the place of a revoked one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use rondo_config::AccessToken;
@@ -23,7 +22,7 @@ use crate::service::BucketError;
 pub(crate) const ENTRY: &str = "token:";
 /// Maximum number of tokens.
 pub(crate) const TOKENS_MAX: usize = 1_024;
-const READS_NOTED_EVERY_US: u64 = 60_000_000;
+const PAGES_NOTED_EVERY_US: u64 = 60_000_000;
 
 /// What a token can allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -100,23 +99,42 @@ pub struct Sender {
     /// What the token allows.
     pub grant: Grant,
     hash: [u8; 32],
-    rate: RateLimits,
-    /// When the audit log last noted that this sender reads data as an administrator, in µs since the process started.
+    /// The token is revoked, but the registry on disk still has it.
+    is_revoked: AtomicBool,
+    /// The limits on its traffic, with what was used.
+    pub rate: RateLimits,
+    /// What its requests hold of this node's limits.
+    pub in_flight: InFlight,
+    /// When the audit log last noted that this sender reads a backup, in µs since the process started.
     noted_us: AtomicU64,
 }
 
+/// What requests hold of the limits of a node.
+#[derive(Debug, Default)]
+pub struct InFlight {
+    /// Requests on objects, and listings.
+    pub requests: AtomicU64,
+    /// Listings, dumps and deletes of many keys.
+    pub listings: AtomicU64,
+    /// Bytes of uploads.
+    pub upload_bytes: AtomicU64,
+    /// Bytes of large responses.
+    pub response_bytes: AtomicU64,
+}
+
 impl Sender {
-    /// Whether the audit log should note that this sender reads data as an administrator. Once a minute is enough: a backup
-    /// reads thousands of pages.
-    pub fn notes_read(&self, now: Now) -> bool {
-        let now_us = now.as_micros() as u64;
-        let is_due = |last: u64| (last == 0 || now_us >= last + READS_NOTED_EVERY_US).then_some(now_us.max(1));
-        self.noted_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_due).is_ok()
+    fn new(name: String, grant: Grant, hash: [u8; 32]) -> Arc<Self> {
+        let rate = RateLimits::new(&grant.limits);
+        let (is_revoked, in_flight, noted_us) = Default::default();
+        Arc::new(Self { name, grant, hash, is_revoked, rate, in_flight, noted_us })
     }
 
-    /// Counts a request. Returns how long to wait if the token has used up its limit.
-    pub fn admit(&self, now: Now) -> Result<(), Duration> {
-        self.rate.admit(now)
+    /// Whether the audit log should note that this sender reads a page of a backup. Once a minute is enough: a backup has
+    /// thousands of pages.
+    pub fn notes_page(&self, now: Now) -> bool {
+        let now_us = now.as_micros() as u64;
+        let is_due = |last: u64| (last == 0 || now_us >= last + PAGES_NOTED_EVERY_US).then_some(now_us.max(1));
+        self.noted_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_due).is_ok()
     }
 }
 
@@ -155,8 +173,7 @@ impl FileToken {
             expires_s: None,
             limits: TrafficLimits::default(),
         };
-        let (hash, rate) = (AccessToken::hash(token.as_str()), RateLimits::default());
-        Arc::new(Sender { name: self.name().into(), grant, hash, rate, noted_us: AtomicU64::new(0) })
+        Sender::new(self.name().into(), grant, AccessToken::hash(token.as_str()))
     }
 }
 
@@ -197,21 +214,37 @@ impl AccessTokens {
                 continue;
             };
             let kept = before.get(&key(&hash)).filter(|kept| kept.name == name && kept.grant == grant);
-            let sender = kept.cloned().unwrap_or_else(|| {
-                let rate = RateLimits::new(&grant.limits);
-                Arc::new(Sender { name, grant, hash, rate, noted_us: AtomicU64::new(0) })
-            });
+            let sender = kept.cloned().unwrap_or_else(|| Sender::new(name, grant, hash));
             known.insert(key(&hash), sender);
         }
         self.known.store(Arc::new(known));
     }
 
+    /// Refuses the tokens that a newer registry lacks, before that is durable. The disk may hang or fail.
+    pub(crate) fn revoke_missing(&self, newest: &Registry) {
+        let values = newest.entries().filter(|entry| is_token(entry)).filter_map(|entry| entry.value.as_deref());
+        let hashes: HashSet<_> =
+            values.filter_map(|text| unhex(&serde_json::from_str::<Stored>(text).ok()?.hash)).collect();
+        for sender in self.known.load().values().filter(|sender| !hashes.contains(&sender.hash)) {
+            sender.is_revoked.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Finds the sender that this token belongs to.
     pub(crate) fn find(&self, token: &str, now_s: u64) -> Result<Arc<Sender>, TokenRefused> {
-        let hash = AccessToken::hash(token);
+        self.find_hash(AccessToken::hash(token), now_s)
+    }
+
+    /// Checks that the token of a sender was not revoked and has not expired since it was found.
+    pub(crate) fn confirm(&self, sender: &Sender, now_s: u64) -> Result<(), TokenRefused> {
+        self.find_hash(sender.hash, now_s).map(drop)
+    }
+
+    fn find_hash(&self, hash: [u8; 32], now_s: u64) -> Result<Arc<Sender>, TokenRefused> {
         let (known, of_files) = (self.known.load(), self.of_files.load());
         let mut candidates = known.get(&key(&hash)).into_iter().chain(of_files.iter());
-        let found = candidates.find(|sender| sender.hash.ct_eq(&hash).into()).ok_or(TokenRefused::Unknown)?;
+        let found = candidates.find(|sender| sender.hash.ct_eq(&hash).into());
+        let found = found.filter(|sender| !sender.is_revoked.load(Ordering::Relaxed)).ok_or(TokenRefused::Unknown)?;
         let has_expired = found.grant.expires_s.is_some_and(|expires_s| expires_s <= now_s);
         if has_expired { Err(TokenRefused::Expired) } else { Ok(found.clone()) }
     }

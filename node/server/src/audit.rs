@@ -16,16 +16,17 @@ use serde::Serialize;
 use crate::rate_limit::RateLimits;
 use crate::time::SystemClock;
 
-const FILE: &str = "audit.jsonl";
-/// The file before the current one.
-const PREVIOUS: &str = "audit.1.jsonl";
+/// The name of a file, and of the one before it.
+type Names = (&'static str, &'static str);
+const OF_ADMINS: Names = ("audit.jsonl", "audit.1.jsonl");
+/// Others have files of their own, so that they cannot push out what administrators did.
+const OF_STRANGERS: Names = ("audit-refused.jsonl", "audit-refused.1.jsonl");
 /// A file of this size becomes the previous one.
 const BYTES_MAX: u64 = 32 << 20;
 /// Maximum number of entries that wait for the disk. Further ones are only counted.
 const WAITING_MAX: usize = 4_096;
-/// Requests without a valid token that are noted in a second. Further ones are only counted, so that they cannot fill the
-/// log.
-const UNKNOWN_PER_SECOND: u64 = 1;
+/// Requests of strangers that are noted in a second. Further ones are only counted.
+const STRANGERS_PER_SECOND: u64 = 1;
 
 /// A request for an administrative action, and its outcome.
 #[derive(Clone, Debug, Serialize)]
@@ -43,34 +44,52 @@ pub struct AuditEntry<'a> {
     pub status: Option<u16>,
     /// Id of the request.
     pub request_id: &'a str,
+    /// Whether the client lacks the scope `admin` for this request, although it needs it.
+    #[serde(skip)]
+    pub is_of_stranger: bool,
 }
 
 /// The audit log of this node.
 pub(crate) struct AuditLog {
-    node: String,
-    lines: SyncSender<Vec<u8>>,
-    /// Entries since the last one that were only counted.
-    omitted: AtomicU64,
-    unknown: RateLimits,
+    of_admins: AuditFile,
+    of_strangers: AuditFile,
 }
 
 impl AuditLog {
-    /// Starts the thread that continues the file in a data directory.
+    /// Starts the threads that continue the files in a data directory.
     pub(crate) fn open(directory: &Path, node_name: &str) -> io::Result<Self> {
-        let (lines, received) = sync_channel(WAITING_MAX);
-        let writer = Writer { directory: directory.into(), file: None };
-        std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&received))?;
-        Ok(Self::new(node_name, lines))
-    }
-
-    fn new(node_name: &str, lines: SyncSender<Vec<u8>>) -> Self {
-        let unknown = RateLimits::of_requests(UNKNOWN_PER_SECOND);
-        Self { node: node_name.into(), lines, omitted: AtomicU64::new(0), unknown }
+        let open = |names, rate| {
+            let (lines, received) = sync_channel(WAITING_MAX);
+            let writer = Writer { directory: directory.into(), names, file: None };
+            std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(&received))?;
+            io::Result::Ok(AuditFile::new(node_name, lines, rate))
+        };
+        let of_strangers = open(OF_STRANGERS, RateLimits::of_requests(STRANGERS_PER_SECOND))?;
+        Ok(Self { of_admins: open(OF_ADMINS, RateLimits::default())?, of_strangers })
     }
 
     /// Adds an entry. Never waits for the disk.
     pub(crate) fn note(&self, entry: &AuditEntry<'_>, now: Now) {
-        if entry.status == Some(401) && self.unknown.admit(now).is_err() {
+        if entry.is_of_stranger { &self.of_strangers } else { &self.of_admins }.note(entry, now);
+    }
+}
+
+/// Takes the entries for one file.
+struct AuditFile {
+    node: String,
+    lines: SyncSender<Vec<u8>>,
+    /// Entries since the last one that were only counted.
+    omitted: AtomicU64,
+    rate: RateLimits,
+}
+
+impl AuditFile {
+    fn new(node_name: &str, lines: SyncSender<Vec<u8>>, rate: RateLimits) -> Self {
+        Self { node: node_name.into(), lines, omitted: AtomicU64::new(0), rate }
+    }
+
+    fn note(&self, entry: &AuditEntry<'_>, now: Now) {
+        if self.rate.admit(now).is_err() {
             self.omitted.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -103,6 +122,7 @@ fn is_zero(count: &u64) -> bool {
 /// Writes the file, on a thread of its own.
 struct Writer {
     directory: PathBuf,
+    names: Names,
     /// The open file and its size. `None` at the start and after an error.
     file: Option<(File, u64)>,
 }
@@ -119,9 +139,9 @@ impl Writer {
     }
 
     fn write(&mut self, text: &[u8]) -> io::Result<()> {
-        let path = self.directory.join(FILE);
+        let (path, previous) = (self.directory.join(self.names.0), self.directory.join(self.names.1));
         if self.file.as_ref().is_some_and(|(_, bytes)| *bytes >= BYTES_MAX) {
-            fs::rename(&path, self.directory.join(PREVIOUS))?;
+            fs::rename(&path, previous)?;
             self.file = None;
         }
         if self.file.is_none() {
@@ -152,25 +172,26 @@ mod tests {
             body: "{\"node\":\"n2\"}",
             status: Some(status),
             request_id: "1",
+            is_of_stranger: false,
         };
-        let mut writer = Writer { directory: directory.path().into(), file: None };
+        let mut writer = Writer { directory: directory.path().into(), names: OF_ADMINS, file: None };
         let (lines, received) = sync_channel(4);
-        let log = AuditLog::new("n1", lines);
+        let log = AuditFile::new("n1", lines, RateLimits::of_requests(1));
         let now = Duration::from_secs(9);
         (0..4).for_each(|_| log.note(&entry(401), now));
         received.recv().unwrap();
-        log.note(&entry(202), now);
+        log.note(&entry(202), 2 * now);
         writer.write(&received.recv().unwrap()).unwrap();
-        let text = fs::read_to_string(directory.path().join(FILE)).unwrap();
+        let text = fs::read_to_string(directory.path().join(OF_ADMINS.0)).unwrap();
         let line: serde_json::Value = serde_json::from_str(text.trim_end()).unwrap();
         assert_eq!((&line["node"], &line["token"], &line["omitted"]), (&"n1".into(), &"ops".into(), &3.into()));
         assert_eq!((&line["status"], &line["body"]), (&202.into(), &"{\"node\":\"n2\"}".into()));
 
         writer.file.as_mut().unwrap().1 = BYTES_MAX;
-        log.note(&entry(409), now);
+        log.note(&entry(409), 3 * now);
         writer.write(&received.recv().unwrap()).unwrap();
-        assert_eq!(fs::read_to_string(directory.path().join(PREVIOUS)).unwrap(), text);
-        let text = fs::read_to_string(directory.path().join(FILE)).unwrap();
+        assert_eq!(fs::read_to_string(directory.path().join(OF_ADMINS.1)).unwrap(), text);
+        let text = fs::read_to_string(directory.path().join(OF_ADMINS.0)).unwrap();
         assert!(text.contains("409") && !text.contains("omitted"), "{text}");
     }
 }

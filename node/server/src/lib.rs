@@ -47,7 +47,7 @@ mod watch;
 pub use rondo_antientropy::Delay;
 pub use rondo_antientropy::transfer::{Obstacle, PartitionProgress, Progress};
 
-pub use access::{Grant, Scope, Sender, TokenRefused};
+pub use access::{Grant, InFlight, Scope, Sender, TokenRefused};
 pub use admin::{ChangeError, MemberTransfers, MovePlan};
 pub use anti_entropy::{ClientLatencies, RepairStatus};
 pub use audit::AuditEntry;

@@ -66,13 +66,6 @@ impl RateLimits {
         Ok(())
     }
 
-    /// Counts a request of a longer operation, and waits until it may begin.
-    pub async fn admitted(&self, now: impl Fn() -> Now) {
-        while let Err(wait) = self.admit(now()) {
-            tokio::time::sleep(wait).await;
-        }
-    }
-
     /// Counts the bytes of a value that was written or read. They are known only after the request was admitted, so they
     /// may exceed the limit. Then the next requests wait.
     pub fn note_bytes(&self, bytes: usize, now: Now) {

@@ -289,6 +289,11 @@ impl Service {
         self.shared.access.find(token, self.wall_us() / 1_000_000)
     }
 
+    /// Checks that the access token of a long request is still valid.
+    pub fn confirm(&self, sender: &Sender) -> Result<(), TokenRefused> {
+        self.shared.access.confirm(sender, self.wall_us() / 1_000_000)
+    }
+
     /// All access tokens, in order of their names.
     pub fn access_tokens(&self) -> Vec<Arc<Sender>> {
         self.shared.access.all()

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderName};
@@ -10,13 +9,14 @@ use http::{HeaderValue, Response};
 use http_body_util::{BodyExt, Full};
 use rondo_config::HttpLimits;
 use rondo_coordinator::Bucket;
-use rondo_server::{Scope, Sender};
+use rondo_server::Scope;
 use rondo_storage::Key;
 use rondo_storage::store::Condition;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::access::Client;
 use crate::conditions::{Preconditions, PreferredReturn};
 use crate::content_negotiation::ResponseFormat;
 use crate::objects::{CONTEXT, EXPIRES, HandlerResult, ObjectRequest, RequestKind};
@@ -152,6 +152,10 @@ impl Line {
         Ok(RondoHeaders { r, w, ttl, context, ..RondoHeaders::default() })
     }
 
+    pub(super) fn is_read(&self) -> bool {
+        self.op == "get"
+    }
+
     /// Reads the last line of a dump: `{"end":true,"count":…}`.
     fn end(text: &[u8]) -> Option<Self> {
         let end: DumpEnd = serde_json::from_slice(text).ok()?;
@@ -229,7 +233,7 @@ fn visible<'a>(field: &str, text: &'a Option<String>) -> Result<Option<&'a str>,
 pub(super) async fn answer(
     state: &HttpState,
     line: Result<Line, Problem>,
-    sender: Option<Arc<Sender>>,
+    client: &Client,
     idempotency_key: Option<IdempotencyKey>,
     id: &str,
     timing: &mut RequestTiming,
@@ -238,8 +242,8 @@ pub(super) async fn answer(
     let answer = match line {
         // It has no effect.
         Ok(line) if line.end => Ok(objects_put::empty()),
-        Ok(line) => match sender.map_or(Ok(()), |sender| check_access(state, &line, &sender)) {
-            Ok(()) => carry_out(state, line, idempotency_key, timing).await,
+        Ok(line) => match check_access(state, &line, client) {
+            Ok(()) => carry_out(state, client, line, idempotency_key, timing).await,
             Err(problem) => Err(problem),
         },
         Err(problem) => Err(problem),
@@ -251,14 +255,17 @@ pub(super) async fn answer(
 }
 
 /// A line needs the access of a request of its own, and counts like one.
-fn check_access(state: &HttpState, line: &Line, sender: &Sender) -> Result<(), Problem> {
-    let scope = if line.op == "get" { Scope::Read } else { Scope::Write };
+fn check_access(state: &HttpState, line: &Line, client: &Client) -> Result<(), Problem> {
+    let Some(sender) = client.sender() else { return Ok(()) };
+    client.confirm(state)?;
+    let scope = if line.is_read() { Scope::Read } else { Scope::Write };
     access::require(sender, scope, &line.bucket)?;
-    sender.admit(state.service().now()).map_err(|wait| access::over_limit("the access token", wait))
+    access::admit(state, sender)
 }
 
 async fn carry_out(
     state: &HttpState,
+    client: &Client,
     mut line: Line,
     idempotency_key: Option<IdempotencyKey>,
     timing: &mut RequestTiming,
@@ -266,15 +273,15 @@ async fn carry_out(
     let key = Key::new(&line.bucket, &line.key).map_err(path::refused)?;
     let stored = line.take_stored()?;
     let operation = line.operation(stored)?;
-    let _admitted = state.admission().admit()?;
+    let _admitted = state.admission().admit(client)?;
     let kind = if matches!(operation, Operation::Get(_)) { RequestKind::Read } else { RequestKind::Write };
-    let asked = ObjectRequest::with_options(state, key, kind, &line.options()?, &Query::default())?;
+    let asked = ObjectRequest::with_options(state, client.clone(), key, kind, &line.options()?, &Query::default())?;
     let mut asked = ObjectRequest { idempotency_key, ..asked };
     match operation {
         Operation::Get(known) => objects_get::read(state, &asked, &ResponseFormat::Value(None), &known, timing).await,
         Operation::Put(condition, Content { value, metadata, expiry }) => {
             // The batch as a whole counts among the uploads. Its lines do not count again.
-            body::check_length(value.len(), state.value_bytes_max(&asked.bucket))?;
+            body::check_length(value.len(), asked.value_bytes_max(state))?;
             let now_us = state.service().wall_us();
             if expiry.has_passed(now_us) {
                 return Ok(objects_put::empty());
@@ -342,7 +349,7 @@ async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -
 }
 
 /// The line for a failed operation. Members that only some problems have, such as `siblings`, stand beside the problem.
-fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> Vec<u8> {
+pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> Vec<u8> {
     let problem = FIELDS.into_iter().fold(problem, |problem, (header, field)| problem.renaming(header, field));
     let mut out = begun(problem.kind().parts().0, name);
     let tail = problem.tail();

@@ -65,7 +65,7 @@ fn check(state: &HttpState, asked: &ObjectRequest, versions: &[Content], now_us:
         return Err(Problem::parameter("siblings", &format!("{} versions", versions.len()), allowed));
     }
     for Content { value, expiry, .. } in versions {
-        body::check_length(value.len(), state.value_bytes_max(&asked.bucket))?;
+        body::check_length(value.len(), asked.value_bytes_max(state))?;
         if !expiry.has_passed(now_us) {
             expiry.lifetime(None, now_us)?;
         }

@@ -1,4 +1,5 @@
 //! The registry: properties of buckets, and access tokens. A change is durable here before it takes effect and is passed on.
+//! Only the revocation of a token takes effect at once.
 
 use std::collections::BTreeSet;
 
@@ -147,7 +148,11 @@ impl Task {
 
     fn write_properties(&mut self) {
         let properties = &mut self.properties;
-        if properties.is_writing || properties.next.is_empty() {
+        if properties.next.is_empty() {
+            return;
+        }
+        self.access.revoke_missing(&properties.newest);
+        if properties.is_writing {
             return;
         }
         properties.is_writing = true;
