@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rondo_tests::{Answer, Builder, Cluster, Node, Output, RawClient, eventually, holds, request, rondo};
 use serde_json::{Value, json};
@@ -12,6 +12,8 @@ use tempfile::TempDir;
 
 /// The time in which a change of the tokens reaches every node.
 const SPREAD: Duration = Duration::from_secs(1);
+/// For what is not about time. The machine may be busy.
+const PATIENCE: Duration = Duration::from_secs(20);
 const MIB: usize = 1 << 20;
 
 /// A cluster whose clients need tokens.
@@ -44,13 +46,19 @@ impl Guarded {
 
     /// Creates a token that is in force on every node.
     fn create(&self, arguments: &[&str]) -> String {
+        self.create_within(PATIENCE, arguments)
+    }
+
+    fn create_within(&self, within: Duration, arguments: &[&str]) -> String {
         let token = self.token(&[&["create"], arguments].concat()).expect(0).text().trim().to_owned();
         assert!(token.starts_with("rondo_") && token.len() == 46, "{token}");
-        eventually(SPREAD, "the token to be in force", || {
-            let statuses = self.cluster.nodes().iter().map(|node| ask(node, "GET", "/v1/cluster", &token).status);
-            let statuses: Vec<_> = statuses.collect();
-            holds(statuses.iter().all(|status| *status == 200), || format!("{statuses:?}"))
-        });
+        let began = Instant::now();
+        for node in self.cluster.nodes() {
+            eventually(within.saturating_sub(began.elapsed()), "the token to be in force", || {
+                let status = ask(node, "GET", "/v1/cluster", &token).status;
+                holds(status == 200, || format!("{}: {status}", node.name()))
+            });
+        }
         token
     }
 }
@@ -75,7 +83,7 @@ fn a_token_opens_what_it_is_for_and_nothing_else() {
     for path in ["/", "/livez", "/readyz", "/openapi.json"] {
         nodes[0].get(path).expect(200);
     }
-    let shop = guarded.create(&["shop", "--bucket", "shop-*", "--expires", "1d"]);
+    let shop = guarded.create_within(SPREAD, &["shop", "--bucket", "shop-*", "--expires", "1d"]);
     write(&nodes[1], "/v1/kv/shop-1/a", &shop, "1").expect(204);
     assert_eq!(ask(&nodes[2], "GET", "/v1/kv/shop-1/a", &shop).expect(200).text(), "1");
     let refused = write(&nodes[1], "/v1/kv/other/a", &shop, "1").problem(403);
@@ -237,9 +245,11 @@ fn the_results_of_a_batch_count_among_the_responses() {
     let batch = request("POST", &node.url("/v1/batch")).token(&other).body(lines.clone()).send().text();
     assert_eq!(batch.matches(r#"{"status":200,"#).count(), KEYS, "a client that reads gets them all");
     let mut unread = Vec::new();
-    eventually(Duration::from_secs(20), "the token to have its share", || {
-        unread.push(begin_batch(node, &greedy, lines.len(), ""));
-        unread.last_mut().unwrap().send(&lines);
+    eventually(PATIENCE, "the token to have its share", || {
+        if unread.len() < 8 {
+            unread.push(begin_batch(node, &greedy, lines.len(), ""));
+            unread.last_mut().unwrap().send(&lines);
+        }
         let answer = ask(node, "GET", "/v1/kv/b/0", &greedy);
         holds(answer.status == 429 && answer.text().contains("its share"), || answer.status.to_string())
     });
@@ -283,7 +293,7 @@ fn a_revocation_ends_long_requests_and_needs_no_disk() {
     fs::create_dir(node.data_dir().join("buckets.json.new")).unwrap();
     guarded.token(&["revoke", "late"]).expect(0);
     guarded.token(&["revoke", "slow"]).expect(0);
-    eventually(SPREAD, "the token to be refused", || {
+    eventually(PATIENCE, "the token to be refused", || {
         holds(ask(node, "GET", "/v1/cluster", &slow).status == 401, String::new)
     });
     assert_eq!(upload.send("v").answer().unwrap().status, 401);

@@ -149,8 +149,12 @@ impl<'a> StateRequest<'a> {
         let name = key.key().strip_suffix(LOCK_SUFFIX).unwrap_or(key.key());
         let key = |name: &str| Key::new(key.bucket(), name).map_err(path::refused);
         let (state, lock, client) = (key(name)?, key(&format!("{name}{LOCK_SUFFIX}"))?, Client::of(&parts.extensions));
-        let state = tokio::time::timeout(LIMIT_PATIENCE, ObjectRequest::of_many(http, &client, state, options)).await;
-        let state = state.map_err(|_| access::over_limit("the bucket or the access token", LIMIT_PATIENCE))??;
+        // The limits of the access token have counted this request already.
+        let admitted = ObjectRequest::of_many(http, &Client::ANYONE, state, options);
+        let admitted = tokio::time::timeout(LIMIT_PATIENCE, admitted).await;
+        let admitted = admitted.map_err(|_| access::over_limit("the bucket", LIMIT_PATIENCE))??;
+        client.confirm(http)?;
+        let state = ObjectRequest { client: client.clone(), ..admitted };
         let lock = ObjectRequest::admitted(http, &client, lock, options)?;
         Ok(Self { http, state, lock, timing })
     }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tokio::task::JoinHandle;
@@ -25,7 +26,7 @@ struct RunningLine {
     index: usize,
     /// Bucket and key, or `None` if the line could not be parsed.
     name: Option<ObjectName>,
-    /// The result, or its size if it was too large to wait.
+    /// The result, or its size if there was no room for it to wait.
     answer: JoinHandle<Result<Bytes, usize>>,
 }
 
@@ -36,6 +37,8 @@ struct Run {
     running: VecDeque<RunningLine>,
     /// [`WAITING_BYTES_MAX`], or less in a small node.
     waiting_max: usize,
+    /// The size of the results that wait.
+    waiting: Arc<AtomicUsize>,
     /// How many lines may be in progress. Large results lower it.
     concurrent: usize,
     out: Vec<u8>,
@@ -44,8 +47,8 @@ struct Run {
 /// Stops when the client is gone, but completes lines that have begun.
 pub(super) async fn run(batch: Arc<BatchRequest>, state: Arc<HttpState>, pieces: BodySender) {
     let waiting_max = WAITING_BYTES_MAX.min(state.limits().body_bytes_in_flight as usize / 8);
-    let (running, out) = Default::default();
-    let run = Run { batch, state, pieces, running, waiting_max, concurrent: CONCURRENT_MAX, out };
+    let (running, waiting, out) = Default::default();
+    let run = Run { batch, state, pieces, running, waiting_max, waiting, concurrent: CONCURRENT_MAX, out };
     // An error means that the client is gone.
     drop(run.all_lines().await);
 }
@@ -61,8 +64,8 @@ impl Run {
             {
                 self.send_next_result().await?;
             }
-            let bytes_max = if self.running.is_empty() { usize::MAX } else { self.waiting_max / self.concurrent };
-            let answer = self.begin(index, line, bytes_max);
+            let waiting_max = if self.running.is_empty() { usize::MAX } else { self.waiting_max };
+            let answer = self.begin(index, line, waiting_max);
             self.running.push_back(RunningLine { index, name, answer });
         }
         while !self.running.is_empty() {
@@ -71,23 +74,26 @@ impl Run {
         self.flush().await
     }
 
-    fn begin(&self, index: usize, line: Result<Line, Problem>, bytes_max: usize) -> JoinHandle<Result<Bytes, usize>> {
-        let (state, batch) = (self.state.clone(), self.batch.clone());
+    /// The result of a read is dropped if the waiting results would have more than `waiting_max` bytes with it.
+    fn begin(&self, index: usize, line: Result<Line, Problem>, waiting_max: usize) -> JoinHandle<Result<Bytes, usize>> {
+        let (state, batch, waiting) = (self.state.clone(), self.batch.clone(), self.waiting.clone());
         tokio::spawn(async move {
             let BatchRequest { client, request_id, idempotency, trace, .. } = &*batch;
             let read = line.as_ref().ok().filter(|line| line.is_read()).map(Line::name);
             let (idempotency, mut timing) =
                 (idempotency.map(|key| key.of_line(index)), RequestTiming::of(trace.clone()));
             let text = line::answer(&state, line, client, idempotency, request_id, &mut timing).await;
-            match read {
+            let text = match read {
                 // The result of a write must arrive in any case.
-                None => Ok(text.into()),
-                Some(_) if text.len() > bytes_max => Err(text.len()),
+                None => text.into(),
+                Some(_) if waiting.load(Ordering::Relaxed) + text.len() > waiting_max => return Err(text.len()),
                 Some(name) => {
                     let counted = state.admission().sending_part(text.into(), client);
-                    Ok(counted.unwrap_or_else(|problem| line::failed(name.as_ref(), problem, request_id).into()))
+                    counted.unwrap_or_else(|problem| line::failed(name.as_ref(), problem, request_id).into())
                 }
-            }
+            };
+            waiting.fetch_add(Bytes::len(&text), Ordering::Relaxed);
+            Ok(text)
         })
     }
 
@@ -107,6 +113,7 @@ impl Run {
                 Err(_) => answer = self.begin(index, Line::parse(&self.batch.lines[index]), usize::MAX),
             }
         };
+        self.waiting.fetch_sub(text.len(), Ordering::Relaxed);
         if text.len() < PIECE_BYTES {
             self.out.extend_from_slice(&text);
         } else {
