@@ -98,13 +98,14 @@ io-faults: ## makes any file call fail or be the last one, and checks what is le
 outage: ## tests a node that is down for ten minutes at full write load (RONDO_OUTAGE_SECONDS=600; 5 in `make test`)
 	RONDO_OUTAGE_SECONDS=$${RONDO_OUTAGE_SECONDS:-600} cargo test --release -p rondo-tests --test handoff outage -- --nocapture
 
-sim: ## shows one simulated run (SEED=7; KIND=moving or rushed: the members change; KIND=registers: linearizable buckets)
+sim: ## shows one simulated run (SEED=7; KIND=moving, rushed or resizing: the members or N change; KIND=registers: linearizable buckets)
 	@cargo run --quiet -p rondo-sim -- $(KIND) $(or $(SEED),0)
 
 sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0)
 	cargo run --release --quiet -p rondo-sim -- $(or $(FROM),0)..$(or $(SEEDS),5000)
 	cargo run --release --quiet -p rondo-sim -- moving $(or $(FROM),0)..$(or $(SEEDS),5000)
 	cargo run --release --quiet -p rondo-sim -- rushed $(or $(FROM),0)..$(or $(SEEDS),5000)
+	cargo run --release --quiet -p rondo-sim -- resizing $(or $(FROM),0)..$(or $(SEEDS),5000)
 	cargo run --release --quiet -p rondo-sim -- registers $(or $(FROM),0)..$(or $(SEEDS),5000)
 
 upgrade: ## tests a rolling upgrade from another release (FROM=v0.1.0)

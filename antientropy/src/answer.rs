@@ -161,12 +161,12 @@ fn leaves(pair: &Pair<'_>, partition: PartitionId) -> Answer {
     Answer::Digests(vec![leaves.map(|leaves| packed(&leaves))])
 }
 
-/// Rows that the asking node copies from this one, in the buckets in which both are owners before or after the move.
+/// Rows that the asking node copies from this one.
 fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>) -> Answer {
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.is_in_table(pair.peer, span.partition)) {
         return Answer::Refused;
     }
-    let page = pass::read(pair.store, spans, after, |row| pair.shares_row(row));
+    let page = pass::read(pair.store, spans, after, |row| pair.hands_over_row(row));
     // Check this last, so that data lost while the page was read is taken into account.
     let is_whole = |span: &Span| pair.store.sync_status(span.partition) == PartitionSyncStatus::Complete;
     match page {

@@ -15,7 +15,7 @@ pub struct Pair<'a> {
     pub view: &'a View,
     /// The other node.
     pub peer: NodeId,
-    /// Returns the N of a bucket.
+    /// Returns the N with which a bucket began.
     pub n: &'a (dyn Fn(&str) -> ReplicationFactor + Send + Sync),
     /// The largest N of any bucket.
     pub n_max: ReplicationFactor,
@@ -72,6 +72,14 @@ impl Pair<'_> {
         self.placement(row).is_some_and(|owners| owners.takes_writes(self.peer) && owners.takes_writes(this))
     }
 
+    /// Whether the other node copies this row from this one in a move: it becomes an owner, or the bucket is resized.
+    pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
+        self.placement(row).is_some_and(|owners| {
+            let is_needed = owners.is_resized() || !owners.read_set().contains(&self.peer);
+            is_needed && owners.takes_writes(self.peer) && owners.takes_writes(self.view.this())
+        })
+    }
+
     /// The configuration that this node follows.
     pub(crate) fn configuration(&self) -> Configuration {
         (self.view.topology().epoch(), self.replication)
@@ -96,7 +104,7 @@ impl Pair<'_> {
     /// The owners of this row, by the N of its bucket. `None` if the row key is not valid.
     fn placement(&self, row: &[u8]) -> Option<Placement<'_>> {
         let key = Key::from_row(bytes::Bytes::copy_from_slice(row)).ok()?;
-        Some(self.view.placement(key.token(), (self.n)(key.bucket())))
+        Some(self.view.placement(key.token(), self.view.replication(key.bucket(), (self.n)(key.bucket()))))
     }
 
     /// The number of levels below the root of each tree; 0 before the store has begun.

@@ -127,13 +127,16 @@ pub struct Stability {
 
 impl Stability {
     /// Creates an attempt for the partitions of which this node is the first owner. `None` if it leads none that rests.
+    /// No partition rests during a resize.
     pub fn new(view: &View, n_max: ReplicationFactor, replication: u64) -> Option<Self> {
+        let is_resizing = view.topology().is_resizing();
         let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
         let members: Vec<NodeId> = members.map(|member| member.id).collect();
         let owners = (0..view.partitions().get()).map(PartitionId).filter_map(|partition| {
             let placement = view.placement_of(partition, n_max);
             let owners = placement.read_set();
-            let rests = placement.phase == Phase::Old && owners.iter().all(|owner| members.contains(owner));
+            let rests =
+                !is_resizing && placement.phase == Phase::Old && owners.iter().all(|owner| members.contains(owner));
             (rests && owners.first() == Some(&view.this())).then(|| (partition, owners.to_vec()))
         });
         let owners: BTreeMap<_, _> = owners.collect();

@@ -3,6 +3,7 @@
 //! - A **receiver** becomes an owner. It copies the partition from its sources, and reports that the copy is complete.
 //! - A node that **leaves** a partition is no owner any more. An owner merges what it lacks of the rows there. Then they
 //!   are removed.
+//! - A node **sheds** the buckets that it owns no longer, in a partition that it keeps. The remaining owners have copied their rows.
 //!
 //! [`Transfers`] decides what is due. An [`Exchange`] moves the rows of one partition between two nodes.
 //!
@@ -26,11 +27,12 @@ mod exchange;
 mod leaving;
 pub(crate) mod pass;
 mod progress;
+mod shedding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rondo_ring::topology::Copied;
+use rondo_ring::topology::{Copied, ForeignBuckets};
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, Phase, ReplicationFactor, Topology, View};
 use rondo_storage::store::Store;
 
@@ -38,6 +40,7 @@ use exchange::Outcome;
 pub use exchange::{Action, Event, Exchange};
 use progress::Arrived;
 pub use progress::{Obstacle, PartitionProgress, Progress};
+use shedding::Shedding;
 
 /// Maximum number of partitions that a node copies at a time.
 const COPYING_MAX: usize = 8;
@@ -52,6 +55,8 @@ pub enum Step {
     /// Remove all rows of this partition, durably, and go on as another storage instance: later dots must not cover what
     /// is removed. Repeat it after an error. [`Transfers::on_removed`] must follow.
     Remove(PartitionId),
+    /// Like [`Remove`](Self::Remove), for the rows of these buckets only.
+    Shed(PartitionId, ForeignBuckets),
     /// Run this exchange until it ends. [`Transfers::on_step`] must follow each of its steps.
     Run(Box<Exchange>),
 }
@@ -97,8 +102,8 @@ struct Preparation {
     epoch: Option<Epoch>,
     /// The partitions that this node will own or receive. Nothing else may remove their rows.
     partitions: BTreeSet<PartitionId>,
-    /// Those that may still have leftovers.
-    left: BTreeSet<PartitionId>,
+    /// Those that may still have leftovers: of these buckets, or of all.
+    left: BTreeMap<PartitionId, Option<ForeignBuckets>>,
 }
 
 /// The state machine of all transfers of one node.
@@ -121,6 +126,9 @@ pub struct Transfers {
     removing: BTreeSet<PartitionId>,
     preparation: Preparation,
     arrived: Arrived,
+    shedding: Shedding,
+    /// The smallest N of any bucket when the last topology was prepared.
+    n_min: Option<ReplicationFactor>,
 }
 
 impl Transfers {
@@ -139,14 +147,16 @@ impl Transfers {
             removing: BTreeSet::new(),
             preparation: Preparation::default(),
             arrived: Arrived::default(),
+            shedding: Shedding::default(),
+            n_min: None,
         }
     }
 
     /// Returns whether this node may install a topology, durably and in memory (A7). If not, [`next`](Self::next)
-    /// returns what it has to remove before, and the driver asks again after that.
-    pub fn may_install(&mut self, topology: &Topology) -> bool {
+    /// returns what it has to remove before, and the driver asks again after that. `n_min` is the smallest N of any bucket.
+    pub fn may_install(&mut self, topology: &Topology, n_min: ReplicationFactor) -> bool {
         if self.preparation.epoch != Some(topology.epoch()) {
-            self.prepare(topology);
+            self.prepare(topology, n_min);
         }
         let may_install = self.preparation.left.is_empty() && self.removing.is_disjoint(&self.preparation.partitions);
         if may_install {
@@ -155,19 +165,30 @@ impl Transfers {
         may_install
     }
 
-    fn prepare(&mut self, topology: &Topology) {
+    fn prepare(&mut self, topology: &Topology, n_min: ReplicationFactor) {
         let will_own = |p: &PartitionId| topology.placement(*p, topology.n()).takes_writes(self.this);
         let will_own: BTreeSet<PartitionId> = partitions(topology).filter(will_own).collect();
-        let left = will_own.iter().copied().filter(|p| self.begins_to_receive(topology, *p)).collect();
+        let left = will_own.iter().filter_map(|&p| Some((p, self.leftovers(topology, p, n_min)?))).collect();
         self.leaving.retain(|partition, _| !will_own.contains(partition));
+        self.n_min = Some(n_min);
         self.preparation = Preparation { epoch: Some(topology.epoch()), partitions: will_own, left };
     }
 
-    /// Whether the partition begins to be copied to this node, which owns none of its keys yet.
-    fn begins_to_receive(&self, topology: &Topology, partition: PartitionId) -> bool {
-        let placement = topology.placement(partition, topology.n());
-        let is_new = placement.since > self.prepared && !placement.read_set().contains(&self.this);
-        placement.phase == Phase::Filling && placement.takes_writes(self.this) && is_new
+    /// What must go before a partition is copied to this node: the buckets that it does not own yet, or all of them.
+    fn leftovers(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        n_min: ReplicationFactor,
+    ) -> Option<Option<ForeignBuckets>> {
+        let is_new = topology.placement(partition, topology.n()).since > self.prepared;
+        if !is_new || !topology.gains_buckets(partition, self.this) {
+            return None;
+        }
+        match topology.place_of(partition, self.this) {
+            Some(_) => topology.foreign_buckets(partition, self.this, n_min).map(Some),
+            None => Some(None),
+        }
     }
 
     /// Takes the installed topology: its fences are raised, and everything that was accepted before is done. Call this
@@ -181,6 +202,7 @@ impl Transfers {
         if std::mem::replace(&mut self.planned, self.installed) != self.installed {
             self.plan_copies(topology);
         }
+        self.shedding.follow(store, topology, self.this, self.n_min.unwrap_or(n_max));
         self.find_leftovers(store, view, n_max);
     }
 
@@ -208,9 +230,12 @@ impl Transfers {
 
     fn receives_later(&self, topology: &Topology, partition: PartitionId) -> bool {
         let owns = |owners: &[NodeId]| owners.contains(&self.this);
-        topology.placement(partition, topology.n()).phase == Phase::Old
-            && owns(topology.goal().owners(partition))
-            && !owns(topology.current().owners(partition))
+        let is_new = owns(topology.goal().owners(partition)) && !owns(topology.current().owners(partition));
+        let is_resized = || {
+            topology.is_resize_pending(partition)
+                && topology.handovers(partition).iter().any(|h| h.receiver == self.this)
+        };
+        topology.placement(partition, topology.n()).phase == Phase::Old && (is_new || is_resized())
     }
 
     fn find_leftovers(&mut self, store: &Store, view: &View, n_max: ReplicationFactor) {
@@ -236,13 +261,26 @@ impl Transfers {
 
     /// Returns what to do next. `None`: wait until something has ended, or until the next [`update`](Self::update).
     pub fn next(&mut self, now: Duration) -> Option<Step> {
-        self.next_leftover().or_else(|| self.next_copy()).or_else(|| self.next_leaving(now))
+        self.next_leftover()
+            .or_else(|| self.next_copy())
+            .or_else(|| self.next_leaving(now))
+            .or_else(|| self.next_shedding())
+    }
+
+    /// Sheds one partition at a time, and none while another topology is on its way: this node may own more in it.
+    fn next_shedding(&mut self) -> Option<Step> {
+        if !self.removing.is_empty() || self.preparation.epoch.is_some() {
+            return None;
+        }
+        let (partition, buckets) = self.shedding.next()?;
+        self.removing.insert(partition);
+        Some(Step::Shed(partition, buckets))
     }
 
     fn next_leftover(&mut self) -> Option<Step> {
-        let partition = *self.preparation.left.difference(&self.removing).next()?;
+        let (&partition, buckets) = self.preparation.left.iter().find(|(p, _)| !self.removing.contains(p))?;
         self.removing.insert(partition);
-        Some(Step::Remove(partition))
+        Some(buckets.clone().map_or(Step::Remove(partition), |buckets| Step::Shed(partition, buckets)))
     }
 
     fn next_copy(&mut self) -> Option<Step> {
@@ -280,7 +318,9 @@ impl Transfers {
     /// Notes that all rows of a partition are removed.
     pub fn on_removed(&mut self, partition: PartitionId) {
         self.removing.remove(&partition);
-        self.preparation.left.remove(&partition);
+        if !self.shedding.on_removed(partition) {
+            self.preparation.left.remove(&partition);
+        }
     }
 
     /// Notes how an exchange stands after a step.
@@ -322,6 +362,11 @@ impl Transfers {
         complete.map(|(&partition, r)| Copied { receiver: self.this, partition, since: r.since }).collect()
     }
 
+    /// The resize whose rows this node has removed, for the voters.
+    pub fn shed(&self) -> Option<Epoch> {
+        self.shedding.done()
+    }
+
     /// Whether this node has nothing left of partitions that it does not own in the installed topology `epoch`.
     pub fn has_left(&self, epoch: Epoch) -> bool {
         self.installed >= epoch && self.leftovers_are_known && self.leaving.is_empty() && self.removing.is_empty()
@@ -336,6 +381,7 @@ impl Transfers {
             leaving: self.leaving.iter().map(|(partition, leaving)| leaving.progress(*partition)).collect(),
             ..Progress::default()
         };
+        progress.leaving.extend(self.shedding.progress());
         self.arrived.estimate(&mut progress, now);
         progress
     }

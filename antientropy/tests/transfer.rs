@@ -285,7 +285,7 @@ fn a7_a_node_does_not_become_an_owner_while_it_removes_the_partition() {
         |(at, partition): &&(usize, PartitionId)| copies(&cluster, *at).iter().any(|(p, _)| p == partition);
     let &(leaver, partition) = cluster.removals.iter().find(comes_back).unwrap();
     let topology = cluster.topology.clone();
-    let may_install = |cluster: &mut Cluster| cluster.movers[leaver].transfers.may_install(&topology);
+    let may_install = |cluster: &mut Cluster| cluster.movers[leaver].transfers.may_install(&topology, topology.n());
     let holds_up = |cluster: &Cluster| cluster.movers[leaver].transfers.holds_up_installation(partition);
     assert!(!holds_up(&cluster), "the removal may pause for clients");
     assert!(!may_install(&mut cluster) && holds_up(&cluster));

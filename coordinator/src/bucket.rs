@@ -67,6 +67,9 @@ pub struct Bucket {
     /// N that the bucket had when it was linearizable. Its deleted keys still have versions on the owners of that time. So it
     /// can become linearizable again only with the same N.
     pub register_n: Option<ReplicationFactor>,
+    /// N that the bucket had when `n` first changed while it held data. From then on, only a resize changes its owners. Only
+    /// the registry has this field.
+    pub resized_from: Option<ReplicationFactor>,
 }
 
 impl Default for Bucket {
@@ -85,6 +88,7 @@ impl Default for Bucket {
             lease_reads: false,
             limits: TrafficLimits::default(),
             register_n: None,
+            resized_from: None,
         }
     }
 }
@@ -153,6 +157,8 @@ impl Bucket {
         "lease_reads",
         "limits",
     ];
+    /// The further fields in the registry, which only a node sets.
+    pub const INTERNAL_FIELDS: [&str; 2] = ["register_n", "resized_from"];
     /// The fields that a linearizable bucket does not have: a majority decides, and there are no siblings.
     const EVENTUAL_FIELDS: [&str; 6] = ["r", "w", "quorum", "conflict", "blind_put", "max_siblings"];
     /// The highest value of `max_siblings`.
@@ -197,8 +203,8 @@ impl Bucket {
                 );
                 errors.push(FieldError { field: (*field).into(), value: shown(&fields[*field]), allowed });
             }
-            let Self { n, mode, ttl, lease_reads, limits, .. } = bucket;
-            bucket = Self { n, mode, ttl, lease_reads, limits, ..Self::default() };
+            let Self { n, mode, ttl, lease_reads, limits, resized_from, .. } = bucket;
+            bucket = Self { n, mode, ttl, lease_reads, limits, resized_from, ..Self::default() };
         } else if fields.get("lease_reads").is_some_and(|value| *value != Value::Bool(false)) {
             let (field, value) = ("lease_reads".into(), shown(&fields["lease_reads"]));
             errors.push(FieldError { field, value, allowed: "true or false in a linearizable bucket".into() });
@@ -206,6 +212,12 @@ impl Bucket {
             bucket.lease_reads = false;
         }
         if errors.is_empty() { Ok(bucket) } else { Err(errors) }
+    }
+
+    /// The N with which the bucket began. Requests carry it, and [`Topology::replication`](rondo_ring::Topology::replication)
+    /// returns the N in force.
+    pub fn first_n(&self) -> ReplicationFactor {
+        self.resized_from.unwrap_or(self.n)
     }
 
     /// Whether requests go to the bucket's keys as registers.
@@ -235,8 +247,10 @@ impl Bucket {
                 self.durability = keyword(value, &[("fsync", Durability::Fsync), ("interval", Durability::Interval)])?;
             }
             "ttl" => self.ttl = lifetime(value)?,
-            // Only the registry has this field.
             "register_n" => self.register_n = Some(number(value, 1, ReplicationFactor::MAX.into()).and_then(replicas)?),
+            "resized_from" => {
+                self.resized_from = Some(number(value, 1, ReplicationFactor::MAX.into()).and_then(replicas)?)
+            }
             "max_siblings" => self.max_siblings = number(value, 1, Self::SIBLINGS_MAX)?,
             "lease_reads" => self.lease_reads = value.as_bool().ok_or("true, false")?,
             "limits" => self.limits = self.limits.changed(value)?,

@@ -104,15 +104,20 @@ impl Write {
         }
     }
 
-    /// Records the versions that an owner kept beside the write.
+    /// Records the versions that an owner kept beside the write. The write covers them, or its answer counts them.
     pub(crate) fn note_concurrent(&mut self, reply: &ReplicaReply) {
         let ReplicaReply::MergedConcurrent(concurrent) = reply else { return };
-        if self.answered || self.is_fallback() || !overwrites(&self.request.change) {
+        if self.answered || self.is_fallback() {
+            return;
+        }
+        if !overwrites(&self.request.change) {
+            let unseen = &mut self.coordination().unseen_siblings;
+            *unseen = concurrent.values.max(*unseen);
             return;
         }
         let overwriting = self.coordination().overwriting.get_or_insert_default();
         if !overwriting.has_begun {
-            overwriting.uncovered.join(concurrent);
+            overwriting.uncovered.join(&concurrent.dots);
         }
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rondo_ring::{NodeId, ReplicationFactor};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, Lifetime, Ttl};
-use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, ETag, Metadata};
+use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata};
 use smallvec::SmallVec;
 
 use crate::answer::{Failure, Outcome, WriteAnswer};
@@ -131,7 +131,8 @@ impl ReplicaReply {
             Self::Merged => out.push(1),
             Self::MergedConcurrent(kept) => {
                 out.push(11);
-                put_context(out, kept);
+                put_context(out, &kept.dots);
+                out.extend_from_slice(&kept.values.to_le_bytes());
             }
             Self::Value(ReplicaValue::Missing) => out.push(2),
             Self::Value(ReplicaValue::Digest(digest)) => {
@@ -179,7 +180,10 @@ impl ReplicaReply {
             8 => return Ok(Self::Forwarded(Err(take_failure(input)?))),
             9 => return Ok(Self::Refused(take_refusal(input)?)),
             10 => return Ok(Self::Listed(Box::new(list::take_page(input)?))),
-            11 => return Ok(Self::MergedConcurrent(Box::new(take_context(input)?))),
+            11 => {
+                let kept = Concurrent { dots: take_context(input)?, values: take_u32(input)? };
+                return Ok(Self::MergedConcurrent(Box::new(kept)));
+            }
             12 => return Ok(Self::Moved(Box::new(moved::take_owners(input)?))),
             13 => return Ok(Self::Register(register::take_reply(input)?)),
             _ => return Err(WireError::Value("kind of reply")),

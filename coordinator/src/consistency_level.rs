@@ -81,6 +81,17 @@ impl ConsistencyLevel {
         if self.count(n) > Self::Quorum.count(n) { self } else { Self::Quorum }
     }
 
+    /// Returns the choice that means the same for owners with another N, while a bucket is resized to `n`. Two choices with
+    /// R + W > `n` then meet in every set of owners.
+    #[must_use]
+    pub fn for_any_n(self, n: ReplicationFactor) -> Self {
+        match (self, self.count(n)) {
+            (Self::Count(_) | Self::One, Some(count)) if count > n.get() / 2 + 1 => Self::All,
+            (Self::Count(_) | Self::One, Some(count)) if 2 * count >= n.get() => Self::Quorum,
+            _ => self,
+        }
+    }
+
     /// Returns the number of owners, or `None` if it depends on zones.
     fn count(self, n: ReplicationFactor) -> Option<u8> {
         match self {
@@ -198,6 +209,16 @@ fn cut(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_that_meet_with_the_new_n_meet_with_every_n() {
+        for (n, other) in ReplicationFactor::all().flat_map(|n| ReplicationFactor::all().map(move |other| (n, other))) {
+            let votes = |count| ConsistencyLevel::Count(count).for_any_n(n).count(other).unwrap();
+            for (r, w) in (1..=n.get()).flat_map(|r| (n.get() - r + 1..=n.get()).map(move |w| (r, w))) {
+                assert!(votes(r) + votes(w) > other.get(), "R={r}, W={w} of {n:?}, with {other:?}");
+            }
+        }
+    }
 
     fn n(n: u8) -> ReplicationFactor {
         ReplicationFactor::new(n).unwrap()

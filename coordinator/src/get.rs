@@ -37,7 +37,7 @@ use crate::{Action, Actions, Event, Now};
 pub struct ReadRequest {
     /// The key to read.
     pub key: Key,
-    /// N of the bucket.
+    /// The N with which the bucket began. The topology has it once it was resized.
     pub n: ReplicationFactor,
     /// R of the request.
     pub r: ConsistencyLevel,
@@ -86,8 +86,9 @@ impl Read {
         options: &CoordinatorOptions,
         now: Now,
     ) -> (Self, Actions) {
-        let plan = Plan::new(view, request.key.token(), request.n, Purpose::Read(request.r));
-        let fallbacks = Fallbacks::new(view, request.key.token(), request.n, request.quorum);
+        let n = view.replication(request.key.bucket(), request.n);
+        let plan = Plan::new(view, request.key.token(), n, Purpose::Read(request.r));
+        let fallbacks = Fallbacks::new(view, request.key.token(), n, request.quorum);
         let mut read = Self::new(request, plan, fallbacks, read_p95, options, now);
         let actions = read.begin(now);
         (read, actions)
@@ -185,6 +186,9 @@ impl Read {
     /// Records what a replica holds. Bytes that are not a valid object count as unknown, like damaged ones (C4).
     fn on_value(&mut self, from: NodeId, value: ReplicaValue) {
         let Some(index) = self.replicas.iter().position(|r| r.node == from && r.is_waiting()) else { return };
+        if self.replicas[index].is_outdated && !self.answered {
+            return self.forget_vote(index);
+        }
         let holds = match value {
             // The replica was sent what it lacks. If a value were accepted here, it would be sent that forever.
             _ if self.replicas[index].pending == Pending::Repair => Held::Failed,

@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use rondo_ring::{Liveness, NodeId, ReplicationFactor, Token, View};
+use rondo_ring::{Liveness, NodeId, Replication, Token, View};
 use smallvec::SmallVec;
 
 use crate::bucket::QuorumKind;
@@ -210,7 +210,7 @@ pub(crate) struct Fallbacks {
 
 impl Fallbacks {
     /// Selects the fallbacks that are not down. This node can be one of them. A strict quorum has none.
-    pub(crate) fn new(view: &View, token: Token, n: ReplicationFactor, kind: QuorumKind) -> Self {
+    pub(crate) fn new(view: &View, token: Token, n: impl Into<Replication>, kind: QuorumKind) -> Self {
         if kind == QuorumKind::Strict {
             return Self::default();
         }
@@ -261,6 +261,7 @@ mod tests {
     use super::*;
     use crate::consistency_level::ConsistencyLevel;
     use crate::plan::{Plan, Purpose};
+    use rondo_ring::ReplicationFactor;
     use rondo_ring::{Layout, Member, PartitionCount};
     use std::sync::Arc;
 

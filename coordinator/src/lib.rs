@@ -32,7 +32,8 @@
 //! - **C14** While a partition changes hands, a write needs W acknowledgements of its old and W of its new owners. Only
 //!   owners that reads ask coordinate writes and judge conditions.
 //! - **C15** A partition that changes hands fails no request. A request that was planned for other owners continues with
-//!   the present ones, and keeps the votes of owners that stay. It follows at most four changes of one partition.
+//!   the present ones, and keeps the votes of owners that stay. A read keeps none if the N of its bucket changes.
+//!   It follows at most four changes of one partition.
 
 pub mod answer;
 pub mod bucket;

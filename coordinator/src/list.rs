@@ -55,7 +55,7 @@ pub struct ListRequest {
     pub after: Option<String>,
     /// The maximum number of keys in the answer, at least 1.
     pub limit: usize,
-    /// N of the bucket.
+    /// The N with which the bucket began. The topology has it once it was resized.
     pub n: ReplicationFactor,
     /// R: the owners of each partition that must report.
     pub r: ConsistencyLevel,
@@ -74,6 +74,8 @@ pub struct ListAnswer {
     pub items: Vec<ListItem>,
     /// The key after which to continue, or `None` if there are no more.
     pub next: Option<String>,
+    /// Whether an owner has reported a value. Another owner may have had its tombstone.
+    pub has_met_values: bool,
 }
 
 /// A key with a value, as a listing shows it.
@@ -159,7 +161,7 @@ impl List {
         now: Now,
     ) -> (Self, ListActions) {
         let mut list = Self {
-            cover: Cover::new(view, request.n, request.r),
+            cover: Cover::new(view, view.replication(&request.bucket, request.n), request.r),
             streams: Vec::new(),
             decided: request.after.clone().map_or(Position::Start, Position::Key),
             items: Vec::new(),
@@ -224,7 +226,7 @@ impl List {
         let Some(stream) = self.streams.get_mut(index).filter(|stream| stream.pending.is_some()) else { return };
         if view.topology().epoch() > self.cover.epoch() {
             self.streams.iter_mut().for_each(ReplicaStream::fail);
-            self.cover = Cover::new(view, self.request.n, self.request.r);
+            self.cover = Cover::new(view, view.replication(&self.request.bucket, self.request.n), self.request.r);
         } else {
             (stream.pending, stream.ask_from) = (None, now + PAUSE);
         }
@@ -388,7 +390,7 @@ impl List {
 
     fn page(&mut self, next: Option<String>, actions: &mut ListActions) {
         let items = std::mem::take(&mut self.items);
-        self.answer(Ok(ListAnswer { items, next }), actions);
+        self.answer(Ok(ListAnswer { items, next, has_met_values: self.keys > 0 }), actions);
     }
 
     /// Answers at the deadline. A short page is better than none, because the client makes progress with each one.

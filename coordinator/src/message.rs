@@ -1,11 +1,11 @@
 //! Messages from coordinators to replicas, and their replies. Their encoding is in `codec.rs`.
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, NodeId, Phase, ReplicationFactor, View};
+use rondo_ring::{Epoch, NodeId, Phase, Replication, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Change, ListPage, ListRange};
-use rondo_storage::versions::CausalContext;
+use rondo_storage::versions::Concurrent;
 
 use crate::answer::{Failure, WriteAnswer};
 use crate::bucket::QuorumKind;
@@ -112,7 +112,7 @@ pub struct ForwardedWrite {
     pub key: Key,
     /// The write. Its `metadata.write_id` is not 0.
     pub change: Change,
-    /// N of the bucket.
+    /// The N with which the bucket began. The topology has it once it was resized.
     pub n: ReplicationFactor,
     /// W as a choice, because the owner resolves it in its own view.
     pub w: crate::ConsistencyLevel,
@@ -135,7 +135,7 @@ pub enum ReplicaReply {
     /// The merge is durable.
     Merged,
     /// The merge is durable. The replica also holds these versions, which the sender has never seen.
-    MergedConcurrent(Box<CausalContext>),
+    MergedConcurrent(Box<Concurrent>),
     /// The reply to `Read`.
     Value(ReplicaValue),
     /// The reply to `Forward`.
@@ -165,6 +165,8 @@ pub struct MovedOwners {
     /// The owners whose acknowledgements a write needs as well, in the order of the table. Empty unless the partition
     /// moves.
     pub other_set: Vec<ZonedNode>,
+    /// The N of the bucket in this partition. `None` if it still has the N with which it began.
+    pub n: Option<Replication>,
 }
 
 /// A node, and its zone for a receiver that does not know the node yet.

@@ -1,13 +1,14 @@
 //! Writes whose partition changes hands meanwhile.
 //!
 //! A replica refuses an operation that was planned for other owners than its partition has now, and names the present
-//! ones. The write then goes on with those (C15). Acknowledgements of owners that stay remain valid. The owner that
-//! refused is asked again, and so are owners that the write did not know. This costs one round trip.
+//! ones. The write then goes on with those (C15). Acknowledgements of owners that stay remain valid. All other
+//! owners are asked, or asked again. This costs one round trip.
 //!
 //! If this node's own store refuses the write, it has not begun, so it begins anew: here, or at one of the present owners.
 //! Once the write is stored here, this node coordinates it to the end, even if it is no owner any more. Another
 //! coordinator would give the write a second dot (C1).
 
+use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId, Phase};
 use rondo_storage::store::StoreError;
 use smallvec::SmallVec;
@@ -88,21 +89,28 @@ impl Write {
         let before = self.plan.clone();
         let can_repeat = self.plan.follow(owners);
         if self.plan.epoch > before.epoch {
-            if owners.phase == Phase::Filling {
-                self.ignore_earlier_replies(from, &before);
-            }
+            self.forget_votes(from, &before, owners.phase);
             self.on_new_owners(&before, now, actions);
         }
         can_repeat
     }
 
-    /// Ignores the outstanding replies of other receivers, which begin with nothing: they may acknowledge what they have
-    /// removed since. The reply of the owner that has just refused is not outstanding any more.
-    fn ignore_earlier_replies(&mut self, refuser: NodeId, before: &Plan) {
+    /// Forgets the votes of owners that may have removed the write since, and ignores their outstanding replies. A receiver
+    /// begins with nothing. And any number of moves may have passed: an owner that was coming or going may have gone, and
+    /// returned without the write. The reply of the owner that has just refused is not outstanding any more.
+    fn forget_votes(&mut self, refuser: NodeId, before: &Plan, phase: Phase) {
         let Role::Coordinating(coordination) = &mut self.role else { return };
-        let receivers = self.plan.write_only.iter().map(|receiver| receiver.node);
-        let others = receivers.filter(|node| *node != refuser && *node != self.plan.this);
-        coordination.outdated.extend(others.filter(|node| before.quorum.is_asked(*node)));
+        let receives = |node| phase == Phase::Filling && !self.plan.reads_from(node);
+        let has_fallback = |node| self.fallbacks.asked().iter().any(|(_, owner)| *owner == node);
+        let is_doubtful =
+            |&node: &NodeId| receives(node) || (!before.quorum.is_in_all_sets(node) && !has_fallback(node));
+        let doubtful: NodeList = self.plan.write_set().map(|owner| owner.node).filter(is_doubtful).collect();
+        for node in doubtful {
+            if node != refuser && node != self.plan.this && before.quorum.is_asked(node) {
+                coordination.outdated.push(node);
+            }
+            self.plan.quorum.reopen(node);
+        }
     }
 
     /// Prepares the write for the owners that the plan did not have `before`. Those that are down have missed it.
@@ -144,7 +152,7 @@ impl Write {
     fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
         self.plan = self.plan.anew(self.plan.scope.purpose);
         let (view, key) = (&self.plan.scope.view, &self.request.key);
-        self.fallbacks = Fallbacks::new(view, key.token(), self.request.n, self.request.quorum);
+        self.fallbacks = Fallbacks::new(view, key.token(), self.plan.scope.n, self.request.quorum);
         self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<SmallVec<[NodeId; 7]>>());
         self.coordination().local = LocalState::NotStored;
         match self.coordination().outcome() {

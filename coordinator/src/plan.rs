@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{Epoch, Liveness, NodeId, Phase, ReplicationFactor, Token, View};
+use rondo_ring::{Epoch, Liveness, NodeId, Phase, Replication, ReplicationFactor, Token, View};
 use smallvec::SmallVec;
 
 use crate::consistency_level::ConsistencyLevel;
@@ -39,7 +39,7 @@ pub(crate) enum Purpose {
 pub(crate) struct Scope {
     pub(crate) view: Arc<View>,
     pub(crate) token: Token,
-    pub(crate) n: ReplicationFactor,
+    pub(crate) n: Replication,
     pub(crate) purpose: Purpose,
 }
 
@@ -63,25 +63,31 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn new(view: &Arc<View>, token: Token, n: ReplicationFactor, purpose: Purpose) -> Self {
+    pub(crate) fn new(view: &Arc<View>, token: Token, n: impl Into<Replication>, purpose: Purpose) -> Self {
         let placement = view.placement(token, n);
         let sets = (placement.read_set(), placement.other_set().unwrap_or_default());
-        let scope = Scope { view: view.clone(), token, n, purpose };
-        Self::over(scope, placement.since, sets, |node| view.zone(node))
+        let scope = Scope { view: view.clone(), token, n: placement.n, purpose };
+        Self::over(scope, (placement.since, placement.phase), sets, |node| view.zone(node))
     }
 
     fn as_reported(scope: Scope, moved: &MovedOwners) -> Self {
-        let first =
-            |set: &[ZonedNode]| -> NodeList { set.iter().take(scope.n.get().into()).map(|owner| owner.node).collect() };
-        let (read, other) = (first(&moved.read_set), first(&moved.other_set));
+        let scope = Scope { n: moved.n.unwrap_or(scope.n), ..scope };
+        let first = |set: &[ZonedNode], n: ReplicationFactor| -> NodeList {
+            set.iter().take(n.get().into()).map(|owner| owner.node).collect()
+        };
+        let (read_n, other_n) = scope.n.in_phase(moved.phase);
+        let (read, other) = (first(&moved.read_set, read_n), first(&moved.other_set, other_n));
         let zoned = || moved.read_set.iter().chain(&moved.other_set);
         let zone = |node| zoned().find(|owner| owner.node == node).map_or("", |owner| &owner.zone);
-        Self { reported: Some(Box::new(moved.clone())), ..Self::over(scope, moved.since, (&read, &other), zone) }
+        Self {
+            reported: Some(Box::new(moved.clone())),
+            ..Self::over(scope, (moved.since, moved.phase), (&read, &other), zone)
+        }
     }
 
     fn over<'a>(
         scope: Scope,
-        epoch: Epoch,
+        (epoch, phase): (Epoch, Phase),
         (read, other): (&[NodeId], &[NodeId]),
         zone_of: impl Fn(NodeId) -> &'a str,
     ) -> Self {
@@ -91,9 +97,10 @@ impl Plan {
             Purpose::Read(level) => (level, none),
             Purpose::Write(level) => (level, other),
         };
-        let mut quorum = Quorum::new(scope.n, level, read, &zone_of, own_zone);
+        let (read_n, other_n) = scope.n.in_phase(phase);
+        let mut quorum = Quorum::new(read_n, level, read, &zone_of, own_zone);
         if !other.is_empty() {
-            quorum.add_set(level, other, &zone_of, own_zone);
+            quorum.add_set(other_n, level, other, &zone_of, own_zone);
         }
         let owner =
             |(place, &node): (usize, &NodeId)| Owner { node, liveness: liveness(view, node), rank: place as u8 };
@@ -117,7 +124,10 @@ impl Plan {
     /// Returns the owners for another node that has planned with different ones.
     pub(crate) fn owners(&self) -> MovedOwners {
         match &self.reported {
-            None => MovedOwners::new(&self.scope.view, self.scope.token, self.epoch),
+            None => MovedOwners {
+                n: Some(self.scope.n),
+                ..MovedOwners::new(&self.scope.view, self.scope.token, self.epoch)
+            },
             Some(moved) => MovedOwners::clone(moved),
         }
     }

@@ -56,7 +56,7 @@ pub struct WriteRequest {
     pub key: Key,
     /// The new value, or a delete.
     pub change: Change,
-    /// N of the bucket.
+    /// The N with which the bucket began. The topology has it once it was resized.
     pub n: ReplicationFactor,
     /// W of the request.
     pub w: ConsistencyLevel,
@@ -120,6 +120,8 @@ pub(crate) struct Coordination {
     pub(crate) missed_owners: SmallVec<[NodeId; 1]>,
     /// Hints kept so far, except those in the batch of this node's own write.
     pub(crate) hinted: u8,
+    /// The most values that an owner keeps beside the write, and that this node lacks.
+    pub(crate) unseen_siblings: u32,
     /// Nodes that were asked to coordinate this write and have not replied. Mostly none.
     pub(crate) forwarded: Vec<NodeId>,
     /// Owners, possibly including this node, whose next acknowledgement does not count. It is for what they were sent
@@ -139,6 +141,7 @@ impl Coordination {
             retries: None,
             missed_owners: SmallVec::new(),
             hinted: 0,
+            unseen_siblings: 0,
             forwarded: Vec::new(),
             outdated: Vec::new(),
             overwriting: None,
@@ -149,8 +152,9 @@ impl Coordination {
 impl Write {
     /// Starts a write. If too many owners are known to be down for W, it fails at once and nothing is written anywhere.
     pub fn start(request: WriteRequest, view: &Arc<View>, options: &CoordinatorOptions, now: Now) -> (Self, Actions) {
-        let plan = Plan::new(view, request.key.token(), request.n, Purpose::Write(request.w));
-        let fallbacks = Fallbacks::new(view, request.key.token(), request.n, request.quorum);
+        let n = view.replication(request.key.bucket(), request.n);
+        let plan = Plan::new(view, request.key.token(), n, Purpose::Write(request.w));
+        let fallbacks = Fallbacks::new(view, request.key.token(), n, request.quorum);
         let role = Role::Coordinating(Coordination::new(LocalState::Updating));
         let exclusive_until = match request.origin {
             Origin::Peer { exclusive_until, .. } => exclusive_until,
@@ -329,14 +333,14 @@ impl Write {
         if self.plan.quorum.decision() == Decision::Satisfied && self.cover_concurrent(now, actions) {
             return;
         }
-        let outcome = self.coordination().outcome();
+        let (outcome, unseen) = (self.coordination().outcome(), self.coordination().unseen_siblings);
         match (self.plan.quorum.decision(), &self.coordination().updated) {
             (Decision::Undecided, _) => {}
             (Decision::Satisfied, Some(updated)) => {
                 let answer = WriteAnswer {
                     dot: updated.dot,
                     context: updated.context.clone(),
-                    siblings: u32::try_from(updated.siblings).unwrap_or(u32::MAX),
+                    siblings: u32::try_from(updated.siblings).unwrap_or(u32::MAX).saturating_add(unseen),
                     modified_us: updated.modified_us,
                     expires_us: updated.expires_us,
                     acks: self.plan.quorum.acked(),

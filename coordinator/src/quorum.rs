@@ -70,6 +70,8 @@ pub struct Quorum {
     needs: SmallVec<[RequiredVotes; 3]>,
     /// The first set of owners, as bits. The answer to the client reports its votes.
     reported: u16,
+    /// The owners that are in every set, as bits.
+    common: u16,
     /// The votes needed from the first set.
     required: u8,
     /// Fallbacks that were asked. Empty unless an owner is missing in a sloppy quorum.
@@ -88,16 +90,26 @@ impl Quorum {
         own_zone: &str,
     ) -> Self {
         let (owned, needs) = (SmallVec::new(), SmallVec::new());
-        let mut quorum = Self { n: n.get(), owners: owned, needs, reported: 0, required: 0, fallbacks: Vec::new() };
-        quorum.add_set(level, owners, zone_of, own_zone);
+        let mut quorum = Self {
+            n: n.get(),
+            owners: owned,
+            needs,
+            reported: 0,
+            common: u16::MAX,
+            required: 0,
+            fallbacks: Vec::new(),
+        };
+        quorum.add_set(n, level, owners, zone_of, own_zone);
         quorum.reported = quorum.set_of(|_| true);
         quorum.required = quorum.needs.iter().map(|need| need.votes).sum();
         quorum
     }
 
-    /// Adds a set of owners whose votes are needed as well. Both sets together have at most 14 owners.
+    /// Adds a set of owners whose votes are needed as well. Both sets together have at most 14 owners. In a resize
+    /// they have different N, and a number that is meant for the larger one counts as all of the smaller one.
     pub fn add_set<'a>(
         &mut self,
+        n: ReplicationFactor,
         level: ConsistencyLevel,
         owners: &[NodeId],
         zone_of: impl Fn(NodeId) -> &'a str,
@@ -109,12 +121,13 @@ impl Quorum {
             }
         }
         let all = self.set_of(|node| owners.contains(&node));
+        self.common &= all;
         let in_zone = |zone: &str| self.set_of(|node| owners.contains(&node) && zone_of(node) == zone);
         let majority_of = |of: u16| RequiredVotes { of, votes: of.count_ones() as u8 / 2 + 1 };
         let counted = |votes| RequiredVotes { of: all, votes };
-        let n = (owners.len() as u8).clamp(1, self.n);
+        let (most, n) = (n.get(), (owners.len() as u8).clamp(1, n.get()));
         match level {
-            ConsistencyLevel::Count(count) => self.needs.push(counted(count)),
+            ConsistencyLevel::Count(count) => self.needs.push(counted(count.min(most))),
             ConsistencyLevel::One => self.needs.push(counted(1)),
             ConsistencyLevel::All => self.needs.push(counted(n)),
             ConsistencyLevel::LocalQuorum if in_zone(own_zone) != 0 => {
@@ -205,6 +218,11 @@ impl Quorum {
     /// Records that the owner must be asked again. A vote that it has cast does not count any more.
     pub fn reopen(&mut self, owner: NodeId) {
         self.change(owner, &[Vote::Asked, Vote::Cast], Vote::Open);
+    }
+
+    /// Returns true if the node is an owner before and after the move.
+    pub fn is_in_all_sets(&self, node: NodeId) -> bool {
+        self.set_of(|owner| owner == node) & self.common != 0
     }
 
     /// Returns true if the owner was not asked yet, or must be asked again.
@@ -401,7 +419,7 @@ mod tests {
     fn an_owner_that_stays_counts_in_both_sets() {
         let joint = |level| {
             let mut tally = quorum(3, level, 3);
-            tally.add_set(level, &[NodeId(1), NodeId(2), NodeId(6)], zone_of, "a");
+            tally.add_set(n(3), level, &[NodeId(1), NodeId(2), NodeId(6)], zone_of, "a");
             tally
         };
         let after = |level, acks: &[u128]| {
@@ -456,7 +474,7 @@ mod tests {
         before.fail(NodeId(3));
         before.add_fallback(NodeId(3), NodeId(6));
         let mut after = Quorum::new(n(3), ConsistencyLevel::Count(2), &nodes(3), zone_of, "a");
-        after.add_set(ConsistencyLevel::Count(2), &[NodeId(1), NodeId(2), NodeId(6)], zone_of, "a");
+        after.add_set(n(3), ConsistencyLevel::Count(2), &[NodeId(1), NodeId(2), NodeId(6)], zone_of, "a");
         after.take_over(&before);
         after.ack(NodeId(6));
         after.ack(NodeId(1));

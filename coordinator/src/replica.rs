@@ -1,6 +1,7 @@
 //! Replies of a replica to requests from coordinators.
 
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Token, View};
+use rondo_storage::Key;
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{StoreError, Stored};
 use rondo_storage::versions::{ConcurrentDots, Object};
@@ -60,7 +61,14 @@ impl MovedOwners {
             phase: placement.phase,
             read_set: placement.read_set().iter().map(zoned).collect(),
             other_set: placement.other_owners().iter().map(zoned).collect(),
+            n: None,
         }
+    }
+
+    /// Like [`new`](Self::new), for a key whose bucket may have been resized.
+    pub fn of_key(view: &View, key: &Key, refused: Epoch) -> Self {
+        let n = view.topology().resized(key.bucket()).map(|n| view.placement(key.token(), n).n);
+        Self { n, ..Self::new(view, key.token(), refused) }
     }
 }
 

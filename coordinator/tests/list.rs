@@ -195,7 +195,7 @@ fn walk(
     loop {
         let limit = 1 + dice.index(9);
         let (answer, _) = run(world, view, dice, request(prefix, after, limit, r));
-        let ListAnswer { items, next } = answer.unwrap();
+        let ListAnswer { items, next, .. } = answer.unwrap();
         assert!(items.len() <= limit);
         assert!(next.is_none() || items.len() == limit, "a short page although more keys follow");
         all.extend(items.into_iter().map(|item| (item.key, item.siblings, item.bytes)));

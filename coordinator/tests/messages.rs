@@ -10,11 +10,13 @@ use rondo_coordinator::{
     ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedOwners, Outcome, QuorumKind, ReadAnswer, Refusal,
     ReplicaReply, ReplicaRequest, ReplicaValue, Want, WireError, WriteAnswer, ZonedNode,
 };
-use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, ReplicationFactor};
+use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Replication, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Ttl};
-use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, ETag, Metadata, Object, Round, Sibling};
+use rondo_storage::versions::{
+    ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Sibling,
+};
 
 fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..max).prop_map(Bytes::from)
@@ -215,9 +217,13 @@ fn owners(min: usize) -> impl Strategy<Value = Vec<ZonedNode>> {
 
 fn moved() -> impl Strategy<Value = Box<MovedOwners>> {
     let phase = proptest::sample::select(vec![Phase::Old, Phase::Filling, Phase::Filled, Phase::New]);
-    (any::<(u64, u64)>(), phase, owners(1), owners(0)).prop_map(|((refused, since), phase, read_set, other_set)| {
-        Box::new(MovedOwners { refused: Epoch(refused), since: Epoch(since), phase, read_set, other_set })
-    })
+    let factor = || (1..=7_u8).prop_map(|n| ReplicationFactor::new(n).unwrap());
+    let n = proptest::option::of((factor(), factor()).prop_map(|(before, after)| Replication { before, after }));
+    (any::<(u64, u64)>(), phase, owners(1), owners(0), n).prop_map(
+        |((refused, since), phase, read_set, other_set, n)| {
+            Box::new(MovedOwners { refused: Epoch(refused), since: Epoch(since), phase, read_set, other_set, n })
+        },
+    )
 }
 
 fn failure() -> impl Strategy<Value = Failure> {
@@ -272,7 +278,8 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
         [Refusal::LowDisk, Refusal::Busy, Refusal::NotOwner, Refusal::Expired, Refusal::Damaged, Refusal::Storage];
     prop_oneof![
         Just(ReplicaReply::Merged),
-        context().prop_map(|kept| ReplicaReply::MergedConcurrent(Box::new(kept))),
+        (context(), any::<u32>())
+            .prop_map(|(dots, values)| ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots, values }))),
         value.prop_map(ReplicaReply::Value),
         proptest::result::maybe_err(answer, failure()).prop_map(ReplicaReply::Forwarded),
         proptest::sample::select(refusals.to_vec()).prop_map(ReplicaReply::Refused),
@@ -360,7 +367,8 @@ fn impossible_owners_are_refused() {
     let read = |read_set, other_set| {
         let (refused, since, phase) = (Epoch(1), Epoch(2), Phase::Filling);
         let mut out = Vec::new();
-        ReplicaReply::Moved(Box::new(MovedOwners { refused, since, phase, read_set, other_set })).encode_into(&mut out);
+        ReplicaReply::Moved(Box::new(MovedOwners { refused, since, phase, read_set, other_set, n: None }))
+            .encode_into(&mut out);
         ReplicaReply::decode(&mut out.into()).map(drop)
     };
     assert_eq!(read(owners(7), owners(7)), Ok(()));

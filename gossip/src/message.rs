@@ -12,7 +12,7 @@ use crate::registry::{Entry, EntryDigest};
 use crate::update::{Digest, Update};
 
 /// First byte of an encoded message: the version of the format.
-const FORMAT: u8 = 7;
+const FORMAT: u8 = 8;
 
 /// A heartbeat with updates. The request and the reply each carry one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

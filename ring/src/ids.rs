@@ -145,7 +145,7 @@ impl ReplicationFactor {
     }
 
     /// Every N, in ascending order.
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
+    pub fn all() -> impl Iterator<Item = Self> {
         (1..=Self::MAX).map(Self)
     }
 

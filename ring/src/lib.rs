@@ -44,15 +44,18 @@
 //!   in its own topology and in the ones before and after. Replicas refuse operations that were planned with a topology
 //!   too old or too new for them.
 //! - **T3** Owners change only through the phases `Filling` and `Filled`. If the ordered owners of a partition are the
-//!   same in both layouts, its phase and its fence do not change. Only a recovery raises all fences.
+//!   same in both layouts, its phase and its fence do not change. Only a recovery and a resize raise all fences.
 //! - **T4** `Filling` ends when every receiver is complete, and `Filled` when every source has installed it. A move
 //!   waits for no other node.
 //! - **T5** At most 32 partitions with the same receiver are in `Filling`. A node copies only buckets in which it was no
-//!   owner.
+//!   owner, and those that are resized.
 //! - **T6** Moves end if the nodes that they need are up. Then there is one layout, with R1 to R8, and every member is
 //!   normal.
 //! - **T7** The next topology depends only on the present one and the facts.
 //! - **T8** A change that leaves fewer than N members with data is refused.
+//! - **T9** A resize changes the N of a bucket through the same phases. Every new owner copies from every old one. The
+//!   next resize begins after the former owners have removed their rows. A resize can be taken back until a partition is
+//!   `Filled`.
 
 mod assign;
 mod balance;
@@ -71,5 +74,5 @@ pub use ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Tok
 pub use layout::{Layout, LayoutError, Member, Move};
 pub use partition_set::PartitionSet;
 pub use random::Random;
-pub use topology::{Phase, Placement, Topology, TopologyMember};
+pub use topology::{Phase, Placement, Replication, Topology, TopologyMember};
 pub use view::{Liveness, View};

@@ -2,9 +2,11 @@
 
 mod advance;
 mod changes;
+mod foreign;
 mod placement;
 mod plan;
 mod recover;
+mod resize;
 mod stored;
 
 use std::collections::BTreeSet;
@@ -14,13 +16,16 @@ use serde::{Deserialize, Serialize};
 
 pub use advance::{Copied, Facts};
 pub use changes::{Change, ChangeRefused};
+pub use foreign::ForeignBuckets;
 pub use placement::{Handover, Placement};
 pub use plan::{NodePlan, Plan};
 pub use recover::Recovery;
+pub use resize::Replication;
 pub use stored::TopologyError;
 
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, Member};
+use resize::Resizes;
 
 /// What a member may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +102,7 @@ pub struct Topology {
     since: Vec<Epoch>,
     /// Who requested the change of the members that this decision made. Empty if it made none.
     requested_by: String,
+    resizes: Resizes,
 }
 
 impl Topology {
@@ -141,6 +147,7 @@ impl Topology {
             since: vec![Epoch(1); layout.partitions().get().into()],
             current: layout,
             requested_by: String::new(),
+            resizes: Resizes::default(),
         }
     }
 
@@ -183,11 +190,7 @@ impl Topology {
 
     /// The place of a node among the owners that reads of each partition ask. `None` if it is no owner.
     pub fn places_of(&self, node: NodeId) -> impl Iterator<Item = (PartitionId, Option<u8>)> + '_ {
-        (0..self.current.partitions().get()).map(PartitionId).map(move |partition| {
-            let placement = self.placement(partition, self.n());
-            let place = placement.read_set().iter().position(|owner| *owner == node);
-            (partition, place.map(|place| place as u8))
-        })
+        self.partitions().map(move |partition| (partition, self.place_of(partition, node)))
     }
 
     /// The member with this id.

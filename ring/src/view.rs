@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::ids::{NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 use crate::layout::Layout;
-use crate::topology::{Phase, Placement, Topology};
+use crate::topology::{Phase, Placement, Replication, Topology};
 
 /// What this node believes about another node at the moment. Nodes may disagree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,25 +77,30 @@ impl View {
         self.partitions().partition_of(token)
     }
 
+    /// The N of a bucket that began with the N `first`.
+    pub fn replication(&self, bucket: &str, first: ReplicationFactor) -> Replication {
+        self.topology.replication(bucket, first)
+    }
+
     /// What a request needs for a token, in a bucket with this N.
-    pub fn placement(&self, token: Token, n: ReplicationFactor) -> Placement<'_> {
+    pub fn placement(&self, token: Token, n: impl Into<Replication>) -> Placement<'_> {
         self.placement_of(self.partition_of(token), n)
     }
 
     /// What a request needs for a key in this partition, in a bucket with this N.
-    pub fn placement_of(&self, partition: PartitionId, n: ReplicationFactor) -> Placement<'_> {
+    pub fn placement_of(&self, partition: PartitionId, n: impl Into<Replication>) -> Placement<'_> {
         self.topology.placement(partition, n)
     }
 
     /// The owners of a token for a bucket with this N, in the order of the table: those that reads ask. There are fewer
     /// than N while the cluster has fewer members than N.
-    pub fn owners(&self, token: Token, n: ReplicationFactor) -> &[NodeId] {
+    pub fn owners(&self, token: Token, n: impl Into<Replication>) -> &[NodeId] {
         self.placement(token, n).read_set()
     }
 
     /// The owners of a token that take late writes, such as hints. While an owner hands its data over, its receiver may
     /// have copied the place of the key already. Then only the owners that stay do. There may be none for a while.
-    pub fn lasting_owners(&self, token: Token, n: ReplicationFactor) -> NodeList {
+    pub fn lasting_owners(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
         let coming = placement.other_set().filter(|_| placement.phase == Phase::Filling);
         let stays = |owner: &NodeId| coming.is_none_or(|coming| coming.contains(owner));
@@ -103,13 +108,19 @@ impl View {
     }
 
     /// The fallbacks of a token for a bucket with this N, best first. None of them takes the bucket's writes.
-    pub fn fallbacks(&self, token: Token, n: ReplicationFactor) -> NodeList {
+    pub fn fallbacks(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
         placement.preference_list().iter().copied().filter(|node| !placement.takes_writes(*node)).collect()
     }
 
+    /// Whether this node may be an owner of a key, before or after a move. It does not rely on the properties of the bucket,
+    /// which the node may not know yet.
+    pub fn may_hold(&self, bucket: &str, token: Token) -> bool {
+        self.placement(token, self.replication(bucket, self.topology.n())).takes_writes(self.this)
+    }
+
     /// The nodes that may hold keys of a partition, in buckets with an N of up to `n_max`: owners before and after a move.
-    pub fn holders(&self, partition: PartitionId, n_max: ReplicationFactor) -> NodeList {
+    pub fn holders(&self, partition: PartitionId, n_max: impl Into<Replication>) -> NodeList {
         let placement = self.placement_of(partition, n_max);
         let mut holders = NodeList::from_slice(placement.read_set());
         let others = placement.other_set().into_iter().flatten().filter(|node| !placement.read_set().contains(node));

@@ -96,7 +96,7 @@ pub use peer_disks::DiskRecord;
 pub use quarantine::PartitionSyncStatus;
 pub use rebuild::Rebuild;
 pub use register::{Consulted, Judgement, Operation, Proposal, Proposed};
-pub use removal::PartitionRemoval;
+pub use removal::{BucketFilter, PartitionRemoval};
 pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
 pub use scan::{IoMode, ScanPage};
 pub use stable::{StableContext, StableMoment};

@@ -28,6 +28,6 @@ pub use context::CausalContext;
 pub use dot::{ActorId, Dot};
 pub use envelope::EnvelopeError;
 pub use etag::{ETag, ETagError};
-pub use object::{ConcurrentDots, Metadata, Object, Sibling};
+pub use object::{Concurrent, ConcurrentDots, Metadata, Object, Sibling};
 pub use register::{PastWrite, Round};
 pub use token::{ContextTokens, TokenError};

@@ -21,6 +21,8 @@ pub struct Load {
 
 #[derive(Debug, Default)]
 struct Shared {
+    /// R and W.
+    level: &'static str,
     stop: AtomicBool,
     token: Option<String>,
     requests: AtomicUsize,
@@ -53,7 +55,16 @@ impl Load {
         threads: usize,
         token: Option<String>,
     ) -> Self {
-        let shared = Arc::new(Shared { token, ..Shared::default() });
+        Self::start_with(Shared { token, level: "2", ..Shared::default() }, addresses, bucket, threads)
+    }
+
+    /// As [`Self::start`], with R and W `quorum` instead of 2.
+    pub fn start_with_majorities(addresses: &[std::net::SocketAddr], bucket: &str, threads: usize) -> Self {
+        Self::start_with(Shared { level: "quorum", ..Shared::default() }, addresses, bucket, threads)
+    }
+
+    fn start_with(shared: Shared, addresses: &[std::net::SocketAddr], bucket: &str, threads: usize) -> Self {
+        let shared = Arc::new(shared);
         let start = |thread: usize| {
             let (shared, addresses, bucket) = (shared.clone(), addresses.to_vec(), bucket.to_string());
             std::thread::spawn(move || shared.work(thread, &addresses, &bucket))
@@ -104,10 +115,10 @@ impl Shared {
                 let address = addresses[(thread + number + offset) % addresses.len()];
                 format!("http://{address}/v1/kv/{bucket}/{key}")
             };
-            let put = request("PUT", &at(0)).w(2).body(key.as_bytes());
+            let put = request("PUT", &at(0)).w(self.level).body(key.as_bytes());
             if self.note(put, 204, "").is_some() {
                 self.result().written.push(key.clone());
-                self.note(request("GET", &at(1)).r(2), 200, &key);
+                self.note(request("GET", &at(1)).r(self.level), 200, &key);
             }
         }
     }

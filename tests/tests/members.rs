@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rondo_tests::{Answer, Cluster, Load, Node, eventually, holds, request};
+use rondo_tests::{Answer, Cluster, Load, Node, eventually, holds, request, rondo};
 use serde_json::{Value, json};
 
 /// A change begins after 2 to 10 s. A small cluster then moves its data within seconds.
@@ -193,26 +193,35 @@ fn members_change_their_zones_and_one_is_replaced_by_name() {
     kept(&cluster, load, "b", 4);
 }
 
-/// The procedure of `docs/membership.md`.
 #[test]
-fn a_bucket_gets_more_owners_one_at_a_time() {
-    let cluster = Cluster::start(3);
-    let set_n = |n: usize| {
-        request("PUT", &cluster[0].url("/v1/buckets/b")).body(json!({ "n": n }).to_string()).send().expect(200);
-        eventually(CHANGED, "the new N", || {
-            holds(cluster.nodes().iter().all(|node| node.get("/v1/buckets/b").json()["n"] == n), String::new)
+fn an_operator_plans_a_join_sees_what_holds_it_up_and_finds_it_in_the_history() {
+    let mut cluster = Cluster::start(3);
+    let says = |node: &Node, command: &str, parts: &[&str]| {
+        eventually(CHANGED, command, || {
+            let text = rondo(command.split(' ').chain(["--endpoint", &node.url("")])).run().text();
+            holds(parts.iter().all(|part| text.contains(part)), || text)
         });
     };
-    set_n(1);
-    let keys = stored(&cluster[0], "b", "quorum");
-    for n in [2, 3] {
-        set_n(n);
-        for (node, key) in cluster.nodes().iter().cycle().zip(&keys[..30]) {
-            assert_eq!(node.object("GET", "b", key).send().expect(200).text(), *key, "at once");
-        }
-        // Nothing has read the other keys.
-        for key in &keys {
-            eventually(CHANGED, "anti-entropy", || holds(holders(&cluster, "b", key).len() == n, || key.clone()));
-        }
+    stored(&cluster[0], "b", "all");
+    says(&cluster[0], "plan join n4", &["join n4: 192 partition replicas would move"]);
+    assert_eq!(members(&cluster[0]).unwrap().len(), 3);
+
+    cluster[2].kill();
+    says(&cluster[0], "events", &["down"]);
+    cluster.add(&[]);
+    for command in ["transfers", "status"] {
+        says(&cluster[0], command, &["joins", " of 192", "n3 is down (64 partitions)"]);
     }
+    cluster[2].start();
+    settled(&cluster, 0, &["n1", "n2", "n3", "n4"]);
+    says(&cluster[0], "transfers", &["nothing moves"]);
+
+    // The new member knows what happened before it joined.
+    eventually(CHANGED, "the older events", || {
+        let events = cluster[3].get("/v1/events").expect(200).json()["events"].as_array().unwrap().clone();
+        let count = |kind: &str, of: &str| events.iter().filter(|e| e["kind"] == kind && e["subject"] == of).count();
+        let is_of_founder = |e: &Value| e["kind"] == "joined" && e["subject"] == e["node"] && e["node"] != "n4";
+        let has_all = events.iter().any(is_of_founder) && count("joined", "n4") == 1;
+        holds(has_all, || format!("{events:?}"))
+    });
 }

@@ -418,6 +418,9 @@ fn changes_of_the_members_are_answered_as_it_says() {
         post(command, json!({"node": 7}), 400);
         post(command, json!({"node": "x".repeat(70_000)}), 413);
     }
+    post("join?plan=true", json!({"node": "n99", "zone": "b", "weight": 2}), 200);
+    post("join?plan=true", json!({"node": "x".repeat(70_000)}), 413);
+    post("join", json!({"node": "n99"}), 400);
     post("remove", json!({"node": "n99"}), 404);
     post("recover", json!({"lost": []}), 400);
     post("recover", json!({"lost": ["n99"]}), 404);

@@ -133,3 +133,26 @@ fn disks_restored_together_agree_on_the_newest_that_is_left() {
     cluster.start_missing();
     everything_is(&cluster, "third");
 }
+
+/// A new member waits for a source that is down. That one returns with an old disk, and must not hand over what it has.
+#[test]
+fn a_source_with_a_restored_disk_is_refilled_before_a_new_member_copies_from_it() {
+    let mut cluster = start();
+    write(&cluster, &[0, 1, 2], "old", 3);
+    let old = snapshot(&cluster, 2);
+    assert!(cluster[0].terminate().success());
+    write(&cluster, &[1, 2], "newest", 2);
+    cluster[2].kill();
+    put_back(&cluster[2], &old);
+    cluster[0].start();
+    cluster.add(&[]);
+    eventually(SOON, "a join that waits for the source", || {
+        let transfers = request("GET", &cluster[1].url("/v1/transfers")).try_send()?.text();
+        holds(transfers.contains("member-down"), || transfers)
+    });
+
+    cluster[2].start();
+    cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
+    cluster.still();
+    everything_is(&cluster, "newest");
+}

@@ -113,10 +113,10 @@ impl Cluster {
 
     /// A node removes what it must, and installs the last decision.
     pub(crate) fn install(&mut self, at: usize) {
-        while !self.movers[at].transfers.may_install(&self.topology) {
+        while !self.movers[at].transfers.may_install(&self.topology, self.world.n_max) {
             match self.movers[at].transfers.next(self.now).expect("something prevents the installation") {
                 Step::Remove(partition) => self.remove(at, partition),
-                step @ Step::Run(_) => self.begin(at, step),
+                step => self.begin(at, step),
             }
         }
         self.see_topology(at);
@@ -126,6 +126,7 @@ impl Cluster {
         match step {
             Step::Remove(partition) if self.is_removing_later => self.removals.push((at, partition)),
             Step::Remove(partition) => self.remove(at, partition),
+            Step::Shed(..) => panic!("no node knows of a bucket with a smaller N"),
             Step::Run(exchange) => self.movers[at].running.push((*exchange, Event::Continue)),
         }
     }

@@ -1,7 +1,7 @@
 //! Encoding of the owners that a replica reports with a refusal.
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, Member, Phase, ReplicationFactor};
+use rondo_ring::{Epoch, Member, Phase, Replication, ReplicationFactor};
 
 use super::take_node;
 use crate::message::{MovedOwners, ZonedNode};
@@ -16,6 +16,7 @@ pub(super) fn put_owners(out: &mut Vec<u8>, moved: &MovedOwners) {
     out.push(phase_code(moved.phase));
     put_set(out, &moved.read_set);
     put_set(out, &moved.other_set);
+    out.extend_from_slice(&moved.n.map_or([0; 2], |n| [n.before.get(), n.after.get()]));
 }
 
 pub(super) fn take_owners(input: &mut Bytes) -> Result<MovedOwners, WireError> {
@@ -25,7 +26,12 @@ pub(super) fn take_owners(input: &mut Bytes) -> Result<MovedOwners, WireError> {
     if read_set.is_empty() {
         return Err(WireError::Value("set of owners"));
     }
-    Ok(MovedOwners { refused, since, phase, read_set, other_set })
+    let factor = |n| ReplicationFactor::new(n).map_err(|_| WireError::Value("N"));
+    let n = match (take_u8(input)?, take_u8(input)?) {
+        (0, 0) => None,
+        (before, after) => Some(Replication { before: factor(before)?, after: factor(after)? }),
+    };
+    Ok(MovedOwners { refused, since, phase, read_set, other_set, n })
 }
 
 fn phase_code(phase: Phase) -> u8 {

@@ -1,7 +1,8 @@
 //! Reads whose partition changes hands meanwhile.
 //!
 //! A replica that has given up the partition refuses the read, and names the present owners. The read goes on with those
-//! (C15). What was merged stays merged, and votes of owners that stay remain valid.
+//! (C15). What was merged stays merged, and votes of owners that stay remain valid. But no vote outlasts a resize: the
+//! owners that stay copy from the others then, and what they said before may lack a write.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
@@ -20,6 +21,7 @@ impl Read {
 
     /// Handles a replica's refusal. After the answer it is one repair less: the partition's new owners copy the data.
     pub(super) fn on_moved(&mut self, from: NodeId, owners: &MovedOwners, now: Now) {
+        let n_before = self.plan.quorum.n();
         if self.answered || now >= self.request.deadline || !self.plan.follow(owners) {
             return self.on_done(from, false);
         }
@@ -32,6 +34,30 @@ impl Read {
             }
         }
         self.ask_again(from);
+        if self.plan.quorum.n() != n_before {
+            self.forget_votes();
+        }
+    }
+
+    /// Asks all owners anew. One whose reply is outstanding is asked when that has come.
+    fn forget_votes(&mut self) {
+        for index in 0..self.replicas.len() {
+            match &mut self.replicas[index] {
+                replica if replica.is_fallback || replica.holds == Held::Failed => {}
+                replica if replica.is_waiting() => {
+                    (replica.is_outdated, replica.holds) = (true, Held::NoReply);
+                    self.plan.quorum.reopen(replica.node);
+                    self.plan.quorum.ask(replica.node);
+                }
+                _ => self.forget_vote(index),
+            }
+        }
+    }
+
+    pub(super) fn forget_vote(&mut self, index: usize) {
+        let Replica { node, liveness, read_p95, .. } = self.replicas[index];
+        self.replicas[index] = Replica::new(node, liveness, read_p95);
+        self.plan.quorum.reopen(node);
     }
 
     /// Prepares a replica that refused for the next request. If it has sent its digest, only the object is missing.
@@ -39,7 +65,7 @@ impl Read {
         let asked = self.replicas.iter_mut().find(|replica| replica.node == node && replica.is_waiting());
         match asked {
             Some(replica) if replica.holds == Held::NoReply => {
-                replica.pending = Pending::Unasked;
+                (replica.pending, replica.is_outdated) = (Pending::Unasked, false);
                 self.plan.quorum.reopen(node);
             }
             Some(replica) => replica.pending = Pending::Nothing,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rondo_ring::{
-    Epoch, Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, ReplicationFactor, TopologyMember, View,
+    Epoch, Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, Replication, TopologyMember, View,
 };
 use smallvec::SmallVec;
 
@@ -41,7 +41,7 @@ pub(super) struct Cover {
 
 impl Cover {
     /// Groups the partitions of one view, so a listing never mixes two layouts. A small cluster has few groups.
-    pub(super) fn new(view: &Arc<View>, n: ReplicationFactor, r: ConsistencyLevel) -> Self {
+    pub(super) fn new(view: &Arc<View>, n: Replication, r: ConsistencyLevel) -> Self {
         let of = view.partitions();
         let mut by_owners: BTreeMap<&[NodeId], GroupId> = BTreeMap::new();
         let mut groups: Vec<Group> = Vec::new();

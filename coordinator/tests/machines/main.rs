@@ -23,7 +23,7 @@ use rondo_ring::{Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFa
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{BlindPut, Change, Condition, StoreError, Stored, Updated};
-use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Sibling};
+use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, Metadata, Object, Sibling};
 
 const DEADLINE: Now = Duration::from_secs(5);
 

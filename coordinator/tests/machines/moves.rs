@@ -51,8 +51,8 @@ fn only_owners_that_reads_ask_coordinate() {
         let (to, _) = forwards(&actions).pop().unwrap();
         assert!(view.owners(key().token(), n()).contains(&to));
         let (write, actions) = put(&view, 2, Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE });
-        let owners = moving.refusal(step, write.planned());
-        assert_eq!(write_answer(&actions), Some(Err(Failure::Moved(owners))));
+        let owners = MovedOwners { n: Some(n().into()), ..*moving.refusal(step, write.planned()) };
+        assert_eq!(write_answer(&actions), Some(Err(Failure::Moved(Box::new(owners)))));
         assert!(write.is_finished());
     }
 }
@@ -96,7 +96,7 @@ fn all_owners_may_refuse() {
     }
 }
 
-/// The move goes on while the write runs: acknowledgements of all steps count together.
+/// The move goes on while the write runs: only the acknowledgement of the owner that stays outlasts a step.
 #[test]
 fn a_write_follows_several_steps() {
     let moving = Move::new();
@@ -104,13 +104,14 @@ fn a_write_follows_several_steps() {
     let (mut write, _) = moving.write(here, 0, 2);
     for step in 1..=3 {
         let planned = write.planned();
-        let expected = if step == 1 { vec![other, moving.receiver] } else { vec![other] };
+        let expected = [other, moving.receiver].into_iter().chain((step == 2).then_some(moving.source)).collect();
         assert_eq!(merged_at(&write.on_event(moving.refuses(other, step, planned), ms(2))), sorted(expected));
-        if step == 1 {
+        if step < 3 {
             merged(&mut write, moving.receiver);
         }
     }
-    assert_eq!(acks(&write.on_event(Event::Durable(Ok(())), ms(3))), Some(2));
+    assert_eq!(acks(&write.on_event(Event::Durable(Ok(())), ms(3))), None, "the receiver may have gone and returned");
+    assert_eq!(acks(&merged(&mut write, moving.receiver)), Some(2));
 }
 
 /// A request follows a limited number of moves. Then the owner that refuses has failed, and gets a hint.
@@ -184,10 +185,11 @@ fn a_receiver_that_begins_anew_acknowledges_anew() {
         }
         let owners = MovedOwners { since: Epoch(10), ..*moving.refusal(1, write.planned()) };
         let actions = write.on_event(reply(other, ReplicaReply::Moved(Box::new(owners))), ms(3));
-        assert_eq!(merged_at(&actions), sorted(vec![other, moving.receiver]));
+        assert_eq!(merged_at(&actions), sorted(vec![other, moving.source, moving.receiver]));
         if !acknowledged_before {
             merged(&mut write, moving.receiver);
         }
+        merged(&mut write, moving.source);
         assert_eq!(acks(&merged(&mut write, moving.source)), None);
         assert_eq!(acks(&merged(&mut write, moving.receiver)), Some(2));
     }
@@ -263,7 +265,10 @@ fn a_second_round_follows_too() {
         write.on_event(Event::Durable(Ok(())), ms(2));
         let kept = Dot { actor: ActorId(if earlier { 0 } else { 9 }), counter: if earlier { 1 } else { 9 } };
         let kept: CausalContext = [kept].into_iter().collect();
-        let second = write.on_event(reply(one, ReplicaReply::MergedConcurrent(Box::new(kept))), ms(2));
+        let second = write.on_event(
+            reply(one, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1 }))),
+            ms(2),
+        );
         assert_eq!(write_answer(&second), None);
         // This node's store has a newer topology.
         let again = write.on_event(Event::Moved(moving.refusal(2, planned)), ms(3));

@@ -107,11 +107,24 @@ fn concurrent(write: &mut Write, from: NodeId, at: Now) -> Actions {
 
 fn reports(write: &mut Write, from: NodeId, kept: Dot, at: Now) -> Actions {
     let kept = [kept].into_iter().collect();
-    write.on_event(reply(from, ReplicaReply::MergedConcurrent(Box::new(kept))), at)
+    write.on_event(reply(from, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1 }))), at)
 }
 
 fn covers(actions: &Actions) -> bool {
     actions.iter().any(|action| matches!(action, Action::UpdateHere { .. } | Action::MergeHere { .. }))
+}
+
+/// The coordinator may be the one owner that an acknowledged write has not reached yet.
+#[test]
+fn the_answer_counts_the_siblings_that_only_another_owner_has() {
+    let (view, _, owners) = views(0);
+    let mut request = write_request(2, QuorumKind::Strict, client());
+    request.change.context = Some(CausalContext::default());
+    let (mut write, _) = Write::start(request, &view, &CoordinatorOptions::default(), Now::ZERO);
+    write.on_event(Event::Updated(Ok(updated())), ms(1));
+    write.on_event(Event::Durable(Ok(())), ms(1));
+    let actions = concurrent(&mut write, owners[1], ms(2));
+    assert_eq!(write_answer(&actions).unwrap().as_ref().unwrap().siblings, 2);
 }
 
 /// C12: if the client no longer waits, a version beside its write may be its next write. It must not be covered.

@@ -55,6 +55,8 @@ pub struct Report {
     pub requested: Vec<RequestedChange>,
     /// Whether the member does not vote, because its disk may lack votes (G14).
     pub abstains: bool,
+    /// The [resize](Topology::shedding) whose rows the member has removed.
+    pub shed: Option<Epoch>,
 }
 
 /// The reports that this node sends, and those that it has received as the driver.
@@ -148,7 +150,7 @@ impl Reports {
         self.requested = kept;
         let counting = self.requested.iter().filter(|open| open.counts());
         let requested = counting.map(|open| open.requested.clone()).collect();
-        let report = Report { installed, complete, requested, abstains: false };
+        let report = Report { installed, complete, requested, ..Report::default() };
         (report, late.into_iter().map(|open| open.requested).collect())
     }
 
@@ -186,6 +188,8 @@ impl Reports {
             down,
             installed: self.received.iter().map(|(node, (report, _))| (*node, report.installed)).collect(),
             complete: self.received.values().flat_map(|(report, _)| &report.complete).copied().collect(),
+            shed: self.received.iter().filter_map(|(node, (report, _))| Some((*node, report.shed?))).collect(),
+            factors: BTreeMap::new(),
         }
     }
 

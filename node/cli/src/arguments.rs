@@ -17,7 +17,7 @@ use super::failure::EXIT_CODES;
 use super::inspect::InspectArgs;
 use super::log::LogArgs;
 use super::man::ManArgs;
-use super::members::arguments::{ChangeCommand, ChangeOptions, EventsArgs, RecoverArgs, TransfersArgs};
+use super::members::arguments::{ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs};
 use super::members::drain::DrainArgs;
 use super::object::arguments::{DelArgs, GetArgs, PutArgs};
 use super::output::Output;
@@ -54,7 +54,7 @@ pub(super) enum Command {
     Change(ChangeCommand<ChangeOptions>),
     /// Show what a change of the members would move. Nothing changes
     #[command(subcommand)]
-    Plan(ChangeCommand<Target>),
+    Plan(PlanCommand),
     /// Let a member send its clients elsewhere, before you stop it. It keeps its data
     Drain(DrainArgs),
     /// Continue without members that are lost for good, after the cluster has lost most of its voters

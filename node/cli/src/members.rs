@@ -13,7 +13,7 @@ use rondo_api::Member;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::arguments::{ChangeCommand, ChangeOptions};
+use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
 use super::arguments::Target;
 use super::client::{Answer, Request, call};
 use super::cluster::{PATIENCE, show};
@@ -73,12 +73,17 @@ pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(),
 }
 
 /// Shows what a change would move. Changes nothing.
-pub(crate) async fn plan(command: &ChangeCommand<Target>) -> Result<(), Failure> {
-    let mut request = command.request();
+pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
+    let (mut request, target) = match command {
+        PlanCommand::Join { name, zone, weight, target } => {
+            (admin("join", &json!({"node": name, "zone": zone, "weight": weight})), target)
+        }
+        PlanCommand::Change(change) => (change.request(), change.options()),
+    };
     request.path.push_str("?plan=true");
-    let answer = send(command.options(), request).await?;
+    let answer = send(target, request).await?;
     let planned: PlannedChange = answer.json()?;
-    show(command.options(), &answer, || in_words(&planned))
+    show(target, &answer, || in_words(&planned))
 }
 
 async fn send(target: &Target, request: Request) -> Result<Answer, Failure> {

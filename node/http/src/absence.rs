@@ -2,7 +2,7 @@
 
 use rondo_coordinator::Bucket;
 use rondo_ring::topology::Role;
-use rondo_ring::{Liveness, NodeId, ReplicationFactor, Token, TopologyMember, View};
+use rondo_ring::{Liveness, NodeId, Replication, ReplicationFactor, Token, TopologyMember, View};
 
 use crate::objects::RequestKind;
 
@@ -24,17 +24,18 @@ fn absent(view: &View, member: &TopologyMember, is_failing: bool) -> Option<Stri
 pub(crate) fn of_owners(
     view: &View,
     token: Token,
-    n: ReplicationFactor,
+    n: Replication,
     kind: RequestKind,
     is_failing: impl Fn(NodeId) -> bool,
 ) -> String {
-    let read_set = view.owners(token, n);
+    let placement = view.placement(token, n);
+    let (read_set, (read_n, _)) = (placement.read_set(), placement.n.in_phase(placement.phase));
     let all = view.holders(view.partition_of(token), n);
     let asked = if kind == RequestKind::Read { read_set } else { &all };
     let members = asked.iter().filter_map(|&node| view.topology().member(node));
     let mut reasons: Vec<_> = members.filter_map(|member| absent(view, member, is_failing(member.id))).collect();
-    if read_set.len() < n.get().into() {
-        reasons.push(format!("n is {}, but the key has {} so far", n.get(), count(read_set.len(), "owner")));
+    if read_set.len() < read_n.get().into() {
+        reasons.push(format!("n is {}, but the key has {} so far", read_n.get(), count(read_set.len(), "owner")));
     }
     reasons.join(", ")
 }
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn the_missing_owners_of_a_key_are_named() {
-        let missing = |view: &View, of| of_owners(view, Token(0), n(of), RequestKind::Write, |node| node == NodeId(3));
+        let missing =
+            |view: &View, of| of_owners(view, Token(0), n(of).into(), RequestKind::Write, |node| node == NodeId(3));
         let all = missing(&view(3, 3, &[2]), 3);
         assert!(all.contains(&format!("{} is down", name(2))), "{all}");
         assert!(all.contains(&format!("{} does not answer", name(3))) && !all.contains(&name(1)), "{all}");

@@ -19,7 +19,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode};
-use rondo_ring::topology::ChangeRefused;
+use rondo_ring::topology::{Change, ChangeRefused};
 use rondo_ring::{NodeId, Topology};
 use rondo_server::ChangeError;
 use serde::Serialize;
@@ -27,7 +27,7 @@ use serde::Serialize;
 use crate::problem::{Kind, Problem};
 use crate::router::json;
 use crate::state::HttpState;
-use changes::{ChangeBody, Members};
+use changes::{ChangeBody, Join, Members};
 pub(crate) use changes::{Leave, Remove, Replace, Stay, Weight, Zone};
 use command::Command;
 pub(crate) use drain::drain;
@@ -65,6 +65,19 @@ pub(crate) async fn change<B: ChangeBody>(
     Ok(accepted(&AcceptedChange { change: B::COMMAND, node, id, transfers: PROGRESS }))
 }
 
+/// `POST /v1/admin/join?plan=true`: computes what a new node would move. The node itself requests the change.
+pub(crate) async fn plan_join(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let Command { body, is_plan, .. } = Command::<Join>::read(&state, request, Join::ALLOWED).await?;
+    if !is_plan {
+        return Err(Problem::parameter("plan", "", "true: a node with an empty data directory joins by itself"));
+    }
+    let view = state.view()?;
+    let member = body.member(&Members(&view))?;
+    let plan =
+        state.service().plan(&[Change::Join(member.clone())]).map_err(|error| refused(&error, view.topology()))?;
+    Ok(json(&PlannedChange::new("join", &member, &plan, view.topology())))
+}
+
 /// A 202 response with what was accepted, and a link to the progress.
 fn accepted(change: &impl Serialize) -> Response {
     let mut response = json(change);
@@ -97,7 +110,7 @@ fn with_names(message: String, topology: &Topology) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondo_ring::topology::{Change, Role};
+    use rondo_ring::topology::Role;
     use rondo_ring::{Liveness, PartitionCount, ReplicationFactor, TopologyMember, View};
 
     /// A cluster of `n1`, `n2` and so on, with 16 partitions and an N of 3, as `n1` sees it.

@@ -8,8 +8,9 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use rondo_coordinator::{Bucket, ConsistencyLevel, FieldError, ListRequest, Outcome};
-use rondo_server::{BucketError, BucketUsage, Sender};
+use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, FieldError, ListAnswer, ListRequest, Outcome};
+use rondo_ring::Replication;
+use rondo_server::{BucketChange, BucketError, BucketUsage, Sender};
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
@@ -90,11 +91,13 @@ pub(crate) async fn reset(State(state): State<Arc<HttpState>>, request: Request)
     change(&state, &name, None).await
 }
 
-/// Changes or resets the properties. A bucket can become linearizable, or eventual again, only while it is empty.
+/// Changes or resets the properties. A bucket can become linearizable, or eventual again, only while it is empty. Another N
+/// is in force at once in an empty bucket, and after a resize in all others.
 async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>>) -> Result<Response, Problem> {
-    if let Some(value) = fields.as_ref().and_then(|fields| fields.get("register_n")) {
-        // The registry has this field, but only a node sets it.
-        return Err(Problem::parameter("register_n", &value.to_string(), Bucket::FIELDS.join(", ")));
+    if let Some((field, value)) =
+        fields.iter().flatten().find(|(field, _)| Bucket::INTERNAL_FIELDS.contains(&&***field))
+    {
+        return Err(Problem::parameter(field, &value.to_string(), Bucket::FIELDS.join(", ")));
     }
     let before = state.service().bucket(name);
     let after = match &fields {
@@ -104,8 +107,11 @@ async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>
     let changes_mode = after.mode != before.mode;
     if changes_mode {
         require_empty(state, name, &before).await?;
+        require_final_owners(state, name, &before, &after)?;
     }
-    let bucket = state.service().set_bucket(name, fields).await.map_err(|error| failed(&error))?;
+    let is_empty = changes_mode || (after.n != before.n && has_nothing_to_move(state, name, &before).await);
+    let bucket = state.service().set_bucket(name, BucketChange { fields, is_empty }).await;
+    let bucket = bucket.map_err(|error| failed(&error))?;
     if changes_mode {
         // By then every node knows the new mode, so that none carries out a request in the old one.
         tokio::time::sleep(SPREADING).await;
@@ -114,19 +120,7 @@ async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>
 }
 
 async fn require_empty(state: &HttpState, name: &str, properties: &Bucket) -> Result<(), Problem> {
-    let service = state.service();
-    let request = ListRequest {
-        bucket: name.to_owned(),
-        prefix: String::new(),
-        after: None,
-        limit: 1,
-        n: properties.n,
-        r: ConsistencyLevel::Quorum,
-        conflict: properties.conflict,
-        now_us: service.wall_us(),
-        deadline: service.now() + LISTING_TIMEOUT,
-    };
-    match service.list(request, None).await {
+    match first_key(state, name, properties, ConsistencyLevel::Quorum).await {
         Ok(page) if page.items.is_empty() => Ok(()),
         Ok(page) => {
             let key = &page.items[0].key;
@@ -138,6 +132,45 @@ async fn require_empty(state: &HttpState, name: &str, properties: &Bucket) -> Re
             Err(Problem::new(Kind::Unavailable, detail).outcome(Outcome::NotApplied))
         }
     }
+}
+
+/// Registers cannot be resized. So a bucket that was resized once must have its N before it becomes linearizable.
+fn require_final_owners(state: &HttpState, name: &str, before: &Bucket, after: &Bucket) -> Result<(), Problem> {
+    let resized = state.view()?.topology().resized(name).or(before.resized_from.map(Replication::from));
+    if after.is_linearizable() && resized.is_some_and(|n| n != after.n.into() || before.n != after.n) {
+        let n = after.n.get();
+        let detail =
+            format!("{name} was resized: set n={n} first, wait until `rondo transfers` is done, and repeat this");
+        return Err(Problem::new(Kind::BucketHoldsData, detail));
+    }
+    Ok(())
+}
+
+/// Whether no owner has a value of the bucket. Each must say so: it may have the only copy, or have missed a delete.
+async fn has_nothing_to_move(state: &HttpState, name: &str, properties: &Bucket) -> bool {
+    let page = first_key(state, name, properties, ConsistencyLevel::All).await;
+    page.is_ok_and(|page| !page.has_met_values && page.next.is_none())
+}
+
+async fn first_key(
+    state: &HttpState,
+    name: &str,
+    properties: &Bucket,
+    r: ConsistencyLevel,
+) -> Result<ListAnswer, Failure> {
+    let service = state.service();
+    let request = ListRequest {
+        bucket: name.to_owned(),
+        prefix: String::new(),
+        after: None,
+        limit: 1,
+        n: properties.first_n(),
+        r,
+        conflict: properties.conflict,
+        now_us: service.wall_us(),
+        deadline: service.now() + LISTING_TIMEOUT,
+    };
+    service.list(request, None).await
 }
 
 fn bucket_name(request: &Request) -> Result<String, Problem> {

@@ -70,7 +70,7 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
         recoveries: view.topology().epoch().recovery(),
         n: n.get(),
         insecure: service.given_up().iter().map(ToString::to_string).collect(),
-        moving: view.topology().next().is_some(),
+        moving: view.topology().next().is_some() || view.topology().is_resizing(),
         reaping_delays: reaping_delays(&service.reaping_status(), &view),
         partitions,
         members: members(&service.members(), &view, is_failing),

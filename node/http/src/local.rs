@@ -7,7 +7,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::Uri;
 use rondo_api::reports::KeyCopy;
-use rondo_ring::NodeId;
+use rondo_ring::{NodeId, View};
 use rondo_server::Service;
 use rondo_storage::Key;
 use rondo_storage::versions::{Conflict, ETag, Object, Sibling};
@@ -57,7 +57,8 @@ pub(crate) struct LocalCopy {
 impl LocalCopy {
     pub(crate) fn new(service: &Service, key: &Key, node: NodeId, copy: &KeyCopy) -> Self {
         let bucket = service.bucket(key.bucket());
-        let owner = service.view().is_some_and(|view| view.owners(key.token(), bucket.n).contains(&node));
+        let owns = |view: &View| view.owners(key.token(), service.replication(view, key.bucket())).contains(&node);
+        let owner = service.view().is_some_and(|view| owns(&view));
         let hint_for = copy.hint_for.map(NodeId).map(|id| {
             let known = service.members().into_iter().find(|member| member.id == id);
             known.map_or_else(|| id.to_string(), |member| member.name)

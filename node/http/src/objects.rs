@@ -231,7 +231,8 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
 /// Names the owners that are missing at the moment, if this node misses any.
 fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
     let (view, service) = (state.view().ok()?, state.service());
-    let missing = absence::of_owners(&view, asked.key.token(), asked.bucket.n, kind, |node| service.is_failing(node));
+    let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
+    let missing = absence::of_owners(&view, asked.key.token(), n, kind, |node| service.is_failing(node));
     (!missing.is_empty()).then_some(missing)
 }
 

@@ -81,8 +81,8 @@ async fn fetch_object(
 ) -> Result<ReadAnswer, Failure> {
     let request = ReadRequest {
         key: asked.key.clone(),
-        n: asked.bucket.n,
-        r: asked.options.r,
+        n: asked.bucket.first_n(),
+        r: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.r),
         quorum: asked.options.quorum,
         at_least: asked.context.clone(),
         deadline: asked.deadline,

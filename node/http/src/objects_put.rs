@@ -192,8 +192,8 @@ pub(crate) async fn attempt(
     let request = WriteRequest {
         key: asked.key.clone(),
         change,
-        n: bucket.n,
-        w: asked.options.w,
+        n: bucket.first_n(),
+        w: state.service().level(asked.key.bucket(), bucket, asked.options.w),
         quorum: asked.options.quorum,
         deadline: asked.deadline,
         origin: Origin::Client { write_id: named.unwrap_or_else(|| state.ids().write_id()) },

@@ -22,7 +22,7 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
     let (view, service) = (state.view()?, state.service());
     let busy = || Problem::new(Kind::Busy, "this node collects the copies of too many keys");
     let mut copies = service.copies(&view, &key).await.ok_or_else(busy)?;
-    let owners = view.owners(key.token(), service.bucket(key.bucket()).n).to_vec();
+    let owners = view.owners(key.token(), service.replication(&view, key.bucket())).to_vec();
     let mut shown: Vec<_> = owners.iter().map(|owner| (*owner, copies.remove(owner))).collect();
     shown.extend(copies.into_iter().filter(|(_, copy)| copy.envelope.is_some()).map(|(node, copy)| (node, Some(copy))));
     let replicas = shown.into_iter().map(|(node, copy)| {

@@ -20,13 +20,14 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
     let query = Query::parse(request.uri().query(), &SupportedParams { values: &["bucket", "key"], flags: &[] })?;
     let key = Key::new(query.required("bucket")?, query.required("key")?).map_err(path::refused)?;
     let view = state.view()?;
-    let (members, n) = (state.service().members(), state.service().bucket(key.bucket()).n);
+    let (members, n) = (state.service().members(), state.service().replication(&view, key.bucket()));
+    let placement = view.placement(key.token(), n);
     Ok(json(&KeyPlacement {
         token: format!("{:016x}", key.token().0),
         partition: view.partition_of(key.token()).0,
         epoch: view.topology().epoch().0,
-        n: n.get(),
-        owners: nodes(view.owners(key.token(), n), &view, &members),
+        n: placement.n.in_phase(placement.phase).0.get(),
+        owners: nodes(placement.read_set(), &view, &members),
         fallbacks: nodes(&view.fallbacks(key.token(), n), &view, &members),
     }))
 }

@@ -201,7 +201,7 @@ struct Route(&'static str, &'static str, MethodRouter<Arc<HttpState>>);
 const READ: &str = "GET, HEAD";
 
 /// All routes except `/v1/kv`, `/v1/terraform` and `/v1/batch`. `openapi.json` describes each of them.
-fn routes() -> [Route; 40] {
+fn routes() -> [Route; 41] {
     let bucket = get(buckets::read).put(buckets::set).delete(buckets::reset);
     [
         Route("/", READ, get(index::page)),
@@ -227,6 +227,7 @@ fn routes() -> [Route; 40] {
         Route("/v1/events", READ, get(events::read)),
         Route("/v1/admin/repair", "POST", post(repair::begin)),
         Route("/v1/admin/log", "GET, HEAD, POST", get(admin::log::read).post(admin::log::set)),
+        Route("/v1/admin/join", "POST", post(admin::plan_join)),
         Route("/v1/admin/leave", "POST", post(admin::change::<admin::Leave>)),
         Route("/v1/admin/stay", "POST", post(admin::change::<admin::Stay>)),
         Route("/v1/admin/remove", "POST", post(admin::change::<admin::Remove>)),

@@ -236,8 +236,12 @@ fn moves(topology: &Topology) -> BTreeMap<NodeId, Moves> {
     for partition in (0..next.partitions().get()).map(PartitionId) {
         let (old, new) = (topology.current().owners(partition), next.owners(partition));
         let has_moved = usize::from(topology.placement(partition, topology.n()).phase == Phase::New);
-        for receiver in new.iter().filter(|node| !old.contains(node)) {
-            let moves = moves.entry(*receiver).or_default();
+        let receivers: Vec<NodeId> = match topology.is_resize_pending(partition) {
+            true => topology.handovers(partition).iter().map(|handover| handover.receiver).collect(),
+            false => new.iter().copied().filter(|node| !old.contains(node)).collect(),
+        };
+        for receiver in receivers {
+            let moves = moves.entry(receiver).or_default();
             (moves.receives, moves.received) = (moves.receives + 1, moves.received + has_moved);
         }
         for source in old.iter().filter(|node| !new.contains(node)) {

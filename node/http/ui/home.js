@@ -21,6 +21,7 @@ const EVENT_TONES = {
   joined: "good",
   repaired: "good",
   resumed: "good",
+  resized: "good",
   backup: "info",
   moved: "info",
 };

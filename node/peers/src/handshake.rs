@@ -30,7 +30,7 @@ pub struct WireVersions {
 
 impl WireVersions {
     /// The versions that this release knows.
-    pub const KNOWN: Self = Self { lowest: 5, highest: 5 };
+    pub const KNOWN: Self = Self { lowest: 6, highest: 6 };
 
     /// Returns the highest version that both know.
     fn agree(self, other: Self) -> Result<u8, Cause> {

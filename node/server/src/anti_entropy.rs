@@ -329,7 +329,7 @@ impl AntiEntropy {
     ) -> T {
         let (store, view, buckets) = (self.store.clone(), view.clone(), self.buckets.clone());
         let worked = spawn_blocking(move || {
-            let n = |bucket: &str| -> ReplicationFactor { buckets.get(bucket).n };
+            let n = |bucket: &str| -> ReplicationFactor { buckets.get(bucket).first_n() };
             let (n_max, replication) = (buckets.n_max(), buckets.replication());
             work(&Pair { store: &store, view: &view, peer, n: &n, n_max, replication })
         });

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rondo_api::backup::{FinishedBackup, PageRequest, decode, encode};
 use rondo_api::reports::BackupShare;
 use rondo_metrics::Metrics;
-use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, View};
+use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_storage::store::{DataDirectory, Store};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -192,21 +192,16 @@ impl Backups {
                 Err(error) => drop(failure.get_or_insert(error)),
             }
         }
-        Err(failure.unwrap_or_else(|| self.too_few(&view, partition, self.n_min(), &[])))
+        Err(failure.unwrap_or_else(|| self.too_few(&view, partition, self.parts.buckets.n_min(), &[])))
     }
 
     /// The live owners that have the rows of every bucket: of the buckets with the smallest N, only the first owners
     /// do. This node comes first.
     fn sources(&self, view: &View, partition: PartitionId) -> Vec<NodeId> {
-        let owners = view.placement_of(partition, self.n_min()).read_set().iter().copied();
+        let owners = view.placement_of(partition, self.parts.buckets.n_min()).read_set().iter().copied();
         let mut live: Vec<NodeId> = owners.filter(|&owner| view.liveness(owner) != Liveness::Down).collect();
         live.sort_by_key(|&owner| (owner != view.this(), view.liveness(owner)));
         live
-    }
-
-    fn n_min(&self) -> ReplicationFactor {
-        let set = self.parts.buckets.all();
-        set.iter().map(|(_, bucket)| bucket.n).fold(self.parts.buckets.defaults().n, ReplicationFactor::min)
     }
 
     async fn page_of(

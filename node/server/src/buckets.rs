@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use rondo_coordinator::{Bucket, TrafficLimits};
-use rondo_gossip::Entry;
-use rondo_ring::ReplicationFactor;
+use rondo_gossip::{Entry, Registry};
+use rondo_ring::{Replication, ReplicationFactor, Topology};
 use rondo_storage::store::Store;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -20,6 +20,8 @@ pub(crate) struct Buckets {
     set: ArcSwap<HashMap<String, Arc<Bucket>>>,
     /// The buckets with limits on their traffic.
     limited: ArcSwap<HashMap<String, LimitedBucket>>,
+    /// The topology in force. It has the N of the buckets that were resized.
+    topology: ArcSwapOption<Topology>,
     /// See [`replication`](Self::replication).
     replication: AtomicU64,
     /// Whether any bucket is linearizable.
@@ -36,6 +38,7 @@ impl Buckets {
             defaults: ArcSwap::from_pointee(defaults),
             set: ArcSwap::default(),
             limited: ArcSwap::default(),
+            topology: ArcSwapOption::empty(),
             replication: AtomicU64::default(),
             has_registers: AtomicBool::default(),
         };
@@ -57,14 +60,24 @@ impl Buckets {
         }
     }
 
+    /// Takes a topology before it is put into force. Only the task that owns the registry may call this.
+    pub(crate) fn follow_topology(&self, topology: &Arc<Topology>, store: &Store) {
+        self.topology.store(Some(topology.clone()));
+        let factors = self.factors();
+        self.set_replication(&factors);
+        follow_replication(store, &factors);
+    }
+
     /// The N of each bucket with properties of its own, and under the empty name that of all others.
     pub(crate) fn factors(&self) -> BTreeMap<String, u8> {
         self.factors_with(&self.set.load())
     }
 
     fn factors_with(&self, set: &HashMap<String, Arc<Bucket>>) -> BTreeMap<String, u8> {
-        let own = set.iter().map(|(name, bucket)| (name.clone(), bucket.n.get()));
-        own.chain([(String::new(), self.defaults.load().n.get())]).collect()
+        let own = set.iter().map(|(name, bucket)| (name.clone(), bucket.first_n()));
+        let topology = self.topology.load();
+        let resized = topology.iter().flat_map(|topology| topology.filled_factors()).map(|(name, n)| (name.into(), n));
+        own.chain(resized).chain([(String::new(), self.defaults.load().n)]).map(|(name, n)| (name, n.get())).collect()
     }
 
     /// A number that changes with the N of any bucket. Equal on nodes that have the same properties.
@@ -119,10 +132,37 @@ impl Buckets {
         all
     }
 
+    /// Every N that a bucket has, before or after a resize.
+    pub(crate) fn in_force(&self) -> BTreeSet<ReplicationFactor> {
+        let (set, topology) = (self.set.load(), self.topology.load());
+        let resized = |name: &str| topology.as_ref().and_then(|topology| topology.resized(name));
+        let others = set.iter().filter(|(name, _)| resized(name).is_none()).map(|(_, bucket)| bucket.first_n());
+        let resized = topology.iter().flat_map(|topology| topology.resized_buckets());
+        resized.flat_map(|(_, n)| [n.before, n.after]).chain(others).chain([self.defaults.load().n]).collect()
+    }
+
     /// The largest N in force.
     pub(crate) fn n_max(&self) -> ReplicationFactor {
+        self.in_force().pop_last().expect("invariant: there is a default")
+    }
+
+    /// The smallest N in force.
+    pub(crate) fn n_min(&self) -> ReplicationFactor {
+        self.in_force().pop_first().expect("invariant: there is a default")
+    }
+
+    /// The buckets whose owners only a resize can change, each with its first N and the N that it is to have. A bucket that
+    /// this node has not heard of is left as it is.
+    pub(crate) fn wanted(&self, topology: &Topology, registry: &Registry) -> BTreeMap<String, Replication> {
         let set = self.set.load();
-        set.values().map(|bucket| bucket.n).fold(self.defaults.load().n, ReplicationFactor::max)
+        let marked = set.iter().filter(|(_, bucket)| bucket.resized_from.is_some()).map(|(name, _)| name.as_str());
+        let is_known = |name: &&str| set.contains_key(*name) || registry.get(name).is_some_and(|e| e.value.is_none());
+        let resized = topology.resized_buckets().map(|(name, _)| name).filter(is_known);
+        let wanted = |name: &str| {
+            let bucket = self.get(name);
+            (name.to_owned(), Replication { before: bucket.first_n(), after: bucket.n })
+        };
+        marked.chain(resized).map(wanted).collect()
     }
 
     /// Replaces the table by the current registry. A bucket whose entry this release cannot read gets the defaults.
@@ -169,9 +209,18 @@ impl Buckets {
     /// later release are left out, so that the others count while a cluster is upgraded.
     pub(crate) fn read(&self, entry: &Entry) -> Option<Bucket> {
         let mut fields: serde_json::Map<_, _> = serde_json::from_str(entry.value.as_ref()?).ok()?;
-        fields.retain(|name, _| Bucket::FIELDS.contains(&&**name) || name == "register_n");
+        fields.retain(|name, _| Bucket::FIELDS.contains(&&**name) || Bucket::INTERNAL_FIELDS.contains(&&**name));
         self.defaults.load().changed(&fields).ok()
     }
+}
+
+/// The entry of the registry for these properties.
+pub(crate) fn entry_value(bucket: &Bucket) -> String {
+    let mut value = serde_json::to_value(bucket).expect("invariant: bucket properties can be encoded as JSON");
+    if let Some(n) = bucket.resized_from {
+        value["resized_from"] = n.get().into();
+    }
+    value.to_string()
 }
 
 /// Tells the store of which buckets this node may own more keys than before.

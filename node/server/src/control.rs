@@ -14,6 +14,8 @@ use rondo_ring::{Epoch, NodeId, Token};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::task::spawn_blocking;
 
+use crate::events::Event;
+use crate::events::inherit::PAGE_EVENTS;
 use crate::handoff;
 use crate::membership::{Network, OnReply};
 use crate::overview::RoundTrips;
@@ -39,11 +41,13 @@ const BACKUP: u8 = 11;
 const WATCH: u8 = 12;
 /// Precedes a question for the console: how the receiver is, or what it holds of a key. Or precedes its answer.
 const OVERVIEW: u8 = 13;
+/// Precedes the question for a page of the event history, or its answer.
+const EVENTS: u8 = 14;
 /// Maximum size of an answer about a node's disk. One object may exceed it.
 const ROWS_BYTES_MAX: usize = 512 << 10;
 /// Time limit for a control message, except those below.
 const CALL_LIMIT: Duration = Duration::from_secs(1);
-/// Time limit for an answer about buckets, which the receiver may have to count.
+/// Time limit for an answer about buckets, which the receiver may have to count, and for events.
 const USAGE_LIMIT: Duration = Duration::from_secs(5);
 /// Time limit for the changes of watched buckets. The receiver waits for a second if there are none.
 const WATCH_LIMIT: Duration = Duration::from_secs(3);
@@ -70,7 +74,7 @@ fn decode_with_report(network: &rondo_peers::Network, from: NodeId, frame: &[u8]
 impl Handler {
     /// Answers a control message.
     pub(super) async fn answer(self, from: NodeId, body: &Bytes) -> Bytes {
-        let Self { driver, membership, anti_entropy, transfers, usage, backups, changes, reporter, network } = self;
+        let Self { driver, membership, anti_entropy, transfers, usage, backups, changes, reporter, network, .. } = self;
         let store = driver.local.store().clone();
         match body.first() {
             Some(&MEMBERSHIP) => {
@@ -100,6 +104,10 @@ impl Handler {
             Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
             Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
             Some(&OVERVIEW) => framed(OVERVIEW, &reporter.answer(&driver.local, &body[1..]).await),
+            Some(&EVENTS) => {
+                let page = postcard::from_bytes(&body[1..]).map(|before| self.history.newest(before, PAGE_EVENTS));
+                framed(EVENTS, &page.map(|page| encode(&page)).unwrap_or_default())
+            }
             _ => Bytes::new(),
         }
     }
@@ -169,6 +177,12 @@ impl PeerControl {
     pub(crate) async fn transfers(&self, node: NodeId) -> Option<Progress> {
         let answer = self.control.call_node(node, framed(TRANSFERS, &[]), CALL_LIMIT).await.ok()?;
         answer.strip_prefix(&[TRANSFERS]).and_then(|progress| postcard::from_bytes(progress).ok())
+    }
+
+    /// Returns the last events of a node with a number below `before`, newest first. `None` if it did not answer.
+    pub(crate) async fn events(&self, node: NodeId, before: Option<u64>) -> Option<Vec<Event>> {
+        let answer = self.control.call_node(node, framed(EVENTS, &encode(&before)), USAGE_LIMIT).await.ok()?;
+        answer.strip_prefix(&[EVENTS]).and_then(|page| postcard::from_bytes(page).ok())
     }
 
     /// Returns what the buckets hold in a node's partitions. `None` if it did not answer, or has no count.

@@ -15,7 +15,7 @@ use rondo_coordinator::{
     WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
-use rondo_ring::{Epoch, NodeId, Token, View};
+use rondo_ring::{Epoch, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::store::{KeyHints, StoreError};
 use smallvec::smallvec;
@@ -203,23 +203,15 @@ impl Driver {
     pub(crate) fn moved_owners<T>(
         &self,
         result: &Result<T, StoreError>,
-        token: Token,
+        key: &Key,
         planned: Epoch,
     ) -> Option<Box<MovedOwners>> {
-        let refused = matches!(result, Err(StoreError::Moved));
-        let view = refused.then(|| (self.newest_view)()).flatten()?;
-        Some(Box::new(MovedOwners::new(&view, token, planned)))
+        self.view_if_moved(result).map(|view| Box::new(MovedOwners::of_key(&view, key, planned)))
     }
 
-    /// Returns the event for the result of an operation on this node's store.
-    fn store_event<T>(
-        &self,
-        token: Token,
-        planned: Epoch,
-        result: Result<T, StoreError>,
-        event: impl FnOnce(Result<T, StoreError>) -> Event,
-    ) -> Event {
-        self.moved_owners(&result, token, planned).map_or_else(|| event(result), Event::Moved)
+    /// Returns the newest view, if the store has refused an operation because the partition has moved.
+    pub(crate) fn view_if_moved<T>(&self, result: &Result<T, StoreError>) -> Option<Arc<View>> {
+        matches!(result, Err(StoreError::Moved)).then(|| (self.newest_view)()).flatten()
     }
 
     /// Whether a read may ask an additional owner. If the late owner currently answers nothing, this costs no credit,
@@ -342,10 +334,11 @@ impl<M: Machine> RunningMachine<M> {
                 Ok(answer) => self.answer = Some(answer),
                 Err(Action::UpdateHere { key, change, hint_for, begin_until }) => {
                     let (planned, in_time) = (self.machine.planned(), self.in_time(begin_until));
-                    let (token, later) = (key.token(), self.deliver(self.store_event(&key, Event::Updated)));
+                    let at_once = self.store_event(&key, Event::Updated);
+                    let later = self.deliver(self.store_event(&key, Event::Updated));
                     let durable = self.deliver_commit(Event::Durable);
                     let result = self.driver.local.update(key, change, hint_for, planned, in_time, later, durable);
-                    updated = result.map(|result| self.driver.store_event(token, planned, result, Event::Updated));
+                    updated = result.map(at_once);
                 }
                 Err(action) => self.act(action),
             }
@@ -416,8 +409,8 @@ impl<M: Machine> RunningMachine<M> {
     where
         E: FnOnce(Result<T, StoreError>) -> Event + Send,
     {
-        let (driver, token, planned) = (self.driver.clone(), key.token(), self.machine.planned());
-        move |result| driver.store_event(token, planned, result, event)
+        let (driver, key, planned) = (self.driver.clone(), key.clone(), self.machine.planned());
+        move |result| driver.moved_owners(&result, &key, planned).map_or_else(|| event(result), Event::Moved)
     }
 
     /// Returns a callback that delivers its result to the machine, as this event.

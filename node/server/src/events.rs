@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod tests;
 
+pub(crate) mod inherit;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
@@ -13,6 +15,7 @@ use std::io::{self, ErrorKind, Write};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use parking_lot::Mutex;
@@ -63,6 +66,10 @@ pub enum EventKind {
     Drained,
     /// A member that was drained takes clients again.
     Resumed,
+    /// A bucket with data begins to get another N.
+    Resizing,
+    /// A bucket has its new N.
+    Resized,
 }
 
 impl fmt::Display for EventKind {
@@ -98,6 +105,8 @@ type History = BTreeMap<u64, Arc<Event>>;
 pub(crate) struct EventLog {
     node: String,
     history: Arc<Mutex<History>>,
+    /// Whether events were added that are older than those in the file.
+    has_older: Arc<AtomicBool>,
     /// Wakes the thread that writes the file.
     wake: SyncSender<()>,
 }
@@ -108,12 +117,18 @@ impl EventLog {
     pub(crate) fn open(directory: &Path, node_name: &str) -> Self {
         let history = Arc::new(Mutex::new(read(&directory.join(FILE))));
         let mut writer = Writer { directory: directory.into(), history: history.clone(), open: None };
-        let (wake, woken) = sync_channel(1);
-        let write = move || woken.iter().for_each(|()| writer.write());
+        let ((wake, woken), has_older) = (sync_channel(1), Arc::new(AtomicBool::new(false)));
+        let is_outdated = has_older.clone();
+        let write = move || {
+            for () in woken {
+                writer.open.take_if(|_| is_outdated.swap(false, Ordering::AcqRel));
+                writer.write();
+            }
+        };
         if let Err(error) = std::thread::Builder::new().name("events".into()).spawn(write) {
             tracing::error!(%error, "the event history will not outlive this process");
         }
-        Self { node: node_name.into(), history, wake }
+        Self { node: node_name.into(), history, has_older, wake }
     }
 
     /// Adds an event about this node.
@@ -264,6 +279,17 @@ pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChang
     // The sort is stable: a lost member comes before the node that replaces it under the same name.
     changes.sort_by(|(_, left, _), (_, right, _)| left.cmp(right));
     changes
+}
+
+/// Finds the resizes that have begun or ended, with a text for each.
+pub(crate) fn resizes_between(old: &Topology, new: &Topology) -> impl Iterator<Item = (EventKind, String)> {
+    new.resized_buckets().filter(|(name, n)| old.resized(name) != Some(*n)).map(|(name, n)| {
+        let (before, after) = (n.before.get(), n.after.get());
+        match n.changes() {
+            true => (EventKind::Resizing, format!("bucket {name}, from n={before} to n={after}")),
+            false => (EventKind::Resized, format!("bucket {name}, n={after}")),
+        }
+    })
 }
 
 fn role_change(before: Role, after: &TopologyMember) -> Option<MemberChange> {

@@ -129,7 +129,8 @@ impl HintDelivery {
     /// long or no longer owns the key, it goes to another owner, where anti-entropy finds it. An owner that hands the
     /// key over does not count any more. `None`: it stays here.
     fn address_hint(&self, view: &View, target: NodeId, hint: Hint) -> Option<AddressedHint> {
-        let owners = view.lasting_owners(hint.key.token(), self.buckets.get(hint.key.bucket()).n);
+        let n = view.replication(hint.key.bucket(), self.buckets.get(hint.key.bucket()).first_n());
+        let owners = view.lasting_owners(hint.key.token(), n);
         let is_owner = owners.contains(&target);
         let oldest_wanted_us = SystemClock.now_us().saturating_sub(self.age_max.as_micros() as u64);
         let to = match view.liveness(target) {

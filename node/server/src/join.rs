@@ -47,6 +47,7 @@ impl Joining {
         self.begin(&founding).await?;
         self.served().await;
         self.reached(&ready).await;
+        self.inherit_events(&founding);
         self.catch_up(&ready).await;
         ready.send_if_modified(|now| {
             let starting = *now != Readiness::Draining;
@@ -59,6 +60,15 @@ impl Joining {
         loop {
             self.refill().await;
             tokio::time::sleep(REFILL_INTERVAL).await;
+        }
+    }
+
+    /// Fetches the events from before this node joined. Each start asks again, because no member may have answered before.
+    fn inherit_events(&self, founding: &Founding) {
+        let this = self.shared.node;
+        if founding.layout.members().iter().all(|founder| founder.id != this) {
+            let others = self.shared.membership.now().members.iter().map(|m| m.id).filter(|&id| id != this).collect();
+            tokio::spawn(self.shared.history.clone().inherit(self.peers.clone(), others));
         }
     }
 

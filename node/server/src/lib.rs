@@ -57,7 +57,7 @@ pub use events::{Event, EventKind};
 pub use overview::ClientRequests;
 pub use rate_limit::RateLimits;
 pub use scrub::ScrubStatus;
-pub use service::{BucketError, Readiness, Service};
+pub use service::{BucketChange, BucketError, Readiness, Service};
 pub use stability::ReapingStatus;
 pub use staleness::{AGES_MS, Estimate, Report, SAMPLES_MIN};
 pub use start::{MembershipEnd, Ports, Server, ServerError};

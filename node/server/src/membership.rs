@@ -25,14 +25,13 @@ use rondo_gossip::{Bootstrap, Founding, FoundingState, GossipOptions, Message, N
 use rondo_ring::topology::Recovery;
 use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_storage::store::{Start, StartHistory, Store};
-use serde_json::{Map, Value};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::access::{AccessTokens, TokenChange};
 use crate::buckets::Buckets;
 use crate::events::EventLog;
 use crate::files::{FileWriter, Files};
-use crate::service::BucketError;
+use crate::service::{BucketChange, BucketError};
 use crate::time::Clock;
 use crate::transfers::TransferTable;
 use crate::{ChangeError, ServerError};
@@ -85,7 +84,7 @@ enum MembershipEvent {
     },
     SetBucket {
         name: String,
-        fields: Option<Map<String, Value>>,
+        change: BucketChange,
         reply: properties::BucketReply,
     },
     ChangeToken {
@@ -202,13 +201,9 @@ impl Membership {
     }
 
     /// Changes a bucket's properties, or resets them. The change is durable and in force here when this returns.
-    pub(crate) async fn set_bucket(
-        &self,
-        name: &str,
-        fields: Option<Map<String, Value>>,
-    ) -> Result<Bucket, BucketError> {
+    pub(crate) async fn set_bucket(&self, name: &str, change: BucketChange) -> Result<Bucket, BucketError> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.events.send(MembershipEvent::SetBucket { name: name.into(), fields, reply });
+        let _ = self.events.send(MembershipEvent::SetBucket { name: name.into(), change, reply });
         written(answer).await
     }
 

@@ -20,6 +20,7 @@ use rondo_storage::store::{KeyHints, StoreError, Stored};
 use crate::anti_entropy::AntiEntropy;
 use crate::backup::Backups;
 use crate::drive::Driver;
+use crate::events::EventLog;
 use crate::membership::Membership;
 use crate::overview::Reporter;
 use crate::register;
@@ -46,6 +47,8 @@ pub(crate) struct Handler {
     pub(crate) usage: Arc<UsageCounter>,
     /// Sends other nodes what they need for a backup.
     pub(crate) backups: Arc<Backups>,
+    /// Tells a new member what happened before it joined.
+    pub(crate) history: EventLog,
     /// The last writes of watched buckets.
     pub(crate) changes: Arc<ChangeLog>,
     /// Tells other nodes how this one is.
@@ -157,7 +160,7 @@ fn serve(
         }
         // The hint was read when this node was an owner. The sender reads it again, and chooses another receiver. A busy
         // node would be sent the same hint for ever.
-        ReplicaRequest::Deliver { key, .. } if !may_hold(&view, &key) => {
+        ReplicaRequest::Deliver { key, .. } if !view.may_hold(key.bucket(), key.token()) => {
             reply(Ok(ReplicaReply::Refused(Refusal::NotOwner)));
         }
         ReplicaRequest::Deliver { key, object } => merge(driver, key, object, Durability::Fsync, planned, reply),
@@ -172,28 +175,23 @@ fn serve(
     }
 }
 
-/// Whether this node is an owner of the key in some bucket, before or after a move.
-fn may_hold(view: &View, key: &Key) -> bool {
-    view.placement(key.token(), view.topology().n()).takes_writes(view.this())
-}
-
 /// A refused read lets the coordinator ask another owner at once.
 fn value(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
     read.map_or(ReplicaReply::Refused(Refusal::Busy), |stored| ReplicaReply::Value(ReplicaValue::of(stored, want)))
 }
 
 fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: ReplyTo) {
-    let (local, driver, token) = (driver.local.clone(), driver.clone(), key.token());
-    local.read(key, planned, move |read| {
-        let moved = driver.moved_owners(&read, token, planned);
+    let (local, driver) = (driver.local.clone(), driver.clone());
+    local.read(key.clone(), planned, move |read| {
+        let moved = driver.moved_owners(&read, &key, planned);
         reply(Ok(moved.map_or_else(|| value(read, want), ReplicaReply::Moved)));
     });
 }
 
 fn merge(driver: &Arc<Driver>, key: Key, object: Bytes, durability: Durability, planned: Epoch, reply: ReplyTo) {
-    let (local, driver, token) = (driver.local.clone(), driver.clone(), key.token());
-    local.merge(key, object, durability, planned, move |merged| {
-        if let Some(owners) = driver.moved_owners(&merged, token, planned) {
+    let (local, driver) = (driver.local.clone(), driver.clone());
+    local.merge(key.clone(), object, durability, planned, move |merged| {
+        if let Some(owners) = driver.moved_owners(&merged, &key, planned) {
             return reply(Ok(ReplicaReply::Moved(owners)));
         }
         let (result, concurrent) = match merged {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use rondo_config::AccessToken;
-use rondo_coordinator::{Bucket, FieldError, Now};
+use rondo_coordinator::{Bucket, ConsistencyLevel, FieldError, Now};
 use rondo_gossip::NodeInfo;
 use rondo_peers::Resolver;
 use rondo_ring::topology::Role;
-use rondo_ring::{NodeId, ReplicationFactor, View};
+use rondo_ring::{NodeId, Replication, ReplicationFactor, View};
 use rondo_storage::store::{HintCount, WallClock};
 use rondo_storage::versions::ContextTokens;
 use serde_json::{Map, Value};
@@ -44,6 +44,15 @@ pub enum Readiness {
     Waiting(String),
     /// The node received SIGTERM.
     Draining,
+}
+
+/// A client's change of the properties of a bucket.
+#[derive(Debug)]
+pub struct BucketChange {
+    /// The fields to change. `None` resets the bucket.
+    pub fields: Option<Map<String, Value>>,
+    /// Whether the bucket was found empty. Another N is then in force at once, without a resize.
+    pub is_empty: bool,
 }
 
 /// Why a bucket's properties were not set.
@@ -236,6 +245,17 @@ impl Service {
         self.shared.buckets.get(name)
     }
 
+    /// The N of a bucket in this view. It follows the property `n` by a resize.
+    pub fn replication(&self, view: &View, bucket: &str) -> Replication {
+        view.replication(bucket, self.bucket(bucket).first_n())
+    }
+
+    /// The level for a request. A number is meant for the property `n`, so it becomes a word until a resize has reached that.
+    pub fn level(&self, name: &str, bucket: &Bucket, level: ConsistencyLevel) -> ConsistencyLevel {
+        let is_behind = |first| self.view().is_some_and(|view| view.replication(name, first) != bucket.n.into());
+        if bucket.resized_from.is_some_and(is_behind) { level.for_any_n(bucket.n) } else { level }
+    }
+
     /// Properties of a bucket that has none of its own.
     pub fn default_bucket(&self) -> Arc<Bucket> {
         self.shared.buckets.defaults()
@@ -251,10 +271,10 @@ impl Service {
         self.shared.buckets.all()
     }
 
-    /// Changes the given fields of a bucket, or with `None` resets it. The change is durable here and spreads to every
+    /// Changes the properties of a bucket. The change is durable here and spreads to every
     /// node. Returns all properties after the change.
-    pub async fn set_bucket(&self, name: &str, fields: Option<Map<String, Value>>) -> Result<Bucket, BucketError> {
-        self.shared.membership.set_bucket(name, fields).await
+    pub async fn set_bucket(&self, name: &str, change: BucketChange) -> Result<Bucket, BucketError> {
+        self.shared.membership.set_bucket(name, change).await
     }
 
     /// Begins to watch a bucket. All writes of the cluster that begin after this are received.

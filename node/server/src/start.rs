@@ -274,6 +274,7 @@ impl Server {
                 transfers: shared.transfers.clone(),
                 usage: shared.usage.clone(),
                 backups: shared.backups.clone(),
+                history: shared.history.clone(),
                 changes: shared.watches.log().clone(),
                 reporter: shared.reporter.clone(),
                 network: network.clone(),

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::{Action, Event, Exchange, Progress, Step};
 use rondo_antientropy::{Question, Transfers};
-use rondo_ring::topology::Copied;
-use rondo_ring::{Epoch, NodeId, PartitionId, Topology};
+use rondo_ring::topology::{Copied, ForeignBuckets};
+use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor, Topology};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Rebuild, Store, StoreError};
+use rondo_storage::store::{BucketFilter, PartitionRemoval, Rebuild, Store, StoreError};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_blocking;
 
@@ -46,8 +46,8 @@ impl TransferTable {
     }
 
     /// Waits until this node may install a topology (A7).
-    pub(crate) async fn prepare(&self, topology: &Topology) {
-        while !self.machine.lock().may_install(topology) {
+    pub(crate) async fn prepare(&self, topology: &Topology, n_min: ReplicationFactor) {
+        while !self.machine.lock().may_install(topology, n_min) {
             self.work.notify_one();
             let _ = tokio::time::timeout(CHECK_INTERVAL, self.removed.notified()).await;
         }
@@ -61,6 +61,11 @@ impl TransferTable {
     /// The copies that are complete.
     pub(crate) fn copied(&self) -> Vec<Copied> {
         self.machine.lock().copied(&self.store)
+    }
+
+    /// The resize whose rows this node has removed.
+    pub(crate) fn shed(&self) -> Option<Epoch> {
+        self.machine.lock().shed()
     }
 
     /// Whether this node has nothing left of partitions that it does not own in the installed topology `epoch`.
@@ -98,7 +103,10 @@ impl TransferDriver {
             loop {
                 let step = self.table.machine.lock().next(now);
                 match step {
-                    Some(Step::Remove(partition)) => drop(tokio::spawn(self.clone().remove(partition))),
+                    Some(Step::Remove(partition)) => drop(tokio::spawn(self.clone().remove(partition, None))),
+                    Some(Step::Shed(partition, buckets)) => {
+                        drop(tokio::spawn(self.clone().remove(partition, Some(buckets))))
+                    }
                     Some(Step::Run(exchange)) => drop(tokio::spawn(self.clone().exchange(exchange))),
                     None => break,
                 }
@@ -107,10 +115,15 @@ impl TransferDriver {
         }
     }
 
-    async fn remove(self, partition: PartitionId) {
+    /// Removes the rows of these buckets, or of all.
+    async fn remove(self, partition: PartitionId, buckets: Option<ForeignBuckets>) {
+        let properties = self.buckets.clone();
+        let buckets = buckets.map(|foreign| -> BucketFilter {
+            Arc::new(move |bucket| foreign.contains(bucket, properties.get(bucket).first_n()))
+        });
         loop {
-            let driver = self.clone();
-            let removed = spawn_blocking(move || driver.remove_rows(partition)).await;
+            let (driver, removal) = (self.clone(), self.table.store.remove_rows(partition, buckets.clone()));
+            let removed = spawn_blocking(move || driver.remove_rows(partition, removal)).await;
             match removed.expect("invariant: the store does not panic and is not cancelled") {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%error, partition = partition.0, "a partition could not be removed"),
@@ -123,8 +136,7 @@ impl TransferDriver {
     }
 
     /// Removes the rows page by page. Waits for the disk, and pauses for the clients.
-    fn remove_rows(&self, partition: PartitionId) -> Result<(), StoreError> {
-        let mut removal = self.table.store.remove_partition(partition);
+    fn remove_rows(&self, partition: PartitionId, mut removal: PartitionRemoval) -> Result<(), StoreError> {
         loop {
             match removal.advance()? {
                 Rebuild::Finished => return Ok(()),

@@ -258,11 +258,13 @@ impl Watches {
     /// The number of owners that have every acknowledged write, unless a request asked for fewer.
     fn writes_min(&self, bucket: &str) -> usize {
         let properties = self.buckets.get(bucket);
-        let majority = usize::from(properties.n.get()) / 2 + 1;
+        let first = properties.first_n();
+        let n = self.membership.now().view.as_ref().map_or(first.into(), |view| view.replication(bucket, first));
+        let n = usize::from(n.before.min(n.after).min(properties.n).get());
         match properties.w {
-            ConsistencyLevel::Count(w) if !properties.is_linearizable() => w.into(),
+            ConsistencyLevel::Count(w) if !properties.is_linearizable() => n.min(w.into()),
             ConsistencyLevel::One if !properties.is_linearizable() => 1,
-            _ => majority,
+            _ => n / 2 + 1,
         }
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::Change;
 use super::plan::in_order;
-use super::{Handover, Phase, Role, Topology, TopologyMember, choose_voters};
+use super::{Handover, Phase, Replication, Role, Topology, TopologyMember, choose_voters};
 use crate::ids::{Epoch, NodeId, PartitionId};
 
 /// What the driver knows when it computes the next topology. Outdated facts delay a move, but never break it.
@@ -23,6 +23,10 @@ pub struct Facts {
     pub installed: BTreeMap<NodeId, Epoch>,
     /// The copies that are complete.
     pub complete: BTreeSet<Copied>,
+    /// The buckets that may need a resize: the N with which each began, and the N that it is to have.
+    pub factors: BTreeMap<String, Replication>,
+    /// For each member the [resize](Topology::shedding) whose rows it has removed.
+    pub shed: BTreeMap<NodeId, Epoch>,
 }
 
 /// A complete copy of a partition: the receiver has merged everything that its sources held after they had installed
@@ -59,7 +63,7 @@ impl Topology {
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
     /// moves whose layout has the invariants R1 to R8.
     pub fn advance(&self, facts: &Facts) -> Option<Self> {
-        if facts.changes.is_empty() && !self.is_changing() {
+        if facts.changes.is_empty() && !self.is_changing() && !self.is_resize_due(facts) {
             return None;
         }
         let mut new = self.clone();
@@ -67,9 +71,14 @@ impl Topology {
         if new.members != self.members || new.n != self.n {
             new.plan_moves();
         }
+        new.withdraw_resize(facts);
         new.end_phases(facts);
         if new.needs_plan() {
             new.plan_moves();
+        }
+        new.end_resize(facts);
+        if new.is_resize_due(facts) {
+            new.begin_resize(facts);
         }
         new.begin_moves(facts);
         // A member that leaves must know that it was asked to, and not removed, before it is none any more.
@@ -145,9 +154,9 @@ impl Topology {
         }
     }
 
-    /// Whether partitions move, or members are on their way out.
+    /// Whether partitions move, buckets are resized, or members are on their way out.
     pub fn is_changing(&self) -> bool {
-        self.next.is_some() || !self.members.iter().all(TopologyMember::is_normal)
+        self.next.is_some() || self.is_resizing() || !self.members.iter().all(TopologyMember::is_normal)
     }
 
     /// Removes members that left or were lost, once they own nothing and may go.
@@ -161,7 +170,10 @@ impl Topology {
 
     /// Sets the epoch, and for each partition whether the decision changed who serves it.
     pub(super) fn decided_after(mut self, previous: &Self, epoch: Epoch) -> Self {
-        let changed = |p: &PartitionId| self.rule(*p) != previous.rule(*p);
+        // In a resize, O and O′ can be different parts of the same list.
+        let is_filled = |topology: &Self, p| topology.phase(p) == Phase::Filled;
+        let changed =
+            |&p: &PartitionId| self.rule(p) != previous.rule(p) || is_filled(&self, p) != is_filled(previous, p);
         let changed: Vec<PartitionId> = self.partitions().filter(changed).collect();
         changed.into_iter().for_each(|partition| self.since[usize::from(partition.0)] = epoch);
         Self { epoch, ..self }

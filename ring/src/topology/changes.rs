@@ -124,7 +124,7 @@ impl Topology {
             Change::Remove(id) => of(id, &|member| member.role == Role::Lost),
             Change::Weight(id, weight) => of(id, &|member| member.weight == *weight),
             Change::Zone(id, zone) => of(id, &|member| member.zone == *zone),
-            Change::Owners(n) => self.n == *n,
+            Change::Owners(n) => self.n == self.table_n(*n),
         }
     }
 
@@ -143,7 +143,7 @@ impl Topology {
     pub(super) fn apply(&mut self, change: &Change) -> Result<(), ChangeRefused> {
         self.members = self.members_after(change)?;
         if let Change::Owners(n) = change {
-            self.n = *n;
+            self.n = self.table_n(*n);
         }
         Ok(())
     }
@@ -172,7 +172,7 @@ impl Topology {
     /// Refuses a change that leaves fewer than N members with data. A cluster that is smaller than N can only grow.
     fn check_count(&self, members: &[TopologyMember]) -> Result<(), ChangeRefused> {
         let normal = |members: &[TopologyMember]| members.iter().filter(|m| m.is_normal()).count();
-        let (remain, n) = (normal(members), self.n.get());
+        let (remain, n) = (normal(members), self.n_after_resize().get());
         let refused = remain < normal(&self.members) && remain < n.into();
         if refused { Err(ChangeRefused::TooFewMembers { remain, n }) } else { Ok(()) }
     }

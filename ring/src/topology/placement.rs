@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Phase, Role, Topology};
+use super::{Phase, Replication, Role, Topology};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::view::NodeList;
 
@@ -22,6 +22,8 @@ pub struct Placement<'a> {
     pub phase: Phase,
     /// The epoch that last changed who serves the partition: its fence.
     pub since: Epoch,
+    /// The N of the bucket before and after the move of this partition.
+    pub n: Replication,
     topology: &'a Topology,
     partition: PartitionId,
     old: &'a [NodeId],
@@ -38,16 +40,19 @@ impl fmt::Debug for Placement<'_> {
 impl Topology {
     /// Returns what a request needs for a key in this partition, in a bucket with this N. A bucket has as many owners
     /// as the table at most. If it gets a greater N, [`Change::Owners`](super::Change::Owners) widens the table.
-    pub fn placement(&self, partition: PartitionId, n: ReplicationFactor) -> Placement<'_> {
+    pub fn placement(&self, partition: PartitionId, n: impl Into<Replication>) -> Placement<'_> {
         let (old, new) = self.owners(partition);
-        let first = |owners: &[NodeId]| owners.len().min(n.get().into());
+        let n: Replication = n.into();
+        let n = if n.changes() && !self.is_resize_pending(partition) { n.after.into() } else { n };
+        let first = |owners: &[NodeId], n: ReplicationFactor| owners.len().min(n.get().into());
         Placement {
             phase: self.phase(partition),
             since: self.since.get(usize::from(partition.0)).copied().unwrap_or(self.epoch),
+            n,
             topology: self,
             partition,
-            old: &old[..first(old)],
-            new: &new[..first(new)],
+            old: &old[..first(old, n.before)],
+            new: &new[..first(new, n.after)],
         }
     }
 
@@ -55,7 +60,7 @@ impl Topology {
     /// sources here: the table's order matters to buckets with a smaller N.
     pub fn handovers(&self, partition: PartitionId) -> Vec<Handover> {
         let mut all: Vec<Handover> = Vec::new();
-        for one in ReplicationFactor::all().flat_map(|n| self.placement(partition, n).sources_and_receivers()) {
+        for one in self.factors_of(partition).flat_map(|n| self.placement(partition, n).sources_and_receivers()) {
             match all.iter_mut().find(|known| known.receiver == one.receiver) {
                 Some(known) => known.sources.extend(one.sources),
                 None => all.push(one),
@@ -98,6 +103,11 @@ impl<'a> Placement<'a> {
         layout.preference_list(self.partition)
     }
 
+    /// Whether the bucket has more or fewer owners after the move, because it gets another N.
+    pub fn is_resized(&self) -> bool {
+        self.n.changes() && self.old.len() != self.new.len()
+    }
+
     /// Whether writes go to this node, as one of the owners before or after the move.
     pub fn takes_writes(&self, node: NodeId) -> bool {
         self.read_set().contains(&node) || self.other_set().is_some_and(|other| other.contains(&node))
@@ -120,14 +130,18 @@ impl<'a> Placement<'a> {
     /// from one node that stops being an owner. An owner whose place in the order changes copies nothing.
     ///
     /// A small cluster gets more owners as it grows. Such a new owner takes over from none, and copies the first one.
+    ///
+    /// In a resize, no owner takes over from one other. So each one copies from all old owners.
     pub fn sources_and_receivers(&self) -> impl Iterator<Item = Handover> + use<'a> {
-        let (topology, old) = (self.topology, self.old);
-        let (leave, join) = (without(old, self.new), without(self.new, old));
+        let (topology, old, is_resized) = (self.topology, self.old, self.is_resized());
+        let leave = without(old, self.new);
+        let join = without(self.new, if is_resized && old.len() > 1 { &[] } else { old });
         join.into_iter().enumerate().map(move |(index, receiver)| {
-            let source = leave.get(index).or(old.first()).copied();
+            let source = leave.get(index).or(old.first()).copied().filter(|_| !is_resized);
+            let can_send = |owner: &NodeId| *owner != receiver && !topology.has_role(*owner, Role::Lost);
             let sources = match source.filter(|source| !topology.has_role(*source, Role::Lost)) {
                 Some(source) => NodeList::from_slice(&[source]),
-                None => old.iter().copied().filter(|owner| !topology.has_role(*owner, Role::Lost)).collect(),
+                None => old.iter().copied().filter(can_send).collect(),
             };
             Handover { receiver, sources }
         })

@@ -65,6 +65,7 @@ impl Topology {
     pub(super) fn plan_moves(&mut self) {
         let (before, held) = (self.goal().clone(), self.table(Phase::Filled));
         self.current = self.table(Phase::New);
+        self.resizes.pending.retain(|partition| self.phases.get(usize::from(partition.0)) != Some(&Phase::New));
         let planned = self.pinned(self.table_after(&held), &before);
         let phase = |partition| match self.phase(partition) {
             Phase::Filled => Phase::Filled,
@@ -80,7 +81,7 @@ impl Topology {
     fn table(&self, moved: Phase) -> Arc<Layout> {
         let of_next = |partition: &PartitionId| self.phase(*partition) >= moved;
         match &self.next {
-            Some(next) if self.partitions().all(|p| of_next(&p) || !self.moves(p)) => next.clone(),
+            Some(next) if self.partitions().all(|p| of_next(&p) || !self.changes_hands(p)) => next.clone(),
             Some(next) if self.partitions().any(|p| of_next(&p)) => {
                 Arc::new(self.current.mixed(next, self.members_in_layout(), |p| of_next(&p)))
             }
@@ -118,8 +119,13 @@ impl Topology {
         }
     }
 
-    /// Whether the owners of a partition, or their order, differ between the two layouts.
+    /// Whether a partition goes through the phases.
     pub(super) fn moves(&self, partition: PartitionId) -> bool {
+        self.changes_hands(partition) || self.is_resize_pending(partition)
+    }
+
+    /// Whether the owners of a partition, or their order, differ between the two layouts.
+    fn changes_hands(&self, partition: PartitionId) -> bool {
         let (old, new) = self.owners(partition);
         old != new
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Phase, Role, Topology, TopologyMember};
+use super::{Phase, Resizes, Role, Topology, TopologyMember};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, LayoutError, check_members};
 
@@ -37,6 +37,9 @@ pub enum TopologyError {
     /// A partition has left the phase `Old` although its owners stay the same.
     #[error("partition {0} has begun to move, but its owners stay the same")]
     Phase(u16),
+    /// A partition waits for a resize that cannot move it.
+    #[error("partition {0} waits for a resize, but there is no such move")]
+    Resize(u16),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,13 +57,16 @@ pub(super) struct StoredTopology {
     since: Vec<Epoch>,
     #[serde(default)]
     requested_by: String,
+    #[serde(default)]
+    resizes: Resizes,
 }
 
 impl From<Topology> for StoredTopology {
     fn from(topology: Topology) -> Self {
-        let Topology { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by } = topology;
+        let Topology { epoch, recovery_id, voters, members, n, current, next, phases, since, .. } = topology;
+        let (requested_by, resizes) = (topology.requested_by, topology.resizes);
         let (current, next) = (Arc::unwrap_or_clone(current), next.map(Arc::unwrap_or_clone));
-        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by }
+        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes }
     }
 }
 
@@ -68,10 +74,10 @@ impl TryFrom<StoredTopology> for Topology {
     type Error = TopologyError;
 
     fn try_from(stored: StoredTopology) -> Result<Self, TopologyError> {
-        let StoredTopology { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by } =
-            stored;
+        let StoredTopology { epoch, recovery_id, voters, members, n, current, next, phases, since, .. } = stored;
+        let (requested_by, resizes) = (stored.requested_by, stored.resizes);
         let (current, next) = (Arc::new(current), next.map(Arc::new));
-        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by }.checked()
+        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes }.checked()
     }
 }
 
@@ -82,6 +88,7 @@ impl Topology {
         self.check_names()?;
         self.check_voters()?;
         self.check_partitions()?;
+        self.check_resize()?;
         self.partitions().try_for_each(|partition| self.check_partition(partition))?;
         Ok(self)
     }
@@ -113,6 +120,12 @@ impl Topology {
         let possible = |epoch: &Epoch| epoch.version() > 0 && *epoch <= self.epoch;
         let impossible = self.since.iter().chain([&self.epoch]).find(|epoch| !possible(epoch));
         impossible.map_or(Ok(()), |epoch| Err(TopologyError::Epoch(epoch.0)))
+    }
+
+    fn check_resize(&self) -> Result<(), TopologyError> {
+        let can_move = |last: &&PartitionId| last.0 < self.current.partitions().get() && self.next.is_some();
+        let stuck = self.resizes.pending.last().filter(|last| !can_move(last));
+        stuck.map_or(Ok(()), |partition| Err(TopologyError::Resize(partition.0)))
     }
 
     fn check_partition(&self, partition: PartitionId) -> Result<(), TopologyError> {

@@ -1,4 +1,4 @@
-//! Tests of the topology: the invariants T1 to T8.
+//! Tests of the topology: the invariants T1 to T9.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 
@@ -9,6 +9,7 @@ mod changes;
 mod joins;
 mod phases;
 mod recovery;
+mod resizes;
 mod sequences;
 mod stored;
 mod world;

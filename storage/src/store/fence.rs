@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, Token, Topology};
 
 use super::in_flight::EarlierWrites;
-use super::{Inner, Store, StoreError};
+use super::{Inner, ServingState, Store, StoreError};
 use crate::Key;
 
 /// The pause before [`Store::install`] looks again. Most writes take longer than this, because they wait for an fsync.
@@ -51,6 +51,8 @@ pub(super) struct Fences {
     fences: Box<[StoredFence]>,
     /// The highest epoch that was installed. Locked while fences are raised.
     installed: Mutex<Epoch>,
+    /// The same, once its fences are raised.
+    raised: AtomicU64,
 }
 
 /// Both epochs are in one cache line.
@@ -84,7 +86,7 @@ impl Fences {
     /// the first installation.
     pub(super) fn new(partitions: PartitionCount) -> Self {
         let fences = (0..partitions.get()).map(|_| StoredFence::new(Fence::CLOSED)).collect();
-        Self { partitions, fences, installed: Mutex::new(Epoch(0)) }
+        Self { partitions, fences, installed: Mutex::new(Epoch(0)), raised: AtomicU64::new(0) }
     }
 
     /// Raises the fences, unless a later topology was installed. Its fences are at least as high.
@@ -97,6 +99,7 @@ impl Fences {
         for (partition, fence) in fences {
             self.fences[usize::from(partition.0)].store(fence);
         }
+        self.raised.store(epoch.0, Ordering::SeqCst);
     }
 
     fn accept_read(&self, token: Token, planned: Epoch) -> bool {
@@ -158,6 +161,16 @@ impl Inner {
     /// Returns true if the fence accepts a write that was planned with this epoch. Call it after the write was counted.
     pub(super) fn accepts_write(&self, token: Token, planned: Epoch) -> bool {
         self.serving.get().is_none_or(|serving| serving.fences.accept_write(token, planned))
+    }
+
+    /// Like [`accepts_write`](Self::accepts_write). A node that is in the table, but no owner for the key's bucket, also waits
+    /// for the topology of the plan. It removes the bucket's rows before it installs that.
+    pub(super) fn accepts_write_of(&self, key: &Key, planned: Epoch) -> bool {
+        let may_keep = |serving: &ServingState| {
+            let is_known = planned == Epoch::ANY || planned.0 <= serving.fences.raised.load(Ordering::SeqCst);
+            is_known || serving.stable.owns(serving.fences.partitions.partition_of(key.token()), key.bucket())
+        };
+        self.serving.get().is_none_or(may_keep) && self.accepts_write(key.token(), planned)
     }
 
     /// Returns what was read, unless the partition has moved on since the read was planned. `read` is an argument, so

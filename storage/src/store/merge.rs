@@ -142,6 +142,7 @@ impl Inner {
         let is_write = sender != Sender::Source;
         let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, is_write };
         inner.commit(access, key, row, done)?;
+        contexts.note_merge(key);
         add_one(&inner.counters.merges);
         Ok(MergeOutcome::Queued)
     }

@@ -22,10 +22,15 @@ use crate::engine::{Durability, EngineError, Keyspace};
 /// The number of rows removed per step.
 const PAGE_ROWS: usize = 256;
 
+/// Tells whether the rows of a bucket are removed.
+pub type BucketFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
 /// The removal of a partition, page by page. Dropped early, it leaves the remaining rows.
 pub struct PartitionRemoval {
     inner: Arc<Inner>,
     partition: PartitionId,
+    /// The buckets whose rows go. `None`: all.
+    buckets: Option<BucketFilter>,
     /// The row after which the next page begins.
     after: Option<Bytes>,
     /// Whether the partition's stable context is forgotten: what is removed was not replaced.
@@ -52,11 +57,18 @@ impl Store {
         PartitionRemoval {
             inner: self.inner.clone(),
             partition,
+            buckets: None,
             after: None,
             has_forgotten: false,
             has_found: false,
             queued: None,
         }
+    }
+
+    /// Like [`remove_partition`](Self::remove_partition), but if `buckets` is given, only their rows go. The stable
+    /// context then stays. It does not apply to buckets that this node does not own.
+    pub fn remove_rows(&self, partition: PartitionId, buckets: Option<BucketFilter>) -> PartitionRemoval {
+        PartitionRemoval { buckets, ..self.remove_partition(partition) }
     }
 }
 
@@ -74,7 +86,7 @@ impl PartitionRemoval {
             }
         }
         let generation = self.inner.engine.generation();
-        if !std::mem::replace(&mut self.has_forgotten, true) {
+        if !std::mem::replace(&mut self.has_forgotten, true) && self.buckets.is_none() {
             self.inner.forget_stable(self.partition)?;
             // Even without rows, another pass waits until that is done.
             self.has_found = true;
@@ -86,7 +98,8 @@ impl PartitionRemoval {
             return Ok(if std::mem::take(&mut self.has_found) { Rebuild::Advanced } else { Rebuild::Finished });
         };
         // A row that is not the row of a key cannot be read either, and is left.
-        for key in rows.into_iter().filter_map(|row| Key::from_row(row).ok()) {
+        let keys = rows.into_iter().filter_map(|row| Key::from_row(row).ok());
+        for key in keys.filter(|key| self.buckets.as_ref().is_none_or(|goes| goes(key.bucket()))) {
             self.has_found = true;
             self.inner.remove_row(self.partition, &key)?;
         }

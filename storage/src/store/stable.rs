@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use rondo_ring::{PartitionCount, PartitionId, Token};
 use serde::{Deserialize, Serialize};
 
-use super::{EarlierWrites, Inner, Store, StoreError, WriteCallback};
+use super::{EarlierWrites, Inner, ServingState, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
 use crate::versions::{ActorId, CausalContext, Object};
@@ -118,6 +118,8 @@ pub(super) struct StableContexts {
     places: Box<[AtomicU8]>,
     /// The partitions whose dead rows have not been looked through since their context has grown.
     due: Box<[AtomicBool]>,
+    /// The partitions in which a row was merged that this node did not own.
+    foreign: Box<[AtomicBool]>,
     /// How often contexts were forgotten.
     forgets: AtomicU64,
     /// The N of each bucket with properties, and under the empty name that of the others. Empty if every node owns
@@ -150,6 +152,7 @@ impl StableContexts {
             partitions: (0..count.get()).map(load).collect(),
             places: (0..count.get()).map(|_| AtomicU8::new(0)).collect(),
             due: (0..count.get()).map(|_| AtomicBool::new(true)).collect(),
+            foreign: (0..count.get()).map(|_| AtomicBool::new(false)).collect(),
             forgets: AtomicU64::new(0),
             smallest_n: AtomicU8::new(smallest(&replication)),
             replication: Mutex::new(replication),
@@ -167,7 +170,15 @@ impl StableContexts {
         if self.owns(partition, key.bucket()) { self.get(partition) } else { Arc::default() }
     }
 
-    fn owns(&self, partition: PartitionId, bucket: &str) -> bool {
+    /// Notes that a row of this key is stored.
+    pub(super) fn note_merge(&self, key: &Key) {
+        let partition = self.count.partition_of(key.token());
+        if !self.owns(partition, key.bucket()) {
+            self.foreign[usize::from(partition.0)].store(true, Ordering::Release);
+        }
+    }
+
+    pub(super) fn owns(&self, partition: PartitionId, bucket: &str) -> bool {
         let place = self.places[usize::from(partition.0)].load(Ordering::Acquire);
         place < self.smallest_n.load(Ordering::Acquire) || place < n_of(&self.replication.lock(), bucket)
     }
@@ -296,6 +307,13 @@ impl Store {
     /// would be taken for replaced ones.
     pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
         self.inner.follow_replication(replication)
+    }
+
+    /// Whether this node has merged a row of the partition that it did not own, since the last call.
+    pub fn take_foreign_merge(&self, partition: PartitionId) -> bool {
+        let take =
+            |serving: &ServingState| serving.stable.foreign[usize::from(partition.0)].swap(false, Ordering::AcqRel);
+        self.inner.serving.get().is_some_and(take)
     }
 
     /// The highest counter of each storage instance in the objects of a partition. `None` until its Merkle tree is built.

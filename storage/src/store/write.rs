@@ -243,7 +243,7 @@ impl Inner {
             IoMode::NonBlocking => self.stripes.try_lock(key).ok_or(StoreError::NeedsDisk)?,
             IoMode::Blocking => self.stripes.lock(key),
         };
-        let entered = self.in_flight.enter(|| self.accepts_write(key.token(), planned)).ok_or(StoreError::Moved)?;
+        let entered = self.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
         Ok(KeyAccess { stripe, session: self.session(), entered })
     }
 

@@ -97,7 +97,16 @@ impl Sibling {
 }
 
 /// What a replica knows of concurrent versions that a write did not replace. Usually `None`.
-pub type ConcurrentDots = Option<Box<CausalContext>>;
+pub type ConcurrentDots = Option<Box<Concurrent>>;
+
+/// The values that a replica keeps beside a write, and that the write's coordinator has never seen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Concurrent {
+    /// Their dots, and those of the versions that they have replaced.
+    pub dots: CausalContext,
+    /// How many of them were alive at the time of the write.
+    pub values: u32,
+}
 
 /// Everything that a replica holds of a key. Siblings are sorted by dot, and the context covers each dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -188,7 +197,8 @@ impl Object {
         }
         let mut beside = self.context.clone();
         self.all().filter(|s| !unseen(s)).for_each(|s| beside.remove(s.dot));
-        Some(Box::new(beside))
+        let written_us = other.siblings.iter().map(|s| s.metadata.modified_us).max().unwrap_or(0);
+        Some(Box::new(Concurrent { dots: beside, values: self.live(written_us).filter(unseen).count() as u32 }))
     }
 
     /// Adds these versions to the context and removes them from the siblings.

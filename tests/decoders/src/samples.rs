@@ -10,7 +10,7 @@ use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Ttl};
-use rondo_storage::versions::{ActorId, Dot, Metadata, Object, Round};
+use rondo_storage::versions::{ActorId, Concurrent, Dot, Metadata, Object, Round};
 
 use crate::machines::{change, n, own_key, view};
 use crate::objects::sample_objects;
@@ -103,7 +103,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     ];
     let others = [
         ReplicaReply::Merged,
-        ReplicaReply::MergedConcurrent(Box::new(context)),
+        ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: context, values: 1 })),
         ReplicaReply::Forwarded(Ok(answer.clone())),
         ReplicaReply::Refused(Refusal::Busy),
         ReplicaReply::Listed(Box::new(ListPage { rows, through: Some("fig".into()), untrusted: set() })),

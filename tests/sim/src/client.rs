@@ -55,8 +55,10 @@ impl World {
         let key = self.setup.keys[self.random.index(self.setup.keys.len())].clone();
         let turn = self.random.below(1_000);
         if let Some((key, r)) = self.clients[client].reads_back.take() {
-            let (r, timeout) = ((ConsistencyLevel::Count(r), r), self.timeout());
+            let (r, timeout) = ((self.count(r), r), self.timeout());
             self.reads(client, node, key, ReadOptions { r, quorum: QuorumKind::Strict, at_least: None, timeout });
+        } else if self.setup.writes_until.is_some_and(|until| self.now >= until) {
+            self.client_reads(client, node, key);
         } else if turn < self.setup.writes {
             self.client_writes(client, node, key);
         } else if turn < self.setup.writes + (1_000 - self.setup.writes) / 10 {
@@ -83,9 +85,19 @@ impl World {
             1 => (ConsistencyLevel::All, n),
             2 => {
                 let count = 1 + self.random.below(n.into()) as u8;
-                (ConsistencyLevel::Count(count), count)
+                (self.count(count), count)
             }
             _ => (ConsistencyLevel::Quorum, n / 2 + 1),
+        }
+    }
+
+    /// The level for this number of owners. While N changes, it is the word that means as much with N = 3.
+    fn count(&self, count: u8) -> ConsistencyLevel {
+        match count {
+            _ if self.setup.members.resizes.is_empty() => ConsistencyLevel::Count(count),
+            1 => ConsistencyLevel::One,
+            2 => ConsistencyLevel::Quorum,
+            _ => ConsistencyLevel::All,
         }
     }
 

@@ -209,7 +209,12 @@ const VIOLATIONS_MAX: usize = 8;
 impl History {
     /// Counts one event of this kind.
     pub fn count(&mut self, what: &'static str) {
-        *self.happened.entry(what).or_default() += 1;
+        self.add(what, 1);
+    }
+
+    /// Adds to a sum, such as one of bytes.
+    pub fn add(&mut self, what: &'static str, amount: usize) {
+        *self.happened.entry(what).or_default() += amount as u64;
     }
 
     /// Returns the number of events of this kind.

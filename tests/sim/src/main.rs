@@ -13,10 +13,12 @@ use rondo_sim::{Kind, Mutant, Report};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
-    let kind = arguments.next_if(|word| ["fixed", "moving", "rushed", "reaping", "registers"].contains(&word.as_str()));
+    let kind = arguments
+        .next_if(|word| ["fixed", "moving", "rushed", "resizing", "reaping", "registers"].contains(&word.as_str()));
     let kind = match kind.as_deref() {
         Some("moving") => Kind::Moving,
         Some("rushed") => Kind::Rushed,
+        Some("resizing") => Kind::Resizing,
         Some("reaping") => Kind::Reaping,
         Some("registers") => Kind::Registers,
         _ => Kind::Fixed,
@@ -27,7 +29,7 @@ fn main() -> ExitCode {
         (Some((from, to)), _) => many(kind, from, to),
         (None, Ok(seed)) => one(kind, seed),
         (None, Err(_)) => {
-            println!("usage: rondo-sim [fixed|moving|rushed|reaping|registers] SEED|FROM..TO");
+            println!("usage: rondo-sim [fixed|moving|rushed|resizing|reaping|registers] SEED|FROM..TO");
             ExitCode::from(2)
         }
     }

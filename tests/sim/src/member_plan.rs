@@ -1,8 +1,9 @@
 //! The changes of the members in a run, drawn from the seed.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use rondo_ring::Random;
+use rondo_ring::{Random, ReplicationFactor};
 
 use crate::fault_plan::{Fault, FaultPlan};
 use crate::history::At;
@@ -68,6 +69,10 @@ impl MemberChange {
 pub struct MemberPlan {
     /// The changes, with their earliest times.
     pub changes: Vec<(At, MemberChange)>,
+    /// The times from which the bucket is to have another N, in order.
+    pub resizes: Vec<(At, u8)>,
+    /// The most nodes that run at a time, if that is not the usual number.
+    pub nodes_max: Option<usize>,
     /// Installations of a topology, per thousand, in which the process is stopped for long.
     pub naps: u64,
     /// Pages of a partition that is copied, per thousand, which take up to two seconds.
@@ -100,6 +105,8 @@ impl MemberPlan {
         let may_fail = u64::from(!faults.is_calm());
         Self {
             changes,
+            resizes: Vec::new(),
+            nodes_max: None,
             naps: may_fail * [0, 10, 40][random.index(3)],
             slow_pages: [0, 100, 500][random.index(3)],
             slow_files: may_fail * [0, 50, 200][random.index(3)],
@@ -113,7 +120,28 @@ impl MemberPlan {
             changes.extend(random.pick(&MemberChange::PLANNED).map(|&kind| (at, kind)));
             at += random.duration(Duration::from_millis(2_200), Duration::from_millis(4_000));
         }
-        Self { changes, naps: 0, slow_pages: 0, slow_files: [0, 200][random.index(2)] }
+        Self { changes, slow_files: [0, 200][random.index(2)], ..Self::default() }
+    }
+
+    /// Adds resizes to one of these N. If an N is below 3, no member is lost, because it may have the only copy of a write.
+    #[must_use]
+    pub fn with_resizes(mut self, random: &mut Random, factors: RangeInclusive<u8>) -> Self {
+        self.changes.retain(|(_, change)| {
+            (MemberChange::PLANNED.contains(change) || *factors.start() >= 3 && change.loses_a_disk())
+                && random.chance(500)
+        });
+        let (mut at, factors): (_, Vec<u8>) = (BEGINS_AT, factors.collect());
+        while at < ENDS_AT {
+            self.resizes.extend(random.pick(&factors).map(|&n| (at, n)));
+            at += random.duration(Duration::from_millis(500), Duration::from_secs(8));
+        }
+        self
+    }
+
+    /// The N that the bucket is to have at this time. `None`: the one with which it began.
+    #[must_use]
+    pub fn wanted_n(&self, now: At) -> Option<ReplicationFactor> {
+        self.resizes.iter().rfind(|(at, _)| *at <= now).and_then(|(_, n)| ReplicationFactor::new(*n).ok())
     }
 
     /// Returns whether the plan has only changes that no request may notice.

@@ -91,7 +91,7 @@ impl World {
 
     fn join(&mut self) -> bool {
         let running = self.nodes.iter().filter(|node| node.presence != Presence::Gone).count();
-        if running >= NODES_MAX {
+        if running >= self.setup.members.nodes_max.unwrap_or(NODES_MAX) {
             return false;
         }
         let new = self.add_node(Setup::name(self.nodes.len()));

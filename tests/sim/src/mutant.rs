@@ -54,6 +54,8 @@ pub enum Mutant {
     CopiesEverything,
     /// Nodes keep the partitions that they own no longer.
     NeverRemoves,
+    /// Nodes keep the rows of a bucket that they own no longer after a resize.
+    NeverSheds,
     /// Owners merge versions that they have seen replaced.
     TakesWhatWasReplaced,
     /// Owners say that they have compared their data, but do not.

@@ -14,3 +14,9 @@ pub const MOVING_REGRESSION_SEEDS: &[(u64, &str)] = &[
     (6132, "two nodes accused a dead one, lost all messages about it, and never declared it down"),
     (3956, "a hint reached an owner that had just handed the key over, and no other node ever got it"),
 ];
+
+/// The same, for runs in which the N of the bucket changes.
+pub const RESIZING_REGRESSION_SEEDS: [(u64, &str); 2] = [
+    (955, "a write kept the acknowledgements of owners that had shed the bucket, and had got it again"),
+    (963, "a read kept the vote of the remaining owner from before that one had copied the others"),
+];

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rondo_storage::store::Store;
+use rondo_storage::store::{Store, Stored};
 use rondo_storage::versions::Object;
 
 use crate::faults::HEALS_AT;
@@ -32,6 +32,8 @@ pub enum Kind {
     Moving,
     /// The members change all the time, and messages are late.
     Rushed,
+    /// The bucket gets another N again and again.
+    Resizing,
     /// Most objects are deleted soon, and their rows go.
     Reaping,
     /// The clients use registers, with faults and changes of the members.
@@ -72,6 +74,7 @@ pub fn run_kind(kind: Kind, seed: u64, mutant: Mutant, readable: bool) -> Report
         Kind::Fixed => Setup::draw(seed),
         Kind::Moving => Setup::draw_moving(seed),
         Kind::Rushed => Setup::draw_rushed(seed),
+        Kind::Resizing => Setup::draw_resizing(seed),
         Kind::Reaping => Setup::draw_reaping(seed),
         Kind::Registers => Setup::draw_registers(seed),
     };
@@ -92,8 +95,11 @@ pub fn run_of(setup: Setup, mutant: Mutant, readable: bool) -> Report {
     world.run_until(world.now + REST);
     world.judge();
     if world.history.is_calm {
+        // An expired value may be dropped during this time. Its row has had less than that.
+        let dead = world.dead_rows();
         world.run_until(world.now + REAPED);
-        world.judge_reaping();
+        let left: Vec<_> = world.dead_rows().into_iter().filter(|row| dead.contains(row)).collect();
+        reaping::in_the_end(&mut world.history, &left, world.now);
     }
     let World { history, trace, setup, .. } = world;
     Report {
@@ -120,7 +126,8 @@ impl World {
         self.running().flat_map(of).collect()
     }
 
-    fn judge_reaping(&mut self) {
+    /// The keys of which nodes have a row without a value.
+    fn dead_rows(&self) -> Vec<(usize, rondo_storage::Key)> {
         let mut left = Vec::new();
         for (node, process) in self.running() {
             for key in &self.setup.keys {
@@ -130,7 +137,7 @@ impl World {
                 }
             }
         }
-        reaping::in_the_end(&mut self.history, &left, self.now);
+        left
     }
 
     fn judge(&mut self) {
@@ -145,6 +152,11 @@ impl World {
                 self.nodes[node].process.as_ref().map(|process| (node, process.store.stored(&key)))
             };
             let held: Vec<_> = owners.iter().filter_map(stored).collect();
+            for (_, stored) in &held {
+                if let Stored::Found(envelope) = stored {
+                    self.history.add("bytes stored", key.row().len() + envelope.len());
+                }
+            }
             invariants::on_key_at_end(&mut self.history, &key, &held, now);
         }
         self.judge_registers();
@@ -156,7 +168,7 @@ impl World {
     /// that lose a disk one is enough: each waits until the last loss is refilled. While members change, a fault may have
     /// to wait for too long.
     fn check_coverage(&mut self) {
-        let is_moving = !self.setup.members.changes.is_empty();
+        let is_moving = !self.setup.members.changes.is_empty() || !self.setup.members.resizes.is_empty();
         let drawn = |loses: bool| {
             let faults = self.setup.plan.faults.iter().map(|(fault, _)| *fault).filter(move |_| !is_moving);
             faults.filter(move |fault| fault.loses_a_disk() == loses).map(Self::name_of)
@@ -190,6 +202,7 @@ impl Report {
             Kind::Fixed => "",
             Kind::Moving => " KIND=moving",
             Kind::Rushed => " KIND=rushed",
+            Kind::Resizing => " KIND=resizing",
             Kind::Reaping => " KIND=reaping",
             Kind::Registers => " KIND=registers",
         };

@@ -54,6 +54,8 @@ pub struct Setup {
     pub think: Duration,
     /// Writes per thousand requests. A tenth of the other requests are listings.
     pub writes: u64,
+    /// The time at which the clients stop writing, and the data stays as it is. `None` in all drawn setups.
+    pub writes_until: Option<Duration>,
     /// Deletes per thousand writes.
     pub deletes: u64,
     /// Reads and writes per thousand that use a sloppy quorum.
@@ -93,6 +95,7 @@ impl Setup {
             writes: 250 + random.below(600),
             deletes: random.below(300),
             sloppy: [0, 0, 200, 600][random.index(4)],
+            writes_until: None,
             reads_back: 0,
             plan: FaultPlan::draw(&mut random, nodes),
             members: MemberPlan::default(),
@@ -112,6 +115,19 @@ impl Setup {
         let members = MemberPlan::draw(&mut random, &plan, nodes > usize::from(n_max) && n == n_max);
         let think = random.duration(Duration::from_millis(80), Duration::from_millis(400));
         Self { nodes, n, n_max, partitions: PARTITIONS_MOVING, think, plan, members, ..drawn }
+    }
+
+    /// Draws a setup in which the bucket gets another N every few seconds, while the members change as well. It begins
+    /// with N = 3, and so does the table.
+    #[must_use]
+    pub fn draw_resizing(seed: u64) -> Self {
+        let mut random = Random::new(seed ^ 0x04e5_12e5);
+        let drawn = if seed % 4 == 3 { Self::draw_rushed(seed) } else { Self::draw_moving(seed) };
+        let loses_disks = Fault::ALL.into_iter().any(|fault| fault.loses_a_disk() && drawn.plan.has(fault));
+        let n_min = if loses_disks || random.chance(200) { 3 } else { 1 };
+        let n_max = if n_min == 3 || random.chance(300) { 5 } else { 3 };
+        let members = drawn.members.clone().with_resizes(&mut random, n_min..=n_max);
+        Self { nodes: drawn.nodes.max(n_max.into()), n: 3, n_max, members, reads_back: 500, ..drawn }
     }
 
     /// Draws a setup in which partitions move all the time while many messages are late. A key has one or two owners, so
@@ -193,7 +209,9 @@ impl Setup {
     /// Returns whether the run has neither faults nor changes that lose a node. Then no request may fail.
     #[must_use]
     pub fn is_calm(&self) -> bool {
-        self.plan.is_calm() && self.members.is_planned() && !self.members.changes.is_empty()
+        self.plan.is_calm()
+            && self.members.is_planned()
+            && !(self.members.changes.is_empty() && self.members.resizes.is_empty())
     }
 
     /// Returns the records of the first members.
@@ -204,7 +222,8 @@ impl Setup {
     fn founding(&self) -> Founding {
         let members = self.infos();
         let partitions = PartitionCount::new(self.partitions).expect("a power of two");
-        let layout = Layout::found(members.iter().map(NodeInfo::member).collect(), partitions, self.replication_max());
+        let n = if self.members.resizes.is_empty() { self.replication_max() } else { self.replication() };
+        let layout = Layout::found(members.iter().map(NodeInfo::member).collect(), partitions, n);
         // No member waits until the others have confirmed the founding.
         Founding { cluster: 1, proposer: NodeId(0), members, layout: layout.expect("distinct members") }
     }
@@ -261,6 +280,6 @@ impl Setup {
     /// Returns whether a key is never deleted and never expires. Once written, it must be in every listing.
     #[must_use]
     pub fn stays(&self, key: &Key) -> bool {
-        self.keys.iter().position(|one| one == key).is_some_and(|place| place % 3 == 0)
+        self.writes_until.is_some() || self.keys.iter().position(|one| one == key).is_some_and(|place| place % 3 == 0)
     }
 }

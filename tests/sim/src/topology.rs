@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use rondo_ring::topology::Role;
-use rondo_ring::{NodeId, PartitionId, Phase, Topology};
+use rondo_ring::{NodeId, PartitionId, Phase, Replication, Topology};
 use rondo_storage::Key;
 use rondo_storage::engine::Engine;
 use rondo_storage::engine::Keyspace;
 
 use crate::invariants::{moves, ownership, successors};
 use crate::node::{Node, Presence, Process};
+use crate::setup::BUCKET;
 use crate::world::World;
 
 impl World {
@@ -17,6 +18,9 @@ impl World {
     pub(crate) fn note_topology(&mut self, topology: &Topology) {
         successors::on_decision(&mut self.history, &mut self.decided, topology, self.now);
         if topology.epoch() > self.topology.epoch() {
+            if let Some(n) = topology.resized(BUCKET).filter(|n| n.changes() && *n != self.replication_now()) {
+                self.history.count(if n.after < n.before { "resizes down" } else { "resizes up" });
+            }
             self.topology = Arc::new(topology.clone());
             self.history.count("topologies decided");
             let epoch = topology.epoch().0;
@@ -27,7 +31,16 @@ impl World {
     /// Returns the owners that reads of a key ask at present.
     pub(crate) fn owners(&self, key: &Key) -> Vec<NodeId> {
         let partition = self.topology.current().partition_of(key.token());
-        self.topology.placement(partition, self.setup.replication()).read_set().to_vec()
+        self.topology.placement(partition, self.replication_now()).read_set().to_vec()
+    }
+
+    fn replication_now(&self) -> Replication {
+        self.topology.replication(BUCKET, self.setup.replication())
+    }
+
+    /// Returns whether the bucket does not have the N that it is to have.
+    fn awaits_resize(&self) -> bool {
+        self.setup.members.wanted_n(self.now).is_some_and(|n| self.replication_now() != n.into())
     }
 
     /// Returns whether a node takes requests although the cluster has declared it lost.
@@ -74,7 +87,9 @@ impl World {
                 keys.map(|key| self.topology.current().partition_of(key.token())).collect();
             held.dedup();
             let owns = |partition: &PartitionId| {
-                let placement = self.topology.placement(*partition, self.setup.replication_max());
+                // A node that has restarted does not know which buckets it had in an earlier place.
+                let n = if self.history.is_calm { self.replication_now() } else { self.topology.n().into() };
+                let placement = self.topology.placement(*partition, n);
                 placement.takes_writes(self.nodes[node].id)
             };
             let is_strange = |partition: &PartitionId| !owns(partition) && process.view.is_some();
@@ -100,7 +115,8 @@ impl World {
                 && !process.membership.departure.is_over()
                 && process.store.untrusted().is_empty()
         };
-        let is_settled = self.stuck().is_empty() && self.leaving().is_empty() && !self.has_requests();
+        let is_settled =
+            self.stuck().is_empty() && self.leaving().is_empty() && !self.has_requests() && !self.awaits_resize();
         let is_quiet = self.strange_rows().is_empty() && self.kept_hints().is_empty();
         is_settled && is_quiet && self.nodes.iter().all(is_there) && self.running().all(is_done)
     }
@@ -108,7 +124,8 @@ impl World {
     /// Checks where the data is at the end of the run.
     pub(crate) fn judge_moves(&mut self) {
         let (stuck, leaving, strange) = (self.stuck(), self.leaving(), self.strange_rows());
-        let stuck: Vec<String> = stuck.into_iter().map(|partition| self.describe_move(partition)).collect();
+        let mut stuck: Vec<String> = stuck.into_iter().map(|partition| self.describe_move(partition)).collect();
+        stuck.extend(self.awaits_resize().then(|| format!("the bucket, with {:?}", self.replication_now())));
         moves::in_the_end(&mut self.history, &stuck, &leaving, self.now);
         ownership::in_the_end(&mut self.history, &strange, self.now);
     }
@@ -145,5 +162,6 @@ fn describe(topology: &Topology) -> String {
         Phase::New => 'n',
     };
     let phases: String = phases.map(phase).collect();
-    format!("epoch {} {members:?} voters {:?} {phases}", topology.epoch().0, topology.voters().len())
+    let n = topology.resized(BUCKET).map(|n| format!(" n {} to {}", n.before.get(), n.after.get())).unwrap_or_default();
+    format!("epoch {} {members:?} voters {:?} {phases}{n}", topology.epoch().0, topology.voters().len())
 }

@@ -191,3 +191,13 @@ fn a_refilled_owner_that_was_told_nothing_brings_old_values_back() {
 fn a_new_owner_with_an_old_context_throws_away_what_it_is_sent() {
     is_found_from(249, Kind::Moving, Mutant::KeepsOldContexts, "no acknowledged write is lost");
 }
+
+#[test]
+fn a_resize_whose_owners_copy_nothing_loses_writes() {
+    is_found_in(Kind::Resizing, Mutant::CompletesTooEarly, "no acknowledged write is lost");
+}
+
+#[test]
+fn former_owners_that_never_shed_keep_what_is_not_theirs() {
+    is_found_in(Kind::Resizing, Mutant::NeverSheds, ownership::NAME);
+}

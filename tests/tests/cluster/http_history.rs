@@ -79,7 +79,7 @@ pub(crate) fn listed(answer: &Answer) -> Result<ListAnswer, Failure> {
         modified_us: 0,
     };
     let items = list["items"].as_array().unwrap().iter().map(item).collect();
-    Ok(ListAnswer { items, next: list["next"].as_str().map(String::from) })
+    Ok(ListAnswer { items, next: list["next"].as_str().map(String::from), ..ListAnswer::default() })
 }
 
 /// Translates versions from the JSON of answers and of `/v1/local`. The content type is the label of the write.

@@ -58,6 +58,26 @@ pub(crate) enum ChangeCommand<O: Args> {
     },
 }
 
+/// `rondo plan`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum PlanCommand {
+    /// Let a new node join
+    Join {
+        /// Name of the new node
+        name: String,
+        /// Its zone [default: that of the node that answers]
+        #[arg(long)]
+        zone: Option<String>,
+        /// Its weight
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+        weight: u32,
+        #[command(flatten)]
+        target: Target,
+    },
+    #[command(flatten)]
+    Change(ChangeCommand<Target>),
+}
+
 /// Options of a command that changes the members.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ChangeOptions {

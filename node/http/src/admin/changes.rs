@@ -153,11 +153,7 @@ impl ChangeBody for Weight {
 
     fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
         let member = members.named("node", &self.node)?;
-        if !(1..=Member::WEIGHT_MAX).contains(&self.weight) {
-            let allowed = format!("1 to {}", Member::WEIGHT_MAX);
-            return Err(Problem::parameter("weight", &self.weight.to_string(), allowed));
-        }
-        Ok((member, Change::Weight(member.id, self.weight)))
+        Ok((member, Change::Weight(member.id, checked_weight(self.weight)?)))
     }
 }
 
@@ -175,11 +171,38 @@ impl ChangeBody for Zone {
 
     fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
         let member = members.named("node", &self.node)?;
-        if !is_name(&self.zone) {
-            return Err(Problem::parameter("zone", &self.zone, "1 to 64 bytes of A-Z a-z 0-9 . _ -"));
-        }
-        Ok((member, Change::Zone(member.id, self.zone.clone())))
+        Ok((member, Change::Zone(member.id, checked_name("zone", &self.zone)?)))
     }
+}
+
+/// A node that may join.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Join {
+    node: String,
+    zone: Option<String>,
+    weight: Option<u32>,
+}
+
+impl Join {
+    pub(super) const ALLOWED: &'static str = r#"{"node":"n4"}, or {"node":"n4","zone":"b","weight":2}"#;
+
+    /// The member that it would be. Its id is made up.
+    pub(super) fn member(&self, members: &Members<'_>) -> Result<TopologyMember, Problem> {
+        let zone = self.zone.as_ref().map_or_else(|| Ok(members.this()?.zone.clone()), |z| checked_name("zone", z))?;
+        let (name, weight) = (checked_name("node", &self.node)?, checked_weight(self.weight.unwrap_or(1))?);
+        Ok(TopologyMember { id: NodeId(u128::MAX), name, zone, weight, role: Role::Normal })
+    }
+}
+
+fn checked_weight(weight: u32) -> Result<u32, Problem> {
+    let refused = || Problem::parameter("weight", &weight.to_string(), format!("1 to {}", Member::WEIGHT_MAX));
+    Some(weight).filter(|weight| (1..=Member::WEIGHT_MAX).contains(weight)).ok_or_else(refused)
+}
+
+fn checked_name(field: &str, name: &str) -> Result<String, Problem> {
+    let refused = || Problem::parameter(field, name, "1 to 64 bytes of A-Z a-z 0-9 . _ -");
+    is_name(name).then(|| name.to_owned()).ok_or_else(refused)
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ impl PlannedChange {
         let bytes = |some: usize| (plan.bytes as f64 * some as f64 / partitions.max(1) as f64) as u64;
         let member = |node: &NodePlan| PlannedMember {
             id: node.node.to_string(),
-            name: name_of(node.node, topology),
+            name: if node.node == about.id { about.name.clone() } else { name_of(node.node, topology) },
             receives: node.receives,
             gives: node.gives,
             owns: node.owns,

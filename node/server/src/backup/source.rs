@@ -1,7 +1,7 @@
 //! The owner that a partition is copied from. It first fetches what the other owners have, and the hints that are kept
 //! for them. Then any write that a majority has acknowledged before is among its rows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,7 +66,7 @@ impl Backups {
     /// Whether this node owns the rows of every bucket in the partition, and its reads count.
     fn is_whole(&self, partition: PartitionId) -> Result<bool, BackupError> {
         let view = self.view()?;
-        let owners = view.placement_of(partition, self.n_min()).read_set();
+        let owners = view.placement_of(partition, self.parts.buckets.n_min()).read_set();
         let is_trusted = self.parts.store.untrusted().binary_search(&partition).is_err();
         Ok(is_trusted && owners.contains(&view.this()))
     }
@@ -89,10 +89,7 @@ impl Backups {
                 complete.push(owner);
             }
         }
-        let set = self.parts.buckets.all();
-        let defaults = self.parts.buckets.defaults();
-        let in_use: BTreeSet<_> = set.iter().map(|(_, bucket)| bucket.n).chain([defaults.n]).collect();
-        let lacking = in_use.into_iter().find(|&n| {
+        let lacking = self.parts.buckets.in_force().into_iter().find(|&n| {
             let owners = view.placement_of(partition, n).read_set();
             owners.iter().filter(|owner| complete.contains(owner)).count() < needed(owners.len())
         });

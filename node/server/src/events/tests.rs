@@ -186,3 +186,16 @@ fn a_recovery_is_found() {
     let recovered = start.recover(&survivors, 7).unwrap().topology;
     assert_eq!(changes(&start, &recovered), ["recovered  recovery 1 of the cluster", "removed n4"]);
 }
+
+#[test]
+fn older_events_of_another_member_come_first_in_the_file() {
+    let directory = directory("");
+    let log = EventLog::open(directory.path(), "n4");
+    log.note_own(EventKind::Joined, "");
+    log.note(EventKind::Down, "n2", "", "");
+    wait_for_file(&directory, &log.newest(None, 9));
+    let own = log.newest(None, 1).remove(0);
+    let joined = Event { kind: EventKind::Joined, subject: "n4".into(), ..event(2) };
+    log.add_older(vec![joined.clone(), event(1)]);
+    wait_for_file(&directory, &[own, joined, event(1)]);
+}

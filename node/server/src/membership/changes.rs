@@ -14,7 +14,7 @@ use rondo_storage::store::WallClock;
 use super::task::Task;
 use crate::ChangeError;
 use crate::admin::check_liveness;
-use crate::events::{EventKind, EventLog, changes_between};
+use crate::events::{EventKind, EventLog, changes_between, resizes_between};
 use crate::time::SystemClock;
 
 /// Interval at which a node checks whether it has something to report or to propose.
@@ -105,7 +105,7 @@ impl Task {
         chain.fit_table(self.buckets.n_max(), now);
         let installed = chain.installation.installed;
         let (mut report, late) = chain.reports.report(&topology, installed, complete, now);
-        report.abstains = !chain.decisions.votes();
+        (report.abstains, report.shed) = (!chain.decisions.votes(), self.transfers.shed());
         for requested in late {
             note_dropped(&self.history, &topology, &requested);
         }
@@ -116,6 +116,9 @@ impl Task {
                 chain.reports.take(self.this.id, report, now);
             }
             facts = chain.reports.facts(chain.decisions.known(), facts.down, now);
+            if chain.knows_buckets(now) {
+                facts.factors = self.buckets.wanted(chain.decisions.known(), self.properties.newest());
+            }
         } else if let Some(driver) = driver
             && chain.reports_to_driver
             && (topology.is_changing() || !report.requested.is_empty() || report.abstains)
@@ -144,6 +147,10 @@ impl Task {
         for (kind, subject, detail) in changes_between(before, topology) {
             tracing::info!(%kind, subject, detail, by, "the members have changed");
             self.history.note(kind, &subject, &detail, by);
+        }
+        for (kind, detail) in resizes_between(before, topology) {
+            tracing::info!(%kind, detail, "the N of a bucket changes");
+            self.history.note(kind, "", &detail, "");
         }
         match (self.serving && before.next().is_some(), topology.next().is_some()) {
             (false, true) => tracing::info!("partitions begin to move"),

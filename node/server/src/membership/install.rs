@@ -56,9 +56,9 @@ impl Task {
     }
 
     fn prepare(&self, topology: Arc<Topology>) {
-        let (transfers, events) = (self.transfers.clone(), self.events.clone());
+        let (transfers, events, n_min) = (self.transfers.clone(), self.events.clone(), self.buckets.n_min());
         tokio::spawn(async move {
-            transfers.prepare(&topology).await;
+            transfers.prepare(&topology, n_min).await;
             // Sending fails only when the process ends.
             let _ = events.send(MembershipEvent::Written(Box::new(move |task| task.on_prepared(topology))));
         });
@@ -87,6 +87,7 @@ impl Task {
     /// take requests.
     fn put_topology_in_force(&mut self, topology: Arc<Topology>) {
         let Some(chain) = &mut self.chain else { return };
+        self.buckets.follow_topology(&topology, &self.store);
         let before = std::mem::replace(&mut chain.in_force, topology);
         self.announce_topology();
         self.note_changes(&before);

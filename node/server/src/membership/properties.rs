@@ -7,12 +7,12 @@ use rondo_coordinator::Bucket;
 use rondo_gossip::registry::RegistryError;
 use rondo_gossip::{Entry, Registry};
 use rondo_storage::store::{DirectoryError, WallClock};
-use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
 use super::task::Task;
 use crate::access::{self, TokenChange};
-use crate::service::BucketError;
+use crate::buckets::entry_value;
+use crate::service::{BucketChange, BucketError};
 use crate::time::SystemClock;
 
 /// Maximum number of buckets that have or had properties. The rest of the registry is for access tokens.
@@ -69,8 +69,8 @@ impl Properties {
 
 impl Task {
     /// Changes fields of a bucket, or resets it. The client is answered when the change is durable and in force here.
-    pub(super) fn set_bucket(&mut self, name: String, fields: Option<&Map<String, Value>>, reply: BucketReply) {
-        match self.apply(&name, fields) {
+    pub(super) fn set_bucket(&mut self, name: String, change: &BucketChange, reply: BucketReply) {
+        match self.apply(&name, change) {
             Ok(bucket) => self.write_entries(vec![name], move |written| drop(reply.send(written.map(|()| bucket)))),
             Err(error) => drop(reply.send(Err(error))),
         }
@@ -114,28 +114,21 @@ impl Task {
 
     /// Applies the fields to the newest properties of the bucket, even if those are not in force yet. So two clients
     /// that change different fields both succeed.
-    fn apply(&mut self, name: &str, fields: Option<&Map<String, Value>>) -> Result<Bucket, BucketError> {
+    fn apply(&mut self, name: &str, change: &BucketChange) -> Result<Bucket, BucketError> {
         let defaults = self.buckets.defaults();
         let current = self.properties.newest.get(name).and_then(|entry| self.buckets.read(entry));
-        let (bucket, value) = match fields {
+        let current = current.as_ref().unwrap_or(&defaults);
+        let mut bucket = match &change.fields {
+            Some(fields) => current.changed(fields).map_err(BucketError::Refused)?,
             // The N of a linearizable bucket is remembered.
-            None if current.as_ref().is_some_and(|bucket| bucket.is_linearizable() || bucket.register_n.is_some()) => {
-                let fields = serde_json::json!({"mode":"eventual"}).as_object().cloned().unwrap_or_default();
-                let kept = current.unwrap_or_default().changed(&fields).map_err(BucketError::Refused)?.register_n;
-                let bucket = Bucket { register_n: kept, ..Bucket::clone(&defaults) };
-                let value =
-                    serde_json::to_string(&bucket).expect("invariant: bucket properties can be encoded as JSON");
-                (bucket, Some(value))
-            }
-            None => (Bucket::clone(&defaults), None),
-            Some(fields) => {
-                let bucket = current.as_ref().unwrap_or(&defaults).changed(fields);
-                let bucket = bucket.map_err(BucketError::Refused)?;
-                let value =
-                    serde_json::to_string(&bucket).expect("invariant: bucket properties can be encoded as JSON");
-                (bucket, Some(value))
+            None => {
+                let register_n = current.register_n.or(current.is_linearizable().then_some(current.n));
+                Bucket { register_n, ..Bucket::clone(&defaults) }
             }
         };
+        let needs_resize = bucket.n != current.n && !change.is_empty;
+        bucket.resized_from = current.resized_from.or(needs_resize.then_some(current.n));
+        let value = (change.fields.is_some() || bucket != *defaults).then(|| entry_value(&bucket));
         self.set_entry(name, value).map(|()| bucket)
     }
 

@@ -95,7 +95,7 @@ impl Task {
         match event {
             MembershipEvent::Message { from, message, reply } => self.answer(from, message, reply),
             MembershipEvent::Reply { from, request, message } => self.on_reply(from, &request, message),
-            MembershipEvent::SetBucket { name, fields, reply } => self.set_bucket(name, fields.as_ref(), reply),
+            MembershipEvent::SetBucket { name, change, reply } => self.set_bucket(name, &change, reply),
             MembershipEvent::ChangeToken { change, reply } => self.change_token(change, reply),
             MembershipEvent::Written(then) => then(self),
             MembershipEvent::DistrustDisk(done) => self.distrust_disk(done),
@@ -293,6 +293,7 @@ impl Task {
         let known: Vec<_> = known.into_values().collect();
         self.network.addresses(&known);
         self.buckets.follow(founding.layout.n());
+        self.buckets.follow_topology(&chain.in_force, &self.store);
         self.chain = Some(chain);
         self.founding = Some(Arc::new(founding.clone()));
         let registry = self.properties.newest().clone();

@@ -41,6 +41,9 @@ const REACHED_MAX: Duration = Duration::from_secs(10);
 /// The table becomes narrower only after this time. Until then, this node may learn of a bucket that needs its width.
 const NARROW_AFTER: Duration = Duration::from_secs(60);
 
+/// A node resizes no bucket before it has served for this time. It may have missed changes of their properties.
+const RESIZE_AFTER: Duration = Duration::from_secs(3);
+
 /// Answers the operator who recovers the cluster.
 pub(super) type RecoveryReply = oneshot::Sender<Result<Recovery, RecoverRefused>>;
 
@@ -128,6 +131,11 @@ impl TopologyChain {
         }
         let others = self.in_force.members().len().saturating_sub(1);
         self.able_since.is_some_and(|able| now >= able + ASK_MAX || self.informants.len() >= others.div_ceil(2))
+    }
+
+    /// Whether gossip has had the time to tell this node the present properties of the buckets.
+    pub(super) fn knows_buckets(&self, now: Duration) -> bool {
+        self.able_since.is_some_and(|able| now >= able + RESIZE_AFTER)
     }
 
     /// Begins to report once the others reach this node.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rondo_coordinator::register::{RegisterMessage, RegisterReply};
-use rondo_coordinator::{Now, ReplicaReply, ReplicaValue, ReplyTo, Trace, Want};
+use rondo_coordinator::{MovedOwners, Now, ReplicaReply, ReplicaValue, ReplyTo, Trace, Want};
 use rondo_ring::{Epoch, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Candidacy, StoreError, Stored};
@@ -99,8 +99,9 @@ impl Driver {
         token: Token,
         planned: Epoch,
     ) -> ReplicaReply {
-        match (self.moved_owners(&result, token, planned), result) {
-            (Some(owners), _) => ReplicaReply::Moved(owners),
+        // The N of a linearizable bucket never changes.
+        match (self.view_if_moved(&result), result) {
+            (Some(view), _) => ReplicaReply::Moved(Box::new(MovedOwners::new(&view, token, planned))),
             (None, Ok(reply)) => reply,
             (None, Err(error)) => RegisterReply::refused(&error),
         }

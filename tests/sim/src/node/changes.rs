@@ -8,9 +8,10 @@ use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::{Report, RequestedChange};
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::topology::{Change, Copied, Facts, Role};
-use rondo_ring::{Liveness, NodeId, PartitionId, Phase, Topology};
+use rondo_ring::{Liveness, NodeId, PartitionId, Phase, Replication, Topology};
 
 use crate::mutant::Mutant;
+use crate::setup::BUCKET;
 use crate::world::World;
 
 /// Interval at which a node checks whether it has something to report or to propose (`STEP`).
@@ -94,7 +95,8 @@ impl World {
         let is_reached = self.out_of_reach(node).iter().all(|id| down.contains(id));
         let process = self.nodes[node].running();
         let reported = members().filter(|&id| process.store.has_reported_all(id)).collect();
-        let starts = process.store.starts();
+        let (starts, shed) = (process.store.starts(), process.transfers.machine.shed());
+        let (before, wanted) = (self.setup.replication(), self.setup.members.wanted_n(self.now));
         let replication = self.setup.replication_max();
         let Some(chain) = self.chain(node) else { return };
         chain.next_step = now + STEP;
@@ -106,7 +108,7 @@ impl World {
         }
         let installed = chain.installation.installed;
         let (mut report, late) = chain.reports.report(&topology, installed, complete, now);
-        report.abstains = !chain.decisions.votes();
+        (report.abstains, report.shed) = (!chain.decisions.votes(), shed);
         let driver = chain.decisions.driver(&down);
         let mut facts = Facts { down, ..Facts::default() };
         if driver == Some(this) {
@@ -114,6 +116,7 @@ impl World {
                 chain.reports.take(this, report, now);
             }
             facts = chain.reports.facts(chain.decisions.known(), facts.down, now);
+            facts.factors.extend(wanted.map(|after| (BUCKET.into(), Replication { before, after })));
         } else if let Some(driver) = driver
             && chain.reports_to_driver
             && (topology.is_changing() || !report.requested.is_empty() || report.abstains)

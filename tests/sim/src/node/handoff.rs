@@ -71,7 +71,11 @@ impl World {
         let view = process.view.clone()?;
         let page = process.store.hint_page(target, after, PAGE_ROWS_MAX, PAGE_BYTES_MAX).ok()?;
         let addressed = |hint: Hint| {
-            let to = receiver(&view, target, &view.lasting_owners(hint.key.token(), replication))?;
+            let to = receiver(
+                &view,
+                target,
+                &view.lasting_owners(hint.key.token(), view.replication(hint.key.bucket(), replication)),
+            )?;
             let (row, planned) = (hint.key.row().clone(), view.topology().epoch());
             Some(AddressedHint { row, object: hint.object, digest: hint.digest, to, planned })
         };

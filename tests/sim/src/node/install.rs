@@ -61,7 +61,7 @@ impl World {
         let process = self.nodes[node].running();
         let Some(chain) = &mut process.membership.chain else { return };
         let Some(topology) = chain.installation.preparing.take() else { return };
-        if !process.transfers.machine.may_install(&topology) {
+        if !process.transfers.machine.may_install(&topology, self.setup.replication()) {
             chain.installation.preparing = Some(topology);
             return self.wake_transfers(node);
         }
@@ -82,6 +82,11 @@ impl World {
     }
 
     fn put_topology_in_force(&mut self, node: usize, topology: Arc<Topology>) {
+        if self.setup.n < self.setup.n_max || !self.setup.members.resizes.is_empty() {
+            let n = topology.filled_factors().next().map_or(self.setup.n, |(_, n)| n.get());
+            // A disk that fails is told again with the next topology.
+            let _ = self.nodes[node].running().store.follow_replication(&[(String::new(), n)].into());
+        }
         let Some(chain) = self.chain(node) else { return };
         let before = std::mem::replace(&mut chain.in_force, topology);
         self.announce_topology(node);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_coordinator::{ListQuery, MovedOwners, Refusal, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
-use rondo_ring::{Epoch, Token, View};
+use rondo_ring::{Epoch, Token};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{IoMode, StoreError, Stored};
@@ -68,7 +68,7 @@ impl World {
                 self.reply(node, from, (call, life), Body::Replied(Box::new(refused)));
             }
             // The hint was read when this node was an owner. The sender reads it again, and chooses another receiver.
-            ReplicaRequest::Deliver { key, .. } if !may_hold(&view, &key) => {
+            ReplicaRequest::Deliver { key, .. } if !view.may_hold(key.bucket(), key.token()) => {
                 let refused = ReplicaReply::Refused(Refusal::NotOwner);
                 self.reply(node, from, (call, life), Body::Replied(Box::new(refused)));
             }
@@ -159,7 +159,7 @@ impl World {
     fn moved(&mut self, node: usize, key: &Key, planned: Epoch) -> ReplicaReply {
         self.history.count("operations refused as moved");
         let view = self.nodes[node].running().view.clone().filter(|_| self.mutant != Mutant::RefusesMoved);
-        let owners = view.map(|view| Box::new(MovedOwners::new(&view, key.token(), planned)));
+        let owners = view.map(|view| Box::new(MovedOwners::of_key(&view, key, planned)));
         owners.map_or(ReplicaReply::Refused(Refusal::Storage), ReplicaReply::Moved)
     }
 
@@ -199,9 +199,4 @@ impl World {
         }
         Ok(page)
     }
-}
-
-/// Whether the node of this view is an owner of the key, before or after a move.
-fn may_hold(view: &View, key: &Key) -> bool {
-    view.placement(key.token(), view.topology().n()).takes_writes(view.this())
 }

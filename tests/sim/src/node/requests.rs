@@ -285,7 +285,7 @@ impl World {
         event: impl FnOnce(Result<T, StoreError>) -> Told,
     ) -> Told {
         match (&result, &self.nodes[node].running().view) {
-            (Err(StoreError::Moved), Some(view)) => Told::Moved(Box::new(MovedOwners::new(view, key.token(), planned))),
+            (Err(StoreError::Moved), Some(view)) => Told::Moved(Box::new(MovedOwners::of_key(view, key, planned))),
             _ => event(result),
         }
     }
@@ -326,7 +326,7 @@ impl World {
         let (ReplicaRequest::Merge { key, .. }, Some(view)) = (request, &self.nodes[node].running().view) else {
             return false;
         };
-        let placement = view.placement(key.token(), replication);
+        let placement = view.placement(key.token(), view.replication(key.bucket(), replication));
         placement.takes_writes(to) && !placement.read_set().contains(&to)
     }
 }

@@ -2,15 +2,17 @@
 //! `node/server/src/transfers.rs` does.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::transfer::{Action, Event, Exchange, Step};
 use rondo_antientropy::{Answer, Question, Transfers};
 use rondo_coordinator::Now;
+use rondo_ring::topology::ForeignBuckets;
 use rondo_ring::{Epoch, NodeId, PartitionId};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{PartitionRemoval, Rebuild, StableContext, Store};
+use rondo_storage::store::{BucketFilter, PartitionRemoval, Rebuild, StableContext, Store};
 use rondo_storage::versions::Dot;
 
 use super::calls::Caller;
@@ -34,7 +36,8 @@ pub struct RunningTransfers {
     next_check: Now,
     /// Running exchanges, by number.
     exchanges: BTreeMap<u64, Moving>,
-    removals: BTreeMap<PartitionId, PartitionRemoval>,
+    /// Running removals, each with its buckets.
+    removals: BTreeMap<PartitionId, (PartitionRemoval, Option<BucketFilter>)>,
 }
 
 /// An exchange that waits for an answer, and for rows that are merged at the same time.
@@ -78,7 +81,8 @@ impl World {
         }
         while let Some(step) = self.nodes[node].running().transfers.machine.next(now) {
             match step {
-                Step::Remove(partition) => self.begin_removal(node, partition),
+                Step::Remove(partition) => self.begin_removal(node, partition, None),
+                Step::Shed(partition, buckets) => self.begin_removal(node, partition, Some(buckets)),
                 Step::Run(exchange) => {
                     let number = self.serial();
                     let moving = Moving { exchange, answer: None, merged: None };
@@ -92,20 +96,23 @@ impl World {
         }
     }
 
-    fn begin_removal(&mut self, node: usize, partition: PartitionId) {
+    fn begin_removal(&mut self, node: usize, partition: PartitionId, buckets: Option<ForeignBuckets>) {
+        let first = self.setup.replication();
+        let buckets =
+            buckets.map(|foreign| -> BucketFilter { Arc::new(move |bucket| foreign.contains(bucket, first)) });
         let process = self.nodes[node].running();
-        if self.mutant == Mutant::NeverRemoves {
+        if self.mutant == if buckets.is_some() { Mutant::NeverSheds } else { Mutant::NeverRemoves } {
             process.transfers.machine.on_removed(partition);
             return self.wake_transfers(node);
         }
-        let removal = process.store.remove_partition(partition);
-        process.transfers.removals.insert(partition, removal);
+        let removal = process.store.remove_rows(partition, buckets.clone());
+        process.transfers.removals.insert(partition, (removal, buckets));
         self.advance_removal(node, partition);
     }
 
     pub(crate) fn advance_removal(&mut self, node: usize, partition: PartitionId) {
         let process = self.nodes[node].running();
-        let Some(removal) = process.transfers.removals.get_mut(&partition) else { return };
+        let Some((removal, buckets)) = process.transfers.removals.get_mut(&partition) else { return };
         let pause = loop {
             match removal.advance() {
                 Ok(Rebuild::Advanced) => {}
@@ -124,7 +131,7 @@ impl World {
                     return self.wake_transfers(node);
                 }
                 Err(_) => {
-                    *removal = process.store.remove_partition(partition);
+                    *removal = process.store.remove_rows(partition, buckets.clone());
                     break RETRY_PAUSE;
                 }
             }
@@ -176,7 +183,8 @@ impl World {
             self.call(node, peer, body, Caller::Transfer(number), now + CALL_LIMIT);
         }
         if !rows.is_empty() {
-            rows.iter().for_each(|_| self.history.count("rows copied"));
+            self.history.add("rows copied", rows.len());
+            self.history.add("bytes copied", rows.iter().map(|(row, envelope)| row.len() + envelope.len()).sum());
             self.merge_rows(node, rows, Sender::Source, Durability::Interval, Then::Transfer(number));
         }
     }

@@ -1,0 +1,149 @@
+//! A resize gives buckets with data another N. It is a move of every partition, with the same four phases: O are the
+//! first owners by the old N, and O′ those by the new one (docs/decisions/0048-changing-the-n-of-a-bucket.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Facts, Phase, Role, Topology};
+use crate::ids::{Epoch, PartitionId, ReplicationFactor};
+
+/// The N of a bucket before and after a resize. Mostly both are the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Replication {
+    /// The number of owners in O.
+    pub before: ReplicationFactor,
+    /// The number of owners in O′.
+    pub after: ReplicationFactor,
+}
+
+impl From<ReplicationFactor> for Replication {
+    fn from(n: ReplicationFactor) -> Self {
+        Self { before: n, after: n }
+    }
+}
+
+impl Replication {
+    /// Whether the two differ.
+    pub fn changes(self) -> bool {
+        self.before != self.after
+    }
+
+    /// The N of the owners that reads ask in this phase, and the N of the others.
+    pub fn in_phase(self, phase: Phase) -> (ReplicationFactor, ReplicationFactor) {
+        if phase < Phase::Filled { (self.before, self.after) } else { (self.after, self.before) }
+    }
+}
+
+/// The buckets whose N the voters decide. One resize is under way at a time, for any number of buckets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Resizes {
+    /// Every bucket that was ever resized.
+    pub(super) buckets: BTreeMap<String, Replication>,
+    /// The topology from which the last resize began. It names that resize.
+    pub(super) since: Epoch,
+    /// The partitions that do not have the new N for good yet.
+    pub(super) pending: BTreeSet<PartitionId>,
+}
+
+impl Topology {
+    /// The N of a bucket. `first` is the N with which it began. It holds until the bucket is resized.
+    pub fn replication(&self, bucket: &str, first: ReplicationFactor) -> Replication {
+        self.resized(bucket).unwrap_or(first.into())
+    }
+
+    /// The N of a bucket that was ever resized.
+    pub fn resized(&self, bucket: &str) -> Option<Replication> {
+        self.resizes.buckets.get(bucket).copied()
+    }
+
+    /// All buckets that were ever resized, by name.
+    pub fn resized_buckets(&self) -> impl Iterator<Item = (&str, Replication)> {
+        self.resizes.buckets.iter().map(|(name, replication)| (name.as_str(), *replication))
+    }
+
+    /// For each of these buckets, the N of the owners that have all its writes: the old one until every partition has moved.
+    pub fn filled_factors(&self) -> impl Iterator<Item = (&str, ReplicationFactor)> {
+        let has_moved = self.resizes.pending.is_empty();
+        self.resized_buckets().map(move |(name, n)| (name, if has_moved { n.after } else { n.before }))
+    }
+
+    /// Whether a resize is under way.
+    pub fn is_resizing(&self) -> bool {
+        self.resized_buckets().any(|(_, replication)| replication.changes())
+    }
+
+    /// Whether the partition has yet to get the new N of the resize.
+    pub fn is_resize_pending(&self, partition: PartitionId) -> bool {
+        self.resizes.pending.contains(&partition)
+    }
+
+    /// The name of the resize, once all partitions have moved and former owners remove their rows.
+    pub fn shedding(&self) -> Option<Epoch> {
+        (self.resizes.pending.is_empty() && self.is_resizing()).then_some(self.resizes.since)
+    }
+
+    /// Every N that a bucket can have in this partition, and every way in which one is resized there.
+    pub(super) fn factors_of(&self, partition: PartitionId) -> impl Iterator<Item = Replication> + use<> {
+        let resized = self.resizes.buckets.values().take_while(|_| self.is_resize_pending(partition));
+        let resized: BTreeSet<Replication> = resized.copied().filter(|n| n.changes()).collect();
+        ReplicationFactor::all().map(Replication::from).chain(resized)
+    }
+
+    /// The number of members that must remain if one is given up. A resize cannot end while an owner is dead, so the N that
+    /// it gives up does not count.
+    pub(super) fn n_after_resize(&self) -> ReplicationFactor {
+        let widest = self.resized_buckets().filter(|(_, n)| n.before.max(n.after) == self.n);
+        widest.map(|(_, n)| n.after).max().unwrap_or(self.n)
+    }
+
+    /// Whether a resize can begin. It waits for other moves, whose receivers do not copy from all the sources that it needs.
+    pub(super) fn is_resize_due(&self, facts: &Facts) -> bool {
+        self.next.is_none() && !self.is_resizing() && self.wanted_resizes(facts).next().is_some()
+    }
+
+    fn wanted_resizes<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = (String, Replication)> + 'a {
+        facts.factors.iter().filter_map(|(name, wanted)| {
+            let before = self.replication(name, wanted.before).after;
+            (before != wanted.after).then(|| (name.clone(), Replication { before, ..*wanted }))
+        })
+    }
+
+    /// Begins to resize all buckets that are to have another N. The table gets wider in the same move.
+    pub(super) fn begin_resize(&mut self, facts: &Facts) {
+        let wanted: Vec<_> = self.wanted_resizes(facts).collect();
+        self.resizes.buckets.extend(wanted);
+        (self.resizes.since, self.resizes.pending) = (self.epoch, self.partitions().collect());
+        self.n = self.table_n(self.n);
+        self.plan_moves();
+    }
+
+    /// Takes a resize back if one of its buckets is to have another N by now, and no read has asked new owners yet.
+    pub(super) fn withdraw_resize(&mut self, facts: &Facts) {
+        let is_outdated = |(name, n): (&str, Replication)| {
+            n.changes() && facts.factors.get(name).is_some_and(|wanted| wanted.after != n.after)
+        };
+        let is_early = |partition| self.is_resize_pending(partition) && self.phase(partition) < Phase::Filled;
+        if self.resized_buckets().any(is_outdated) && self.partitions().all(is_early) {
+            self.resizes.buckets.values_mut().for_each(|n| n.after = n.before);
+            self.resizes.pending.clear();
+            self.phases.fill(Phase::Old);
+            self.plan_moves();
+        }
+    }
+
+    /// The N of a table that has at least this N, and room for the resized buckets.
+    pub(super) fn table_n(&self, n: ReplicationFactor) -> ReplicationFactor {
+        self.resized_buckets().flat_map(|(_, n)| [n.before, n.after]).fold(n, ReplicationFactor::max)
+    }
+
+    /// Ends the resize once no former owner has rows left.
+    pub(super) fn end_resize(&mut self, facts: &Facts) {
+        let Some(resize) = self.shedding() else { return };
+        let is_lowered = self.resized_buckets().any(|(_, n)| n.after < n.before);
+        let mut members = self.members.iter().filter(|member| member.role != Role::Lost);
+        if !is_lowered || members.all(|member| facts.shed.get(&member.id) == Some(&resize)) {
+            self.resizes.buckets.values_mut().for_each(|n| n.before = n.after);
+        }
+    }
+}
