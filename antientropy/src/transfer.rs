@@ -127,7 +127,7 @@ pub struct Transfers {
     preparation: Preparation,
     arrived: Arrived,
     shedding: Shedding,
-    /// The smallest N of any bucket when the last topology was prepared.
+    /// That `n_min` when the last topology was prepared.
     n_min: Option<ReplicationFactor>,
 }
 
@@ -153,7 +153,8 @@ impl Transfers {
     }
 
     /// Returns whether this node may install a topology, durably and in memory (A7). If not, [`next`](Self::next)
-    /// returns what it has to remove before, and the driver asks again after that. `n_min` is the smallest N of any bucket.
+    /// returns what it has to remove before, and the driver asks again after that. `n_min` is the smallest N of
+    /// the buckets that were never resized.
     pub fn may_install(&mut self, topology: &Topology, n_min: ReplicationFactor) -> bool {
         if self.preparation.epoch != Some(topology.epoch()) {
             self.prepare(topology, n_min);
@@ -264,15 +265,15 @@ impl Transfers {
         self.next_leftover()
             .or_else(|| self.next_copy())
             .or_else(|| self.next_leaving(now))
-            .or_else(|| self.next_shedding())
+            .or_else(|| self.next_shedding(now))
     }
 
     /// Sheds one partition at a time, and none while another topology is on its way: this node may own more in it.
-    fn next_shedding(&mut self) -> Option<Step> {
+    fn next_shedding(&mut self, now: Duration) -> Option<Step> {
         if !self.removing.is_empty() || self.preparation.epoch.is_some() {
             return None;
         }
-        let (partition, buckets) = self.shedding.next()?;
+        let (partition, buckets) = self.shedding.next(now)?;
         self.removing.insert(partition);
         Some(Step::Shed(partition, buckets))
     }

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use moves::{Cluster, Fault, id, index, member, partitions};
 use rondo_antientropy::answer::{Reply, reply_installed};
 use rondo_antientropy::transfer::{Obstacle, Step};
-use rondo_antientropy::{Answer, PairState, Question, Span};
-use rondo_ring::topology::Change;
-use rondo_ring::{PartitionId, Phase, Random, ReplicationFactor};
+use rondo_antientropy::{Answer, PairState, Question, Span, Transfers};
+use rondo_ring::topology::{Change, Facts};
+use rondo_ring::{Epoch, PartitionCount, PartitionId, Phase, Random, Replication, ReplicationFactor, Topology};
 use rondo_storage::Key;
 use world::key;
 
@@ -432,4 +432,24 @@ fn strangers_get_nothing() {
     assert!(is_refused(Question::Rows { spans: vec![span], after: None, since }), "the other node is no receiver");
     let foreign = (0..).map(key).find(|key| !cluster.owners(key.row()).contains(&0)).unwrap();
     assert!(is_refused(Question::Keep(vec![(foreign.row().clone(), Bytes::new())])), "the row does not belong here");
+}
+
+/// Rows from an earlier time have missed deletes.
+#[test]
+fn an_owner_sheds_a_bucket_before_it_receives_it() {
+    let [one, three] = [1, 3].map(|n| ReplicationFactor::new(n).unwrap());
+    let founded = Topology::found((0..3).map(member).collect(), PartitionCount::new(8).unwrap(), three).unwrap();
+    let factors = [("b".into(), Replication { before: one, after: three })].into();
+    let installed = (0..3).map(|at| (id(at), founded.epoch())).collect();
+    let filling = founded.advance(&Facts { factors, installed, ..Facts::default() }).unwrap();
+
+    let (mut transfers, mut shed) = (Transfers::new(id(0), Epoch(1)), Vec::new());
+    while !transfers.may_install(&filling, three) {
+        let Some(Step::Shed(partition, buckets)) = transfers.next(Duration::ZERO) else { panic!("nothing is shed") };
+        assert!(buckets.contains("b", one) && !buckets.contains("other", three));
+        transfers.on_removed(partition);
+        shed.push(partition);
+    }
+    let is_later = |partition: &PartitionId| founded.place_of(*partition, id(0)) != Some(0);
+    assert_eq!(shed, (0..8).map(PartitionId).filter(is_later).collect::<Vec<_>>());
 }

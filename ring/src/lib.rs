@@ -52,7 +52,7 @@
 //! - **T6** Moves end if the nodes that they need are up. Then there is one layout, with R1 to R8, and every member is
 //!   normal.
 //! - **T7** The next topology depends only on the present one and the facts.
-//! - **T8** A change that leaves fewer than N members with data is refused.
+//! - **T8** A change that leaves fewer than N members with data is refused. Only a dead member may go while a resize lowers N.
 //! - **T9** A resize changes the N of a bucket through the same phases. Every new owner copies from every old one. The
 //!   next resize begins after the former owners have removed their rows. A resize can be taken back until a partition is
 //!   `Filled`.

@@ -228,3 +228,15 @@ fn s5_a_listing_does_not_cover_partitions_that_moved() {
     assert_eq!((page(1).rows, page(1).untrusted.iter().collect::<Vec<_>>()), (vec![], vec![moved]));
     assert_eq!((page(2).rows.len(), page(2).untrusted.len()), (1, 0));
 }
+
+/// The same holds for a node that is in the table, but too late in the order for the key's bucket.
+#[test]
+fn s5_a_plan_can_be_too_new_for_one_bucket() {
+    let (store, acks) = (store_over(&Arc::default(), 1), WriteResults::default());
+    store.follow_places((0..8).map(|partition| (PartitionId(partition), Some(2))));
+    store.install(Epoch(4), fences(1)).unwrap();
+    for (n, epoch, is_accepted) in [(3, 5, true), (2, 5, false), (2, 4, true)] {
+        store.follow_replication(&[(String::new(), n)].into()).unwrap();
+        assert_eq!(planned(&store, epoch, &acks).is_ok(), is_accepted, "N = {n}, planned with {epoch}");
+    }
+}

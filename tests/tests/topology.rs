@@ -27,9 +27,11 @@ fn agreed(cluster: &Cluster, nodes: &[usize], epoch: u64) {
     }
 }
 
-/// Gives a bucket more owners than the table has. The voters then decide on a wider table.
+/// Creates a bucket with more owners than the table has. The voters then decide on a wider table. A linearizable bucket is never
+/// resized, so that is one decision even while a node is down.
 fn widen(node: &Node, n: u8) {
-    request("PUT", &node.url("/v1/buckets/wide")).body(json!({"n": n}).to_string()).send().expect(200);
+    let properties = json!({"mode": "linearizable", "n": n}).to_string();
+    request("PUT", &node.url(&format!("/v1/buckets/wide-{n}"))).body(properties).send().expect(200);
 }
 
 #[test]

@@ -5,12 +5,16 @@
 //! until it sheds the partition again, at the latest before it owns their bucket again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rondo_ring::topology::ForeignBuckets;
 use rondo_ring::{Epoch, NodeId, PartitionId, Phase, ReplicationFactor, Topology};
 use rondo_storage::store::Store;
 
 use super::{PartitionProgress, partitions};
+
+/// Rows that arrive for another bucket stay at least this long. This node may not know yet that the bucket has a larger N.
+const ARRIVED_STAY: Duration = Duration::from_secs(10);
 
 /// What is left to shed.
 #[derive(Debug, Default)]
@@ -19,6 +23,9 @@ pub(super) struct Shedding {
     resize: Option<Epoch>,
     /// The last place of this node among the owners of each partition.
     places: BTreeMap<PartitionId, Option<u8>>,
+    /// The partitions in which rows of other buckets have arrived: in the present period, and in the one before.
+    arrived: [BTreeSet<PartitionId>; 2],
+    period_ends: Duration,
     /// The partitions that may have rows of other buckets.
     due: BTreeSet<PartitionId>,
     /// Those of them that rest, with their buckets.
@@ -35,7 +42,8 @@ impl Shedding {
         for partition in partitions(topology) {
             let place = topology.place_of(partition, this);
             let has_fallen = self.places.insert(partition, place).flatten().is_some_and(|before| Some(before) < place);
-            if store.take_foreign_merge(partition) || has_fallen || is_new_resize {
+            self.arrived[0].extend(store.take_foreign_merge(partition).then_some(partition));
+            if has_fallen || is_new_resize {
                 self.due.insert(partition);
             }
             let rests = matches!(topology.placement(partition, topology.n()).phase, Phase::Old | Phase::New);
@@ -48,7 +56,12 @@ impl Shedding {
         }
     }
 
-    pub(super) fn next(&mut self) -> Option<(PartitionId, ForeignBuckets)> {
+    pub(super) fn next(&mut self, now: Duration) -> Option<(PartitionId, ForeignBuckets)> {
+        if now >= self.period_ends {
+            self.due.append(&mut self.arrived[1]);
+            self.arrived.swap(0, 1);
+            self.period_ends = now + ARRIVED_STAY;
+        }
         let (partition, buckets) = self.left.pop_first()?;
         self.due.remove(&partition);
         self.running = Some(partition);

@@ -9,7 +9,7 @@ use axum::response::Response;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, FieldError, ListAnswer, ListRequest, Outcome};
-use rondo_ring::Replication;
+use rondo_ring::{Replication, ReplicationFactor};
 use rondo_server::{BucketChange, BucketError, BucketUsage, Sender};
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -109,7 +109,8 @@ async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>
         require_empty(state, name, &before).await?;
         require_final_owners(state, name, &before, &after)?;
     }
-    let is_empty = changes_mode || (after.n != before.n && has_nothing_to_move(state, name, &before).await);
+    let is_empty =
+        after.n != before.n && (after.is_linearizable() || has_nothing_to_move(state, name, &before, after.n).await);
     let bucket = state.service().set_bucket(name, BucketChange { fields, is_empty }).await;
     let bucket = bucket.map_err(|error| failed(&error))?;
     if changes_mode {
@@ -146,9 +147,11 @@ fn require_final_owners(state: &HttpState, name: &str, before: &Bucket, after: &
     Ok(())
 }
 
-/// Whether no owner has a value of the bucket. Each must say so: it may have the only copy, or have missed a delete.
-async fn has_nothing_to_move(state: &HttpState, name: &str, properties: &Bucket) -> bool {
-    let page = first_key(state, name, properties, ConsistencyLevel::All).await;
+/// Whether no owner has a value of the bucket. Each must say so: it may have the only copy, or have missed a delete. A
+/// future owner is asked too, because it may have rows of an earlier time.
+async fn has_nothing_to_move(state: &HttpState, name: &str, properties: &Bucket, n: ReplicationFactor) -> bool {
+    let widest = Bucket { n: n.max(properties.n), ..properties.clone() };
+    let page = first_key(state, name, &widest, ConsistencyLevel::All).await;
     page.is_ok_and(|page| !page.has_met_values && page.next.is_none())
 }
 

@@ -134,11 +134,16 @@ impl Buckets {
 
     /// Every N that a bucket has, before or after a resize.
     pub(crate) fn in_force(&self) -> BTreeSet<ReplicationFactor> {
-        let (set, topology) = (self.set.load(), self.topology.load());
-        let resized = |name: &str| topology.as_ref().and_then(|topology| topology.resized(name));
-        let others = set.iter().filter(|(name, _)| resized(name).is_none()).map(|(_, bucket)| bucket.first_n());
+        let topology = self.topology.load();
         let resized = topology.iter().flat_map(|topology| topology.resized_buckets());
-        resized.flat_map(|(_, n)| [n.before, n.after]).chain(others).chain([self.defaults.load().n]).collect()
+        resized.flat_map(|(_, n)| [n.before, n.after]).chain(self.never_resized()).collect()
+    }
+
+    /// Every N of the buckets that were never resized. The default is among them.
+    pub(crate) fn never_resized(&self) -> BTreeSet<ReplicationFactor> {
+        let (set, topology) = (self.set.load(), self.topology.load());
+        let own = set.iter().filter(|(name, _)| topology.as_ref().is_none_or(|t| t.resized(name).is_none()));
+        own.map(|(_, bucket)| bucket.first_n()).chain([self.defaults.load().n]).collect()
     }
 
     /// The largest N in force.

@@ -164,15 +164,15 @@ impl Topology {
         if let Change::Join(new) | Change::Replace { by: new, .. } = change {
             admit(&mut members, new)?;
         }
-        self.check_count(&members)?;
+        self.check_count(&members, if matches!(change, Change::Remove(_)) { self.n_after_resize() } else { self.n })?;
         check_members(&members.iter().map(TopologyMember::in_layout).collect::<Vec<_>>())?;
         Ok(members)
     }
 
     /// Refuses a change that leaves fewer than N members with data. A cluster that is smaller than N can only grow.
-    fn check_count(&self, members: &[TopologyMember]) -> Result<(), ChangeRefused> {
+    fn check_count(&self, members: &[TopologyMember], n: ReplicationFactor) -> Result<(), ChangeRefused> {
         let normal = |members: &[TopologyMember]| members.iter().filter(|m| m.is_normal()).count();
-        let (remain, n) = (normal(members), self.n_after_resize().get());
+        let (remain, n) = (normal(members), n.get());
         let refused = remain < normal(&self.members) && remain < n.into();
         if refused { Err(ChangeRefused::TooFewMembers { remain, n }) } else { Ok(()) }
     }

@@ -95,6 +95,7 @@ fn a_resize_that_waits_for_a_dead_owner_can_be_taken_back() {
     let dead = |_, facts: &mut Facts| _ = facts.down.insert(node(2));
     let waiting = resize(cluster(3, 16), 1, dead).pop().unwrap();
     assert_eq!(waiting.resized("b"), Some(Replication { before: n(3), after: n(1) }));
+    assert!(waiting.check(&Change::Leave(node(1))).is_err(), "other buckets need three members");
     let withdrawn = resize(waiting, 3, dead).pop().unwrap();
     assert!(withdrawn.resized("b") == Some(n(3).into()) && !withdrawn.is_changing(), "{withdrawn:?}");
 }

@@ -56,7 +56,8 @@ impl Task {
     }
 
     fn prepare(&self, topology: Arc<Topology>) {
-        let (transfers, events, n_min) = (self.transfers.clone(), self.events.clone(), self.buckets.n_min());
+        let (transfers, events) = (self.transfers.clone(), self.events.clone());
+        let n_min = self.buckets.never_resized().pop_first().unwrap_or(topology.n());
         tokio::spawn(async move {
             transfers.prepare(&topology, n_min).await;
             // Sending fails only when the process ends.
