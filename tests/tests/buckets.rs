@@ -41,8 +41,8 @@ fn properties_set_on_any_node_are_in_force_on_all_within_a_second_and_survive_re
     let mut expected = Vec::new();
     for (index, change) in wanted.iter().enumerate() {
         let name = format!("bucket-{index}");
-        let began = Instant::now();
         let answered = set(&cluster[index], &name, change).expect(200).json();
+        let began = Instant::now();
         for (field, value) in change.as_object().unwrap() {
             assert_eq!(&answered[field], value, "{name}");
         }

@@ -144,13 +144,13 @@ fn a_condition_needs_no_owner_that_does_not_exist() {
 fn an_upload_that_makes_progress_is_not_cut_by_the_deadline() {
     let cluster = Cluster::start(3);
     let mut client = RawClient::connect(cluster[0].client_addr());
-    client.send("PUT /v1/kv/b/slow HTTP/1.1\r\nHost: x\r\nRondo-Timeout: 300ms\r\nContent-Length: 5\r\n\r\n");
+    client.send("PUT /v1/kv/b/slow HTTP/1.1\r\nHost: x\r\nRondo-Timeout: 2s\r\nContent-Length: 5\r\n\r\n");
     let began = Instant::now();
-    for place in ticks(5, Duration::from_millis(150)) {
+    for place in ticks(5, Duration::from_millis(600)) {
         client.send(&"slow!"[place..=place]);
     }
     assert_eq!(client.answer().unwrap().status, 204);
-    assert!(began.elapsed() > Duration::from_millis(300));
+    assert!(began.elapsed() > Duration::from_secs(2));
     assert_eq!(cluster[1].object("GET", "b", "slow").send().expect(200).text(), "slow!");
 }
 
@@ -291,7 +291,7 @@ fn a_browser_runs_no_script_of_a_value() {
 fn an_idempotency_key_names_one_write() {
     let cluster = Cluster::start(3);
     let put = |node: usize, value: &str| {
-        cluster[node].object("PUT", "b", "k").header("Idempotency-Key", "run-7").body(value).send()
+        cluster[node].object("PUT", "b", "k").w(3).header("Idempotency-Key", "run-7").body(value).send()
     };
     put(0, "first").expect(204);
     put(1, "first").expect(204);

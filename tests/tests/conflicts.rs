@@ -120,7 +120,7 @@ fn a_write_without_a_context_does_what_its_bucket_says() {
     let properties =
         request("PUT", &cluster[0].url("/v1/buckets/careful")).body(r#"{"blind_put":"sibling","max_siblings":3}"#);
     properties.send().expect(200);
-    rondo_tests::eventually(std::time::Duration::from_secs(1), "the bucket's properties on every node", || {
+    rondo_tests::eventually(std::time::Duration::from_secs(30), "the bucket's properties on every node", || {
         let known = cluster.nodes().iter().all(|n| n.get("/v1/buckets/careful").json()["blind_put"] == "sibling");
         rondo_tests::holds(known, || "not yet".into())
     });

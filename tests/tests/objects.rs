@@ -198,6 +198,7 @@ fn no_path_is_resolved() {
 fn headers_and_parameters_mean_the_same() {
     let cluster = cluster();
     let node = &cluster[0];
+    node.object("PUT", "choice", "k").w(3).body("v").send().expect(204);
     for w in ["1", "2", "3", "one", "quorum", "all", "local-quorum", "each-quorum"] {
         node.object("PUT", "choice", "k").w(w).body("v").send().expect(204);
         let url = node.url(&format!("/v1/kv/choice/k?w={w}&timeout=2s&quorum=strict"));

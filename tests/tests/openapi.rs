@@ -121,7 +121,8 @@ impl Document {
 
 #[test]
 fn every_path_takes_the_methods_that_are_described_and_says_so() {
-    let cluster = cluster();
+    // A cluster of its own, because an empty POST drains the node.
+    let cluster = Cluster::start(3);
     let document = Document::of(&cluster);
     for (path, item) in document.paths() {
         let target = path.replace("{bucket}", "methods").replace("{key}", "k").replace("{name}", "n");

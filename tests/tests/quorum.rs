@@ -221,7 +221,7 @@ fn known_in_advance(node: &Node) {
 
 /// Starts a cluster without hints, so that only read repair restores what a node misses.
 fn without_hints() -> Cluster {
-    Cluster::builder(3).env("RONDO_DISK__HINT_BYTES", 0).start()
+    Cluster::builder(3).env("RONDO_DISK__HINT_BYTES", 0).env("RONDO_ANTI_ENTROPY__CONFIRM_AFTER_MS", 60_000).start()
 }
 
 /// A read from all owners repairs each owner's disk.

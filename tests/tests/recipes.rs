@@ -365,6 +365,10 @@ fn a_cache_runs_a_command_once() {
     let recipes = Recipes::new();
     let command = "./cached.sh report sh -c 'echo run >> runs; date +%N'";
     let first = recipes.run(command);
+    // The recipe reads one owner.
+    for node in recipes.cluster.nodes() {
+        eventually(SOON, "the value", || holds(node.local("cache", "report")["found"] == true, || node.name().into()));
+    }
     assert_eq!((recipes.run(command), recipes.file("runs")), (first, "run\n".into()));
 
     let node = &recipes.cluster[0];

@@ -134,7 +134,7 @@ fn every_node_sees_every_write_in_order() {
 fn deletes_and_conflicts_are_told_apart_and_the_context_resolves_them() {
     let cluster = Cluster::start(3);
     let watcher = Watcher::start(&cluster[2], "b", None);
-    put(&cluster[0], "k", "one");
+    cluster[0].object("PUT", "b", "k").w(3).body("one").send().expect(204);
     let first = watcher.next();
     assert_eq!(first.data["etag"], cluster[0].object("GET", "b", "k").send().expect(200).etag());
     cluster[1].object("DELETE", "b", "k").send().expect(204);
@@ -245,7 +245,7 @@ fn a_client_that_does_not_read_delays_no_write_and_misses_none() {
 fn what_is_not_kept_any_more_is_a_gap() {
     let mut cluster = Cluster::start(3);
     let watcher = Watcher::start(&cluster[0], "b", None);
-    put(&cluster[0], "k", "1");
+    cluster[0].object("PUT", "b", "k").w(3).body("1").send().expect(204);
     let last = watcher.next();
     cluster.nodes_mut().iter_mut().for_each(Node::kill);
     cluster.nodes_mut().iter_mut().for_each(Node::start);
