@@ -209,8 +209,9 @@ fn an_operator_plans_a_join_sees_what_holds_it_up_and_finds_it_in_the_history() 
     cluster[2].kill();
     says(&cluster[0], "events", &["down"]);
     cluster.add(&[]);
+    // How many partitions wait depends on the random ids of the nodes.
     for command in ["transfers", "status"] {
-        says(&cluster[0], command, &["joins", " of 192", "n3 is down (64 partitions)"]);
+        says(&cluster[0], command, &["joins", " of 192", "n3 is down ("]);
     }
     cluster[2].start();
     settled(&cluster, 0, &["n1", "n2", "n3", "n4"]);
