@@ -108,8 +108,11 @@ sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0)
 	cargo run --release --quiet -p rondo-sim -- resizing $(or $(FROM),0)..$(or $(SEEDS),5000)
 	cargo run --release --quiet -p rondo-sim -- registers $(or $(FROM),0)..$(or $(SEEDS),5000)
 
-upgrade: ## tests a rolling upgrade from another release (FROM=v0.1.0)
-	rm -rf target/previous && git worktree prune && git worktree add --detach target/previous $(FROM)
+# The latest tag before this commit. Until there is one, the first commit with the present versions of messages.
+PREVIOUS = $(shell git describe --tags --abbrev=0 HEAD^ 2>/dev/null || echo 8d2d1b1)
+
+upgrade: ## tests a rolling upgrade, the way back, and joins between this release and the previous one (FROM=v0.1.0)
+	rm -rf target/previous && mkdir -p target/previous && git archive $(or $(FROM),$(PREVIOUS)) | tar -xm -C target/previous
 	cd target/previous && CARGO_TARGET_DIR=../previous-build cargo build --release -p rondo-node --bin rondo
 	RONDO_PREVIOUS_BINARY=$(CURDIR)/target/previous-build/release/rondo cargo test --workspace --test upgrade -- \
 		--ignored --nocapture

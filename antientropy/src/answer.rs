@@ -8,7 +8,7 @@ use rondo_storage::versions::Object;
 use crate::compare::{Pair, Roots, digests};
 use crate::listing::{self, Listing};
 use crate::question::{
-    Answer, DIGESTS_MAX, Group, Question, ROWS_MAX, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest, packed,
+    Answer, DIGESTS_MAX, Group, LARGE_PAGE, Question, ROWS_MAX, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest, packed,
 };
 use crate::transfer::pass;
 
@@ -44,7 +44,10 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
     let count = pair.view.partitions().get();
     let answer = match question {
         question if question.partitions().iter().any(|partition| partition.0 >= count) => Answer::Refused,
-        Question::Leaves { since, .. } | Question::Rows { since, .. } | Question::Rounds { since, .. }
+        Question::Leaves { since, .. }
+        | Question::Rows { since, .. }
+        | Question::ManyRows { since, .. }
+        | Question::Rounds { since, .. }
             if installed < since =>
         {
             Answer::NotInstalled
@@ -54,7 +57,8 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
         }
         Question::Rounds { partition, .. } => Answer::Rounds(pair.store.promises(partition)),
         Question::Leaves { partition, .. } => leaves(pair, partition),
-        Question::Rows { spans, after, .. } => rows(pair, &spans, after),
+        Question::Rows { spans, after, .. } => rows(pair, &spans, after, 1),
+        Question::ManyRows { spans, after, .. } => rows(pair, &spans, after, LARGE_PAGE),
         Question::Offer(offered) => lacking(pair, &offered),
         Question::Keep(rows) if rows.iter().all(|(row, _)| pair.owns_row(row)) => return Reply::Merge(rows),
         Question::Keep(_) => Answer::Refused,
@@ -162,11 +166,11 @@ fn leaves(pair: &Pair<'_>, partition: PartitionId) -> Answer {
 }
 
 /// Rows that the asking node copies from this one.
-fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>) -> Answer {
+fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> Answer {
     if spans.len() > SPANS_MAX || !spans.iter().all(|span| pair.is_in_table(pair.peer, span.partition)) {
         return Answer::Refused;
     }
-    let page = pass::read(pair.store, spans, after, |row| pair.hands_over_row(row));
+    let page = pass::read(pair.store, spans, after, pages, |row| pair.hands_over_row(row));
     // Check this last, so that data lost while the page was read is taken into account.
     let is_whole = |span: &Span| pair.store.sync_status(span.partition) == PartitionSyncStatus::Complete;
     match page {

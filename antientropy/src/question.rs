@@ -15,6 +15,8 @@ pub(crate) const DIGESTS_MAX: usize = 1 << 16;
 pub(crate) const ROWS_MAX: usize = 1_024;
 /// Size of the values after which a message ends, in bytes. The last object may exceed it.
 pub(crate) const VALUES_BYTES_MAX: usize = 512 << 10;
+/// A large page has this many times the rows and bytes of another.
+pub(crate) const LARGE_PAGE: usize = 4;
 /// Maximum number of spans in a question for versions.
 pub(crate) const SPANS_MAX: usize = 1_024;
 
@@ -94,6 +96,15 @@ pub enum Question {
     Rounds {
         /// The partition.
         partition: PartitionId,
+        /// The topology that the other node must have installed.
+        since: Epoch,
+    },
+    /// Like [`Rows`](Self::Rows), for a larger page. A node of an earlier release refuses it.
+    ManyRows {
+        /// The leaves.
+        spans: Vec<Span>,
+        /// The row after which the page begins, in the first span; `None`: at its beginning.
+        after: Option<Bytes>,
         /// The topology that the other node must have installed.
         since: Epoch,
     },
@@ -207,11 +218,17 @@ impl Question {
         postcard::from_bytes(bytes).ok()
     }
 
+    /// The question for a larger page of the same rows, if there is one. Clients would notice such pages.
+    pub fn enlarged(&self) -> Option<Self> {
+        let Self::Rows { spans, after, since } = self else { return None };
+        Some(Self::ManyRows { spans: spans.clone(), after: after.clone(), since: *since })
+    }
+
     /// The partitions that the question names, and that must exist for an answer.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
         let of_spans = |spans: &[Span]| spans.iter().map(|span| span.partition).collect();
         match self {
-            Self::Versions { spans, .. } | Self::Rows { spans, .. } => of_spans(spans),
+            Self::Versions { spans, .. } | Self::Rows { spans, .. } | Self::ManyRows { spans, .. } => of_spans(spans),
             Self::Leaves { partition, .. } | Self::Rounds { partition, .. } => vec![*partition],
             Self::Standing(partitions)
             | Self::CompleteRound { partitions, .. }
@@ -225,7 +242,7 @@ impl Question {
 
     /// Whether the question belongs to the transfer of a partition that changes hands.
     pub fn is_transfer(&self) -> bool {
-        matches!(self, Self::Leaves { .. } | Self::Rows { .. } | Self::Offer(_) | Self::Keep(_))
+        matches!(self, Self::Leaves { .. } | Self::Rows { .. } | Self::ManyRows { .. } | Self::Offer(_) | Self::Keep(_))
     }
 
     /// Whether the question moves data, so that it is throttled while clients have to wait.
@@ -237,7 +254,7 @@ impl Question {
                 false
             }
             Self::Versions { .. } | Self::Values(_) | Self::Merge(_) => true,
-            Self::Rows { .. } | Self::Offer(_) | Self::Keep(_) => true,
+            Self::Rows { .. } | Self::ManyRows { .. } | Self::Offer(_) | Self::Keep(_) => true,
         }
     }
 }

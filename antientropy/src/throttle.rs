@@ -71,6 +71,11 @@ impl Throttle {
         }
     }
 
+    /// Whether the last window had enough requests to judge them.
+    pub fn has_clients(&self) -> bool {
+        self.has_clients
+    }
+
     /// How long to wait before the next page.
     pub fn pause(&self) -> Duration {
         self.pause

@@ -69,7 +69,8 @@ struct Receiving {
     sources: Vec<NodeId>,
     /// The number of sources that are done.
     done: usize,
-    is_running: bool,
+    /// How the exchange with the current source stands. `None` before it begins.
+    exchange: Option<Outcome>,
     /// The share of the rows of the current source.
     share: f64,
     bytes: u64,
@@ -285,14 +286,31 @@ impl Transfers {
     }
 
     fn next_copy(&mut self) -> Option<Step> {
-        if self.receiving.values().filter(|receiving| receiving.is_running).count() >= COPYING_MAX {
+        if self.running().count() >= COPYING_MAX {
             return None;
         }
-        let mut idle = self.receiving.iter_mut().filter(|(_, receiving)| !receiving.is_running);
+        let mut idle = self.receiving.iter_mut().filter(|(_, receiving)| receiving.exchange.is_none());
         let (partition, receiving, source) = idle.find_map(|(p, r)| r.source().map(|source| (*p, r, source)))?;
-        receiving.is_running = true;
+        receiving.exchange = Some(Outcome::Running);
         let is_last = receiving.done + 1 == receiving.sources.len();
         Some(Step::Run(Box::new(Exchange::copy(partition, source, receiving.since, is_last))))
+    }
+
+    /// The partitions of which more rows will arrive, in ascending order.
+    fn running(&self) -> impl Iterator<Item = (&PartitionId, &Receiving)> {
+        self.receiving.iter().filter(|(_, receiving)| receiving.exchange == Some(Outcome::Running))
+    }
+
+    /// Whether the rows of this partition should be merged now. Partitions take turns, so that the engine gets the rows in
+    /// the order of their keys, and need not sort them. The others fetch their first pages meanwhile.
+    pub fn has_turn(&self, partition: PartitionId) -> bool {
+        !self.running().any(|(other, receiving)| *other < partition && receiving.obstacle.is_none())
+    }
+
+    /// Whether more rows are about to arrive. One [`Action::Sync`] after them is cheaper than one before and one after.
+    pub fn expects_rows(&self) -> bool {
+        let is_next = |receiving: &Receiving| receiving.exchange.is_none() && receiving.source().is_some();
+        self.running().any(|(_, receiving)| receiving.obstacle.is_none()) || self.receiving.values().any(is_next)
     }
 
     fn next_leaving(&mut self, now: Duration) -> Option<Step> {
@@ -331,7 +349,7 @@ impl Transfers {
         } else if let Some(leaving) = self.leaving.get_mut(&exchange.partition) {
             (leaving.share, leaving.obstacle) = (exchange.share, exchange.obstacle);
             leaving.stage = match exchange.outcome {
-                Outcome::Running => Stage::Comparing,
+                Outcome::Running | Outcome::Syncing => Stage::Comparing,
                 Outcome::Succeeded => Stage::Compared,
                 Outcome::Failed => Stage::Due(now + RETRY_AFTER),
             };
@@ -348,10 +366,11 @@ impl Transfers {
         let Some(receiving) = receiving.filter(is_it) else { return };
         (receiving.share, receiving.obstacle) = (exchange.share, exchange.obstacle);
         receiving.bytes += bytes;
+        receiving.exchange = Some(exchange.outcome);
         // A copy fails only if the partition has moved on. It is not repeated.
         if exchange.outcome == Outcome::Succeeded {
             receiving.done += 1;
-            (receiving.is_running, receiving.share) = (false, 0.0);
+            (receiving.exchange, receiving.share) = (None, 0.0);
         }
     }
 
@@ -390,11 +409,11 @@ impl Transfers {
 
 impl Receiving {
     fn has_begun(&self) -> bool {
-        self.is_running || self.done > 0 || self.sources.is_empty()
+        self.exchange.is_some() || self.done > 0 || self.sources.is_empty()
     }
 
     fn new(since: Epoch, sources: Vec<NodeId>) -> Self {
-        Self { since, sources, done: 0, is_running: false, share: 0.0, bytes: 0, obstacle: None }
+        Self { since, sources, done: 0, exchange: None, share: 0.0, bytes: 0, obstacle: None }
     }
 
     /// The source that is next. `None`: the copy is complete.

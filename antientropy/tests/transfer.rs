@@ -453,3 +453,44 @@ fn an_owner_sheds_a_bucket_before_it_receives_it() {
     let is_later = |partition: &PartitionId| founded.place_of(*partition, id(0)) != Some(0);
     assert_eq!(shed, (0..8).map(PartitionId).filter(is_later).collect::<Vec<_>>());
 }
+
+#[test]
+fn partitions_take_turns_and_one_that_is_held_up_loses_its_turn() {
+    let mut cluster = filled_with_large_values(16);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    let all = copies(&cluster, NEW);
+    let in_turn = |cluster: &Cluster| -> Vec<PartitionId> {
+        all.iter().map(|(p, _)| *p).filter(|p| cluster.movers[NEW].transfers.has_turn(*p)).collect()
+    };
+    cluster.work_once(NEW, &mut all_well);
+    assert_eq!(in_turn(&cluster), [all[0].0]);
+    assert!(cluster.movers[NEW].transfers.expects_rows());
+
+    cluster.down.insert(all[0].1);
+    (0..2).for_each(|_| assert!(cluster.work_once(NEW, &mut all_well)));
+    let (next, _) = all.iter().find(|(_, source)| *source != all[0].1).unwrap();
+    assert_eq!(in_turn(&cluster).last(), Some(next));
+
+    cluster.down.clear();
+    (0..3).for_each(|_| cluster.work(NEW, &mut all_well));
+    assert!(!cluster.movers[NEW].transfers.expects_rows());
+}
+
+#[test]
+fn a_larger_page_has_the_rows_of_four() {
+    let cluster = filled_with_large_values(1);
+    let owners = cluster.topology.current().owners(PartitionId(0));
+    let (source, asker) = (index(owners[0]), index(owners[1]));
+    let last = cluster.world.nodes[source].store.leaf_count().unwrap() as u32 - 1;
+    let (spans, since) = (vec![Span { partition: PartitionId(0), first: 0, last }], cluster.topology.epoch());
+    let rows = |installed, question| match reply_installed(&cluster.world.pair(source, asker), installed, question) {
+        Reply::Answer(Answer::Rows(page)) => Some(page.rows),
+        _ => None,
+    };
+    let question = Question::Rows { spans, after: None, since };
+    let larger = question.enlarged().unwrap();
+    assert_eq!(rows(Epoch(0), larger.clone()), None, "A8");
+    let (few, many) = (rows(since, question).unwrap(), rows(since, larger).unwrap());
+    assert!(many.starts_with(&few) && many.len().div_ceil(few.len()) == 4, "{} and {}", few.len(), many.len());
+}

@@ -11,6 +11,7 @@
 //! - **E6** Every write failure increments [`Engine::generation`] before it calls any `done(Err(_))`. A batch submitted
 //!   under an older generation fails and is never written. So a write that is based on a queued write cannot commit if
 //!   that one failed.
+//! - **E7** A crash loses only the last batches: if a batch is there afterwards, so is every earlier one.
 
 pub mod disk;
 pub mod memory;
@@ -226,6 +227,13 @@ pub trait Engine: Send + Sync + 'static {
         durability: Durability,
         done: BatchCallback,
     ) -> Result<(), EngineError>;
+
+    /// Like [`submit`](Self::submit), for rows that are copied from another node in bulk. They have no durability of their
+    /// own, and even the end of the process may lose them. They are on disk when a later batch is (E7), or after
+    /// [`close`](Self::close). Copies in the order of their keys are the fastest.
+    fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
+        self.submit(generation, batch, Durability::Interval, done)
+    }
 
     /// Returns the damage that was found and not given up yet. Cheap.
     fn damage(&self) -> Vec<Damage> {

@@ -113,9 +113,6 @@ use merkle::Trees;
 use read_eligibility::{ReadEligibility, UntrustedPartitions};
 use session::Session;
 
-/// The row that [`Store::sync`] writes. When it is on disk, all earlier writes are too.
-const BARRIER_ROW: &[u8] = b"store/sync";
-
 /// The state of a key on this disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stored {
@@ -470,8 +467,7 @@ impl Store {
     /// fails, or if one of those writes fails in the queue. A write that had failed before the call changes nothing: its
     /// own callback got the error.
     pub fn sync(&self, done: WriteCallback) -> Result<(), EngineError> {
-        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(BARRIER_ROW), value: Some(Bytes::new()) };
-        self.inner.engine.submit(self.inner.engine.generation(), smallvec![row], Durability::Fsync, done)
+        self.inner.sync(done)
     }
 
     /// Periodic maintenance: disk guard, damage, high-water mark. Call it about once a second, on a thread that may

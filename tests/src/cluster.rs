@@ -218,11 +218,17 @@ impl Cluster {
     /// Adds an empty node that looks for the cluster through the other ones, and starts it.
     #[track_caller]
     pub fn add(&mut self, arguments: &[&str]) -> &mut Node {
+        self.add_with(|node| node.arguments(arguments.iter().map(|argument| argument.to_string())))
+    }
+
+    /// Like [`add`](Self::add). `prepare` gets the node before its start.
+    #[track_caller]
+    pub fn add_with(&mut self, prepare: impl FnOnce(&mut Node)) -> &mut Node {
         let name = format!("n{}", self.nodes.len() + 1);
         let seeds: Vec<String> = self.nodes.iter().map(|node| node.peer_addr().to_string()).collect();
         let mut node = Node::new(self.directory.path(), &name, own_ip(), self.environment.clone());
         node.arguments(["--seeds".into(), seeds.join(",")]);
-        node.arguments(arguments.iter().map(|argument| argument.to_string()));
+        prepare(&mut node);
         node.start();
         self.nodes.push(node);
         self.nodes.last_mut().expect("invariant: a node was added")

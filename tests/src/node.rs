@@ -57,7 +57,7 @@ impl Node {
     }
 
     /// Puts the node on this disk from its next start on.
-    pub(crate) fn disk(&mut self, disk: &Disk) {
+    pub fn disk(&mut self, disk: &Disk) {
         self.environment.extend(disk.environment(&self.directory));
     }
 

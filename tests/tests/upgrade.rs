@@ -2,37 +2,84 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use rondo_tests::{Cluster, Load, Node};
+use rondo_tests::{Cluster, Load, Node, eventually, holds};
 
 /// Requests while a part of the nodes has the new release.
 const REQUESTS: usize = 300;
+const KEYS: usize = 500;
+const MOVED: Duration = Duration::from_secs(120);
+
+fn previous() -> PathBuf {
+    std::env::var_os("RONDO_PREVIOUS_BINARY").unwrap().into()
+}
+
+/// Starts a node again with another binary, or with that of this release. Returns the keys that were written meanwhile.
+fn replace_binary(cluster: &mut Cluster, index: usize, binary: Option<&Path>) -> Vec<String> {
+    // Clients use the other nodes meanwhile, as they do when a node announces that it stops.
+    let mut others: Vec<_> = cluster.nodes().iter().map(Node::client_addr).collect();
+    others.remove(index);
+    let load = Load::start(&others, "upgrade", 4);
+    load.wait_for(REQUESTS);
+    let ended = cluster[index].terminate();
+    assert!(ended.success(), "{ended}\n{}", cluster[index].log_tail());
+    cluster[index].binary(binary);
+    cluster[index].start();
+    cluster[index].wait_ready();
+    load.wait_for(REQUESTS);
+    let seen = load.stop();
+    assert_eq!(seen.failures, Vec::<String>::new(), "while n{} got {binary:?}", index + 1);
+    seen.written
+}
 
 #[test]
-#[ignore = "needs the binary of another release: make upgrade FROM=v0.1.0"]
-fn a_rolling_upgrade_fails_no_request() {
-    let previous = PathBuf::from(std::env::var_os("RONDO_PREVIOUS_BINARY").unwrap());
-    let mut cluster = Cluster::builder(3).binary(&previous).start();
-    let addresses: Vec<_> = cluster.nodes().iter().map(Node::client_addr).collect();
-    let mut written = Vec::new();
-    for index in 0..3 {
-        // Clients use the other nodes meanwhile, as they do when a node announces that it stops.
-        let others: Vec<_> = addresses.iter().copied().filter(|address| *address != addresses[index]).collect();
-        let load = Load::start(&others, "upgrade", 4);
-        load.wait_for(REQUESTS);
-        let ended = cluster[index].terminate();
-        assert!(ended.success(), "{ended}\n{}", cluster[index].log_tail());
-        cluster[index].binary(None);
-        cluster[index].start();
-        cluster[index].wait_ready();
-        load.wait_for(REQUESTS);
-        let seen = load.stop();
-        assert_eq!(seen.failures, Vec::<String>::new(), "while n{} was upgraded", index + 1);
-        written.extend(seen.written);
+#[ignore = "needs the binary of the previous release: make upgrade"]
+fn a_rolling_upgrade_and_the_way_back_fail_no_request() {
+    let mut cluster = Cluster::builder(3).binary(&previous()).start();
+    for binary in [None, Some(previous())] {
+        let written: Vec<_> = (0..3).flat_map(|index| replace_binary(&mut cluster, index, binary.as_deref())).collect();
+        cluster.settled(&[0, 1, 2], "healthy");
+        for key in written {
+            assert_eq!(cluster[0].object("GET", "upgrade", &key).r(2).send().expect(200).text(), key);
+        }
     }
-    cluster.settled(&[0, 1, 2], "healthy");
-    for key in written {
-        assert_eq!(cluster[0].object("GET", "upgrade", &key).r(2).send().expect(200).text(), key);
+}
+
+/// Each release copies from the other one. Anti-entropy is delayed, because it would make up for a copy that fails.
+#[test]
+#[ignore = "needs the binary of the previous release: make upgrade"]
+fn partitions_move_between_the_releases() {
+    let mut cluster = Cluster::builder(3)
+        .binary(&previous())
+        .env("RONDO_STORAGE__MEMTABLE_BYTES", 128 << 10)
+        .env("RONDO_ANTI_ENTROPY__CONFIRM_AFTER_MS", 60_000)
+        .start();
+    for key in 0..KEYS {
+        cluster[0].object("PUT", "b", &key.to_string()).w("all").body(vec![7; 8 << 10]).send().expect(204);
+    }
+    for binary in [None, Some(previous())] {
+        cluster.add_with(|node| node.binary(binary.as_deref())).wait_ready();
+        is_spread(&cluster);
+    }
+    // The previous release opens the files in which this one has stored its copies.
+    replace_binary(&mut cluster, 3, Some(&previous()));
+    is_spread(&cluster);
+}
+
+/// Waits until each key is on three nodes, and the newest node has its share.
+fn is_spread(cluster: &Cluster) {
+    let has = |node: &Node, key: usize| !node.local("b", &key.to_string())["versions"].as_array().unwrap().is_empty();
+    eventually(MOVED, "keys on the newest node", || {
+        let count = (0..KEYS).filter(|key| has(cluster.nodes().last().unwrap(), *key)).count();
+        holds(count > KEYS / 3, || count.to_string())
+    });
+    cluster.still();
+    for key in 0..KEYS {
+        eventually(MOVED, "each key on three nodes", || {
+            let holders: Vec<_> = cluster.nodes().iter().filter(|node| has(node, key)).map(Node::name).collect();
+            holds(holders.len() == 3, || format!("{key} is on {holders:?}"))
+        });
     }
 }

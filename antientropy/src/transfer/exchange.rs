@@ -55,6 +55,8 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Running,
+    /// All rows have arrived, and wait for [`Action::Sync`].
+    Syncing,
     /// The receiving node has all rows, durably.
     Succeeded,
     /// The exchange ended early. It can be repeated, unless the partition has moved on.
@@ -96,6 +98,11 @@ impl Exchange {
         Self { partition, peer, since, purpose, outcome: Outcome::Running, obstacle: None, share: 0.0 }
     }
 
+    /// The partition whose rows move.
+    pub fn partition(&self) -> PartitionId {
+        self.partition
+    }
+
     /// The other node.
     pub fn peer(&self) -> NodeId {
         self.peer
@@ -118,6 +125,7 @@ impl Exchange {
         self.outcome = match action {
             None => Outcome::Failed,
             Some(Action::Finish) => Outcome::Succeeded,
+            Some(Action::Sync) => Outcome::Syncing,
             Some(_) => Outcome::Running,
         };
         action.unwrap_or(Action::Finish)

@@ -66,7 +66,7 @@ impl Leaving {
     fn offer(&mut self, pair: &Pair<'_>) -> Result<Action, Obstacle> {
         while let Some(left) = self.left.as_mut().filter(|left| !left.is_over()) {
             let (spans, after) = left.next_page();
-            let page = pass::read(pair.store, &spans, after, |row| is_row_of(pair, self.partition, row));
+            let page = pass::read(pair.store, &spans, after, 1, |row| is_row_of(pair, self.partition, row));
             let page = page.ok().filter(|page| left.advance(page)).ok_or(Obstacle::Disk)?;
             if !page.rows.is_empty() {
                 let offer: Option<Vec<_>> = page.rows.iter().map(summarized).collect();

@@ -92,24 +92,27 @@ fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<Sp
     runs.map(|run| Span { partition, first: run[0].0, last: run[run.len() - 1].0 }).collect()
 }
 
-/// Reads the next page of rows in the spans, as far as they are wanted. `after` is in the first span.
+/// Reads the next page of rows in the spans, as far as they are wanted. `after` is in the first span. The page is
+/// as large as `pages` usual ones.
 pub(crate) fn read(
     store: &Store,
     spans: &[Span],
     after: Option<Bytes>,
+    pages: usize,
     is_wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<RowPage, StoreError> {
+    let (rows_max, bytes_max) = (pages * ROWS_MAX, pages * VALUES_BYTES_MAX);
     let (mut page, mut bytes) = (RowPage { after, ..RowPage::default() }, 0);
     for _ in 0..SCANS_MAX {
         let Some(span) = spans.get(page.spans as usize) else { break };
-        if page.rows.len() >= ROWS_MAX || bytes >= VALUES_BYTES_MAX {
+        if page.rows.len() >= rows_max || bytes >= bytes_max {
             break;
         }
         // A leaf that does not exist has no rows.
         let last = match tokens_of(store, span) {
             Some(tokens) => {
                 let after = page.after.as_deref().filter(|after| token_of(after) >= tokens.0);
-                let scan = store.scan_tokens(tokens, after, ROWS_MAX - page.rows.len(), VALUES_BYTES_MAX - bytes)?;
+                let scan = store.scan_tokens(tokens, after, rows_max - page.rows.len(), bytes_max - bytes)?;
                 let rows = scan.rows.into_iter().filter(|(row, _)| is_wanted(row));
                 rows.for_each(|(row, envelope)| {
                     bytes += row.len() + envelope.len();

@@ -28,7 +28,11 @@ impl Copied {
     pub(crate) fn cells(&self) -> String {
         let gib = self.bytes as f64 / f64::from(1 << 30);
         let cpu = self.cpu_seconds.map_or_else(|| "–".to_string(), |seconds| format!("{:.1}", seconds / gib));
-        format!("{gib:.2} | {:.1} | {:.0} | {cpu}", self.seconds, gib * 1024.0 / self.seconds)
+        format!("{gib:.2} | {:.1} | {:.0} | {cpu}", self.seconds, self.mib_per_second())
+    }
+
+    pub(crate) fn mib_per_second(&self) -> f64 {
+        self.bytes as f64 / f64::from(1 << 20) / self.seconds
     }
 }
 

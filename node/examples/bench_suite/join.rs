@@ -28,6 +28,20 @@ struct Join {
     took: Duration,
 }
 
+/// A join without clients, and a stream of a file right before it.
+struct Idle {
+    join: Join,
+    /// CPU time of all four nodes.
+    cpu_seconds: f64,
+    stream: Copied,
+}
+
+impl Idle {
+    fn share(&self) -> f64 {
+        self.join.copied(None).mib_per_second() / self.stream.mib_per_second()
+    }
+}
+
 /// A join under load.
 struct Loaded {
     join: Join,
@@ -41,8 +55,11 @@ struct Loaded {
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     eprintln!("copying a file");
-    let (file, stream) = (copy_file(sizes)?, stream_file(sizes)?);
-    let (idle, cpu_seconds) = idle(sizes)?;
+    let file = copy_file(sizes)?;
+    let mut rounds = (0..sizes.rounds).map(|_| idle(sizes)).collect::<Result<Vec<_>>>()?;
+    let shares: Vec<String> = rounds.iter().map(|round| format!("{:.2}", round.share())).collect();
+    rounds.sort_by(|a, b| a.share().total_cmp(&b.share()));
+    let Idle { join: idle, cpu_seconds, stream } = rounds.swap_remove(rounds.len() / 2);
     let Loaded { join, rate, before, during, after } = under_load(sizes)?;
     Ok(format!(
         "{} GiB on each of three nodes, values of {VALUE_KIB} KiB, in {}\n\n\
@@ -51,6 +68,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
          | a fourth node joins, {rate:.0} requests/s | {} | {:.0} |\n\
          | one thread copies a file | {} | – |\n\
          | one core sends a file to itself and writes it | {} | – |\n\n\
+         Speed of the join without clients, as a share of the last row, in each round: {}. The table has the median round.\n\n\
          | {rate:.0} requests/s | p99 ms, median of parts of {} | highest |\n|---|---|---|\n\
          | before the join | {} |\n\
          | while the new node copies | {} |\n\
@@ -63,6 +81,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         join.took.as_secs_f64(),
         file.cells(),
         stream.cells(),
+        shares.join(", "),
         sizes.duration,
         p99(&before),
         p99(&during),
@@ -84,15 +103,17 @@ fn filled(sizes: &Sizes) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Measures a join without clients. Returns it with the CPU time of all four nodes, in seconds.
-fn idle(sizes: &Sizes) -> Result<(Join, f64)> {
+/// Measures a join without clients.
+fn idle(sizes: &Sizes) -> Result<Idle> {
     let mut cluster = filled(sizes)?;
+    let stream = stream_file(sizes)?;
     let before = cluster.cpu_seconds()?;
     eprintln!("a fourth node joins");
     let join = add_node(sizes, &cluster)?;
     // The new node's CPU time counts from its start, so it needs no value from before.
     cluster.clients.push(local(sizes.port + NEW.1));
-    Ok((join, cluster.cpu_seconds()? - before))
+    eprintln!("join: {}; stream: {}", join.copied(None).cells(), stream.cells());
+    Ok(Idle { join, cpu_seconds: cluster.cpu_seconds()? - before, stream })
 }
 
 /// Measures a join while clients send requests at a fixed rate.

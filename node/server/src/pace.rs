@@ -36,6 +36,12 @@ impl Pace {
         self.throttle.lock().pause()
     }
 
+    /// Whether neither this node nor the source has clients to protect, as far as this node knows.
+    pub(crate) fn is_free(&self, peers_pause: Duration) -> bool {
+        let throttle = self.throttle.lock();
+        !throttle.has_clients() && throttle.pause_with(peers_pause).is_zero()
+    }
+
     /// Waits before a page of a partition that changes hands, as long as this node and the source want.
     pub(crate) async fn before_copy(&self, peers_pause: Duration) {
         self.wait(&self.copies, peers_pause).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::{Action, Event, Exchange, Progress, Step};
-use rondo_antientropy::{Question, Transfers};
+use rondo_antientropy::{Answer, Question, Transfers};
 use rondo_ring::topology::{Copied, ForeignBuckets};
 use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor, Topology};
 use rondo_storage::engine::Durability;
@@ -22,6 +22,8 @@ use crate::time::Clock;
 
 /// How often the topology and the leftovers of partitions are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While rows keep arriving, the copies that are complete are synced together, this often.
+const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Pause while the removal of rows waits for earlier writes.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
 /// Pause after the removal of rows has failed.
@@ -36,13 +38,15 @@ pub(crate) struct TransferTable {
     work: Notify,
     /// Notified when a partition was removed.
     removed: Notify,
+    /// Notified when an exchange has made a step, or the topology has changed.
+    stepped: Notify,
 }
 
 impl TransferTable {
     /// `installed`: the topology for which the leftovers of this disk were removed last.
     pub(crate) fn new(this: NodeId, installed: Epoch, store: Arc<Store>, clock: Clock) -> Self {
         let machine = Mutex::new(Transfers::new(this, installed));
-        Self { machine, store, clock, work: Notify::new(), removed: Notify::new() }
+        Self { machine, store, clock, work: Notify::new(), removed: Notify::new(), stepped: Notify::new() }
     }
 
     /// Waits until this node may install a topology (A7).
@@ -56,6 +60,17 @@ impl TransferTable {
     /// Looks for new work soon.
     pub(crate) fn wake(&self) {
         self.work.notify_one();
+    }
+
+    /// Waits until the machine says so.
+    async fn until(&self, holds: impl Fn(&Transfers) -> bool) {
+        loop {
+            let stepped = self.stepped.notified();
+            if holds(&self.machine.lock()) {
+                return;
+            }
+            stepped.await;
+        }
     }
 
     /// The copies that are complete.
@@ -99,6 +114,7 @@ impl TransferDriver {
             if let Some(view) = view.filter(|_| published.installed != installed || now >= next_check) {
                 (installed, next_check) = (published.installed, now + CHECK_INTERVAL);
                 self.table.machine.lock().update(&self.table.store, view, self.buckets.n_max());
+                self.table.stepped.notify_waiters();
             }
             loop {
                 let step = self.table.machine.lock().next(now);
@@ -151,7 +167,8 @@ impl TransferDriver {
     }
 
     async fn exchange(self, mut exchange: Box<Exchange>) {
-        let (peer, mut event, mut peers_pause) = (exchange.peer(), Event::Continue, Duration::ZERO);
+        let (peer, partition) = (exchange.peer(), exchange.partition());
+        let (mut event, mut peers_pause) = (Event::Continue, Duration::ZERO);
         loop {
             let Some(view) = self.membership.now().view.clone() else { return };
             let step = move |pair: &rondo_antientropy::Pair<'_>| {
@@ -161,8 +178,13 @@ impl TransferDriver {
             let action;
             (exchange, action) = self.anti_entropy.on_disk(&view, peer, step).await;
             self.table.machine.lock().on_step(&mut exchange, self.table.clock.now());
+            self.table.stepped.notify_waiters();
             event = match action {
-                Action::Move { question, rows } => self.carry(peer, question, rows, &mut peers_pause).await,
+                Action::Move { question, rows } => {
+                    let asking = self.ask(peer, question, &mut peers_pause);
+                    let (answer, merged) = tokio::join!(asking, self.merge(partition, rows));
+                    Event::Moved { answer, merged }
+                }
                 Action::Sync => Event::Synced(self.sync().await),
                 Action::Wait(pause) => {
                     tokio::time::sleep(pause).await;
@@ -174,32 +196,35 @@ impl TransferDriver {
         self.table.wake();
     }
 
-    /// Asks the other node, and merges rows at the same time. Waits before the question as long as both nodes want.
-    async fn carry(
-        &self,
-        peer: NodeId,
-        question: Option<Question>,
-        rows: Vec<(Bytes, Bytes)>,
-        peers_pause: &mut Duration,
-    ) -> Event {
-        let asking = async {
-            let question = question?;
-            if question.is_bulk() {
-                self.anti_entropy.pace.before_copy(*peers_pause).await;
+    /// Asks the other node, if there is a question. Waits before it as long as both nodes want.
+    async fn ask(&self, peer: NodeId, question: Option<Question>, peers_pause: &mut Duration) -> Option<Answer> {
+        let question = question?;
+        if question.is_bulk() {
+            self.anti_entropy.pace.before_copy(*peers_pause).await;
+        }
+        let larger = question.enlarged().filter(|_| self.anti_entropy.pace.is_free(*peers_pause));
+        let mut answer = Answer::Refused;
+        for question in larger.into_iter().chain([question]) {
+            if answer == Answer::Refused {
+                (answer, *peers_pause) = self.anti_entropy.ask(peer, &question).await?;
             }
-            let (answer, pause) = self.anti_entropy.ask(peer, &question).await?;
-            *peers_pause = pause;
-            Some(answer)
-        };
-        let merging = async {
-            rows.is_empty()
-                || merge::merge_rows(&self.table.store, rows, Sender::Source, Durability::Interval).await.is_some()
-        };
-        let (answer, merged) = tokio::join!(asking, merging);
-        Event::Moved { answer, merged }
+        }
+        Some(answer)
+    }
+
+    async fn merge(&self, partition: PartitionId, rows: Vec<(Bytes, Bytes)>) -> bool {
+        if rows.is_empty() {
+            return true;
+        }
+        self.table.until(|transfers| transfers.has_turn(partition)).await;
+        merge::merge_rows(&self.table.store, rows, Sender::Source, Durability::Interval).await.is_some()
     }
 
     async fn sync(&self) -> bool {
+        // Another partition can begin.
+        self.table.wake();
+        let elapsed = Duration::from_nanos((self.table.clock.now().as_nanos() % SYNC_INTERVAL.as_nanos()) as u64);
+        let _ = tokio::time::timeout(SYNC_INTERVAL - elapsed, self.table.until(|it| !it.expects_rows())).await;
         let (sender, synced) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.table.store.sync(done).is_ok() && matches!(synced.await, Ok(Ok(())))

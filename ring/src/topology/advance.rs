@@ -56,7 +56,7 @@ impl Facts {
 impl Topology {
     /// The maximum number of partitions in `Filling` with the same receiver. It copies fewer at a time. The others wait, so
     /// that it has something to do while the voters decide on those that it has copied.
-    pub const FILLING_MAX: usize = 32;
+    pub const FILLING_MAX: usize = 128;
 
     /// Computes the topology that the voters should decide on next. Returns `None` if these facts change nothing.
     ///

@@ -4,8 +4,8 @@
 //! writes the group as one `record` and syncs it. The writer then inserts the batches into the `memtable`s, publishes
 //! them and calls `done`. The flush thread writes full memtables as `table`s, and the compaction threads merge tables
 //! (`background`). A new `manifest` names the tables (`catalogue`), and the log segments that are no longer needed are
-//! removed. `recovery` reads the log back. Design: `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats:
-//! `docs/formats.md`.
+//! removed. `recovery` reads the log back. Long runs of `copies` bypass the log. Design:
+//! `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats: `docs/formats.md`.
 //!
 //! These rules protect acknowledged data when any file call fails:
 //! - A file is created under a unique name, written once, and never renamed or reused.
@@ -19,6 +19,7 @@ mod background;
 mod catalogue;
 mod checkpoint;
 mod contents;
+mod copies;
 mod core;
 mod damage;
 mod damaged_files;
@@ -149,21 +150,13 @@ impl DiskEngine {
         Ok(())
     }
 
-    fn enqueue(
-        &self,
-        generation: u64,
-        batch: Batch,
-        durability: Durability,
-        done: BatchCallback,
-    ) -> Result<(), EngineError> {
-        let _entry = self.enter()?;
-        let bytes = super::check_batch(&batch)?;
+    fn enqueue(&self, pending: QueuedBatch) -> Result<(), EngineError> {
+        let (_entry, bytes) = (self.enter()?, pending.bytes);
         tracing::trace!(target: "rondo::step", "queue {bytes} bytes for the writer");
-        if generation != self.generation() {
+        if pending.generation != self.generation() {
             return Err(super::stale());
         }
         self.reserve(bytes)?;
-        let pending = QueuedBatch { batch, generation, durability, bytes, done };
         self.queue.try_send(Command::Batch(pending)).map_err(|refused| {
             self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             match refused {
@@ -252,7 +245,13 @@ impl Engine for DiskEngine {
         durability: Durability,
         done: BatchCallback,
     ) -> Result<(), EngineError> {
-        self.enqueue(generation, batch, durability, done)
+        let bytes = super::check_batch(&batch)?;
+        self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, done })
+    }
+
+    fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
+        let (bytes, durability) = (super::check_batch(&batch)?, Durability::Interval);
+        self.enqueue(QueuedBatch { batch, generation, durability, is_copy: true, bytes, done })
     }
 
     fn damage(&self) -> Vec<Damage> {
@@ -330,6 +329,9 @@ impl Engine for DiskEngine {
         self.core.log.give_up_next();
         if let Err(error) = self.core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");
+        }
+        if self.core.log.written() < self.published() {
+            return Err(EngineError::Write("the last copied rows could not be written to tables".to_owned()));
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use super::disk_space::AllowedWrites;
 use super::in_flight::EarlierWrites;
 use super::index::{IndexChange, IndexEntries, expiry_row, row_expiring};
 use super::scan::IoMode;
-use super::write::{QueuedRow, StoredState, digest_of};
+use super::write::{Cause, QueuedRow, StoredState, digest_of};
 use super::{Inner, Rebuild, StoreError};
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
@@ -97,7 +97,7 @@ impl Inner {
         }
         let index = IndexChange { before, after: IndexEntries::of(&object) };
         let (replaced, object, hints) = (digest_of(&envelope), object.encode(), SmallVec::new());
-        let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, is_write: false };
+        let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, cause: Cause::Upkeep };
         self.commit(access, key, row, Box::new(|_| ()))
     }
 

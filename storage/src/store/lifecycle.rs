@@ -14,7 +14,7 @@ use super::merkle::Trees;
 use super::quarantine::OpenEngine;
 use super::read_eligibility::UntrustedPartitions;
 use super::starts::StartVerdict;
-use super::{DataDirectory, DirectoryError, Inner, ServingState, WallClock, digests, identity};
+use super::{DataDirectory, DirectoryError, Inner, ServingState, WallClock, WriteCallback, digests, identity};
 use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 use crate::versions::ActorId;
 
@@ -38,7 +38,7 @@ pub(super) struct Lifecycle {
     barrier: Barrier,
 }
 
-/// The barrier is a write that shows what is durable. At most one is sent per second, and only after other writes.
+/// The barrier is a write that shows what is durable. The tick sends at most one per second, and only after other writes.
 #[derive(Debug, Default)]
 struct Barrier {
     running: AtomicBool,
@@ -159,7 +159,9 @@ impl Inner {
             let (low, available_bytes) = (self.guard.is_low(), self.guard.available_bytes());
             tracing::warn!(low, available_bytes, "the disk guard now accepts other kinds of writes than before");
         }
-        self.save_peer_disks();
+        if !self.is_only_copying() {
+            self.save_peer_disks();
+        }
         let Some(serving) = self.serving.get() else { return };
         if let Err(error) = self.handle_damage(serving) {
             tracing::error!(%error, "damage cannot be handled until the affected partitions are recorded");
@@ -169,6 +171,13 @@ impl Inner {
             lifecycle.directory.reserve();
             self.update_mark(lifecycle);
         }
+    }
+
+    /// Whether copies have arrived since the last tick, and no other writes. Any other row would hold them up until they are
+    /// flushed.
+    fn is_only_copying(&self) -> bool {
+        let is_quiet = |it: &Lifecycle| it.barrier.writes.load(Ordering::Acquire) == self.sync_progress.total();
+        self.sync_progress.take_is_copying() && self.lifecycle.as_ref().is_some_and(is_quiet)
     }
 
     /// Writes the number of the last completed barrier into the mark, and sends the next barrier if there were writes
@@ -192,25 +201,32 @@ impl Inner {
         if lifecycle.barrier.running.swap(true, Ordering::AcqRel) {
             return;
         }
-        let (inner, published, sync_point) = (self.clone(), self.engine.published(), self.sync_progress.sync_point());
+        let inner = self.clone();
         let done = Box::new(move |result: Result<(), EngineError>| {
             let Some(lifecycle) = &inner.lifecycle else { return };
             if result.is_ok() {
-                lifecycle.durable.fetch_max(published, Ordering::AcqRel);
                 lifecycle.barrier.writes.store(writes, Ordering::Release);
-                inner.sync_progress.on_synced(sync_point, inner.engine.published());
             }
             lifecycle.barrier.running.store(false, Ordering::Release);
         });
-        let row = Write {
-            keyspace: Keyspace::Meta,
-            key: Bytes::from_static(BARRIER_ROW),
-            value: Some(Bytes::copy_from_slice(&published.to_le_bytes())),
-        };
-        let generation = self.engine.generation();
-        if self.engine.submit(generation, smallvec![row], Durability::Fsync, done).is_err() {
+        if self.sync(done).is_err() {
             lifecycle.barrier.running.store(false, Ordering::Release);
         }
+    }
+
+    /// Queues a barrier. When it is done, the mark and the peers can learn that all earlier writes are on disk.
+    pub(super) fn sync(self: &Arc<Self>, done: WriteCallback) -> Result<(), EngineError> {
+        let (inner, published, sync_point) = (self.clone(), self.engine.published(), self.sync_progress.sync_point());
+        let done = Box::new(move |result: Result<(), EngineError>| {
+            if let (Ok(()), Some(lifecycle)) = (&result, &inner.lifecycle) {
+                lifecycle.durable.fetch_max(published, Ordering::AcqRel);
+                inner.sync_progress.on_synced(sync_point, inner.engine.published());
+            }
+            done(result);
+        });
+        let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
+        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(BARRIER_ROW), value };
+        self.engine.submit(self.engine.generation(), smallvec![row], Durability::Fsync, done)
     }
 
     /// Closes the store. The mark gets the number of the last barrier, as always. A number without a log record would

@@ -12,7 +12,7 @@ use super::merkle::ReplacedRow;
 use super::scan::IoMode;
 use super::stable::StableContext;
 use super::status::add_one;
-use super::write::{KeyAccess, QueuedRow, StoredState, digest_of};
+use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use super::{Inner, MergeOutcome, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
@@ -36,7 +36,7 @@ impl Store {
     }
 
     /// Like [`merge`](Self::merge), for a node that copies the row from an owner because it lacks some: what it has not
-    /// is no proof that it was replaced.
+    /// is no proof that it was replaced. With [`Durability::Interval`], the row is on disk only after [`sync`](Self::sync).
     pub fn merge_copy(
         &self,
         key: &Key,
@@ -139,8 +139,8 @@ impl Inner {
         }
         let MergedObject { replaced, object, mut index, .. } = joined;
         index.forget_unless(inner.eligibility.covers(key.token()));
-        let is_write = sender != Sender::Source;
-        let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, is_write };
+        let cause = if sender == Sender::Source { Cause::Copy } else { Cause::Write };
+        let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
         inner.commit(access, key, row, done)?;
         contexts.note_merge(key);
         add_one(&inner.counters.merges);

@@ -99,7 +99,8 @@ impl State {
     }
 }
 
-/// Everything that this node remembers of other nodes' disks. It is saved about once a second.
+/// Everything that this node remembers of other nodes' disks. It is saved about once a second, unless the node
+/// only copies partitions.
 #[derive(Debug, Default)]
 pub(super) struct PeerDisks {
     state: Mutex<State>,

@@ -16,7 +16,7 @@ use super::in_flight::EarlierWrites;
 use super::index::{IndexChange, IndexEntries, dead_row, row_of_dead};
 use super::scan::{IoMode, bounds};
 use super::status::add_one;
-use super::write::{QueuedRow, StoredState, digest_of};
+use super::write::{Cause, QueuedRow, StoredState, digest_of};
 use super::{Inner, Rebuild, StoreError};
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
@@ -108,7 +108,7 @@ impl Inner {
             durability: Durability::Interval,
             hints,
             index,
-            is_write: false,
+            cause: Cause::Upkeep,
         };
         self.commit(access, key, row, Box::new(|_| ()))?;
         add_one(&self.counters.reaped);

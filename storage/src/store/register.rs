@@ -16,7 +16,7 @@ use super::merge::Sender;
 use super::merkle::ReplacedRow;
 use super::scan::IoMode;
 use super::status::add_one;
-use super::write::{KeyAccess, QueuedRow, StoredState, digest_of};
+use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use super::{Change, Inner, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
@@ -278,8 +278,14 @@ impl Inner {
         let mut index = IndexChange { before: Some(before), after: IndexEntries::of(&object) };
         index.forget_unless(self.eligibility.covers(key.token()));
         let (object, durability) = (object.encode(), proposal.durability());
-        let row =
-            QueuedRow { replaced, object: object.clone(), durability, hints: SmallVec::new(), index, is_write: true };
+        let row = QueuedRow {
+            replaced,
+            object: object.clone(),
+            durability,
+            hints: SmallVec::new(),
+            index,
+            cause: Cause::Write,
+        };
         self.commit(access, key, row, done)?;
         add_one(&self.counters.updates);
         Ok(Proposed { judgement, object: Some(object), is_decided: false, round })
@@ -299,7 +305,7 @@ impl Inner {
             let entries = IndexEntries::of(&held.object);
             let index = IndexChange { before: Some(entries.clone()), after: entries };
             let (replaced, hints) = (held.replaced(), SmallVec::new());
-            let row = QueuedRow { replaced, object: object.clone(), durability, hints, index, is_write: true };
+            let row = QueuedRow { replaced, object: object.clone(), durability, hints, index, cause: Cause::Write };
             self.commit(access, &proposal.key, row, done)?;
         }
         Ok(object)

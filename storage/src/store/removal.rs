@@ -14,7 +14,7 @@ use super::in_flight::EarlierWrites;
 use super::index::{IndexChange, IndexEntries};
 use super::merkle::ReplacedRow;
 use super::scan::{IoMode, bounds};
-use super::write::{QueuedRow, StoredState, digest_of};
+use super::write::{Cause, QueuedRow, StoredState, digest_of};
 use super::{Inner, Rebuild, Store, StoreError};
 use crate::Key;
 use crate::engine::{Durability, EngineError, Keyspace};
@@ -134,7 +134,7 @@ impl Inner {
         self.commit(
             access,
             key,
-            QueuedRow { replaced, object, durability, hints, index, is_write: false },
+            QueuedRow { replaced, object, durability, hints, index, cause: Cause::Upkeep },
             Box::new(|_| ()),
         )
     }

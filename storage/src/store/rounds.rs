@@ -17,7 +17,7 @@ use smallvec::smallvec;
 
 use super::{EarlierWrites, Inner, ServingState, Store, StoreError, WriteCallback};
 use crate::Key;
-use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
+use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
 use crate::versions::Round;
 use leases::Granted;
 
@@ -174,6 +174,11 @@ fn place(group: Group) -> usize {
     usize::from(group.n.get()) - 1
 }
 
+fn promises_row(partition: PartitionId, groups: &[GroupRounds; N_VALUES]) -> Batch {
+    let row = groups.iter().flat_map(|group| group.promised.0.to_le_bytes()).collect();
+    smallvec![Write { keyspace: Keyspace::Meta, key: row_of(partition), value: Some(row) }]
+}
+
 fn row_of(partition: PartitionId) -> Bytes {
     [ROW, &partition.0.to_be_bytes()].concat().into()
 }
@@ -224,7 +229,7 @@ impl Store {
             self.inner.leases.check(group, &mut groups[place(group)].granted, self.steady())?;
         }
         groups[place(group)].promised = round;
-        self.inner.write_promises(group.partition, &groups, Durability::Fsync, done)?;
+        self.inner.write_promises(group.partition, &groups, done)?;
         drop((groups, entered));
         Ok(self.inner.in_flight.earlier())
     }
@@ -242,7 +247,8 @@ impl Store {
             group.promised = group.promised.max(*round);
             group.granted.forget(self.steady());
         }
-        self.inner.write_promises(partition, &groups, Durability::Interval, Box::new(|_| {}))
+        let engine = &self.inner.engine;
+        Ok(engine.submit_copy(engine.generation(), promises_row(partition, &groups), Box::new(|_| {}))?)
     }
 
     /// Notes that a promise has been made: everything from lower rounds is on disk.
@@ -287,7 +293,7 @@ impl Inner {
                 let sender = sender.clone();
                 // The receiver is gone if an earlier row has failed.
                 let done = Box::new(move |result| drop(sender.send(result)));
-                self.write_promises(partition, &groups, Durability::Fsync, done)?;
+                self.write_promises(partition, &groups, done)?;
             }
         }
         drop(sender);
@@ -299,12 +305,9 @@ impl Inner {
         &self,
         partition: PartitionId,
         groups: &[GroupRounds; N_VALUES],
-        durability: Durability,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
-        let row = groups.iter().flat_map(|group| group.promised.0.to_le_bytes()).collect();
-        let row = Write { keyspace: Keyspace::Meta, key: row_of(partition), value: Some(row) };
-        Ok(self.engine.submit(self.engine.generation(), smallvec![row], durability, done)?)
+        Ok(self.engine.submit(self.engine.generation(), promises_row(partition, groups), Durability::Fsync, done)?)
     }
 
     /// Returns an error unless this node has promised the round of a leader that sends a version.

@@ -1,6 +1,6 @@
 //! Tracks which of the queued writes are on disk.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::disk_report::DiskProgress;
 use super::starts::Start;
@@ -13,6 +13,8 @@ use super::starts::Start;
 #[derive(Debug)]
 pub(super) struct SyncProgress {
     total: AtomicU64,
+    /// Whether a copy was begun since [`take_is_copying`](Self::take_is_copying) was last called.
+    is_copying: AtomicBool,
     interval_begun: AtomicU64,
     interval_queued: AtomicU64,
     interval_synced: AtomicU64,
@@ -37,6 +39,7 @@ impl SyncProgress {
     pub(super) fn new() -> Self {
         Self {
             total: AtomicU64::new(0),
+            is_copying: AtomicBool::new(false),
             interval_begun: AtomicU64::new(1),
             interval_queued: AtomicU64::new(1),
             interval_synced: AtomicU64::new(0),
@@ -46,7 +49,7 @@ impl SyncProgress {
         }
     }
 
-    /// The number of writes with either durability.
+    /// The number of writes with either durability, except for copies.
     pub(super) fn total(&self) -> u64 {
         self.total.load(Ordering::Acquire)
     }
@@ -57,6 +60,18 @@ impl SyncProgress {
         if interval {
             self.interval_begun.fetch_add(1, Ordering::SeqCst);
         }
+    }
+
+    /// Like [`begin`](Self::begin), for a copy with interval durability. It is not in the [`total`](Self::total), so it causes
+    /// no barrier: the one who copies sends that.
+    pub(super) fn begin_copy(&self) {
+        self.is_copying.store(true, Ordering::Relaxed);
+        self.interval_begun.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Whether a copy was begun since the last call.
+    pub(super) fn take_is_copying(&self) -> bool {
+        self.is_copying.swap(false, Ordering::Relaxed)
     }
 
     /// Call this after the write was queued or refused.

@@ -59,8 +59,18 @@ pub(super) struct QueuedRow {
     pub(super) durability: Durability,
     pub(super) hints: SmallVec<[HintRow; 1]>,
     pub(super) index: IndexChange,
-    /// Whether the observer learns of it.
-    pub(super) is_write: bool,
+    pub(super) cause: Cause,
+}
+
+/// Why a row changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// A client has written it, here or on another node. Only then does the observer learn of it.
+    Write,
+    /// This node copies it from an owner.
+    Copy,
+    /// It has expired, is reaped, or belongs here no longer.
+    Upkeep,
 }
 
 /// The data needed when the write of a row is done.
@@ -78,7 +88,7 @@ struct WriteInFlight {
     sync_point: Option<SyncPoint>,
     /// The hints in the same batch, for owners that are down.
     hints: SmallVec<[QueuedHint; 1]>,
-    is_write: bool,
+    cause: Cause,
 }
 
 /// Decodes an envelope, either with or without verifying its checksum.
@@ -144,7 +154,7 @@ impl Inner {
         let hints = self.hints_for_batch(key, &updated.object, hints);
         updated.hinted = u8::try_from(hints.len()).unwrap_or(u8::MAX);
         let (object, durability) = (updated.object.clone(), change.durability);
-        self.commit(access, key, QueuedRow { replaced, object, durability, hints, index, is_write: true }, done)?;
+        self.commit(access, key, QueuedRow { replaced, object, durability, hints, index, cause: Cause::Write }, done)?;
         add_one(&self.counters.updates);
         Ok(updated)
     }
@@ -295,13 +305,18 @@ impl Inner {
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
         let KeyAccess { stripe, session, entered } = access;
-        let QueuedRow { replaced, object, durability, hints, index, is_write } = row;
+        let QueuedRow { replaced, object, durability, hints, index, cause } = row;
         let interval = durability == Durability::Interval;
         // A copy, because a key from a peer is a slice of a large network buffer.
         let row = Bytes::copy_from_slice(key.row());
         let id = stripe.push(row.clone(), session.generation, durability, object.clone());
         let (after, turn) = (Object::digest(&object), entered.into_turn());
-        self.sync_progress.begin(interval);
+        let is_bulk = interval && cause == Cause::Copy;
+        if is_bulk {
+            self.sync_progress.begin_copy()
+        } else {
+            self.sync_progress.begin(interval)
+        }
         let sync_point = (!interval).then(|| self.sync_progress.sync_point());
         let value = (!object.is_empty()).then_some(object);
         let mut batch: Batch = smallvec![Write { keyspace: Keyspace::Objects, key: row.clone(), value }];
@@ -310,10 +325,13 @@ impl Inner {
         let undo = hints.clone();
         let counters = index.after.counters;
         let queueing =
-            WriteInFlight { id, token: key.token(), row, replaced, after, counters, turn, sync_point, hints, is_write };
+            WriteInFlight { id, token: key.token(), row, replaced, after, counters, turn, sync_point, hints, cause };
         let inner = self.clone();
         let finish = Box::new(move |result| inner.finish(queueing, &result, done));
-        let submitted = self.engine.submit(session.generation, batch, durability, finish);
+        let submitted = match is_bulk {
+            true => self.engine.submit_copy(session.generation, batch, finish),
+            false => self.engine.submit(session.generation, batch, durability, finish),
+        };
         self.sync_progress.end(interval);
         if let Err(error) = submitted {
             stripe.withdraw(id);
@@ -345,10 +363,11 @@ impl Inner {
         }
         let waiters = self.stripes.finish(queueing.token, queueing.id, |row, envelope, is_last| {
             let is_stored = result.is_ok() && !envelope.is_empty();
-            if let Some(observer) = self.observer.get().filter(|_| is_stored && queueing.is_write) {
+            if let Some(observer) = self.observer.get().filter(|_| is_stored && queueing.cause == Cause::Write) {
                 observer.written(&row, &envelope);
             }
-            match is_stored && is_last {
+            // No client has asked for a copy. It would push out the values that clients use.
+            match is_stored && is_last && queueing.cause != Cause::Copy {
                 true => self.value_cache.put(row, envelope),
                 false => self.value_cache.forget(&row),
             }

@@ -11,7 +11,7 @@ use super::levels::Merge;
 use super::merge_iterator::MergeIterator;
 use super::row::{ReadError, Row, Source};
 use super::signal::BackgroundWork;
-use super::table::{Codec, Table, TableKind, TableWriter};
+use super::table::{Codec, Table, TableKind, TableWriter, WriteBack};
 use crate::engine::{EngineError, Keyspace};
 
 /// A merge reads its tables in steps of this size.
@@ -44,7 +44,9 @@ pub(super) fn flush_loop(core: &Core) {
 /// Writes one table per keyspace. If several memtables have a row, the newest version is written.
 fn flush(core: &Core) -> Result<(), EngineError> {
     let waiting = core.catalogue.now().waiting().to_vec();
-    let mut made = NewTables::new(core);
+    // If the rows have bypassed the log, no write is logged before they are flushed.
+    let has_copies = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
+    let mut made = NewTables::new(core, if has_copies { WriteBack::AtFullSpeed } else { WriteBack::Gently });
     let mut tables = [const { None }; 4];
     for keyspace in Keyspace::ALL {
         let sources = waiting.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
@@ -81,15 +83,14 @@ fn next_merge(core: &Core, keyspace: Keyspace) -> Option<Merge> {
 }
 
 fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
-    if merge.is_move() {
-        let moved: Vec<_> = merge.tables().cloned().collect();
+    if let Some(moved) = merge.movable(core.options.table_bytes) {
         return core.catalogue.merged(keyspace, merge, moved).map_err(|error| write_error(&error));
     }
     let damages = &core.catalogue.shared.damages;
     for table in merge.tables().filter(|table| damages.is_given_up(table.info.id)) {
         damaged_files::keep(&core.catalogue.path_of(table.info.id));
     }
-    let mut made = NewTables::new(core);
+    let mut made = NewTables::new(core, WriteBack::Gently);
     let sources =
         merge.sources.iter().map(|run| Box::new(run.iter().flat_map(|table| intact_rows(core, table))) as Source);
     let rows = MergeIterator::new(sources)
@@ -122,13 +123,14 @@ fn report(core: &Core, work: BackgroundWork, error: Option<&EngineError>) {
 /// New tables. Their files are removed on drop, unless `keep` was called.
 struct NewTables<'a> {
     core: &'a Core,
+    write_back: WriteBack,
     ids: Vec<u64>,
     tables: Vec<Arc<Table>>,
 }
 
 impl<'a> NewTables<'a> {
-    fn new(core: &'a Core) -> Self {
-        Self { core, ids: Vec::new(), tables: Vec::new() }
+    fn new(core: &'a Core, write_back: WriteBack) -> Self {
+        Self { core, write_back, ids: Vec::new(), tables: Vec::new() }
     }
 
     /// Writes rows to tables of about `table_bytes` each.
@@ -160,7 +162,9 @@ impl<'a> NewTables<'a> {
     fn begin(&mut self, keyspace: Keyspace, codec: Codec) -> io::Result<TableWriter> {
         let id = self.core.catalogue.take_id();
         self.ids.push(id);
-        TableWriter::create(&self.core.catalogue.tables_dir(), id, TableKind::of(keyspace), codec)
+        let mut writer = TableWriter::create(&self.core.catalogue.tables_dir(), id, TableKind::of(keyspace), codec)?;
+        writer.write_back = self.write_back;
+        Ok(writer)
     }
 
     fn finish(&mut self, keyspace: Keyspace, writer: TableWriter) -> Result<(), EngineError> {

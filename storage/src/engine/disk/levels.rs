@@ -17,6 +17,8 @@ const FRESH_TABLES: usize = 4;
 /// A level is merged when one in this many rows is a removal. Removals and the rows that they hide take space until
 /// they are merged.
 const REMOVALS: u64 = 4;
+/// Tables are small if this many of them fit into a merged table.
+const SMALL_PER_TABLE: u64 = 4;
 /// Size limit of a level, as a multiple of the limit of the level above it.
 const GROWTH: u64 = 10;
 /// A scan reads the file in steps of this size. They are small because a scan may end soon.
@@ -41,10 +43,16 @@ impl Merge {
         self.sources.iter().flatten()
     }
 
-    /// True if the merge only moves a table to another level.
-    pub(super) fn is_move(&self) -> bool {
-        let has_removals = self.tables().any(|table| table.info.removals > 0);
-        self.from != self.to && self.from > 0 && self.tables().count() == 1 && !(self.is_deepest && has_removals)
+    /// Returns the tables in the order of their keys, if they can move to the next level as they are. Rows that were written
+    /// in the order of their keys are then never written again. Small tables of level 0 are merged into larger ones.
+    pub(super) fn movable(&self, table_bytes: u64) -> Option<Vec<Arc<Table>>> {
+        let mut tables: Vec<_> = self.tables().cloned().collect();
+        tables.sort_by(|a, b| a.info.first.cmp(&b.info.first));
+        let are_apart = tables.windows(2).all(|pair| pair[0].info.last < pair[1].info.first);
+        let are_large = bytes(&tables) >= tables.len() as u64 * table_bytes / SMALL_PER_TABLE;
+        let is_worth_it = if self.from == 0 { are_apart && are_large } else { tables.len() == 1 };
+        let drops_removals = self.is_deepest && tables.iter().any(|table| table.info.removals > 0);
+        (self.from != self.to && is_worth_it && !drops_removals).then_some(tables)
     }
 }
 

@@ -97,6 +97,11 @@ impl LogShared {
         self.closed.lock().iter().map(|segment| segment.bytes).sum::<u64>() + self.progress.lock().bytes
     }
 
+    /// Returns the number of the last batch that was written or skipped.
+    pub(super) fn written(&self) -> u64 {
+        self.progress.lock().written
+    }
+
     /// Prepares the next part of the next segment. Returns true if more is left to prepare.
     ///
     /// # Errors
@@ -235,6 +240,18 @@ impl Log {
             self.shared.sync();
         }
         Ok(numbers.first)
+    }
+
+    /// Returns the number of the last batch that was written or skipped.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Leaves out the batches up to `last`. They must be in tables that the manifest names, so no start looks for them here.
+    pub(super) fn skip_to(&mut self, last: u64) {
+        self.shared.sync();
+        let mut progress = self.shared.progress.lock();
+        (self.last, progress.written, progress.durable) = (last, last, last);
     }
 
     /// Removes a record whose write failed. It may be complete on disk, so it must be durably gone before the failure

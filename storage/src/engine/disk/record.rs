@@ -55,7 +55,7 @@ pub(super) fn push_batch(buffer: &mut Vec<u8>, batch: &Batch) {
     }
 }
 
-/// The batch numbers of a record. Batches are numbered without gaps across all segments.
+/// The batch numbers of a record. Batches are numbered across all segments. The log leaves out only those in tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchNumbers {
     /// Number of the first batch.

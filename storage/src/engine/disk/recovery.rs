@@ -1,9 +1,9 @@
 //! Recovery of the commit log when a directory is opened.
 //!
-//! Batches are numbered without gaps across all segments. Every record states up to which batch everything was on disk
-//! when the record was written. So a gap has one of two causes. If any record states that the missing batches were on
-//! disk, they are lost, which is damage. Otherwise they were never acknowledged as durable: the log ends there, and the
-//! rest is cut off.
+//! The batches that are not in tables are numbered without gaps across all segments. Every record states up to which batch
+//! everything was on disk when the record was written. So a gap has one of two causes. If any record states that the
+//! missing batches were on disk, they are lost, which is damage. Otherwise they were never acknowledged as durable: the log
+//! ends there, and the rest is cut off.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};

@@ -26,7 +26,7 @@ use block::{Block, BlockHandle, unseal};
 use file::TableFile;
 use filter::Filter;
 pub(super) use filter::KeyHash;
-pub(super) use writer::TableWriter;
+pub(super) use writer::{TableWriter, WriteBack};
 
 use super::damage::{Damages, FailedReads};
 use super::record::{u32_at, u64_at};

@@ -52,8 +52,14 @@ fn e6_the_writer_fails_a_batch_that_was_queued_before_a_failure() {
     let (done, result) = mpsc::channel();
     let done: BatchCallback = Box::new(move |outcome| done.send(outcome).unwrap());
     engine.core.generation.fetch_add(1, Ordering::SeqCst);
-    let pending =
-        QueuedBatch { batch: batch("stale", "value"), generation: 0, durability: Durability::Fsync, bytes: 0, done };
+    let pending = QueuedBatch {
+        batch: batch("stale", "value"),
+        generation: 0,
+        durability: Durability::Fsync,
+        is_copy: false,
+        bytes: 0,
+        done,
+    };
     engine.queue.send(Command::Batch(pending)).unwrap();
     assert_eq!(result.recv().unwrap(), Err(super::super::stale()));
     assert!(!has(&engine, "stale"));

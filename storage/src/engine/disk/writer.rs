@@ -1,19 +1,23 @@
 //! The writer thread. It logs the queued batches as one record with at most one `fdatasync` (group commit), inserts
 //! them into the memtables, publishes them and calls `done`. While the disk is busy, the next group accumulates.
+//!
+//! Some [`copies`](super::copies) bypass the log. Nothing is logged after them before they are flushed (E7).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 
 use super::checkpoint;
+use super::copies::CopyRun;
 use super::core::Core;
 use super::files::write_error;
 use super::log::Log;
 use super::memtable::Memtables;
 use super::record;
+use super::signal::BackgroundWork;
 use crate::engine::{Batch, BatchCallback, Durability, EngineError, stale};
 
 /// Maximum number of batches in a group.
@@ -41,6 +45,7 @@ pub(super) struct QueuedBatch {
     pub(super) batch: Batch,
     pub(super) generation: u64,
     pub(super) durability: Durability,
+    pub(super) is_copy: bool,
     pub(super) bytes: u64,
     pub(super) done: BatchCallback,
 }
@@ -54,6 +59,7 @@ pub(super) struct Writer {
     active: Arc<Memtables>,
     /// Bytes written to the log before the active memtables were started.
     log_before: u64,
+    copies: CopyRun,
     group: Vec<QueuedBatch>,
     buffer: Vec<u8>,
     /// The error for batches of an earlier generation.
@@ -64,6 +70,7 @@ impl Writer {
     pub(super) fn new(core: Arc<Core>, log: Log, receiver: Receiver<Command>) -> Self {
         Self {
             active: Arc::clone(core.catalogue.now().active()),
+            copies: CopyRun::new(&core.options),
             core,
             log,
             receiver,
@@ -98,6 +105,8 @@ impl Writer {
                 break;
             }
         }
+        // `close` reports it if copies are lost.
+        let _ = self.flush_copies();
         self.core.log.sync();
     }
 
@@ -135,7 +144,12 @@ impl Writer {
         if self.group.is_empty() {
             return;
         }
-        match self.make_room().and_then(|()| self.write_record()) {
+        let first = if self.copies.bypasses_log(&self.group, Instant::now()) {
+            self.make_room_for_copies().map(|()| self.published() + 1)
+        } else {
+            self.flush_copies().and_then(|()| self.make_room()).and_then(|()| self.write_record())
+        };
+        match first {
             Err(error) => self.fail(&error),
             Ok(first) => self.apply(first),
         }
@@ -213,11 +227,39 @@ impl Writer {
             }
             return Ok(());
         }
-        let limit = Duration::from_millis(options.stall_limit_ms);
-        let waited = self.core.signal.wait_for_room(limit, || self.core.blocked_by())?;
+        let waited = self.wait_while(Core::blocked_by)?;
         self.count_stall(waited);
         self.rotate();
         Ok(())
+    }
+
+    /// Lets at most one set of memtables wait for the flush, because the next other write will wait for all of them.
+    fn make_room_for_copies(&mut self) -> Result<(), EngineError> {
+        if self.active.bytes() >= self.core.options.memtable_bytes {
+            self.wait_while(flushing)?;
+        }
+        self.make_room()
+    }
+
+    /// Waits until the copies that have bypassed the log are in tables.
+    fn flush_copies(&mut self) -> Result<(), EngineError> {
+        let published = self.published();
+        if self.log.last() < published {
+            self.wait_while(Core::blocked_by)?;
+            self.rotate();
+            self.wait_while(flushing)?;
+            self.log.skip_to(published);
+        }
+        Ok(())
+    }
+
+    fn wait_while(&self, work: fn(&Core) -> Option<BackgroundWork>) -> Result<Duration, EngineError> {
+        let limit = Duration::from_millis(self.core.options.stall_limit_ms);
+        self.core.signal.wait_for_room(limit, || work(&self.core))
+    }
+
+    fn published(&self) -> u64 {
+        self.core.published.load(Ordering::Relaxed)
     }
 
     fn count_stall(&self, waited: Duration) {
@@ -241,7 +283,12 @@ impl Writer {
 
     /// Runs on the writer's thread, so that no batch is written meanwhile.
     fn checkpoint(&mut self, dir: &Path) -> Result<(), EngineError> {
+        self.flush_copies()?;
         self.log.rotate().map_err(|error| write_error(&error))?;
         checkpoint::link(&self.core, dir).map_err(|error| write_error(&error))
     }
+}
+
+fn flushing(core: &Core) -> Option<BackgroundWork> {
+    (!core.catalogue.now().waiting().is_empty()).then_some(BackgroundWork::Flush)
 }

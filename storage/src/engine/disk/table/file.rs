@@ -10,11 +10,12 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
+use rustix::buffer::spare_capacity;
 
 use super::super::row::{IoMode, ReadError};
 
@@ -61,13 +62,11 @@ impl TableFile {
         if mode == IoMode::NonBlocking && !self.is_in_memory(offset, len) {
             return Err(ReadError::NeedsDisk);
         }
-        let mut bytes = vec![0; len];
-        match mode {
-            IoMode::NonBlocking => {
-                read_without_waiting(&self.file, &mut bytes, offset).map_err(|_| ReadError::NeedsDisk)?
-            }
-            IoMode::Blocking => self.file.read_exact_at(&mut bytes, offset).map_err(|error| refusal(&error))?,
+        if mode == IoMode::Blocking {
+            return read_exactly(&self.file, offset, len).map(Bytes::from).map_err(|error| refusal(&error));
         }
+        let mut bytes = vec![0; len];
+        read_without_waiting(&self.file, &mut bytes, offset).map_err(|_| ReadError::NeedsDisk)?;
         Ok(bytes.into())
     }
 
@@ -93,6 +92,18 @@ impl TableFile {
         let count = (end - start).div_ceil(self.page_bytes);
         (len > 0 && end <= map_len && count <= PAGES_MAX).then_some((start, count))
     }
+}
+
+/// Reads into a new buffer, without filling it with zeros first.
+fn read_exactly(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(len);
+    while bytes.len() < len {
+        let at = offset + bytes.len() as u64;
+        if rustix::io::retry_on_intr(|| rustix::io::pread(file, spare_capacity(&mut bytes), at))? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(bytes)
 }
 
 /// A file that ends early was truncated, so no later read can succeed.

@@ -18,6 +18,15 @@ const WRITE_BYTES: usize = 256 << 10;
 /// Number of bytes that are synced at once. A sync of a whole table would delay the syncs of the commit log.
 const SYNC_BYTES: u64 = 2 << 20;
 
+/// How a table gets to the disk while it is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::engine::disk) enum WriteBack {
+    /// The writer waits for each part. The commit log then never waits behind more than one.
+    Gently,
+    /// The disk takes each part while the next ones are encoded.
+    AtFullSpeed,
+}
+
 /// The part of the index that is being filled.
 #[derive(Debug, Default)]
 struct Index {
@@ -32,6 +41,7 @@ pub(in crate::engine::disk) struct TableWriter {
     info: TableInfo,
     kind: TableKind,
     codec: Codec,
+    pub(in crate::engine::disk) write_back: WriteBack,
     file: File,
     /// Data that is not written yet.
     buffer: Vec<u8>,
@@ -54,6 +64,7 @@ impl TableWriter {
             info: TableInfo { id, ..TableInfo::default() },
             kind,
             codec,
+            write_back: WriteBack::Gently,
             file: File::create_new(path(dir, id))?,
             buffer: Vec::with_capacity(WRITE_BYTES + BLOCK_BYTES),
             written: 0,
@@ -138,12 +149,25 @@ impl TableWriter {
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
         if self.written - self.synced >= SYNC_BYTES {
-            self.file.sync_data()?;
+            match self.write_back {
+                WriteBack::Gently => self.file.sync_data()?,
+                WriteBack::AtFullSpeed => begin_write_back(&self.file, self.synced),
+            }
             self.synced = self.written;
         }
         Ok(())
     }
 }
+
+/// Lets the kernel begin to write the file from `offset` on. Pages that are being written stay in the page cache in spite of
+/// this advice. The sync at the end of the table reports any error.
+#[cfg(target_os = "linux")]
+fn begin_write_back(file: &File, offset: u64) {
+    let _ = rustix::fs::fadvise(file, offset, None, rustix::fs::Advice::DontNeed);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn begin_write_back(_: &File, _: u64) {}
 
 /// Returns the shortest key that is greater than `last` and not greater than `next`.
 fn separator<'a>(last: &[u8], next: &'a [u8]) -> &'a [u8] {
