@@ -307,6 +307,12 @@ impl Transfers {
         !self.running().any(|(other, receiving)| *other < partition && receiving.obstacle.is_none())
     }
 
+    /// Whether this node still copies the partition as it began to in the topology `since`. If not, rows that have waited for
+    /// their turn must not be merged: they may have been deleted meanwhile (A7).
+    pub fn receives(&self, partition: PartitionId, since: Epoch) -> bool {
+        self.receiving.get(&partition).is_some_and(|receiving| receiving.since == since)
+    }
+
     /// Whether more rows are about to arrive. One [`Action::Sync`] after them is cheaper than one before and one after.
     pub fn expects_rows(&self) -> bool {
         let is_next = |receiving: &Receiving| receiving.exchange.is_none() && receiving.source().is_some();

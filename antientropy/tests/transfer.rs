@@ -17,6 +17,8 @@ use rondo_antientropy::{Answer, PairState, Question, Span, Transfers};
 use rondo_ring::topology::{Change, Facts};
 use rondo_ring::{Epoch, PartitionCount, PartitionId, Phase, Random, Replication, ReplicationFactor, Topology};
 use rondo_storage::Key;
+use rondo_storage::engine::EngineError;
+use rondo_storage::versions::Round;
 use world::key;
 
 /// The node that joins in these tests.
@@ -468,9 +470,12 @@ fn partitions_take_turns_and_one_that_is_held_up_loses_its_turn() {
     assert!(cluster.movers[NEW].transfers.expects_rows());
 
     cluster.down.insert(all[0].1);
-    (0..2).for_each(|_| assert!(cluster.work_once(NEW, &mut all_well)));
+    cluster.work_once(NEW, &mut all_well);
     let (next, _) = all.iter().find(|(_, source)| *source != all[0].1).unwrap();
-    assert_eq!(in_turn(&cluster).last(), Some(next));
+    for _ in 0..3 {
+        cluster.work_once(NEW, &mut all_well);
+        assert_eq!(in_turn(&cluster).last(), Some(next), "also while the question is repeated");
+    }
 
     cluster.down.clear();
     (0..3).for_each(|_| cluster.work(NEW, &mut all_well));
@@ -493,4 +498,24 @@ fn a_larger_page_has_the_rows_of_four() {
     assert_eq!(rows(Epoch(0), larger.clone()), None, "A8");
     let (few, many) = (rows(since, question).unwrap(), rows(since, larger).unwrap());
     assert!(many.starts_with(&few) && many.len().div_ceil(few.len()) == 4, "{} and {}", few.len(), many.len());
+}
+
+#[test]
+fn a_copy_is_complete_only_with_the_promises_of_its_source() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    let (partition, source) = copies(&cluster, NEW)[0];
+    cluster.world.nodes[source].store.take_over_promises(partition, &[Round(5)]).unwrap();
+    let mut fails_the_promises = |cluster: &mut Cluster, question: &Question| {
+        if matches!(question, Question::Rounds { partition: asked, .. } if *asked == partition) {
+            cluster.world.nodes[NEW].engine.fail_next(EngineError::Write("on request".into()));
+        }
+        Fault::None
+    };
+    cluster.work(NEW, &mut fails_the_promises);
+    let copied = cluster.movers[NEW].transfers.copied(&cluster.world.nodes[NEW].store);
+    assert!(copied.iter().any(|copied| copied.partition == partition));
+    cluster.restart(NEW);
+    assert_eq!(cluster.world.nodes[NEW].store.promises(partition)[0], Round(5));
 }

@@ -47,7 +47,7 @@
 //!   same in both layouts, its phase and its fence do not change. Only a recovery and a resize raise all fences.
 //! - **T4** `Filling` ends when every receiver is complete, and `Filled` when every source has installed it. A move
 //!   waits for no other node.
-//! - **T5** At most 32 partitions with the same receiver are in `Filling`. A node copies only buckets in which it was no
+//! - **T5** At most 128 partitions with the same receiver are in `Filling`. A node copies only buckets in which it was no
 //!   owner, and those that are resized.
 //! - **T6** Moves end if the nodes that they need are up. Then there is one layout, with R1 to R8, and every member is
 //!   normal.

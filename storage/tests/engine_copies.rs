@@ -26,10 +26,13 @@ fn key(number: u64) -> String {
     format!("key {number:08}")
 }
 
-/// Copies an object and its name for each number. The value begins with `mark`.
+/// Copies an object and its name for each number. The value begins with `mark`, and the rest cannot be
+/// compressed.
 fn copy(engine: &DiskEngine, numbers: Range<u64>, mark: &str) -> Result<(), EngineError> {
+    let mut random = Random::new(numbers.start);
     for key in numbers.map(key) {
-        let value = format!("{mark:VALUE_BYTES$}");
+        let mut value = mark.to_owned();
+        value.extend((mark.len()..VALUE_BYTES).map(|_| char::from(random.below(128) as u8)));
         let batch = Batch::from_iter([put(Keyspace::Objects, &key, &value), put(Keyspace::Names, &key, "")]);
         let (done, result) = mpsc::channel();
         engine.submit_copy(engine.generation(), batch, Box::new(move |outcome| done.send(outcome).unwrap()))?;
@@ -81,6 +84,18 @@ fn copies_in_the_order_of_their_keys_are_written_once() {
     // The rest is names, indexes and manifests. The log or a merge would each add 1.
     let times = (written() - before) as f64 / (COPIES as usize * VALUE_BYTES) as f64;
     assert!(times < 1.7, "the copies were written {times:.2} times");
+}
+
+#[test]
+fn copies_are_compressed_although_no_merge_rewrites_them() {
+    for plain_bytes in [VALUE_BYTES / 2, VALUE_BYTES] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path());
+        copy(&engine, 0..2_000, &"a".repeat(plain_bytes)).unwrap();
+        engine.close().unwrap();
+        let saved = 1.0 - engine.status().table_bytes as f64 / (2_000 * VALUE_BYTES) as f64;
+        assert!(saved > 0.6 * (plain_bytes as f64 / VALUE_BYTES as f64), "{saved:.2} with {plain_bytes} equal bytes");
+    }
 }
 
 #[test]

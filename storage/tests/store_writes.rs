@@ -275,6 +275,19 @@ fn an_ack_of_what_is_here_waits_until_it_is_on_disk() {
     assert_eq!(lazily, Ok(MergeOutcome::Unchanged));
 }
 
+/// A copy may be in memory only, for longer than a write with interval durability.
+#[test]
+fn a_write_that_has_arrived_as_a_copy_is_written_again_until_that_is_synced() {
+    let (store, source) = (store_over(&engine(), 1), store_over(&engine(), 2));
+    let (object, acks) = (write(&source, &key("a"), put("1")).object, WriteResults::default());
+    store.merge_copy(&key("a"), &object, Durability::Interval, acks.done()).unwrap();
+    let arrives =
+        || store.merge(&key("a"), &object, Durability::Interval, ANY, IoMode::Blocking, |_| Some(acks.done()));
+    assert_eq!(arrives(), Ok(MergeOutcome::Queued));
+    store.sync(acks.done()).unwrap();
+    assert_eq!(arrives(), Ok(MergeOutcome::Unchanged));
+}
+
 #[test]
 fn s3_a_damaged_row_is_unknown_and_a_merge_repairs_it() {
     let (here, there) = (engine(), store_over(&engine(), 2));

@@ -251,6 +251,26 @@ impl Cluster {
         });
     }
 
+    /// Waits until nothing moves and nothing is left to remove. Then each of the keys "0", "1" and so on must be on exactly
+    /// three nodes, at once: anti-entropy gets no time to make up for a copy.
+    #[track_caller]
+    pub fn check_holders(&self, bucket: &str, keys: usize) {
+        self.still();
+        let holders = |key: usize| {
+            let has = |node: &&Node| node.local(bucket, &key.to_string())["versions"][0].is_object();
+            self.nodes.iter().filter(has).map(Node::name).collect::<Vec<_>>()
+        };
+        for key in 0..keys {
+            let holders = eventually(MOVED, "former owners to remove a key", || {
+                let holders = holders(key);
+                holds(holders.len() <= 3, || format!("{key} is on {holders:?}")).map(|()| holders)
+            });
+            assert_eq!(holders.len(), 3, "{key} is only on {holders:?}");
+        }
+        crate::rondo(["transfers", "--wait", "--endpoint", &self.nodes[0].url("")]).run().expect(0);
+        (0..keys).for_each(|key| assert_eq!(holders(key).len(), 3, "{key} is on {:?}", holders(key)));
+    }
+
     /// Waits until each node in `seen_by` reports this cluster health. A `healthy` cluster must have every member `up`.
     /// Otherwise each member must be `up` or `down`, not suspect.
     #[track_caller]

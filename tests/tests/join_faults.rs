@@ -1,19 +1,13 @@
 //! A node joins on a disk that fails once. Without clients its copies bypass the commit log, so only a flush brings them to
 //! the disk. Anti-entropy is delayed, because it would repair a copy that was reported as complete too early.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
-
 use std::time::Duration;
 
-use rondo_tests::{Cluster, Disk, Node, eventually, holds};
+use rondo_tests::{Cluster, Disk, eventually, holds};
 
 const KEYS: usize = 600;
 const VALUE_BYTES: usize = 8 << 10;
 const JOINED: Duration = Duration::from_secs(120);
-
-fn has(node: &Node, key: usize) -> bool {
-    !node.local("b", &key.to_string())["versions"].as_array().unwrap().is_empty()
-}
 
 /// `plan`: the faults of the fourth node's disk.
 fn joins_with(plan: &str) {
@@ -39,17 +33,12 @@ fn joins_with(plan: &str) {
     cluster[3].wait_ready();
     cluster.still();
 
-    // What the node has reported as complete is on its disk.
+    // The next start needs neither more nor less than what is in the tables and the log.
     cluster[3].kill();
     cluster[3].variable("DISK_PLAN", "");
     cluster[3].start();
     cluster[3].wait_ready();
-    for key in 0..KEYS {
-        eventually(JOINED, "each key on three nodes", || {
-            let holders: Vec<_> = cluster.nodes().iter().filter(|node| has(node, key)).map(Node::name).collect();
-            holds(holders.len() == 3, || format!("{key} is on {holders:?}"))
-        });
-    }
+    cluster.check_holders("b", KEYS);
 }
 
 #[test]

@@ -61,25 +61,14 @@ fn partitions_move_between_the_releases() {
     }
     for binary in [None, Some(previous())] {
         cluster.add_with(|node| node.binary(binary.as_deref())).wait_ready();
-        is_spread(&cluster);
+        eventually(MOVED, "a share for the new node", || {
+            let members = cluster[0].get("/v1/cluster").json()["members"].as_array().unwrap().clone();
+            let owners = members.iter().filter(|member| member["owned_partitions"].as_u64() > Some(0)).count();
+            holds(owners == cluster.nodes().len(), || format!("{members:?}"))
+        });
+        cluster.check_holders("b", KEYS);
     }
     // The previous release opens the files in which this one has stored its copies.
     replace_binary(&mut cluster, 3, Some(&previous()));
-    is_spread(&cluster);
-}
-
-/// Waits until each key is on three nodes, and the newest node has its share.
-fn is_spread(cluster: &Cluster) {
-    let has = |node: &Node, key: usize| !node.local("b", &key.to_string())["versions"].as_array().unwrap().is_empty();
-    eventually(MOVED, "keys on the newest node", || {
-        let count = (0..KEYS).filter(|key| has(cluster.nodes().last().unwrap(), *key)).count();
-        holds(count > KEYS / 3, || count.to_string())
-    });
-    cluster.still();
-    for key in 0..KEYS {
-        eventually(MOVED, "each key on three nodes", || {
-            let holders: Vec<_> = cluster.nodes().iter().filter(|node| has(node, key)).map(Node::name).collect();
-            holds(holders.len() == 3, || format!("{key} is on {holders:?}"))
-        });
-    }
+    cluster.check_holders("b", KEYS);
 }

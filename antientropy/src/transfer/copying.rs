@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
+use rondo_storage::versions::Round;
 
 use super::exchange::{Action, Event, is_row_of};
 use super::pass::Pass;
@@ -21,6 +22,8 @@ pub(super) struct Copying {
     knows_seen: bool,
     /// Whether this node has made the promises of the source, whose place it takes.
     knows_rounds: bool,
+    /// These promises, and the store's generation in which they were queued.
+    promises: Option<(Vec<Round>, u64)>,
     /// What is left to ask for. `None` before the trees are compared.
     pub(super) left: Option<Pass>,
     /// The page that is being merged.
@@ -34,7 +37,18 @@ impl Copying {
     pub(super) fn new(partition: PartitionId, since: Epoch, is_last: bool) -> Self {
         let (left, rows) = (None, Vec::new());
         let (knows_seen, knows_rounds) = (false, false);
-        Self { partition, since, is_last, knows_seen, knows_rounds, left, rows, is_asking: false, bytes: 0 }
+        Self {
+            partition,
+            since,
+            is_last,
+            knows_seen,
+            knows_rounds,
+            promises: None,
+            left,
+            rows,
+            is_asking: false,
+            bytes: 0,
+        }
     }
 
     pub(super) fn step(&mut self, event: Event, pair: &Pair<'_>) -> Result<Action, Obstacle> {
@@ -49,6 +63,10 @@ impl Copying {
                 }
             }
             Event::Synced(true) => {
+                // Nobody waits for the write of the promises. It may be among those that have failed since.
+                if let Some((rounds, _)) = self.promises.clone().filter(|(_, then)| *then != pair.store.generation()) {
+                    return self.promise(rounds, pair).map(|()| Action::Sync);
+                }
                 if self.is_last {
                     pair.store.accept_copies(&[self.partition]);
                 }
@@ -91,7 +109,7 @@ impl Copying {
             // A node of an earlier release does not know the question.
             (None, Some(Answer::Refused)) if !self.knows_seen => self.knows_seen = true,
             (None, Some(Answer::Rounds(rounds))) if !self.knows_rounds => {
-                pair.store.take_over_promises(self.partition, &rounds).map_err(|_| Obstacle::Disk)?;
+                self.promise(rounds, pair)?;
                 self.knows_rounds = true;
             }
             (None, Some(Answer::Refused)) if !self.knows_rounds => self.knows_rounds = true,
@@ -112,6 +130,13 @@ impl Copying {
             }
             _ => return Err(Obstacle::NoAnswer),
         }
+        Ok(())
+    }
+
+    fn promise(&mut self, rounds: Vec<Round>, pair: &Pair<'_>) -> Result<(), Obstacle> {
+        let generation = pair.store.generation();
+        pair.store.take_over_promises(self.partition, &rounds).map_err(|_| Obstacle::Disk)?;
+        self.promises = Some((rounds, generation));
         Ok(())
     }
 

@@ -98,9 +98,9 @@ impl Exchange {
         Self { partition, peer, since, purpose, outcome: Outcome::Running, obstacle: None, share: 0.0 }
     }
 
-    /// The partition whose rows move.
-    pub fn partition(&self) -> PartitionId {
-        self.partition
+    /// The partition whose rows move, and the topology in which it began to move.
+    pub fn subject(&self) -> (PartitionId, Epoch) {
+        (self.partition, self.since)
     }
 
     /// The other node.
@@ -111,12 +111,14 @@ impl Exchange {
     /// Takes an event and returns the next action. Reads from the disk. `pair` must have the present view: the exchange
     /// ends when the partition has moved on.
     pub fn step(&mut self, event: Event, pair: &Pair<'_>) -> Action {
+        // What has failed is only tried again. It is not known to work before the next event.
+        let obstacle = self.obstacle.filter(|_| event == Event::Continue);
         let (next, left) = match &mut self.purpose {
             Purpose::Copy(copying) => (copying.step(event, pair), &copying.left),
             Purpose::Leave(leaving) => (leaving.step(event, pair), &leaving.left),
         };
         self.share = left.as_ref().map_or(0.0, |left| left.share(pair.store));
-        self.obstacle = next.as_ref().err().copied();
+        self.obstacle = next.as_ref().err().copied().or(obstacle);
         let action = match next {
             _ if !self.is_due(pair) => None,
             Ok(action) => Some(action),

@@ -167,7 +167,7 @@ impl TransferDriver {
     }
 
     async fn exchange(self, mut exchange: Box<Exchange>) {
-        let (peer, partition) = (exchange.peer(), exchange.partition());
+        let (peer, (partition, since)) = (exchange.peer(), exchange.subject());
         let (mut event, mut peers_pause) = (Event::Continue, Duration::ZERO);
         loop {
             let Some(view) = self.membership.now().view.clone() else { return };
@@ -182,7 +182,7 @@ impl TransferDriver {
             event = match action {
                 Action::Move { question, rows } => {
                     let asking = self.ask(peer, question, &mut peers_pause);
-                    let (answer, merged) = tokio::join!(asking, self.merge(partition, rows));
+                    let (answer, merged) = tokio::join!(asking, self.merge(partition, since, rows));
                     Event::Moved { answer, merged }
                 }
                 Action::Sync => Event::Synced(self.sync().await),
@@ -203,21 +203,26 @@ impl TransferDriver {
             self.anti_entropy.pace.before_copy(*peers_pause).await;
         }
         let larger = question.enlarged().filter(|_| self.anti_entropy.pace.is_free(*peers_pause));
-        let mut answer = Answer::Refused;
-        for question in larger.into_iter().chain([question]) {
-            if answer == Answer::Refused {
-                (answer, *peers_pause) = self.anti_entropy.ask(peer, &question).await?;
-            }
+        let mut answered = None;
+        if let Some(larger) = larger {
+            answered = self.anti_entropy.ask(peer, &larger).await.filter(|(answer, _)| *answer != Answer::Refused);
         }
+        // The source may be of an earlier release, or the larger page too large for a message or its time limit.
+        let (answer, pause) = match answered {
+            Some(answered) => answered,
+            None => self.anti_entropy.ask(peer, &question).await?,
+        };
+        *peers_pause = pause;
         Some(answer)
     }
 
-    async fn merge(&self, partition: PartitionId, rows: Vec<(Bytes, Bytes)>) -> bool {
+    async fn merge(&self, partition: PartitionId, since: Epoch, rows: Vec<(Bytes, Bytes)>) -> bool {
         if rows.is_empty() {
             return true;
         }
-        self.table.until(|transfers| transfers.has_turn(partition)).await;
-        merge::merge_rows(&self.table.store, rows, Sender::Source, Durability::Interval).await.is_some()
+        self.table.until(|it| it.has_turn(partition) || !it.receives(partition, since)).await;
+        let is_due = self.table.machine.lock().receives(partition, since);
+        is_due && merge::merge_rows(&self.table.store, rows, Sender::Source, Durability::Interval).await.is_some()
     }
 
     async fn sync(&self) -> bool {

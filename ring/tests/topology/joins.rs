@@ -61,7 +61,7 @@ fn t5_a_cluster_that_doubles_copies_little_more_than_the_least() {
 /// Writes need a receiver at once, so it must serve before.
 #[test]
 fn t4_a_new_member_receives_nothing_before_it_reports() {
-    let start = cluster(3, 64);
+    let start = cluster(3, 256);
     let admitted = with_member(&start, 3);
     assert!(admitted.next().is_some() && in_phase(&admitted, Phase::Filling).is_empty());
     assert_eq!(admitted.advance(&all_done(&start)), None);

@@ -251,7 +251,9 @@ impl Engine for DiskEngine {
 
     fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
         let (bytes, durability) = (super::check_batch(&batch)?, Durability::Interval);
-        self.enqueue(QueuedBatch { batch, generation, durability, is_copy: true, bytes, done })
+        // An empty batch leaves no trace in a table, so only the log can account for its number.
+        let is_copy = !batch.is_empty();
+        self.enqueue(QueuedBatch { batch, generation, durability, is_copy, bytes, done })
     }
 
     fn damage(&self) -> Vec<Damage> {

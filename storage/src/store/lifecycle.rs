@@ -218,8 +218,10 @@ impl Inner {
     pub(super) fn sync(self: &Arc<Self>, done: WriteCallback) -> Result<(), EngineError> {
         let (inner, published, sync_point) = (self.clone(), self.engine.published(), self.sync_progress.sync_point());
         let done = Box::new(move |result: Result<(), EngineError>| {
-            if let (Ok(()), Some(lifecycle)) = (&result, &inner.lifecycle) {
-                lifecycle.durable.fetch_max(published, Ordering::AcqRel);
+            if result.is_ok() {
+                if let Some(lifecycle) = &inner.lifecycle {
+                    lifecycle.durable.fetch_max(published, Ordering::AcqRel);
+                }
                 inner.sync_progress.on_synced(sync_point, inner.engine.published());
             }
             done(result);

@@ -123,12 +123,19 @@ impl Inner {
         }
         let mut done = claim(joined.concurrent).ok_or(StoreError::GivenUp)?;
         if let Some(queued_write) = joined.already_stored {
-            match inner.wait_for(&access, queued_write, durability, done) {
+            // A copy is less durable than any write of a client.
+            let may_be_a_copy = sender != Sender::Source && inner.sync_progress.has_unsynced_copies();
+            match inner.wait_for(
+                &access,
+                queued_write,
+                if may_be_a_copy { Durability::Fsync } else { durability },
+                done,
+            ) {
                 Ok(merged) => {
                     add_one(&inner.counters.unchanged);
                     return Ok(merged);
                 }
-                // The object is written once more, with an fsync this time.
+                // The object is written once more, as durably as it is asked for.
                 Err(not_called) => done = not_called,
             }
         }

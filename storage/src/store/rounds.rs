@@ -240,7 +240,8 @@ impl Store {
         groups.iter().flatten().map(|group| group.promised).collect()
     }
 
-    /// Makes the promises of an owner whose place this node takes. They are on disk after the next [`sync`](Self::sync).
+    /// Makes the promises of an owner whose place this node takes. They are on disk after the next [`sync`](Self::sync),
+    /// if the [`generation`](Self::generation) is still the same.
     pub fn take_over_promises(&self, partition: PartitionId, rounds: &[Round]) -> Result<(), StoreError> {
         let mut groups = self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.of(partition);
         for (group, round) in groups.iter_mut().zip(rounds) {

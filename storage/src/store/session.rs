@@ -6,7 +6,7 @@ use rondo_ring::{PartitionCount, PartitionId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::merkle::Trees;
-use super::{DirectoryError, Inner, ServingState};
+use super::{DirectoryError, Inner, ServingState, Store};
 use crate::engine::Keyspace;
 use crate::versions::ActorId;
 
@@ -59,6 +59,13 @@ impl UsedPartitions {
 
     fn clear(&self) {
         self.0.iter().for_each(|made| made.store(false, Ordering::SeqCst));
+    }
+}
+
+impl Store {
+    /// A number that changes whenever a write fails (E6).
+    pub fn generation(&self) -> u64 {
+        self.inner.engine.generation()
     }
 }
 

@@ -18,6 +18,8 @@ pub(super) struct SyncProgress {
     interval_begun: AtomicU64,
     interval_queued: AtomicU64,
     interval_synced: AtomicU64,
+    /// The value of `interval_queued` after the last copy.
+    last_copy: AtomicU64,
     /// The highest sequence number of the engine that is known to be on disk.
     durable: AtomicU64,
     /// The number of disk reports sent to peers.
@@ -43,6 +45,7 @@ impl SyncProgress {
             interval_begun: AtomicU64::new(1),
             interval_queued: AtomicU64::new(1),
             interval_synced: AtomicU64::new(0),
+            last_copy: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             turn: AtomicU64::new(0),
             over: AtomicU64::new(0),
@@ -67,6 +70,16 @@ impl SyncProgress {
     pub(super) fn begin_copy(&self) {
         self.is_copying.store(true, Ordering::Relaxed);
         self.interval_begun.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Like [`end`](Self::end), for a copy.
+    pub(super) fn end_copy(&self) {
+        self.last_copy.fetch_max(self.interval_queued.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+    }
+
+    /// Whether a published copy may be neither in the log nor in a table. Call this after the row was read.
+    pub(super) fn has_unsynced_copies(&self) -> bool {
+        self.interval_synced.load(Ordering::SeqCst) < self.last_copy.load(Ordering::SeqCst)
     }
 
     /// Whether a copy was begun since the last call.

@@ -332,7 +332,11 @@ impl Inner {
             true => self.engine.submit_copy(session.generation, batch, finish),
             false => self.engine.submit(session.generation, batch, durability, finish),
         };
-        self.sync_progress.end(interval);
+        if is_bulk {
+            self.sync_progress.end_copy()
+        } else {
+            self.sync_progress.end(interval)
+        }
         if let Err(error) = submitted {
             stripe.withdraw(id);
             self.withdraw_hints(&stripe, &undo);

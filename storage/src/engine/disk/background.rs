@@ -18,7 +18,8 @@ use crate::engine::{EngineError, Keyspace};
 const MERGE_READ_BYTES: usize = 256 << 10;
 /// Size limit of level 1, as a multiple of the size of the memtables.
 const LEVEL_MEMTABLES: u64 = 4;
-/// Tables are compressed from this level on. Tables above it are soon rewritten.
+/// Tables are compressed from this level on. Tables above it are soon rewritten, unless their rows came in the order of
+/// their keys. Such tables only move, so they are compressed at once.
 const COMPRESSED_FROM: usize = 2;
 
 /// Writes waiting memtables to tables, and removes the log segments that are no longer needed.
@@ -46,11 +47,13 @@ fn flush(core: &Core) -> Result<(), EngineError> {
     let waiting = core.catalogue.now().waiting().to_vec();
     // If the rows have bypassed the log, no write is logged before they are flushed.
     let has_copies = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
-    let mut made = NewTables::new(core, if has_copies { WriteBack::AtFullSpeed } else { WriteBack::Gently });
+    let (write_back, codec) =
+        if has_copies { (WriteBack::AtFullSpeed, Codec::Lz4) } else { (WriteBack::Gently, Codec::Plain) };
+    let mut made = NewTables::new(core, write_back);
     let mut tables = [const { None }; 4];
     for keyspace in Keyspace::ALL {
         let sources = waiting.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
-        made.write(keyspace, Codec::Plain, u64::MAX, MergeIterator::new(sources))?;
+        made.write(keyspace, codec, u64::MAX, MergeIterator::new(sources))?;
         tables[keyspace as usize] = made.tables.pop();
     }
     core.catalogue.flushed(waiting, tables).map_err(|error| write_error(&error))?;
@@ -95,7 +98,8 @@ fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), Engine
         merge.sources.iter().map(|run| Box::new(run.iter().flat_map(|table| intact_rows(core, table))) as Source);
     let rows = MergeIterator::new(sources)
         .filter(|row| !(merge.is_deepest && row.as_ref().is_ok_and(|row| row.value.is_none())));
-    let codec = if merge.to >= COMPRESSED_FROM { Codec::Lz4 } else { Codec::Plain };
+    let will_only_move = merge.sources.len() > 2 && merge.in_order().is_some();
+    let codec = if merge.to >= COMPRESSED_FROM || will_only_move { Codec::Lz4 } else { Codec::Plain };
     let table_bytes = if merge.to == 0 { u64::MAX } else { core.options.table_bytes };
     made.write(keyspace, codec, table_bytes, rows)?;
     core.catalogue.merged(keyspace, merge, std::mem::take(&mut made.tables)).map_err(|error| write_error(&error))?;

@@ -43,14 +43,19 @@ impl Merge {
         self.sources.iter().flatten()
     }
 
+    /// Returns the tables in the order of their keys, unless their ranges overlap.
+    pub(super) fn in_order(&self) -> Option<Vec<Arc<Table>>> {
+        let mut tables: Vec<_> = self.tables().cloned().collect();
+        tables.sort_by(|a, b| a.info.first.cmp(&b.info.first));
+        tables.windows(2).all(|pair| pair[0].info.last < pair[1].info.first).then_some(tables)
+    }
+
     /// Returns the tables in the order of their keys, if they can move to the next level as they are. Rows that were written
     /// in the order of their keys are then never written again. Small tables of level 0 are merged into larger ones.
     pub(super) fn movable(&self, table_bytes: u64) -> Option<Vec<Arc<Table>>> {
-        let mut tables: Vec<_> = self.tables().cloned().collect();
-        tables.sort_by(|a, b| a.info.first.cmp(&b.info.first));
-        let are_apart = tables.windows(2).all(|pair| pair[0].info.last < pair[1].info.first);
+        let tables = self.in_order()?;
         let are_large = bytes(&tables) >= tables.len() as u64 * table_bytes / SMALL_PER_TABLE;
-        let is_worth_it = if self.from == 0 { are_apart && are_large } else { tables.len() == 1 };
+        let is_worth_it = if self.from == 0 { are_large } else { tables.len() == 1 };
         let drops_removals = self.is_deepest && tables.iter().any(|table| table.info.removals > 0);
         (self.from != self.to && is_worth_it && !drops_removals).then_some(tables)
     }

@@ -28,6 +28,8 @@ const GROUP_BYTES_MAX: u64 = 4 << 20;
 const BUFFER_BYTES_KEPT: usize = 8 << 20;
 /// A start flushes the memtables if it finds more log segments than this. Each start with writes adds one.
 const SEGMENTS_AT_START_MAX: usize = 4;
+/// Maximum number of memtable sets that wait for the flush while copies bypass the log. The next other write waits for all.
+const COPIES_WAITING_MAX: usize = 2;
 /// An idle engine flushes memtables of at least this size.
 const IDLE_FLUSH_BYTES_MIN: u64 = 1 << 20;
 
@@ -233,10 +235,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Lets at most one set of memtables wait for the flush, because the next other write will wait for all of them.
+    /// Like `make_room`, with a lower limit.
     fn make_room_for_copies(&mut self) -> Result<(), EngineError> {
         if self.active.bytes() >= self.core.options.memtable_bytes {
-            self.wait_while(flushing)?;
+            self.wait_while(|core| flushing(core, COPIES_WAITING_MAX))?;
         }
         self.make_room()
     }
@@ -245,9 +247,9 @@ impl Writer {
     fn flush_copies(&mut self) -> Result<(), EngineError> {
         let published = self.published();
         if self.log.last() < published {
-            self.wait_while(Core::blocked_by)?;
+            let for_room = self.wait_while(Core::blocked_by)?;
             self.rotate();
-            self.wait_while(flushing)?;
+            self.count_stall(for_room + self.wait_while(|core| flushing(core, 1))?);
             self.log.skip_to(published);
         }
         Ok(())
@@ -289,6 +291,7 @@ impl Writer {
     }
 }
 
-fn flushing(core: &Core) -> Option<BackgroundWork> {
-    (!core.catalogue.now().waiting().is_empty()).then_some(BackgroundWork::Flush)
+/// Returns the flush if at least this many sets of memtables wait for it.
+fn flushing(core: &Core, sets: usize) -> Option<BackgroundWork> {
+    (core.catalogue.now().waiting().len() >= sets).then_some(BackgroundWork::Flush)
 }

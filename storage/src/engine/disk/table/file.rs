@@ -103,6 +103,7 @@ fn read_exactly(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+    bytes.truncate(len);
     Ok(bytes)
 }
 

@@ -18,6 +18,9 @@ const WRITE_BYTES: usize = 256 << 10;
 /// Number of bytes that are synced at once. A sync of a whole table would delay the syncs of the commit log.
 const SYNC_BYTES: u64 = 2 << 20;
 
+/// After this many blocks in a row that have not shrunk by an eighth, only one in this many is compressed.
+const ATTEMPTS: usize = 16;
+
 /// How a table gets to the disk while it is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::engine::disk) enum WriteBack {
@@ -41,6 +44,8 @@ pub(in crate::engine::disk) struct TableWriter {
     info: TableInfo,
     kind: TableKind,
     codec: Codec,
+    /// The number of blocks since the last one that has shrunk.
+    incompressible: usize,
     pub(in crate::engine::disk) write_back: WriteBack,
     file: File,
     /// Data that is not written yet.
@@ -64,6 +69,7 @@ impl TableWriter {
             info: TableInfo { id, ..TableInfo::default() },
             kind,
             codec,
+            incompressible: 0,
             write_back: WriteBack::Gently,
             file: File::create_new(path(dir, id))?,
             buffer: Vec::with_capacity(WRITE_BYTES + BLOCK_BYTES),
@@ -127,7 +133,10 @@ impl TableWriter {
 
     /// Ends the current block. `until` is greater than every key of the block, and not greater than the next key.
     fn end_block(&mut self, until: &[u8]) -> io::Result<()> {
-        let place = self.block.finish(self.codec, self.info.id, self.written, &mut self.buffer);
+        let is_attempted = self.incompressible < ATTEMPTS || self.incompressible.is_multiple_of(ATTEMPTS);
+        let (codec, plain_bytes) = (if is_attempted { self.codec } else { Codec::Plain }, self.block.len());
+        let place = self.block.finish(codec, self.info.id, self.written, &mut self.buffer);
+        self.incompressible = if place.len as usize <= plain_bytes / 8 * 7 { 0 } else { self.incompressible + 1 };
         self.part.builder.add(until, Some(&place.encode()));
         self.part.last = until.to_vec();
         if self.part.builder.len() >= BLOCK_BYTES {
