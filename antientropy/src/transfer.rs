@@ -123,6 +123,8 @@ pub struct Transfers {
     leaving: BTreeMap<PartitionId, Leaving>,
     /// Whether `leaving` has every partition with leftovers. At the start some are not known yet.
     leftovers_are_known: bool,
+    /// Whether `leaving` waits until no other node copies from this one.
+    serves_first: bool,
     /// The partitions whose rows are being removed.
     removing: BTreeSet<PartitionId>,
     preparation: Preparation,
@@ -145,6 +147,7 @@ impl Transfers {
             waiting: 0,
             leaving: BTreeMap::new(),
             leftovers_are_known: false,
+            serves_first: false,
             removing: BTreeSet::new(),
             preparation: Preparation::default(),
             arrived: Arrived::default(),
@@ -206,6 +209,8 @@ impl Transfers {
         }
         self.shedding.follow(store, topology, self.this, self.n_min.unwrap_or(n_max));
         self.find_leftovers(store, view, n_max);
+        // A removal reads all rows again, and causes merges of tables. That would slow down the copies and the clients.
+        self.serves_first = !self.leaving.is_empty() && is_source(topology, self.this) && has_room_to_spare(store);
     }
 
     fn plan_copies(&mut self, topology: &Topology) {
@@ -326,7 +331,7 @@ impl Transfers {
             self.removing.insert(partition);
             return Some(Step::Remove(partition));
         }
-        if in_stage(Stage::Comparing).count() + self.removing.len() >= LEAVING_MAX {
+        if self.serves_first || in_stage(Stage::Comparing).count() + self.removing.len() >= LEAVING_MAX {
             return None;
         }
         let mut due = self.leaving.iter_mut().filter(|(_, l)| matches!(l.stage, Stage::Due(at) if at <= now));
@@ -456,6 +461,18 @@ impl Leaving {
         let Self { owner, share, obstacle, .. } = *self;
         PartitionProgress { partition, peer: owner, bytes: 0, share, obstacle }
     }
+}
+
+/// Whether a receiver copies from this node.
+fn is_source(topology: &Topology, node: NodeId) -> bool {
+    let mut filling = partitions(topology).filter(|p| topology.placement(*p, topology.n()).phase == Phase::Filling);
+    filling.any(|partition| topology.handovers(partition).iter().any(|handover| handover.sources.contains(&node)))
+}
+
+/// Whether the disk could hold the data once more.
+fn has_room_to_spare(store: &Store) -> bool {
+    let status = store.status();
+    status.disk_available_bytes >= status.engine.table_bytes
 }
 
 fn partitions(topology: &Topology) -> impl Iterator<Item = PartitionId> + use<> {

@@ -519,3 +519,22 @@ fn a_copy_is_complete_only_with_the_promises_of_its_source() {
     cluster.restart(NEW);
     assert_eq!(cluster.world.nodes[NEW].store.promises(partition)[0], Round(5));
 }
+
+#[test]
+fn a_source_removes_nothing_while_a_receiver_copies_from_it() {
+    let mut cluster = filled(256, 4_000);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    let (handed_over, source) = copies(&cluster, NEW)[0];
+    let rows = cluster.rows_of(source, handed_over);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    cluster.work(NEW, &mut all_well);
+    while cluster.decide(&[]) {
+        (0..=NEW).for_each(|at| cluster.install(at));
+    }
+    assert!(copies(&cluster, NEW).iter().any(|(_, from)| *from == source));
+    assert!(!cluster.topology.placement(handed_over, cluster.topology.n()).takes_writes(id(source)));
+    cluster.work(source, &mut all_well);
+    assert!(!rows.is_empty() && cluster.rows_of(source, handed_over) == rows);
+    cluster.settle(all_well);
+    check_each_node_has_what_it_owns(&cluster);
+}

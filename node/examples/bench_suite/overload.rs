@@ -16,7 +16,8 @@ use crate::{Result, Sizes};
 const FACTOR: f64 = 8.0;
 /// Connections of the overload. Each has one request in flight.
 const CONNECTIONS: u16 = 6_000;
-const MIX: &str = "--mix get=50,put=50";
+/// The options of `rondo bench`, unless `BENCH_LOAD` has others.
+const LOAD: &str = "--mix get=50,put=50";
 const PACE: Duration = Duration::from_millis(200);
 
 /// What a client saw of one node that is not part of the load.
@@ -31,14 +32,14 @@ struct Seen {
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let cluster = Cluster::start(sizes, 3)?;
-    let keys = format!("--keys {}", sizes.keys);
+    let (keys, load) = (format!("--keys {}", sizes.keys), std::env::var("BENCH_LOAD").unwrap_or(LOAD.into()));
     bench::preload(sizes, &cluster.endpoints(), &keys)?;
-    let peak = bench::rounds(sizes, &cluster.endpoints(), &format!("{keys} {MIX}"))?.requests_per_second;
+    let peak = bench::rounds(sizes, &cluster.endpoints(), &format!("{keys} {load}"))?.requests_per_second;
     let idle_mib = (0..3).map(|node| cluster.resident_mib(node)).collect::<Result<Vec<_>>>()?;
 
     let is_over = AtomicBool::new(false);
     let line =
-        format!("{keys} {MIX} --rate {:.0} --duration {} --warmup 0s --timeout 5s", FACTOR * peak, sizes.duration);
+        format!("{keys} {load} --rate {:.0} --duration {} --warmup 0s --timeout 5s", FACTOR * peak, sizes.duration);
     let (report, seen) = thread::scope(|scope| {
         let watching: Vec<_> = cluster.clients.iter().map(|client| scope.spawn(|| watch(*client, &is_over))).collect();
         let report = bench::report(CONNECTIONS, &cluster.endpoints(), &line);
@@ -48,7 +49,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     });
     let report = report?;
     let short = Sizes { duration: "2s".into(), warmup: "0s".into(), directory: sizes.directory.clone(), ..*sizes };
-    let after = bench::run(&short, &cluster.endpoints(), &format!("{keys} {MIX}"))?.requests_per_second;
+    let after = bench::run(&short, &cluster.endpoints(), &format!("{keys} {load}"))?.requests_per_second;
 
     let counts = |wanted: fn(u16) -> bool| -> f64 {
         let all = report["statuses"].as_object().into_iter().flatten().filter_map(|(_, counts)| counts.as_object());

@@ -166,7 +166,7 @@ fn invalid(refused: TokenRefused) -> Problem {
 }
 
 /// The token in `Authorization`: after `Bearer`, or as the password of `Basic`, with any name.
-fn token(headers: &HeaderMap) -> Result<Cow<'_, str>, Problem> {
+pub(crate) fn token(headers: &HeaderMap) -> Result<Cow<'_, str>, Problem> {
     const NEEDED: &str = "this request needs an access token: Authorization: Bearer TOKEN";
     let mut sent = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (sent.next(), sent.next()) else { return Err(unauthorized(NEEDED)) };

@@ -1,6 +1,7 @@
 //! Doors to the parsers of requests, for the fuzz targets (docs/fuzzing.md). Nothing else uses them.
 
 use bytes::Bytes;
+use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, Response};
 use http_body_util::Full;
@@ -17,7 +18,7 @@ use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
 use crate::request_id::{IdempotencyKey, RequestIds};
 use crate::trace::TraceParent;
-use crate::{batch, cursor, head, objects_put, range};
+use crate::{access, batch, cursor, head, objects_put, range};
 
 /// Parameters of all kinds of requests.
 const PARAMS: SupportedParams = SupportedParams {
@@ -73,6 +74,7 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         Preconditions::read(headers).and_then(|sent| Unchanged::read(&sent)).map(drop),
         IdempotencyKey::read(headers).map(drop),
         objects_put::metadata(headers).map(drop),
+        if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },
     ];
     results.into_iter().filter_map(Result::err).map(|problem| problem.respond(&id)).collect()
 }

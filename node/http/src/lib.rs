@@ -85,6 +85,7 @@ mod trace;
 mod transfers;
 mod unread_body;
 mod watch;
+mod write_backlog;
 
 pub use accept::accept;
 pub use admin::log::Log;

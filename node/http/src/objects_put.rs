@@ -163,8 +163,21 @@ pub(crate) async fn coordinate(
     written.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Write))
 }
 
-/// Passes a write or a delete to the coordinator.
+/// Passes a write or a delete to the coordinator, unless too many wait already.
 pub(crate) async fn attempt(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    writing: WriteContent,
+    timing: &mut RequestTiming,
+) -> Result<WriteAnswer, Failure> {
+    let value_bytes = writing.value.as_ref().map_or(0, Bytes::len);
+    let mut admitted = state.shared.writes.admit(value_bytes, state.service().now()).ok_or(Failure::Busy)?;
+    let written = carry_out(state, asked, writing, timing).await;
+    admitted.has_succeeded = written.is_ok();
+    written
+}
+
+async fn carry_out(
     state: &HttpState,
     asked: &ObjectRequest,
     writing: WriteContent,

@@ -20,6 +20,7 @@ use crate::metrics::HttpCounters;
 use crate::problem::{Kind, Problem};
 use crate::request_id::RequestIds;
 use crate::slow::SlowLog;
+use crate::write_backlog::WriteBacklog;
 use crate::{access, cross_origin};
 
 /// State that all workers share.
@@ -28,6 +29,7 @@ pub struct SharedHttpState {
     metrics: Arc<Metrics>,
     pub(crate) counters: Arc<HttpCounters>,
     admission: Admission,
+    pub(crate) writes: WriteBacklog,
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
     /// Whether `/metrics` needs no access token.
@@ -60,6 +62,7 @@ impl SharedHttpState {
             metrics,
             counters,
             admission,
+            writes: WriteBacklog::default(),
             cross_origin,
             cors_origins: settings.cors_origins.clone(),
             public_metrics,

@@ -359,6 +359,8 @@ impl AntiEntropy {
     pub(crate) async fn answer(self: &Arc<Self>, from: NodeId, body: &[u8], mut head: Vec<u8>) -> Vec<u8> {
         self.totals.bytes_received.fetch_add(body.len() as u64, Ordering::Relaxed);
         let answer = match Question::decode(body) {
+            // The other node then asks for a page that clients do not notice.
+            Some(Question::ManyRows { .. }) if !self.pace.is_free(Duration::ZERO) => Answer::Refused,
             Some(question) => {
                 self.note(&question);
                 self.answer_question(from, question).await

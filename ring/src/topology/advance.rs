@@ -54,8 +54,11 @@ impl Facts {
 }
 
 impl Topology {
-    /// The maximum number of partitions in `Filling` with the same receiver. It copies fewer at a time. The others wait, so
+    /// The usual number of partitions in `Filling` with the same receiver. It copies fewer at a time. The others wait, so
     /// that it has something to do while the voters decide on those that it has copied.
+    pub const FILLING_USUAL: usize = 32;
+    /// A fast receiver gets four partitions for each that it has just completed, and at most this many. A slow one should not
+    /// have so many, because their writes go to one more node.
     pub const FILLING_MAX: usize = 128;
 
     /// Computes the topology that the voters should decide on next. Returns `None` if these facts change nothing.
@@ -138,20 +141,28 @@ impl Topology {
 
     /// Lets partitions leave `Old`, as many as their receivers may copy at a time.
     fn begin_moves(&mut self, facts: &Facts) {
-        let mut copying: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for partition in self.partitions().filter(|p| self.phase(*p) == Phase::Filling) {
-            self.handovers(partition).iter().for_each(|h| *copying.entry(h.receiver).or_default() += 1);
-        }
+        let (mut copying, completed) = (self.receivers_in(Phase::Filling), self.receivers_in(Phase::Filled));
+        let limit =
+            |receiver| (4 * completed.get(&receiver).unwrap_or(&0)).clamp(Self::FILLING_USUAL, Self::FILLING_MAX);
         let waits = |p: &PartitionId| self.phase(*p) == Phase::Old && self.moves(*p);
         for partition in self.partitions().filter(waits).collect::<Vec<_>>() {
             let handovers = self.handovers(partition);
-            let has_room = |h: &Handover| copying.get(&h.receiver).is_none_or(|count| *count < Self::FILLING_MAX);
+            let has_room = |h: &Handover| copying.get(&h.receiver).is_none_or(|count| *count < limit(h.receiver));
             let serves = |h: &Handover| facts.installed.contains_key(&h.receiver);
             if handovers.iter().all(|h| facts.permit(h) && serves(h) && has_room(h)) {
                 handovers.iter().for_each(|h| *copying.entry(h.receiver).or_default() += 1);
                 self.phases[usize::from(partition.0)] = Phase::Filling;
             }
         }
+    }
+
+    /// The number of partitions in this phase, for each receiver.
+    fn receivers_in(&self, phase: Phase) -> BTreeMap<NodeId, usize> {
+        let mut counts = BTreeMap::new();
+        for partition in self.partitions().filter(|p| self.phase(*p) == phase) {
+            self.handovers(partition).iter().for_each(|h| *counts.entry(h.receiver).or_default() += 1);
+        }
+        counts
     }
 
     /// Whether partitions move, buckets are resized, or members are on their way out.

@@ -65,7 +65,21 @@ fn t4_a_new_member_receives_nothing_before_it_reports() {
     let admitted = with_member(&start, 3);
     assert!(admitted.next().is_some() && in_phase(&admitted, Phase::Filling).is_empty());
     assert_eq!(admitted.advance(&all_done(&start)), None);
-    assert_eq!(in_phase(&with_receiver(&start, 3), Phase::Filling).len(), Topology::FILLING_MAX);
+    assert_eq!(in_phase(&with_receiver(&start, 3), Phase::Filling).len(), Topology::FILLING_USUAL);
+}
+
+#[test]
+fn t5_only_a_fast_receiver_has_many_partitions_in_filling() {
+    let filling = with_receiver(&cluster(3, 1_024), 3);
+    let after = |topology: &Topology, copies: usize| {
+        let mut facts = all_done(topology);
+        let is_filling = |copied: &_| in_phase(topology, Phase::Filling).contains(copied);
+        facts.complete = facts.complete.into_iter().filter(|it| is_filling(&it.partition.0)).take(copies).collect();
+        topology.advance(&facts).unwrap()
+    };
+    let count = |topology: &Topology| in_phase(topology, Phase::Filling).len();
+    assert_eq!([3, 16, 32].map(|copies| count(&after(&filling, copies))), [32, 64, 128]);
+    assert_eq!(count(&after(&after(&filling, 32), 128)), Topology::FILLING_MAX);
 }
 
 #[test]
