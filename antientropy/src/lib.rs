@@ -16,7 +16,7 @@
 //! - **A2** Data that arrives is merged. Nothing is removed, except partitions that this node does not own (A7, A9).
 //! - **A3** Everything is bounded. A round has one outstanding question, and its answer is at most half a mebibyte and
 //!   one object more. A pair of nodes has one exchange at a time, and a refill has a few rounds beside it. A partition
-//!   that changes hands has one outstanding question, and one page that is being merged.
+//!   that changes hands has one outstanding question, and one page that is being merged. Its pages may be four times as large.
 //! - **A4** Nothing is sent for a difference that does not last: a write in progress causes no repair.
 //! - **A5** A value is sent only to a node that lacks it; versions are compared first.
 //! - **A6** A tree that is not complete is not compared, and neither is a partition that is not trusted.

@@ -32,7 +32,7 @@ mod shedding;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rondo_ring::topology::{Copied, ForeignBuckets};
+use rondo_ring::topology::{Copied, ForeignBuckets, Role};
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, Phase, ReplicationFactor, Topology, View};
 use rondo_storage::store::Store;
 
@@ -48,6 +48,9 @@ const COPYING_MAX: usize = 8;
 const LEAVING_MAX: usize = 2;
 /// How long a partition rests after no owner could take its rows.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// How long partitions are left alone at most, because other nodes still copy from this one.
+const POSTPONE_MAX: Duration = Duration::from_secs(60);
 
 /// What the driver must do next.
 #[derive(Debug)]
@@ -123,8 +126,10 @@ pub struct Transfers {
     leaving: BTreeMap<PartitionId, Leaving>,
     /// Whether `leaving` has every partition with leftovers. At the start some are not known yet.
     leftovers_are_known: bool,
-    /// Whether `leaving` waits until no other node copies from this one.
+    /// Whether `leaving` should wait, because other nodes copy from this one.
     serves_first: bool,
+    /// When `leaving` waits no longer.
+    postponed_until: Option<Duration>,
     /// The partitions whose rows are being removed.
     removing: BTreeSet<PartitionId>,
     preparation: Preparation,
@@ -148,6 +153,7 @@ impl Transfers {
             leaving: BTreeMap::new(),
             leftovers_are_known: false,
             serves_first: false,
+            postponed_until: None,
             removing: BTreeSet::new(),
             preparation: Preparation::default(),
             arrived: Arrived::default(),
@@ -209,8 +215,12 @@ impl Transfers {
         }
         self.shedding.follow(store, topology, self.this, self.n_min.unwrap_or(n_max));
         self.find_leftovers(store, view, n_max);
-        // A removal reads all rows again, and causes merges of tables. That would slow down the copies and the clients.
-        self.serves_first = !self.leaving.is_empty() && is_source(topology, self.this) && has_room_to_spare(store);
+        // A removal reads all rows again, and causes merges of tables. That slows down the copies. A member that leaves is in a
+        // hurry with both.
+        let stays = topology.member(self.this).is_some_and(|member| member.role == Role::Normal);
+        self.serves_first =
+            !self.leaving.is_empty() && stays && is_source(topology, self.this) && has_room_to_spare(store);
+        self.postponed_until = self.postponed_until.filter(|_| !self.leaving.is_empty());
     }
 
     fn plan_copies(&mut self, topology: &Topology) {
@@ -331,7 +341,8 @@ impl Transfers {
             self.removing.insert(partition);
             return Some(Step::Remove(partition));
         }
-        if self.serves_first || in_stage(Stage::Comparing).count() + self.removing.len() >= LEAVING_MAX {
+        let is_postponed = self.serves_first && now < *self.postponed_until.get_or_insert(now + POSTPONE_MAX);
+        if is_postponed || in_stage(Stage::Comparing).count() + self.removing.len() >= LEAVING_MAX {
             return None;
         }
         let mut due = self.leaving.iter_mut().filter(|(_, l)| matches!(l.stage, Stage::Due(at) if at <= now));

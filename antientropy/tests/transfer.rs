@@ -527,7 +527,7 @@ fn a_source_removes_nothing_while_a_receiver_copies_from_it() {
     let (handed_over, source) = copies(&cluster, NEW)[0];
     let rows = cluster.rows_of(source, handed_over);
     (0..=NEW).for_each(|at| cluster.install(at));
-    cluster.work(NEW, &mut all_well);
+    (0..=NEW).for_each(|at| cluster.work(at, &mut all_well));
     while cluster.decide(&[]) {
         (0..=NEW).for_each(|at| cluster.install(at));
     }

@@ -63,7 +63,7 @@ impl Copying {
                 }
             }
             Event::Synced(true) => {
-                // Nobody waits for the write of the promises. It may be among those that have failed since.
+                // The write of the promises reports no result. It may be among those that have failed since.
                 if let Some((rounds, _)) = self.promises.clone().filter(|(_, then)| *then != pair.store.generation()) {
                     return self.promise(rounds, pair).map(|()| Action::Sync);
                 }

@@ -218,9 +218,10 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             Problem::new(Kind::LowDisk, "this node's disk is nearly full; nothing was written, reads still work"),
             Outcome::NotApplied,
         ),
-        Failure::Busy => {
-            telling(Problem::new(Kind::Busy, "too many requests in flight; nothing was begun"), Outcome::NotApplied)
-        }
+        Failure::Busy => telling(
+            Problem::new(Kind::Busy, "too many requests wait for the disks or the other nodes; nothing was begun"),
+            Outcome::NotApplied,
+        ),
         // Only a node that forwarded a write gets this. It asks the present owners.
         Failure::Moved(_) => {
             telling(Problem::new(Kind::Unavailable, "other nodes own the key; nothing was begun"), Outcome::NotApplied)

@@ -171,9 +171,11 @@ pub(crate) async fn attempt(
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     let value_bytes = writing.value.as_ref().map_or(0, Bytes::len);
-    let mut admitted = state.shared.writes.admit(value_bytes, state.service().now()).ok_or(Failure::Busy)?;
+    let admitted = state.shared.writes.admit(value_bytes, state.service().now()).ok_or(Failure::Busy)?;
     let written = carry_out(state, asked, writing, timing).await;
-    admitted.has_succeeded = written.is_ok();
+    if matches!(written, Ok(_) | Err(Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. })) {
+        admitted.complete(state.service().now());
+    }
     written
 }
 

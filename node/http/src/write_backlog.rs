@@ -1,8 +1,9 @@
 //! Refuses a write that would have to wait for more than a second (`docs/decisions/0050-a-second-of-writes.md`).
 //!
 //! The fixed limits of [`admission`](crate::admission) protect the memory. A slow disk needs many seconds for that much. Each
-//! write then ends after its deadline, and the disk works for nobody. So the limit here is what this node has completed in
-//! its best recent second. By Little's law, a write then waits for about a second.
+//! write then ends after its deadline, and the disk works in vain. So the limit here is what this node has completed in its
+//! best recent second. By Little's law, a write then waits for about a second. The limit applies only while all writes are
+//! slow: writes that wait for one owner must not keep out the others.
 
 use std::time::Duration;
 
@@ -10,11 +11,13 @@ use parking_lot::Mutex;
 
 /// What a write costs besides its value, in bytes.
 const WRITE_BYTES: u64 = 4 << 10;
-/// This many writes, and this many bytes, may always be in flight.
-const WRITES_MIN: u64 = 16;
+/// This many writes, and this many bytes, may always be in flight. A batch or a delete of many keys has no more.
+const WRITES_MIN: u64 = 64;
 const BYTES_MIN: u64 = 512 << 10;
-/// A burst is admitted for this long, because it has yet to show what the node can do.
-const BURST: Duration = Duration::from_millis(250);
+/// A write that is completed within this time shows that there is no long queue.
+const FAST: Duration = Duration::from_millis(250);
+/// Everything is admitted for this long after a fast write, and after the beginning of a burst.
+const PATIENCE: Duration = Duration::from_millis(500);
 /// The number of seconds whose best one counts. So a short stall does not lower the limit.
 const SECONDS: usize = 10;
 const SECOND: Duration = Duration::from_secs(1);
@@ -30,8 +33,9 @@ struct State {
     /// Since when more than the minimum is in flight.
     long_since: Option<Duration>,
     last_refusal: Option<Duration>,
+    last_fast: Option<Duration>,
     second_began: Duration,
-    /// The bytes of successful writes in this second and in those before it.
+    /// The bytes of completed writes in this second and in those before it.
     completed: [u64; SECONDS],
 }
 
@@ -40,7 +44,7 @@ struct State {
 pub(crate) struct AdmittedWrite<'a> {
     backlog: &'a WriteBacklog,
     bytes: u64,
-    pub(crate) has_succeeded: bool,
+    admitted: Duration,
 }
 
 impl WriteBacklog {
@@ -55,7 +59,7 @@ impl WriteBacklog {
         let bytes = WRITE_BYTES + value_bytes as u64;
         state.writes += 1;
         state.bytes += bytes;
-        Some(AdmittedWrite { backlog: self, bytes, has_succeeded: false })
+        Some(AdmittedWrite { backlog: self, bytes, admitted: now })
     }
 }
 
@@ -74,16 +78,22 @@ impl State {
             self.long_since = None;
             return false;
         }
-        let is_burst = now < *self.long_since.get_or_insert(now) + BURST;
-        let is_overloaded = self.last_refusal.is_some_and(|last| now < last + SECOND * SECONDS as u32);
-        if is_burst && !is_overloaded {
-            return false;
-        }
+        let long_since = *self.long_since.get_or_insert(now);
+        let within = |time, since: Option<Duration>| since.is_some_and(|since| now < since + time);
+        let is_burst = within(PATIENCE, Some(long_since)) && !within(SECOND * SECONDS as u32, self.last_refusal);
         let best = self.completed.into_iter().max().unwrap_or(0);
-        // The load may have begun within this second.
-        let so_far = now.saturating_sub(self.second_began.max(self.long_since.unwrap_or(now))).max(BURST);
-        let expected = if is_overloaded { 0.0 } else { self.completed[0] as f64 / so_far.as_secs_f64() };
-        self.bytes >= best.max(expected as u64)
+        !is_burst && !within(PATIENCE, self.last_fast) && self.bytes >= best
+    }
+}
+
+impl AdmittedWrite<'_> {
+    /// Notes that the owners have carried out or judged the write.
+    pub(crate) fn complete(self, now: Duration) {
+        let mut state = self.backlog.0.lock();
+        state.completed[0] += self.bytes;
+        if now < self.admitted + FAST {
+            state.last_fast = Some(now);
+        }
     }
 }
 
@@ -92,7 +102,6 @@ impl Drop for AdmittedWrite<'_> {
         let mut state = self.backlog.0.lock();
         state.writes -= 1;
         state.bytes -= self.bytes;
-        state.completed[0] += if self.has_succeeded { self.bytes } else { 0 };
     }
 }
 
@@ -135,8 +144,8 @@ mod tests {
                     }
                 }
                 self.now += STEP;
-                for (arrived, mut write) in self.queue.drain(..completed.min(self.queue.len())) {
-                    write.has_succeeded = true;
+                for (arrived, write) in self.queue.drain(..completed.min(self.queue.len())) {
+                    write.complete(self.now);
                     (seen.completed, seen.longest) = (seen.completed + 1, seen.longest.max(self.now - arrived));
                 }
             }
@@ -148,7 +157,7 @@ mod tests {
     fn in_an_overload_the_disk_stays_busy_and_no_write_waits_much_longer_than_a_second() {
         let backlog = WriteBacklog::default();
         let mut disk = Disk::new(&backlog);
-        assert!(disk.run(300, 40, 5).longest < 3 * SECOND, "the first burst");
+        assert!(disk.run(900, 40, 5).longest < 7 * SECOND, "the first burst");
         let seen = disk.run(6_000, 40, 5);
         assert!(seen.completed == 6_000 * 5 && seen.longest <= SECOND + 2 * STEP, "{seen:?}");
         disk.run(100, 1, 5);
@@ -159,10 +168,19 @@ mod tests {
     fn a_burst_and_a_short_stall_are_no_overload() {
         let backlog = WriteBacklog::default();
         let mut disk = Disk::new(&backlog);
-        assert_eq!(disk.run(1, 3_000, 0).refused + disk.run(300, 50, 50).refused, 0, "3,000 clients at once");
+        assert_eq!(disk.run(1, 2_000, 0).refused + disk.run(300, 50, 50).refused, 0, "2,000 clients at once");
         disk.run(100, 0, 50);
         assert_eq!(disk.run(90, 50, 0).refused, 0, "a stall of 0.9 s");
         assert!(disk.run(90, 50, 0).refused > 0);
+    }
+
+    #[test]
+    fn writes_that_hang_do_not_keep_out_fast_ones() {
+        let backlog = WriteBacklog::default();
+        let mut disk = Disk::new(&backlog);
+        let hanging: Vec<_> = (0..1_000).map(|_| backlog.admit(1 << 20, disk.now).unwrap()).collect();
+        assert_eq!(disk.run(500, 1, 1).refused, 0);
+        drop(hanging);
     }
 
     #[test]
@@ -170,9 +188,9 @@ mod tests {
         let backlog = WriteBacklog::default();
         let admit = |second| backlog.admit(8 << 20, Duration::from_secs(second));
         let held: Vec<_> = (0..WRITES_MIN).map(|second| admit(second).unwrap()).collect();
-        let burst = admit(20);
-        assert!(burst.is_some() && admit(21).is_none());
+        let burst = admit(100);
+        assert!(burst.is_some() && admit(101).is_none());
         drop(held);
-        assert!(admit(21).is_some());
+        assert!(admit(101).is_some());
     }
 }

@@ -57,7 +57,7 @@ impl Topology {
     /// The usual number of partitions in `Filling` with the same receiver. It copies fewer at a time. The others wait, so
     /// that it has something to do while the voters decide on those that it has copied.
     pub const FILLING_USUAL: usize = 32;
-    /// A fast receiver gets four partitions for each that it has just completed, and at most this many. A slow one should not
+    /// A fast receiver gets four partitions for each of its own in `Filled`, and at most this many. A slow one should not
     /// have so many, because their writes go to one more node.
     pub const FILLING_MAX: usize = 128;
 

@@ -74,7 +74,12 @@ fn t5_only_a_fast_receiver_has_many_partitions_in_filling() {
     let after = |topology: &Topology, copies: usize| {
         let mut facts = all_done(topology);
         let is_filling = |copied: &_| in_phase(topology, Phase::Filling).contains(copied);
-        facts.complete = facts.complete.into_iter().filter(|it| is_filling(&it.partition.0)).take(copies).collect();
+        facts.complete = facts
+            .complete
+            .into_iter()
+            .filter(|it| it.receiver == node(3) && is_filling(&it.partition.0))
+            .take(copies)
+            .collect();
         topology.advance(&facts).unwrap()
     };
     let count = |topology: &Topology| in_phase(topology, Phase::Filling).len();
