@@ -484,12 +484,13 @@ fn partitions_take_turns_and_one_that_is_held_up_loses_its_turn() {
 
 #[test]
 fn a_larger_page_has_the_rows_of_four() {
-    let cluster = filled_with_large_values(1);
-    let owners = cluster.topology.current().owners(PartitionId(0));
-    let (source, asker) = (index(owners[0]), index(owners[1]));
+    let mut cluster = filled_with_large_values(8);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    let (partition, source) = copies(&cluster, NEW)[0];
     let last = cluster.world.nodes[source].store.leaf_count().unwrap() as u32 - 1;
-    let (spans, since) = (vec![Span { partition: PartitionId(0), first: 0, last }], cluster.topology.epoch());
-    let rows = |installed, question| match reply_installed(&cluster.world.pair(source, asker), installed, question) {
+    let (spans, since) = (vec![Span { partition, first: 0, last }], cluster.topology.epoch());
+    let rows = |installed, question| match reply_installed(&cluster.world.pair(source, NEW), installed, question) {
         Reply::Answer(Answer::Rows(page)) => Some(page.rows),
         _ => None,
     };

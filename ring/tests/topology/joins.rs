@@ -73,13 +73,8 @@ fn t5_only_a_fast_receiver_has_many_partitions_in_filling() {
     let filling = with_receiver(&cluster(3, 1_024), 3);
     let after = |topology: &Topology, copies: usize| {
         let mut facts = all_done(topology);
-        let is_filling = |copied: &_| in_phase(topology, Phase::Filling).contains(copied);
-        facts.complete = facts
-            .complete
-            .into_iter()
-            .filter(|it| it.receiver == node(3) && is_filling(&it.partition.0))
-            .take(copies)
-            .collect();
+        let complete: Vec<_> = in_phase(topology, Phase::Filling).into_iter().take(copies).collect();
+        facts.complete.retain(|copied| complete.contains(&copied.partition.0));
         topology.advance(&facts).unwrap()
     };
     let count = |topology: &Topology| in_phase(topology, Phase::Filling).len();
