@@ -47,8 +47,8 @@ fn a_node_is_killed_during_a_flush_of_copies() {
 }
 
 #[test]
-fn a_sync_fails_during_a_flush_of_copies() {
-    joins_with("eio 20 engine-flush fsync *");
+fn the_sync_of_a_table_fails_during_a_flush_of_copies() {
+    joins_with("eio 9 engine-flush fsync *tables/*");
 }
 
 #[test]
