@@ -189,12 +189,12 @@ fn a_refilled_owner_that_was_told_nothing_brings_old_values_back() {
 
 #[test]
 fn a_new_owner_with_an_old_context_throws_away_what_it_is_sent() {
-    is_found_from(249, Kind::Moving, Mutant::KeepsOldContexts, "no acknowledged write is lost");
+    is_found_from(626, Kind::Moving, Mutant::KeepsOldContexts, "no acknowledged write is lost");
 }
 
 #[test]
 fn a_resize_whose_owners_copy_nothing_loses_writes() {
-    is_found_in(Kind::Resizing, Mutant::CompletesTooEarly, "no acknowledged write is lost");
+    is_found_from(178, Kind::Resizing, Mutant::CompletesTooEarly, "no acknowledged write is lost");
 }
 
 #[test]
