@@ -26,7 +26,11 @@ impl RawClient {
     /// Connects to a node.
     #[track_caller]
     pub fn connect(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).expect("the node listens");
+        Self::over(TcpStream::connect(address).expect("the node listens"))
+    }
+
+    /// Uses a connection that is open.
+    pub fn over(stream: TcpStream) -> Self {
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above 0 is allowed");
         stream.set_write_timeout(Some(PATIENCE)).expect("a timeout above 0 is allowed");
         stream.set_nodelay(true).expect("a TCP socket has this option");

@@ -1,12 +1,13 @@
-//! Idle connections and watchers cost little, and do not keep new clients out. `make idle-connections` holds 10,000 of them.
+//! Idle connections and watchers cost little. Neither they nor the busy ones of one address keep new clients out.
+//! `make idle-connections` holds 10,000 of them.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Cluster, Node, RawClient, eventually, holds, metric_in};
+use rondo_tests::{Cluster, Node, RawClient, eventually, holds, metric_in, own_ip};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The node closes a connection to make room only after it has been idle for a second.
@@ -121,4 +122,44 @@ fn idle_connections_make_room_for_newcomers_and_used_ones_stay() {
     let page = String::from_utf8(page).unwrap();
     assert!(metric_in(&page, "rondo_http_connections_sent_away_total") >= NEWCOMERS as f64);
     assert!(metric_in(&page, "rondo_http_connections") <= (places + 1) as f64);
+}
+
+fn connect_from(address: IpAddr, node: &Node) -> RawClient {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind((address, 0).into()).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+    let stream = runtime.block_on(async { socket.connect(node.client_addr()).await?.into_std() }).unwrap();
+    stream.set_nonblocking(false).unwrap();
+    RawClient::over(stream)
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
+fn an_address_that_keeps_every_connection_busy_keeps_out_only_itself() {
+    const PLACES: usize = 90;
+    let limits =
+        Cluster::builder(1).env("RONDO_LIMITS__CONNECTIONS", PLACES).env("RONDO_LIMITS__BODY_STALL_MS", 60_000);
+    let cluster = limits.env("RONDO_N", 1).start();
+    let (node, greedy, other) = (&cluster[0], own_ip(), own_ip());
+    node.object("PUT", "b", "k").body("v").send().expect(204);
+    let upload = |address| {
+        let mut client = connect_from(address, node);
+        let head = "PUT /v1/kv/b/slow HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nExpect: 100-continue\r\n\r\n";
+        client.try_send(head).ok().and_then(|()| client.answer()).filter(|answer| answer.status == 100).map(|_| client)
+    };
+    // The harness's own connections make room after a second.
+    let take = |_| eventually(ROOM, "a free connection", || upload(greedy).ok_or_else(String::new));
+    let mut taken: Vec<RawClient> = (0..PLACES).map(take).collect();
+    assert!(upload(greedy).is_none());
+
+    let mut others: Vec<RawClient> = std::iter::from_fn(|| upload(other)).take(PLACES).collect();
+    assert_eq!(others.len(), PLACES / 3);
+    assert!(taken.split_off(PLACES - others.len()).iter_mut().all(RawClient::is_closed));
+    assert!(upload(greedy).is_none(), "it takes nothing back");
+    for client in taken.iter_mut().chain(&mut others) {
+        assert_eq!(client.send("v").answer().unwrap().status, 204);
+    }
+    let page = others[0].send("GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n").answer().unwrap().body;
+    let displaced = metric_in(&String::from_utf8(page).unwrap(), "rondo_http_connections_displaced_total");
+    assert_eq!(displaced, others.len() as f64);
 }

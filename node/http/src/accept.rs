@@ -20,8 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// becomes true or its sender is dropped.
 ///
 /// At most `limits.connections` are open at the same time. At that limit, a new connection replaces the one that has
-/// been idle longest. If none is idle, the new one gets a 429 and is closed. If file descriptors run out, the loop
-/// pauses.
+/// been idle longest, or one of a client that has far more. Otherwise it gets a 429 and is closed. If file descriptors run
+/// out, the loop pauses.
 pub async fn accept(
     listener: TcpListener,
     http: &SharedHttpState,
@@ -37,13 +37,15 @@ pub async fn accept(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok((stream, client)) => {
                 pause = PAUSE_MIN;
                 memory::fit_pages_to(limit.open());
-                match limit.take() {
+                match limit.take(client.ip()) {
                     Some((permit, found)) => {
-                        if found == PermitSource::ReplacedIdle {
-                            http.counters.sent_away();
+                        match found {
+                            PermitSource::Free => {}
+                            PermitSource::ReplacedIdle => http.counters.sent_away(),
+                            PermitSource::DisplacedBusy => http.counters.displaced(),
                         }
                         deal(stream, permit, &mut dispatch);
                     }

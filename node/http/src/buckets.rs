@@ -194,7 +194,7 @@ pub(crate) fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
-fn fields(body: &[u8]) -> Result<Map<String, Value>, Problem> {
+pub(crate) fn fields(body: &[u8]) -> Result<Map<String, Value>, Problem> {
     let allowed = format!("a JSON object with any of the fields {}", Bucket::FIELDS.join(", "));
     let problem = |what: String| {
         let detail = format!("the body is {what}; allowed: {allowed}");
@@ -238,7 +238,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
 }
 
 /// A 400 that lists every invalid field. No property was changed.
-fn refused(errors: &[FieldError]) -> Problem {
+pub(crate) fn refused(errors: &[FieldError]) -> Problem {
     let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
     let names: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
     let value = errors.first().map_or("", |error| &error.value);

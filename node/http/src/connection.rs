@@ -35,7 +35,7 @@ const BUFFER_BYTES_MAX: usize = 128 << 10;
 const GRACE: Duration = Duration::from_secs(2);
 
 /// Serves one connection until it ends. Once `drain` is true, the next response is the last one, and a connection
-/// without a request closes after two seconds. An idle connection closes at once when a new one needs its place.
+/// without a request closes after two seconds. It closes at once when it has to give its place to a new one.
 pub async fn serve_connection(
     stream: TcpStream,
     tls: Option<Arc<TlsIdentity>>,

@@ -1,15 +1,19 @@
 //! The limit on open client connections.
 //!
 //! At `limits.connections`, a new connection replaces the one that has been idle longest, so that idle clients do not
-//! lock out others. If none is idle, the new connection is refused.
+//! lock out others. If none is idle, it replaces one of a client that has [far more](crate::connection_share). Otherwise
+//! it is refused.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use crate::connection_share::{ClientAddress, ConnectionShares};
 
 /// Minimum idle time before a connection can be replaced. Its next request may be on the way.
 const IDLE_MIN: Duration = Duration::from_secs(1);
@@ -27,16 +31,22 @@ pub(crate) struct ConnectionLimit {
 #[derive(Default)]
 struct State {
     connections: HashMap<u64, Arc<ConnectionState>>,
+    shares: ConnectionShares,
     next: u64,
     /// Idle connections: when each became idle (µs after the origin), and its number. The longest idle one is last.
     candidates: Vec<(u64, u64)>,
     next_scan_us: u64,
+    /// Whether the last scan found more idle connections than it collected.
+    has_more_idle: bool,
 }
 
 /// What a connection reports about itself.
 struct ConnectionState {
+    client: ClientAddress,
     /// When the connection became idle, in µs after the origin, at least 1. 0 while it is busy.
     idle_since_us: AtomicU64,
+    /// Whether it must close even if it is busy.
+    is_displaced: AtomicBool,
     close_request: Notify,
 }
 
@@ -56,6 +66,8 @@ pub(crate) enum PermitSource {
     Free,
     /// An idle connection has to close.
     ReplacedIdle,
+    /// A connection of a client that has far more has to close.
+    DisplacedBusy,
 }
 
 impl ConnectionLimit {
@@ -64,19 +76,26 @@ impl ConnectionLimit {
         Arc::new(Self { connections_max: places, origin: Instant::now(), state: Mutex::default() })
     }
 
-    /// A permit for a new connection. `None` if the limit is reached and no connection is idle.
-    pub(crate) fn take(self: &Arc<Self>) -> Option<(ConnectionPermit, PermitSource)> {
-        let now_us = self.now_us();
+    /// A permit for a new connection. `None` if the limit is reached and no connection makes room.
+    pub(crate) fn take(self: &Arc<Self>, address: IpAddr) -> Option<(ConnectionPermit, PermitSource)> {
+        let (client, now_us) = (ClientAddress::from(address), self.now_us());
         let mut state = self.state.lock();
         let source = match state.connections.len() < self.connections_max {
             true => PermitSource::Free,
-            false => state.make_room(now_us).then_some(PermitSource::ReplacedIdle)?,
+            false if state.make_room(now_us) => PermitSource::ReplacedIdle,
+            false if state.has_more_idle => return None,
+            false => state.displace_for(client).then_some(PermitSource::DisplacedBusy)?,
         };
         state.next += 1;
         let number = state.next;
-        let connection =
-            Arc::new(ConnectionState { idle_since_us: AtomicU64::new(now_us), close_request: Notify::new() });
+        let connection = Arc::new(ConnectionState {
+            client,
+            idle_since_us: AtomicU64::new(now_us),
+            is_displaced: AtomicBool::new(false),
+            close_request: Notify::new(),
+        });
         state.connections.insert(number, connection.clone());
+        state.shares.insert(client, number);
         Some((ConnectionPermit(Arc::new(PermitInner { limit: self.clone(), number, state: connection })), source))
     }
 
@@ -91,6 +110,22 @@ impl ConnectionLimit {
 }
 
 impl State {
+    fn remove(&mut self, number: u64) -> Option<Arc<ConnectionState>> {
+        self.connections.remove(&number).inspect(|place| self.shares.remove(place.client, number))
+    }
+
+    /// Tells a connection of a client that has far more than this one to close. Returns false if there is no such client.
+    fn displace_for(&mut self, client: ClientAddress) -> bool {
+        let Some(place) =
+            self.shares.displaced_by(client, self.connections.len()).and_then(|number| self.remove(number))
+        else {
+            return false;
+        };
+        place.is_displaced.store(true, Ordering::Relaxed);
+        place.close_request.notify_one();
+        true
+    }
+
     /// Tells the connection that has been idle longest to close. Returns false if none is idle.
     fn make_room(&mut self, now_us: u64) -> bool {
         self.close_idlest() || (self.scan_idle(now_us) && self.close_idlest())
@@ -101,7 +136,7 @@ impl State {
         while let Some((since_us, number)) = self.candidates.pop() {
             let still = |place: &Arc<ConnectionState>| place.idle_since_us.load(Ordering::Relaxed) == since_us;
             if self.connections.get(&number).is_some_and(still)
-                && let Some(place) = self.connections.remove(&number)
+                && let Some(place) = self.remove(number)
             {
                 place.close_request.notify_one();
                 return true;
@@ -120,6 +155,7 @@ impl State {
         let idle =
             self.connections.iter().map(|(&number, place)| (place.idle_since_us.load(Ordering::Relaxed), number));
         self.candidates.extend(idle.filter(|&(since_us, _)| (1..=idle_before_us).contains(&since_us)));
+        self.has_more_idle = self.candidates.len() > CANDIDATES_MAX;
         self.candidates.sort_unstable();
         self.candidates.truncate(CANDIDATES_MAX);
         self.candidates.reverse();
@@ -141,11 +177,12 @@ impl ConnectionPermit {
         self.0.state.idle_since_us.store(0, Ordering::Relaxed);
     }
 
-    /// Waits until a new connection needs the place of this one while it is idle. This one must then close.
+    /// Waits until a new connection needs the place of this one. This one must then close.
     pub(crate) async fn close_requested(&self) {
+        let state = &self.0.state;
         loop {
-            self.0.state.close_request.notified().await;
-            if self.0.state.idle_since_us.load(Ordering::Relaxed) != 0 {
+            state.close_request.notified().await;
+            if state.is_displaced.load(Ordering::Relaxed) || state.idle_since_us.load(Ordering::Relaxed) != 0 {
                 return;
             }
         }
@@ -160,13 +197,15 @@ impl Clone for ConnectionPermit {
 
 impl Drop for PermitInner {
     fn drop(&mut self) {
-        self.limit.state.lock().connections.remove(&self.number);
+        self.limit.state.lock().remove(self.number);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const LOCAL: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
     fn later(limit: &ConnectionLimit) -> u64 {
         limit.now_us() + 2 * IDLE_MIN.as_micros() as u64
@@ -175,21 +214,21 @@ mod tests {
     #[test]
     fn places_are_counted_and_given_back() {
         let limit = ConnectionLimit::new(1);
-        let (first, found) = limit.take().unwrap();
+        let (first, found) = limit.take(LOCAL).unwrap();
         assert_eq!(found, PermitSource::Free);
         first.mark_busy();
-        assert!(limit.take().is_none());
+        assert!(limit.take(LOCAL).is_none());
         let other = first.clone();
         drop(first);
-        assert!(limit.take().is_none(), "one clone still holds the seat");
+        assert!(limit.take(LOCAL).is_none(), "one clone still holds the seat");
         drop(other);
-        assert!(limit.take().is_some());
+        assert!(limit.take(LOCAL).is_some());
     }
 
     #[tokio::test]
     async fn the_longest_idle_leaves_and_the_busy_stay() {
         let limit = ConnectionLimit::new(3);
-        let [first, second, third] = [(); 3].map(|()| limit.take().unwrap().0);
+        let [first, second, third] = [(); 3].map(|()| limit.take(LOCAL).unwrap().0);
         first.mark_busy();
         second.mark_busy();
         while limit.now_us() <= third.0.state.idle_since_us.load(Ordering::Relaxed) {}
@@ -207,9 +246,19 @@ mod tests {
     }
 
     #[test]
+    fn no_busy_one_closes_while_idle_ones_wait_for_the_next_scan() {
+        let limit = ConnectionLimit::new(9 * CANDIDATES_MAX as u64);
+        let mut open: Vec<_> = std::iter::from_fn(|| limit.take(LOCAL)).collect();
+        assert!(limit.state.lock().scan_idle(later(&limit) * 100));
+        open.extend(std::iter::from_fn(|| limit.take([10, 0, 0, 1].into())));
+        assert_eq!(open.len(), 10 * CANDIDATES_MAX);
+        assert!(open.iter().all(|(_, source)| *source != PermitSource::DisplacedBusy));
+    }
+
+    #[test]
     fn one_that_has_been_used_since_it_was_found_stays() {
         let limit = ConnectionLimit::new(2);
-        let (first, second) = (limit.take().unwrap().0, limit.take().unwrap().0);
+        let (first, second) = (limit.take(LOCAL).unwrap().0, limit.take(LOCAL).unwrap().0);
         assert!(limit.state.lock().scan_idle(later(&limit)));
         first.mark_busy();
         second.mark_busy();

@@ -17,8 +17,9 @@ use crate::path::{self, PathTarget};
 use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
 use crate::request_id::{IdempotencyKey, RequestIds};
+use crate::router::json_text;
 use crate::trace::TraceParent;
-use crate::{access, batch, cursor, head, objects_put, range};
+use crate::{access, batch, buckets, cursor, head, objects_put, range, tokens};
 
 /// Parameters of all kinds of requests.
 const PARAMS: SupportedParams = SupportedParams {
@@ -94,6 +95,18 @@ pub async fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Respo
 /// Checks a line of a batch. Returns the line of the response if it is refused.
 pub fn refused_line(text: &[u8]) -> Option<Vec<u8>> {
     batch::refusal(text)
+}
+
+/// Applies the body of `PUT /v1/buckets/{bucket}` to these properties. Returns the new ones, or the response that refuses it.
+pub fn changed_bucket(before: &Bucket, body: &[u8]) -> Result<Bucket, Box<Response<Full<Bytes>>>> {
+    let changed = |fields| before.changed(&fields).map_err(|errors| buckets::refused(&errors));
+    buckets::fields(body).and_then(changed).map_err(|problem| Box::new(problem.respond("id")))
+}
+
+/// Reads the body of `POST /v1/tokens`. Returns the JSON that describes the token, or the response that refuses it.
+pub fn new_token(body: &[u8], now_s: u64) -> Result<String, Box<Response<Full<Bytes>>>> {
+    let (name, grant) = tokens::wanted(body, now_s).map_err(|problem| Box::new(problem.respond("id")))?;
+    Ok(json_text(&tokens::described(name, &grant)))
 }
 
 /// Makes the cursor of a listing.

@@ -276,7 +276,7 @@ mod tests {
 
     fn guarded(limits: HttpLimits, busy: ActivityFlag) -> (DuplexStream, Guard<DuplexStream>) {
         let (client, server) = duplex(4 << 10);
-        let (permit, _) = ConnectionLimit::new(1).take().unwrap();
+        let (permit, _) = ConnectionLimit::new(1).take([127, 0, 0, 1].into()).unwrap();
         (client, Guard::new(server, Arc::new(limits), busy, permit, |why| Bytes::from(format!("refused: {why:?}"))))
     }
 

@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn a_connection_without_requests_ends() {
         let limits = HttpLimits::default();
-        let (permit, _) = ConnectionLimit::new(1).take().unwrap();
+        let (permit, _) = ConnectionLimit::new(1).take([127, 0, 0, 1].into()).unwrap();
         let requests = Arc::new(Requests::new(permit));
         let after = |time: Duration| requests.are_missing(&limits, Instant::now() + time + SECOND);
         assert!(after(limits.head_timeout()), "a client that sends nothing");

@@ -31,6 +31,8 @@ const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 10_000;
 /// Number of keys that a stream reads and holds at a time.
 const STREAM_PAGE: usize = 1_000;
+/// Usual size of what a client sees of a key.
+const ITEM_BYTES: usize = 128;
 
 /// The options of a listing, which all its pages share.
 pub(crate) struct ListingRequest {
@@ -121,7 +123,7 @@ pub(crate) async fn answer(
 type Kept = (AdmittedListing, Held);
 
 fn lines_of(items: &[ListItem]) -> Vec<u8> {
-    let mut lines = Vec::with_capacity(128 * items.len());
+    let mut lines = Vec::with_capacity(ITEM_BYTES * items.len());
     items.iter().for_each(|item| push_line(&mut lines, &Item::of(item)));
     lines
 }
@@ -177,17 +179,19 @@ impl ListingRequest {
         }
     }
 
-    /// Reads the first page, and records how long that took.
+    /// Reads the first page, and records how long that took. Only this page is refused if too many wait: a listing that has
+    /// begun goes on.
     pub(crate) async fn first_page(
         &self,
         state: &HttpState,
         as_lines: bool,
         timing: &mut RequestTiming,
     ) -> Result<ListAnswer, Problem> {
-        let began = state.service().now();
-        let first = self.page(state, self.after.clone(), self.page_limit(as_lines, 0)).await;
+        let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
+        let list = || self.list(state, self.after.clone(), limit);
+        let first = state.shared.listings.carry_out(state.service(), ITEM_BYTES * limit, list).await;
         timing.quorum = Some(state.service().now().saturating_sub(began));
-        first
+        first.map_err(|failure| failed(&failure, self.options.timeout))
     }
 
     /// Reads the page after this key, for a stream that has no limit.
@@ -197,6 +201,10 @@ impl ListingRequest {
 
     async fn page(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Problem> {
         self.client.confirm(state)?;
+        self.list(state, after, limit).await.map_err(|failure| failed(&failure, self.options.timeout))
+    }
+
+    async fn list(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Failure> {
         let service = state.service();
         let bucket = service.bucket(&self.bucket);
         let request = ListRequest {
@@ -210,12 +218,12 @@ impl ListingRequest {
             now_us: service.wall_us(),
             deadline: service.now() + self.options.timeout,
         };
-        service.list(request, self.trace.clone()).await.map_err(|failure| failed(&failure, self.options.timeout))
+        service.list(request, self.trace.clone()).await
     }
 
     fn json(&self, page: &ListAnswer) -> Response<Body> {
         let next = page.next.as_ref().map(|key| self.cursor(key));
-        let mut body = Vec::with_capacity(128 * page.items.len());
+        let mut body = Vec::with_capacity(ITEM_BYTES * page.items.len());
         push_line(&mut body, &Page { items: page.items.iter().map(Item::of).collect(), next });
         let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

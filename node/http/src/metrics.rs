@@ -106,6 +106,7 @@ pub(crate) struct HttpCounters {
     connections_total: AtomicU64,
     connections_refused_total: AtomicU64,
     connections_sent_away_total: AtomicU64,
+    connections_displaced_total: AtomicU64,
     heads_refused_total: AtomicU64,
 }
 
@@ -170,6 +171,11 @@ impl HttpCounters {
         self.connections_sent_away_total.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a busy connection that was closed for one of another client.
+    pub(crate) fn displaced(&self) {
+        self.connections_displaced_total.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Counts a request whose head was refused.
     pub(crate) fn head_refused(&self) {
         self.heads_refused_total.fetch_add(1, Ordering::Relaxed);
@@ -201,6 +207,8 @@ impl Collector for HttpCounters {
         let away = load(&self.connections_sent_away_total);
         let help = "Idle client connections closed at the limit for new ones";
         total(&mut encoder, "http_connections_sent_away", help, away)?;
+        let help = "Busy client connections closed at the limit for clients that have far fewer";
+        total(&mut encoder, "http_connections_displaced", help, load(&self.connections_displaced_total))?;
         let refused = load(&self.heads_refused_total);
         total(&mut encoder, "http_heads_refused", "Requests refused because of their head", refused)?;
         self.encode_requests(&mut encoder)?;

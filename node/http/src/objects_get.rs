@@ -56,17 +56,21 @@ pub(crate) async fn read(
     answer(asked, &read, state.service().wall_us(), format, known)
 }
 
-/// Passes a read to the coordinator.
+/// Passes a read to the coordinator, unless too many wait already.
 pub(crate) async fn fetch(
     state: &HttpState,
     asked: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
-    let read = if asked.bucket.is_linearizable() {
-        registers::read(state, asked, timing).await
-    } else {
-        fetch_object(state, asked, timing).await
+    let read = move || async move {
+        if asked.bucket.is_linearizable() {
+            registers::read(state, asked, timing).await
+        } else {
+            fetch_object(state, asked, timing).await
+        }
     };
+    // The size of the value is not known yet.
+    let read = state.reads.carry_out(state.service(), 0, read).await;
     if let Ok(read) = &read {
         let live = read.object.live(state.service().wall_us());
         asked.note_values(state, live.filter_map(|sibling| sibling.value.as_ref()));

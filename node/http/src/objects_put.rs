@@ -171,12 +171,7 @@ pub(crate) async fn attempt(
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     let value_bytes = writing.value.as_ref().map_or(0, Bytes::len);
-    let admitted = state.shared.writes.admit(value_bytes, state.service().now()).ok_or(Failure::Busy)?;
-    let written = carry_out(state, asked, writing, timing).await;
-    if matches!(written, Ok(_) | Err(Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. })) {
-        admitted.complete(state.service().now());
-    }
-    written
+    state.shared.writes.carry_out(state.service(), value_bytes, || carry_out(state, asked, writing, timing)).await
 }
 
 async fn carry_out(

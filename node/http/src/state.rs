@@ -16,11 +16,11 @@ use tower_http::cors::CorsLayer;
 use crate::access::Client;
 use crate::admin::log::Log;
 use crate::admission::Admission;
+use crate::backlog::Backlog;
 use crate::metrics::HttpCounters;
 use crate::problem::{Kind, Problem};
 use crate::request_id::RequestIds;
 use crate::slow::SlowLog;
-use crate::write_backlog::WriteBacklog;
 use crate::{access, cross_origin};
 
 /// State that all workers share.
@@ -29,7 +29,8 @@ pub struct SharedHttpState {
     metrics: Arc<Metrics>,
     pub(crate) counters: Arc<HttpCounters>,
     admission: Admission,
-    pub(crate) writes: WriteBacklog,
+    pub(crate) writes: Backlog,
+    pub(crate) listings: Backlog,
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
     /// Whether `/metrics` needs no access token.
@@ -62,7 +63,8 @@ impl SharedHttpState {
             metrics,
             counters,
             admission,
-            writes: WriteBacklog::default(),
+            writes: Backlog::of_objects(),
+            listings: Backlog::of_listings(),
             cross_origin,
             cors_origins: settings.cors_origins.clone(),
             public_metrics,
@@ -87,13 +89,15 @@ impl SharedHttpState {
 pub(crate) struct HttpState {
     service: Arc<Service>,
     pub(crate) shared: Arc<SharedHttpState>,
+    /// Each worker has its own, so that reads share no lock.
+    pub(crate) reads: Backlog,
     ids: RequestIds,
 }
 
 impl HttpState {
     pub(crate) fn new(service: Arc<Service>, shared: Arc<SharedHttpState>) -> Self {
         let salt = service.wall_us() ^ service.node_id().0 as u64;
-        Self { service, shared, ids: RequestIds::new(salt) }
+        Self { service, shared, reads: Backlog::of_objects(), ids: RequestIds::new(salt) }
     }
 
     pub(crate) fn service(&self) -> &Service {

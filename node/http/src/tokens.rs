@@ -62,8 +62,7 @@ pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
     let sent = body::collect_small(&mut incoming, limits).await?;
     audit::note_body(&parts.extensions, &sent);
-    let wanted: Wanted = parse(&sent, ALLOWED)?;
-    let (name, grant) = wanted.checked(state.service().wall_us() / 1_000_000)?;
+    let (name, grant) = wanted(&sent, state.service().wall_us() / 1_000_000)?;
     let mut random = [0; 20];
     let detail = "the system has no random numbers";
     getrandom::fill(&mut random).map_err(|_| Problem::new(Kind::NotStored, detail))?;
@@ -91,6 +90,11 @@ pub(crate) async fn revoke(State(state): State<Arc<HttpState>>, request: Request
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)
+}
+
+/// The name and the rights of the token that a body asks for.
+pub(crate) fn wanted(body: &[u8], now_s: u64) -> Result<(String, Grant), Problem> {
+    parse::<Wanted>(body, ALLOWED)?.checked(now_s)
 }
 
 impl Wanted {
@@ -135,7 +139,7 @@ fn shown(sender: &Sender) -> AccessToken {
     described(sender.name.clone(), &sender.grant)
 }
 
-fn described(name: String, grant: &Grant) -> AccessToken {
+pub(crate) fn described(name: String, grant: &Grant) -> AccessToken {
     let time = |seconds: u64| rfc3339(seconds * 1_000_000);
     AccessToken {
         name,

@@ -1,66 +1,100 @@
-//! Refuses a write that would have to wait for more than a second (`docs/decisions/0050-a-second-of-writes.md`).
+//! Refuses a request that would have to wait for more than a second (`docs/decisions/0050-a-second-of-work.md`).
 //!
-//! The fixed limits of [`admission`](crate::admission) protect the memory. A slow disk needs many seconds for that much. Each
-//! write then ends after its deadline, and the disk works in vain. So the limit here is what this node has completed in its
-//! best recent second. By Little's law, a write then waits for about a second. The limit applies only while all writes are
-//! slow: writes that wait for one owner must not keep out the others.
+//! The fixed limits of [`admission`](crate::admission) protect the memory. With a slow disk, large values or long listings, a node
+//! needs many seconds for that much. Each request then ends after its deadline, and the node works in vain. So the limit here is
+//! what it has completed in its best recent second. By Little's law, a request then waits for about a second. The limit applies
+//! only while all requests of the kind are slow: those that wait for one owner must not keep out the others.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rondo_coordinator::Failure;
+use rondo_server::Service;
 
-/// What a write costs besides its value, in bytes.
-const WRITE_BYTES: u64 = 4 << 10;
-/// This many writes, and this many bytes, may always be in flight. A batch or a delete of many keys has no more.
-const WRITES_MIN: u64 = 64;
+/// What a request costs besides its known size, in bytes.
+const REQUEST_BYTES: u64 = 4 << 10;
+/// This many bytes may always be in flight.
 const BYTES_MIN: u64 = 512 << 10;
-/// A write that is completed within this time shows that there is no long queue.
+/// This many reads or writes may always be in flight. A batch or a delete of many keys has no more.
+const OBJECTS_MIN: u64 = 64;
+/// This many listings may always wait for their first page.
+const LISTINGS_MIN: u64 = 4;
+/// A request that is completed within this time shows that there is no long queue.
 const FAST: Duration = Duration::from_millis(250);
-/// Everything is admitted for this long after a fast write, and after the beginning of a burst.
+/// Everything is admitted for this long after a fast request, and after the beginning of a burst.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// The number of seconds whose best one counts. So a short stall does not lower the limit.
 const SECONDS: usize = 10;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The writes that this node coordinates for its clients.
-#[derive(Debug, Default)]
-pub(crate) struct WriteBacklog(Mutex<State>);
+/// The requests of one kind that this node coordinates for its clients.
+#[derive(Debug)]
+pub(crate) struct Backlog(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    writes: u64,
+    requests_min: u64,
+    requests: u64,
     bytes: u64,
     /// Since when more than the minimum is in flight.
     long_since: Option<Duration>,
     last_refusal: Option<Duration>,
     last_fast: Option<Duration>,
     second_began: Duration,
-    /// The bytes of completed writes in this second and in those before it.
+    /// The bytes of completed requests in this second and in those before it.
     completed: [u64; SECONDS],
 }
 
-/// A write in flight, until this is dropped.
+/// A request in flight, until this is dropped.
 #[derive(Debug)]
-pub(crate) struct AdmittedWrite<'a> {
-    backlog: &'a WriteBacklog,
+struct Admitted<'a> {
+    backlog: &'a Backlog,
     bytes: u64,
     admitted: Duration,
 }
 
-impl WriteBacklog {
-    /// Admits a write, unless those in flight are a second's work. `now` is of a monotonic clock.
-    pub(crate) fn admit(&self, value_bytes: usize, now: Duration) -> Option<AdmittedWrite<'_>> {
+impl Backlog {
+    /// For reads, or for writes.
+    pub(crate) fn of_objects() -> Self {
+        Self(Mutex::new(State { requests_min: OBJECTS_MIN, ..State::default() }))
+    }
+
+    pub(crate) fn of_listings() -> Self {
+        Self(Mutex::new(State { requests_min: LISTINGS_MIN, ..State::default() }))
+    }
+
+    /// Carries out a request of this size, unless those in flight are a second's work.
+    pub(crate) async fn carry_out<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        clock: &Service,
+        bytes: usize,
+        request: impl FnOnce() -> F,
+    ) -> Result<T, Failure> {
+        let admitted = self.admit(bytes, clock.now()).ok_or(Failure::Busy)?;
+        let answer = request().await;
+        if answer.as_ref().err().is_none_or(is_verdict) {
+            admitted.complete(clock.now());
+        }
+        answer
+    }
+
+    fn admit(&self, bytes: usize, now: Duration) -> Option<Admitted<'_>> {
         let mut state = self.0.lock();
         state.advance(now);
         if state.is_full(now) {
             state.last_refusal = Some(now);
             return None;
         }
-        let bytes = WRITE_BYTES + value_bytes as u64;
-        state.writes += 1;
+        let bytes = REQUEST_BYTES + bytes as u64;
+        state.requests += 1;
         state.bytes += bytes;
-        Some(AdmittedWrite { backlog: self, bytes, admitted: now })
+        Some(Admitted { backlog: self, bytes, admitted: now })
     }
+}
+
+/// Whether the owners have done the work of a request, and refused it for what the key holds.
+fn is_verdict(failure: &Failure) -> bool {
+    matches!(failure, Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. } | Failure::NotANumber { .. })
 }
 
 impl State {
@@ -74,7 +108,7 @@ impl State {
     }
 
     fn is_full(&mut self, now: Duration) -> bool {
-        if self.writes < WRITES_MIN || self.bytes < BYTES_MIN {
+        if self.requests < self.requests_min || self.bytes < BYTES_MIN {
             self.long_since = None;
             return false;
         }
@@ -86,9 +120,9 @@ impl State {
     }
 }
 
-impl AdmittedWrite<'_> {
-    /// Notes that the owners have carried out or judged the write.
-    pub(crate) fn complete(self, now: Duration) {
+impl Admitted<'_> {
+    /// Notes that the owners have carried out or judged the request.
+    fn complete(self, now: Duration) {
         let mut state = self.backlog.0.lock();
         state.completed[0] += self.bytes;
         if now < self.admitted + FAST {
@@ -97,10 +131,10 @@ impl AdmittedWrite<'_> {
     }
 }
 
-impl Drop for AdmittedWrite<'_> {
+impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let mut state = self.backlog.0.lock();
-        state.writes -= 1;
+        state.requests -= 1;
         state.bytes -= self.bytes;
     }
 }
@@ -123,13 +157,13 @@ mod tests {
 
     /// A disk that completes writes in the order of their arrival.
     struct Disk<'a> {
-        backlog: &'a WriteBacklog,
-        queue: VecDeque<(Duration, AdmittedWrite<'a>)>,
+        backlog: &'a Backlog,
+        queue: VecDeque<(Duration, Admitted<'a>)>,
         now: Duration,
     }
 
     impl<'a> Disk<'a> {
-        fn new(backlog: &'a WriteBacklog) -> Self {
+        fn new(backlog: &'a Backlog) -> Self {
             Self { backlog, queue: VecDeque::new(), now: Duration::from_secs(100) }
         }
 
@@ -155,7 +189,7 @@ mod tests {
 
     #[test]
     fn in_an_overload_the_disk_stays_busy_and_no_write_waits_much_longer_than_a_second() {
-        let backlog = WriteBacklog::default();
+        let backlog = Backlog::of_objects();
         let mut disk = Disk::new(&backlog);
         assert!(disk.run(900, 40, 5).longest < 7 * SECOND, "the first burst");
         let seen = disk.run(6_000, 40, 5);
@@ -166,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_burst_and_a_short_stall_are_no_overload() {
-        let backlog = WriteBacklog::default();
+        let backlog = Backlog::of_objects();
         let mut disk = Disk::new(&backlog);
         assert_eq!(disk.run(1, 2_000, 0).refused + disk.run(300, 50, 50).refused, 0, "2,000 clients at once");
         disk.run(100, 0, 50);
@@ -176,7 +210,7 @@ mod tests {
 
     #[test]
     fn writes_that_hang_do_not_keep_out_fast_ones() {
-        let backlog = WriteBacklog::default();
+        let backlog = Backlog::of_objects();
         let mut disk = Disk::new(&backlog);
         let hanging: Vec<_> = (0..1_000).map(|_| backlog.admit(1 << 20, disk.now).unwrap()).collect();
         assert_eq!(disk.run(500, 1, 1).refused, 0);
@@ -185,9 +219,9 @@ mod tests {
 
     #[test]
     fn a_few_large_writes_are_always_admitted() {
-        let backlog = WriteBacklog::default();
+        let backlog = Backlog::of_objects();
         let admit = |second| backlog.admit(8 << 20, Duration::from_secs(second));
-        let held: Vec<_> = (0..WRITES_MIN).map(|second| admit(second).unwrap()).collect();
+        let held: Vec<_> = (0..OBJECTS_MIN).map(|second| admit(second).unwrap()).collect();
         let burst = admit(100);
         assert!(burst.is_some() && admit(101).is_none());
         drop(held);
