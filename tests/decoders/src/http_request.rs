@@ -14,16 +14,19 @@ use serde_json::Value;
 /// The head of a request. Each refusal must be a valid response.
 pub fn http_request(bytes: &[u8]) {
     let Some(parts) = parts(bytes) else { return };
-    for response in refusals(&parts) {
-        let status = response.status();
-        assert!(status.is_client_error(), "{status}");
-        let problem: Value = serde_json::from_slice(&body(response)).expect("a problem is JSON");
-        assert_eq!(problem["status"], status.as_u16());
-    }
+    refusals(&parts).into_iter().for_each(check_refusal);
     if let Some(key) = parts.uri.path().strip_prefix("/v1/kv/").and_then(key) {
         assert_eq!(self::key(&path_of(&key)).as_ref(), Some(&key));
     }
     check_range(&parts.headers);
+}
+
+/// Checks that a response is a problem that blames the client.
+pub(crate) fn check_refusal(response: Response<Full<Bytes>>) {
+    let status = response.status();
+    assert!(status.is_client_error(), "{status}");
+    let problem: Value = serde_json::from_slice(&body(response)).expect("a problem is JSON");
+    assert_eq!(problem["status"], status.as_u16());
 }
 
 /// Reads the head of the first request as hyper would. `None` if the scanner refuses it.

@@ -16,6 +16,7 @@
 mod backup;
 mod control;
 mod engine;
+mod http_body;
 mod http_request;
 mod http_stream;
 mod machines;
@@ -32,6 +33,7 @@ mod tokens;
 pub use backup::{backup_manifest, backup_rows};
 pub use control::control;
 pub use engine::{log, table};
+pub use http_body::http_body;
 pub use http_request::{batch_line, http_request};
 pub use http_stream::http_stream;
 pub use membership::membership;
@@ -53,9 +55,10 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 19] = [
     Target { name: "http_stream", check: http_stream, seeds: http_stream::seeds },
     Target { name: "http_request", check: http_request, seeds: http_request::seeds },
+    Target { name: "http_body", check: http_body, seeds: http_body::seeds },
     Target { name: "batch_line", check: batch_line, seeds: http_request::line_seeds },
     Target { name: "cursor", check: cursor, seeds: tokens::cursor_seeds },
     Target { name: "context_token", check: context_token, seeds: tokens::context_seeds },
