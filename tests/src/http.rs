@@ -1,19 +1,59 @@
 //! A blocking HTTP client for tests.
 
 use std::io::Read;
+use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use reqwest::blocking::{Body, Client};
+use reqwest::blocking::{Body, Client, ClientBuilder};
+use reqwest::{Certificate, tls};
 use serde_json::Value;
+use tokio_rustls::rustls::crypto::ring;
 
 /// Client-side timeout. Far longer than any deadline that a test sets.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn client() -> &'static Client {
     static CLIENT: OnceLock<Client> = OnceLock::new();
-    let build = || Client::builder().no_proxy().timeout(PATIENCE).tcp_nodelay(true).build();
-    CLIENT.get_or_init(|| build().expect("a client with these options can be built"))
+    CLIENT.get_or_init(|| build(client_builder()))
+}
+
+/// Begins a client. One that begins otherwise may lack the algorithms for TLS.
+#[allow(deprecated, reason = "the provider of the nodes, without post-quantum algorithms")]
+pub fn client_builder() -> ClientBuilder {
+    // An error means that an earlier client has installed it.
+    drop(ring::default_provider().install_default());
+    Client::builder().no_proxy().timeout(PATIENCE).tcp_nodelay(true)
+}
+
+fn build(builder: ClientBuilder) -> Client {
+    builder.build().expect("a client with these options can be built")
+}
+
+/// A client of one address that speaks TLS.
+#[derive(Clone, Debug)]
+pub struct TlsClient {
+    client: Client,
+    origin: String,
+}
+
+impl TlsClient {
+    /// The certificate at `address` must have this name, and be of the authority in `ca_pem`.
+    pub fn new(name: &str, address: SocketAddr, ca_pem: &[u8]) -> Self {
+        Self::up_to(tls::Version::TLS_1_3, name, address, ca_pem)
+    }
+
+    /// As [`Self::new`], for a client that knows no later version of TLS.
+    pub fn up_to(version: tls::Version, name: &str, address: SocketAddr, ca_pem: &[u8]) -> Self {
+        let authority = Certificate::from_pem(ca_pem).expect("the authority is in PEM format");
+        let builder = client_builder().add_root_certificate(authority).max_tls_version(version).resolve(name, address);
+        Self { client: build(builder), origin: format!("https://{name}:{}", address.port()) }
+    }
+
+    /// Starts a request to a path.
+    pub fn request(&self, method: &str, path: &str) -> Request {
+        Request::new(&self.client, method, &format!("{}{path}", self.origin))
+    }
 }
 
 /// Percent-encodes a key for use in a path. Letters, digits and `-._~` stay.
@@ -27,8 +67,7 @@ pub fn encode(key: &str) -> String {
 
 /// Starts a request to a URL.
 pub fn request(method: &str, url: &str) -> Request {
-    let method = method.parse().expect("the method name is valid");
-    Request { builder: client().request(method, url), shown: url.into() }
+    Request::new(client(), method, url)
 }
 
 /// A request that is not sent yet.
@@ -40,6 +79,11 @@ pub struct Request {
 }
 
 impl Request {
+    fn new(client: &Client, method: &str, url: &str) -> Self {
+        let method = method.parse().expect("the method name is valid");
+        Self { builder: client.request(method, url), shown: url.into() }
+    }
+
     /// Adds a header.
     pub fn header(mut self, name: &str, value: impl ToString) -> Self {
         self.builder = self.builder.header(name, value.to_string());

@@ -30,7 +30,7 @@ pub use cluster::{Builder, Cluster, own_ip};
 pub use command::{Output, Run, rondo};
 pub use disk::{Counters, Disk, Hang, HangGuard};
 pub use files::copy_directory;
-pub use http::{Answer, NO_CONNECTION, Request, encode, request};
+pub use http::{Answer, NO_CONNECTION, Request, TlsClient, client_builder, encode, request};
 pub use load::{Load, LoadResult};
 pub use names::Names;
 pub use node::{Node, metric_in};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::http::{Request, request};
+use crate::http::{Request, TlsClient, request};
 use crate::wait::{eventually, holds};
 
 /// Longest wait for the requests of [`Load::wait_for`].
@@ -25,6 +25,8 @@ struct Shared {
     level: &'static str,
     stop: AtomicBool,
     token: Option<String>,
+    /// If there is one, all requests go through it.
+    tls: Option<TlsClient>,
     requests: AtomicUsize,
     result: Mutex<LoadResult>,
 }
@@ -56,6 +58,12 @@ impl Load {
         token: Option<String>,
     ) -> Self {
         Self::start_with(Shared { token, level: "2", ..Shared::default() }, addresses, bucket, threads)
+    }
+
+    /// As [`Self::start_with_token`], with TLS and one address.
+    pub fn start_with_tls(client: TlsClient, bucket: &str, threads: usize, token: String) -> Self {
+        let shared = Shared { token: Some(token), tls: Some(client), level: "2", ..Shared::default() };
+        Self::start_with(shared, &[], bucket, threads)
     }
 
     /// As [`Self::start`], with R and W `quorum` instead of 2.
@@ -111,14 +119,18 @@ impl Shared {
                 return;
             }
             let key = format!("{thread}-{number}");
-            let at = |offset: usize| {
-                let address = addresses[(thread + number + offset) % addresses.len()];
-                format!("http://{address}/v1/kv/{bucket}/{key}")
+            let path = format!("/v1/kv/{bucket}/{key}");
+            let at = |method, offset: usize| match &self.tls {
+                Some(client) => client.request(method, &path),
+                None => {
+                    let address = addresses[(thread + number + offset) % addresses.len()];
+                    request(method, &format!("http://{address}{path}"))
+                }
             };
-            let put = request("PUT", &at(0)).w(self.level).body(key.as_bytes());
+            let put = at("PUT", 0).w(self.level).body(key.as_bytes());
             if self.note(put, 204, "").is_some() {
                 self.result().written.push(key.clone());
-                self.note(request("GET", &at(1)).r(self.level), 200, &key);
+                self.note(at("GET", 1).r(self.level), 200, &key);
             }
         }
     }

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use rondo_tests::{Cluster, eventually, holds, own_ip, request, rondo};
+use reqwest::tls::Version;
+use rondo_tests::{Cluster, TlsClient, eventually, holds, own_ip, request, rondo};
 
 /// Makes a certificate for this address, which replaces an earlier one.
 fn certify(certs: &Path, address: &str) {
@@ -33,6 +34,10 @@ fn clients_speak_tls_and_notice_no_renewal() {
     });
     ask(&["put", "fruit", "apple", "red"]).expect(0);
     assert_eq!(ask(&["get", "fruit", "apple"]).expect(0).text(), "red");
+
+    let authority = std::fs::read(file("ca.pem")).unwrap();
+    let old = TlsClient::up_to(Version::TLS_1_2, &address, cluster[0].client_addr(), &authority);
+    assert_eq!(old.request("GET", "/v1/kv/fruit/apple").send().expect(200).text(), "red");
 
     // Without the authority, the client does not trust the node.
     rondo(["get", "fruit", "apple"]).env("RONDO_ENDPOINT", &endpoint).run().expect(3).says(&["certificate"]);

@@ -35,7 +35,7 @@ impl Watcher {
 
     /// Reads no event until `before_reading` has returned.
     fn start_late(node: &Node, path: &str, after: Option<&str>, before_reading: impl FnOnce()) -> Self {
-        let client = reqwest::blocking::Client::builder().timeout(None).build().unwrap();
+        let client = rondo_tests::client_builder().timeout(None).build().unwrap();
         let mut request = client.get(node.url(&format!("/v1/watch/{path}")));
         if let Some(after) = after {
             request = request.header("Last-Event-ID", after);

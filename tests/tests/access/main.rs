@@ -284,7 +284,7 @@ fn a_revocation_ends_long_requests_and_needs_no_disk() {
     let late = guarded.create(&["late"]);
     (0..200).for_each(|key| drop(write(node, &format!("/v1/kv/b/k{key}"), &free, "v").expect(204)));
     let begin = |path: &str| {
-        let asked = reqwest::blocking::Client::builder().no_proxy().build().unwrap().get(node.url(path));
+        let asked = rondo_tests::client_builder().build().unwrap().get(node.url(path));
         asked.bearer_auth(&slow).header("Accept", "application/x-ndjson").send().unwrap().error_for_status().unwrap()
     };
     let (mut watch, mut dump) = (begin("/v1/watch/b"), begin("/v1/kv/b?values=true"));
