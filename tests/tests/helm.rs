@@ -3,10 +3,16 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::collections::BTreeMap;
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::process::Command;
+use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rondo_tests::manifest::{Pod, documents};
-use rondo_tests::{rondo, workspace};
+use rondo_tests::{Cluster, TlsClient, eventually, holds, rondo, workspace};
 use serde_json::Value;
 
 const CHART: &str = "config/helm/rondo";
@@ -66,6 +72,7 @@ fn normalised(mut value: Value) -> Value {
 fn same(chart: Objects, manifests: &str) {
     let mut chart = chart;
     assert!(chart.remove("Secret rondo").is_some(), "the chart makes the secret");
+    chart.remove("Secret rondo-tls");
     let manifests = objects(manifests);
     assert_eq!(chart.keys().collect::<Vec<_>>(), manifests.keys().collect::<Vec<_>>());
     for (name, value) in chart {
@@ -78,7 +85,7 @@ fn same(chart: Objects, manifests: &str) {
 #[ignore = "needs helm and kubectl: make helm"]
 fn the_chart_renders_what_the_manifests_have() {
     output("helm", &["lint", "--strict", CHART]).unwrap();
-    same(rendered("rondo", &[]), &output("kubectl", &["kustomize", "config/k8s"]).unwrap());
+    same(rendered("rondo", &["tls.enabled=false"]), &output("kubectl", &["kustomize", "config/k8s"]).unwrap());
 
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("k8s");
@@ -88,15 +95,44 @@ fn the_chart_renders_what_the_manifests_have() {
     let text = std::fs::read_to_string(&kustomization).unwrap();
     std::fs::write(&kustomization, text + "components: [tls]\n").unwrap();
     let with_tls = output("kubectl", &["kustomize", copy.to_str().unwrap()]).unwrap();
-    same(rendered("rondo", &["tls.enabled=true"]), &with_tls);
+    same(rendered("rondo", &[]), &with_tls);
+}
+
+#[test]
+#[ignore = "needs helm and kubectl: make helm"]
+fn nodes_and_clients_accept_the_certificate_that_the_chart_makes() {
+    let all = rendered("rondo", &["tls.names={kv.example}"]);
+    let folder = tempfile::tempdir().unwrap();
+    let [certificate, key, authority] = ["tls.crt", "tls.key", "ca.crt"].map(|name| {
+        let (path, encoded) = (folder.path().join(name), all["Secret rondo-tls"]["data"][name].as_str().unwrap());
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o440).open(&path).unwrap();
+        file.write_all(&STANDARD.decode(encoded).unwrap()).unwrap();
+        path.to_str().unwrap().to_owned()
+    });
+    let files = ["--tls-cert-file", &certificate, "--tls-key-file", &key, "--tls-ca-file", &authority];
+    let cluster = Cluster::builder(3).arguments(&files).bind();
+    let authority = std::fs::read(authority).unwrap();
+    for name in ["localhost", "rondo", "rondo.shop.svc.cluster.local", "rondo-7.rondo-headless.shop.svc", "kv.example"]
+    {
+        let client = TlsClient::new(name, cluster[0].client_addr(), &authority);
+        eventually(Duration::from_secs(30), "a write that all nodes take", || {
+            let answer = client.request("PUT", "/v1/kv/b/k").w(3).body("v").try_send()?;
+            holds(answer.status == 204, || answer.text())
+        });
+    }
+    for own in ["tls.existingSecret=mine", "tls.certManager.enabled=true", "tls.enabled=false"] {
+        let secrets = rendered("rondo", &[own]).into_keys().filter(|name| name.starts_with("Secret "));
+        assert_eq!(secrets.collect::<Vec<_>>(), ["Secret rondo"], "{own}");
+    }
 }
 
 #[test]
 #[ignore = "needs helm and kubectl: make helm"]
 fn any_number_of_replicas_is_a_cluster_that_says_what_it_can_lose() {
     let directory = tempfile::tempdir().unwrap();
-    let secret = directory.path().join("secret");
-    rondo(["config", "secret", secret.to_str().unwrap()]).run().expect(0);
+    let file = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    rondo(["config", "secret", &file("secret")]).run().expect(0);
+    rondo(["cert", "--dir", &file(""), "n1"]).run().expect(0);
     for (replicas, founders, n, spare) in
         [(1, 1, "1", 0), (2, 2, "2", 0), (3, 3, "3", 1), (4, 3, "3", 1), (7, 3, "3", 1)]
     {
@@ -109,7 +145,13 @@ fn any_number_of_replicas_is_a_cluster_that_says_what_it_can_lose() {
             let pod = Pod::of(&set, number, "shop", &[]);
             let mut run = rondo(["config", "show", "--output", "json"]);
             for (name, value) in &pod.environment {
-                let value = if name.ends_with("_FILE") { secret.to_str().unwrap() } else { value };
+                let value = match value.as_str() {
+                    "/etc/rondo-tls/tls.crt" => file("n1.pem"),
+                    "/etc/rondo-tls/tls.key" => file("n1-key.pem"),
+                    "/etc/rondo-tls/ca.crt" => file("ca.pem"),
+                    _ if name.ends_with("_FILE") => file("secret"),
+                    value => value.into(),
+                };
                 run = run.env(name, value);
             }
             let run = run.env("RONDO_CLIENT_ADDR", "0.0.0.0:7700").env("RONDO_PEER_ADDR", "0.0.0.0:7701");
@@ -146,7 +188,8 @@ fn values_do_what_their_names_say() {
     assert!(labels.as_object().unwrap().iter().all(|(name, value)| service[name] == *value), "{labels} {service}");
     assert!(all["ConfigMap rondo-dashboard"]["data"]["rondo.json"].as_str().unwrap().contains("\"panels\""));
 
-    for (value, says) in [("config.seeds=a:1", "use founders"), ("founders=4", "at most replicaCount")] {
+    let half_off = ("tls.enabled=false,config.peer_tls_optional=true", "set both to false");
+    for (value, says) in [("config.seeds=a:1", "use founders"), ("founders=4", "at most replicaCount"), half_off] {
         let refused = output("helm", &["template", "rondo", CHART, "--set", value]).unwrap_err();
         assert!(refused.contains(says), "{value}: {refused}");
     }
@@ -190,7 +233,7 @@ fn each_value_reaches_its_object() {
         ("backup.schedule", "7 3 * * *", "CronJob rondo-backup", "/spec/schedule".into()),
     ];
     let set = values.each_ref().map(|(name, value, ..)| format!("{name}={value}"));
-    let enabled = ["tls.enabled=true", "tls.certManager.enabled=true", "serviceMonitor.enabled=true"];
+    let enabled = ["tls.certManager.enabled=true", "serviceMonitor.enabled=true"];
     let all = rendered("rondo", &[&set.each_ref().map(String::as_str)[..], &enabled].concat());
     for (name, value, object, place) in values {
         let found = all[object].pointer(&place).map(Value::to_string).unwrap_or_default();

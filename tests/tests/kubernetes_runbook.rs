@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use rondo_tests::{Load, binary, eventually, holds, request, workspace};
+use rondo_tests::{Load, TlsClient, binary, eventually, holds, workspace};
 use tempfile::TempDir;
 
 /// Longest wait for pods to come or go, or for a machine to be missed.
@@ -75,7 +75,9 @@ impl Kubernetes {
             |what: &str, path: &str| self.shell(&format!("kubectl get -n rondo {what} rondo -o jsonpath='{path}'"));
         let service: SocketAddr = format!("{}:7700", get("service", "{.spec.clusterIP}")).parse().unwrap();
         let token = self.shell("kubectl get secret -n rondo rondo -o jsonpath='{.data.admin-token}' | base64 -d");
-        let load = Load::start_with_token(&[service], bucket, 4, Some(token.clone()));
+        let authority = self.shell(r"kubectl get secret -n rondo rondo-tls -o jsonpath='{.data.ca\.crt}' | base64 -d");
+        let client = TlsClient::new("rondo.rondo", service, authority.as_bytes());
+        let load = Load::start_with_tls(client.clone(), bucket, 4, token.clone());
         load.wait_for(SOME);
         event();
         load.wait_for(SOME);
@@ -84,7 +86,7 @@ impl Kubernetes {
         assert!(seen.failures.is_empty(), "{bucket}: {} failed: {:#?}", seen.failures.len(), seen.failures);
         assert!(seen.longest < LONGEST, "{bucket}: a request took {:?}", seen.longest);
         for key in &seen.written {
-            let get = request("GET", &format!("http://{service}/v1/kv/{bucket}/{key}")).token(&token);
+            let get = client.request("GET", &format!("/v1/kv/{bucket}/{key}")).token(&token);
             assert_eq!(&get.r(2).send().expect(200).text(), key);
         }
     }
@@ -125,7 +127,8 @@ fn run(command: &mut Command) -> String {
 #[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
 fn the_commands_of_the_page_run_and_no_client_notices() {
     let kubernetes = Kubernetes::start();
-    assert!(kubernetes.section("Installing").contains("256 with all owners"));
+    let installed = kubernetes.section("Installing");
+    assert!(installed.contains("256 with all owners") && !installed.contains("insecure"), "{installed}");
     // The API server accepts the manifests without Helm as well.
     kubernetes.shell("kubectl apply -n default -k config/k8s --dry-run=server");
 
@@ -141,6 +144,7 @@ fn the_commands_of_the_page_run_and_no_client_notices() {
     kubernetes.under_load("drain", || drop(kubernetes.section("Draining a machine")));
     rotate(&kubernetes);
     restore(&kubernetes);
+    turn_tls_off_and_on(&kubernetes);
     lose_a_zone(&kubernetes);
 }
 
@@ -156,6 +160,21 @@ fn restore(kubernetes: &Kubernetes) {
     assert_eq!(keys(), "");
     kubernetes.section("Restoring");
     assert_eq!(keys(), before);
+}
+
+#[track_caller]
+fn turn_tls_off_and_on(kubernetes: &Kubernetes) {
+    let upgrade = "helm upgrade rondo config/helm/rondo -n rondo --reuse-values --set";
+    let refuses = |value| kubernetes.shell(&format!("! {upgrade} {value} 2>&1")).contains("refuse each other");
+    let is_insecure = || kubernetes.shell("kubectl exec -n rondo rondo-0 -- rondo status || true").contains("insecure");
+    assert!(refuses("tls.enabled=false"));
+    for values in ["config.peer_tls_optional=true", "tls.enabled=false,config.peer_tls_optional=false"] {
+        kubernetes.shell(&format!("{upgrade} {values} && kubectl rollout status -n rondo statefulset/rondo"));
+    }
+    assert!(is_insecure() && refuses("tls.enabled=true"));
+    kubernetes.section("Turning on TLS later");
+    kubernetes.members(3);
+    assert!(!is_insecure());
 }
 
 /// Changes the secret in its three steps.

@@ -1,4 +1,4 @@
-# What `helm install` renders without changes is config/k8s. docs/kubernetes.md explains both.
+# What `helm install` renders without changes is config/k8s with its component tls. docs/kubernetes.md explains both.
 
 # Number of nodes. To change it later is to scale: nodes join the cluster, or leave it and give their data back.
 replicaCount: 3
@@ -35,10 +35,14 @@ resources:
   limits: {memory: 2Gi}
 
 tls:
-  enabled: false
-  # Secret with tls.crt, tls.key and ca.crt. The default is the release's full name with "-tls".
+  # With false, the nodes run with `insecure`: use it in a service mesh. Clients still need tokens.
+  enabled: true
+  # Secret with tls.crt, tls.key and ca.crt. Without one, the chart makes an authority and a certificate for ten years, under the
+  # release's full name with "-tls", and keeps them in upgrades. With `helm template`, name a secret or use cert-manager.
   existingSecret: ""
-  # Lets cert-manager make that secret. Nodes trust every certificate of the issuer, so it must have its own authority.
+  # Further DNS names for the certificate, such as that of a load balancer. The chart's own one gets them only when it is made.
+  names: []
+  # Lets cert-manager make and renew the secret. Nodes trust every certificate of the issuer, so it must have its own authority.
   certManager:
     enabled: false
     issuerRef: {kind: Issuer, name: rondo-authority}

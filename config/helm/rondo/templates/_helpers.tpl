@@ -34,18 +34,20 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ .Values.tls.existingSecret | default (printf "%s-tls" (include "rondo.name" .)) }}
 {{- end }}
 
-{{/* Number of nodes that found the cluster. An existing StatefulSet keeps its number. */}}
-{{- define "rondo.founders" -}}
-{{- $founders := .Values.founders | default (min (int .Values.replicaCount) 3 | max 1) }}
-{{- if not .Values.founders }}
+{{/* The environment of the pods in the existing StatefulSet, as a JSON object. */}}
+{{- define "rondo.running" -}}
+{{- $variables := dict }}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) | default dict }}
 {{- range $container := dig "spec" "template" "spec" "containers" list $set }}
-{{- range $container.env }}
-{{- if eq .name "RONDO_BOOTSTRAP_EXPECT" }}{{ $founders = .value }}{{ end }}
+{{- range $container.env }}{{ $_ := set $variables .name .value }}{{ end }}
 {{- end }}
+{{- toJson $variables }}
 {{- end }}
-{{- end }}
-{{- $founders }}
+
+{{/* Number of nodes that found the cluster. An existing StatefulSet keeps its number. */}}
+{{- define "rondo.founders" -}}
+{{- $running := include "rondo.running" . | fromJson }}
+{{- .Values.founders | default $running.RONDO_BOOTSTRAP_EXPECT | default (min (int .Values.replicaCount) 3 | max 1) }}
 {{- end }}
 
 {{/* N of the buckets whose properties were never set: as many owners as there are founders, at most 3. */}}
@@ -81,7 +83,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if kindIs "slice" . }}{{ join "," . }}{{ else if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}
 {{- end }}
 
-{{/* Refuses settings that the chart sets itself. */}}
+{{/* Refuses settings that the chart sets itself, and values with which the pods would not work together. */}}
 {{- define "rondo.check" -}}
 {{- $own := dict "name" "" "zone" "" "seeds" "founders" "bootstrap_expect" "founders" "advertise" "" "advertise_client" ""
   "cluster_secret_file" "existingSecret" "admin_token_file" "existingSecret" "data_dir" "persistence" "client_addr" "service"
@@ -90,6 +92,16 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if hasKey $.Values.config $key }}
 {{- fail (printf "config.%s: the chart sets it%s" $key ($instead | empty | ternary "" (printf "; use %s" $instead))) }}
 {{- end }}
+{{- end }}
+{{- $running := include "rondo.running" . | fromJson }}
+{{- $optional := eq (toString .Values.config.peer_tls_optional) "true" }}
+{{- if and $optional (not .Values.tls.enabled) }}
+{{- fail "config.peer_tls_optional: it needs tls.enabled=true; set both to false to turn TLS off" }}
+{{- end }}
+{{- $hasTls := hasKey $running "RONDO_TLS_CA_FILE" }}
+{{- if and $running (ne $hasTls .Values.tls.enabled) (not $optional) (ne (toString $running.RONDO_PEER_TLS_OPTIONAL) "true") }}
+{{- $advice := "or upgrade first with tls.enabled=true,config.peer_tls_optional=true (docs/kubernetes.md)" }}
+{{- fail (printf "tls.enabled: old and new pods would refuse each other; set tls.enabled=%t, %s" $hasTls $advice) }}
 {{- end }}
 {{- if and .Release.IsInstall (lt (int .Values.replicaCount) (int (include "rondo.founders" .))) }}
 {{- fail "founders: at most replicaCount, or the first pods wait for ever" }}

@@ -99,7 +99,7 @@ spec:
             - name: RONDO_ADMIN_TOKEN_FILE
               value: /etc/rondo/admin-token
             - name: RONDO_INSECURE
-              value: {{ not .Values.tls.enabled | quote }}
+              value: {{ or (not .Values.tls.enabled) (eq (toString .Values.config.peer_tls_optional) "true") | quote }}
             {{- if and (not .Values.config.n) (lt (int (include "rondo.n" .)) 3) }}
             - name: RONDO_N
               value: {{ include "rondo.n" . | quote }}
