@@ -25,9 +25,13 @@ def tokens(tab, cluster):
         tab.click("New token")
         tab.field("Name").fill(name)
         tab.field("Buckets").fill("fruit, shop-*")
+        if name == "spare":
+            tab.field("Bytes per second").fill("1048576")
+            tab.field("Largest value in bytes").fill("2048")
         tab.click("Create")
         made[name] = tab.field("Token").input_value()
         tab.confirm("Done")
+    tab.shows("1 MiB / s, values of 2 KiB")
     tab.check_access("tokens")
     status = lambda name: cluster.send("GET", "/v1/kv/fruit/exact", token=made[name]).status
     assert status("spare") == 200

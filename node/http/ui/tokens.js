@@ -3,10 +3,10 @@
 import { ask, get, send } from "./api.js";
 import { openDialog, tell } from "./dialog.js";
 import { badge, button, el, empty, field, table } from "./dom.js";
-import { ago, duration, number, secondsUntil } from "./format.js";
+import { ago, bytes, duration, number, secondsUntil } from "./format.js";
 
 const SCOPES = ["read", "write", "admin"];
-const COLUMNS = { Name: 9, Scopes: 12, Buckets: 9, Created: 7, Expires: 7, "Requests / s": 7, Change: 6 };
+const COLUMNS = { Name: 9, Scopes: 12, Buckets: 9, Created: 7, Expires: 7, Limits: 9, Change: 6 };
 
 export async function tokensPart(page) {
   const list = el("div");
@@ -22,7 +22,12 @@ export async function tokensPart(page) {
   return el("div", { class: "card" }, el("div", { class: "title" }, about, add), list);
 }
 
-function cells({ name, scopes, buckets, created, expires, requests_per_second: rate }, reload) {
+function limitsText({ requests_per_second: requests, bytes_per_second: rate, value_bytes: size }) {
+  const all = [requests && `${number(requests)} requests / s`, rate && `${bytes(rate)} / s`, size && `values of ${bytes(size)}`];
+  return all.filter(Boolean).join(", ") || "none";
+}
+
+function cells({ name, scopes, buckets, created, expires, ...limits }, reload) {
   const left = expires && secondsUntil(expires);
   return [
     el("b", {}, name),
@@ -34,7 +39,7 @@ function cells({ name, scopes, buckets, created, expires, requests_per_second: r
     buckets.join(", "),
     ago(created),
     expires ? (left > 0 ? `in ${duration(left)}` : badge("expired", "bad")) : "never",
-    number(rate),
+    limitsText(limits),
     button("Revoke", () => revoke(name, reload), { "aria-label": `Revoke ${name}` }),
   ];
 }
@@ -44,14 +49,15 @@ function create(reload) {
   const scopes = SCOPES.map((value) => el("input", { type: "checkbox", value, checked: value === "read" }));
   const buckets = el("input", { value: "*", required: true });
   const expires = el("input", { value: "90d" });
-  const rate = el("input", { type: "number", min: 1 });
+  const [requests, rate, size] = [0, 1, 2].map(() => el("input", { type: "number", min: 1 }));
+  const limit = (input) => Number(input.value) || null;
   const run = async () => {
     const { token } = await send("POST", "/v1/tokens", {
       name: name.value,
       scopes: scopes.filter((scope) => scope.checked).map((scope) => scope.value),
       buckets: buckets.value.split(",").map((bucket) => bucket.trim()),
       expires: expires.value.trim() || null,
-      ...(rate.value && { limits: { requests_per_second: Number(rate.value) } }),
+      limits: { requests_per_second: limit(requests), bytes_per_second: limit(rate), value_bytes: limit(size) },
     });
     showOnce(name.value, token);
     await reload();
@@ -69,7 +75,13 @@ function create(reload) {
       "div",
       { class: "pair" },
       field("Expires after", expires, "Empty: never."),
-      field("Requests per second", rate, "Empty: no limit."),
+      field("Requests per second", requests, "Empty: no limit."),
+    ),
+    el(
+      "div",
+      { class: "pair" },
+      field("Bytes per second", rate, "Empty: no limit."),
+      field("Largest value in bytes", size, "Empty: no limit."),
     ),
   ];
   openDialog({ title: "New token", content, action: "Create", run });
