@@ -19,6 +19,9 @@ const NEW: (&str, u16) = ("n4", 30);
 /// Interval between two requests for the progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The number of parts of the load before a join, and after it. The p99 of single parts varies by a factor of two.
+const QUIET_PARTS: usize = 7;
+
 /// How the fourth node has joined.
 struct Join {
     /// Bytes that have arrived at it, and from when until when they did.
@@ -53,14 +56,18 @@ struct Loaded {
     after: Vec<Figures>,
 }
 
+impl Loaded {
+    /// How many times as high p99 is during the join as before.
+    fn rise(&self) -> f64 {
+        median(&self.during).p99_ms / median(&self.before).p99_ms
+    }
+}
+
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     eprintln!("copying a file");
     let file = copy_file(sizes)?;
-    let mut rounds = (0..sizes.rounds).map(|_| idle(sizes)).collect::<Result<Vec<_>>>()?;
-    let shares: Vec<String> = rounds.iter().map(|round| format!("{:.2}", round.share())).collect();
-    rounds.sort_by(|a, b| a.share().total_cmp(&b.share()));
-    let Idle { join: idle, cpu_seconds, stream } = rounds.swap_remove(rounds.len() / 2);
-    let Loaded { join, rate, before, during, after } = under_load(sizes)?;
+    let (Idle { join: idle, cpu_seconds, stream }, shares) = median_round(sizes, idle, Idle::share)?;
+    let (Loaded { join, rate, before, during, after }, rises) = median_round(sizes, under_load, Loaded::rise)?;
     Ok(format!(
         "{} GiB on each of three nodes, values of {VALUE_KIB} KiB, in {}\n\n\
          | | GiB | seconds | MiB/s | CPU s/GiB, all nodes | whole join, s |\n|---|---|---|---|---|---|\n\
@@ -68,7 +75,9 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
          | a fourth node joins, {rate:.0} requests/s | {} | {:.0} |\n\
          | one thread copies a file | {} | – |\n\
          | one core sends a file to itself and writes it | {} | – |\n\n\
-         Speed of the join without clients, as a share of the last row, in each round: {}. The table has the median round.\n\n\
+         Speed of the join without clients, as a share of the last row, in each round: {shares}.\n\
+         p99 while the new node copies, as a multiple of that before, in each round: {rises}.\n\
+         The tables have the median rounds.\n\n\
          | {rate:.0} requests/s | p99 ms, median of parts of {} | highest |\n|---|---|---|\n\
          | before the join | {} |\n\
          | while the new node copies | {} |\n\
@@ -81,12 +90,19 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         join.took.as_secs_f64(),
         file.cells(),
         stream.cells(),
-        shares.join(", "),
         sizes.duration,
         p99(&before),
         p99(&during),
         p99(&after),
     ))
+}
+
+/// Repeats a measurement. Returns the round with the median figure, and the figures of all rounds.
+fn median_round<T>(sizes: &Sizes, measure: fn(&Sizes) -> Result<T>, figure: fn(&T) -> f64) -> Result<(T, String)> {
+    let mut rounds = (0..sizes.rounds).map(|_| measure(sizes)).collect::<Result<Vec<_>>>()?;
+    let figures: Vec<String> = rounds.iter().map(|round| format!("{:.2}", figure(round))).collect();
+    rounds.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
+    Ok((rounds.swap_remove(rounds.len() / 2), figures.join(", ")))
 }
 
 /// Returns two cells of a table: the median and the highest p99 of the parts.
@@ -129,7 +145,7 @@ fn under_load(sizes: &Sizes) -> Result<Loaded> {
     let part = || bench::run(&short, &endpoints, &format!("{load} --rate {rate}"));
 
     eprintln!("{rate} requests/s before the join");
-    let before = (0..sizes.rounds).map(|_| part()).collect::<Result<Vec<_>>>()?;
+    let before = (0..QUIET_PARTS).map(|_| part()).collect::<Result<Vec<_>>>()?;
     eprintln!("a fourth node joins");
     let (join, parts) = thread::scope(|scope| -> Result<_> {
         let joining = scope.spawn(|| add_node(sizes, &cluster));
@@ -147,7 +163,8 @@ fn under_load(sizes: &Sizes) -> Result<Loaded> {
     if during.is_empty() {
         return Err(format!("the new node copied for less than {}; raise BENCH_JOIN_GIB", sizes.duration).into());
     }
-    let after = (0..sizes.rounds).map(|_| part()).collect::<Result<Vec<_>>>()?;
+    let after = (0..QUIET_PARTS).map(|_| part()).collect::<Result<Vec<_>>>()?;
+    eprintln!("p99 before: {}; during: {}; after: {}", p99(&before), p99(&during), p99(&after));
     Ok(Loaded { join, rate, before, during, after })
 }
 

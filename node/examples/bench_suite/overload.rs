@@ -18,6 +18,8 @@ const FACTOR: f64 = 8.0;
 const CONNECTIONS: u16 = 6_000;
 /// The options of `rondo bench`, unless `BENCH_LOAD` has others.
 const LOAD: &str = "--mix get=50,put=50";
+/// With the two seconds that are measured after it, the nodes have five to recover.
+const RECOVERY: Duration = Duration::from_secs(3);
 const PACE: Duration = Duration::from_millis(200);
 
 /// What a client saw of one node that is not part of the load.
@@ -48,6 +50,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         (report, seen)
     });
     let report = report?;
+    thread::sleep(RECOVERY);
     let short = Sizes { duration: "2s".into(), warmup: "0s".into(), directory: sizes.directory.clone(), ..*sizes };
     let after = bench::run(&short, &cluster.endpoints(), &format!("{keys} {load}"))?.requests_per_second;
 
@@ -55,8 +58,8 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         let all = report["statuses"].as_object().into_iter().flatten().filter_map(|(_, counts)| counts.as_object());
         all.flatten()
             .filter(|(status, _)| status.parse().is_ok_and(wanted))
-            .filter_map(|(_, count)| count.as_f64())
-            .sum()
+            .filter_map(|(_, count)| count.as_u64())
+            .sum::<u64>() as f64
     };
     let seconds = report["seconds"].as_f64().unwrap_or(f64::INFINITY);
     let goodput = counts(|status| status < 300 || is_expected(status)) / seconds;
@@ -72,7 +75,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
          | slowest `/readyz`; slowest `/v1/cluster` | {} ms; {} ms |\n\
          | probes without an answer; members seen as down | {}; {} |\n\
          | memory of the largest node, before and at most | {:.0} MiB; {:.0} MiB |\n\
-         | in the two seconds after it | {after:.0} requests/s, {:.2} of the peak |",
+         | three to five seconds after it | {after:.0} requests/s, {:.2} of the peak |",
         goodput / peak,
         counts(|status| status == 429) / seconds,
         counts(|status| status >= 400 && status != 429 && !is_expected(status)),

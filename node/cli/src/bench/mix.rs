@@ -6,7 +6,7 @@ use std::str::FromStr;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-const ALLOWED: &str = "get, put, add, or shares such as get=80,put=20 (whole numbers, not all 0) is allowed";
+const ALLOWED: &str = "get, put, add, list, or shares such as get=80,put=20 (whole numbers, not all 0) is allowed";
 
 /// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,16 +15,19 @@ pub(crate) enum Operation {
     Put,
     /// Adds 1 to a number in a linearizable bucket.
     Add,
+    /// Lists up to 1,000 keys after one.
+    List,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 3] = [Self::Get, Self::Put, Self::Add];
+    pub(crate) const ALL: [Self; 4] = [Self::Get, Self::Put, Self::Add, Self::List];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
             Self::Put => "put",
             Self::Add => "add",
+            Self::List => "list",
         }
     }
 }

@@ -28,6 +28,7 @@ pub(crate) struct Requests {
     put: Head,
     get: Head,
     add: Head,
+    list: Head,
 }
 
 /// The bytes before and after the key.
@@ -51,9 +52,15 @@ impl Requests {
             before_key: format!("{method} {}", Request::object(method.clone(), &recipe.bucket, "").path).into(),
             after_key: (common.clone() + &after).into(),
         };
+        let get = || head(Method::GET, quorum("Rondo-R", &recipe.r) + "\r\n");
+        let mut list = get();
+        // The last byte is the slash before the key.
+        list.before_key.pop();
+        list.before_key.extend_from_slice(b"?limit=1000&after=");
         Self {
+            list,
             put: head(Method::PUT, quorum("Rondo-W", &recipe.w) + "Content-Length: "),
-            get: head(Method::GET, quorum("Rondo-R", &recipe.r) + "\r\n"),
+            get: get(),
             add: Head {
                 before_key: head(Method::POST, String::new()).before_key,
                 after_key: format!("?add=1{common}Content-Length: 0\r\n\r\n").into(),
@@ -69,6 +76,7 @@ impl Requests {
             Operation::Get => &self.get,
             Operation::Put => &self.put,
             Operation::Add => &self.add,
+            Operation::List => &self.list,
         };
         out.extend_from_slice(&head.before_key);
         recipe.keys.write(recipe.keys.pick(number, random), out);
@@ -106,6 +114,7 @@ mod tests {
         };
         assert_eq!(text("get"), b"GET /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nRondo-R: 1\r\n\r\n");
         assert_eq!(text("add"), b"POST /v1/kv/b/002?add=1 HTTP/1.1\r\nHost: h:7700\r\nContent-Length: 0\r\n\r\n");
+        assert_eq!(text("list"), b"GET /v1/kv/b?limit=1000&after=002 HTTP/1.1\r\nHost: h:7700\r\nRondo-R: 1\r\n\r\n");
         let put = text("put");
         let head = b"PUT /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nContent-Length: 5\r\n\r\n";
         assert!(put.starts_with(head) && put.len() == head.len() + 5);
