@@ -330,7 +330,7 @@ impl Lines {
 pub(super) async fn open(endpoints: &[Endpoint], request: &Request) -> Result<Lines, Failure> {
     let mut refusals = Vec::new();
     for endpoint in endpoints {
-        match open_one(endpoint, request).await {
+        match open_when_admitted(endpoint, request).await {
             Ok(Ok(lines)) => return Ok(lines),
             Ok(Err(answer)) => return Err(refusal(&answer)),
             Err(error @ CallError::Unsendable(_)) => return Err(Failure::Usage(error.to_string())),
@@ -339,6 +339,20 @@ pub(super) async fn open(endpoints: &[Endpoint], request: &Request) -> Result<Li
         }
     }
     Err(Failure::Unreachable(refusals.join("\n")))
+}
+
+/// As [`open_one`], and asks again for some seconds while the node is too busy to begin.
+async fn open_when_admitted(endpoint: &Endpoint, request: &Request) -> Result<Result<Lines, Answer>, CallError> {
+    const REPEATS_MAX: usize = 5;
+    for _ in 0..REPEATS_MAX {
+        match open_one(endpoint, request).await? {
+            Err(answer) if answer.status == StatusCode::TOO_MANY_REQUESTS => {
+                tokio::time::sleep(Duration::from_secs(1)).await
+            }
+            opened => return Ok(opened),
+        }
+    }
+    open_one(endpoint, request).await
 }
 
 /// Sends the request to one endpoint. Returns the response as lines, or as a whole if it is no success.

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine;
@@ -94,6 +95,11 @@ impl Client {
 
     pub(crate) fn sender(&self) -> Option<&Sender> {
         self.0.as_deref()
+    }
+
+    /// Whether this is an access token that has no other request in flight.
+    pub(crate) fn has_one_request(&self) -> bool {
+        self.sender().is_some_and(|sender| sender.in_flight.requests.load(Ordering::Relaxed) <= 1)
     }
 
     /// Returns a 401 if the access token was revoked or has expired during a long request.

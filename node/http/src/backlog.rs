@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use rondo_coordinator::Failure;
 use rondo_server::Service;
 
+use crate::access::Client;
+
 /// What a request costs besides its known size, in bytes.
 const REQUEST_BYTES: u64 = 4 << 10;
 /// This many bytes may always be in flight.
@@ -38,6 +40,8 @@ struct State {
     bytes: u64,
     /// Since when more than the minimum is in flight.
     long_since: Option<Duration>,
+    last_admitted: Duration,
+    /// The last refusal since a request was fast.
     last_refusal: Option<Duration>,
     last_fast: Option<Duration>,
     second_began: Duration,
@@ -63,14 +67,17 @@ impl Backlog {
         Self(Mutex::new(State { requests_min: LISTINGS_MIN, ..State::default() }))
     }
 
-    /// Carries out a request of this size, unless those in flight are a second's work.
+    /// Carries out a request of this size, unless those in flight are a second's work. An access token may always have one.
     pub(crate) async fn carry_out<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         clock: &Service,
+        client: &Client,
         bytes: usize,
         request: impl FnOnce() -> F,
     ) -> Result<T, Failure> {
-        let admitted = self.admit(bytes, clock.now()).ok_or(Failure::Busy)?;
+        let now = clock.now();
+        let alone = || client.has_one_request().then(|| self.enter(&mut self.0.lock(), bytes, now));
+        let admitted = self.admit(bytes, now).or_else(alone).ok_or(Failure::Busy)?;
         let answer = request().await;
         if answer.as_ref().err().is_none_or(is_verdict) {
             admitted.complete(clock.now());
@@ -85,10 +92,15 @@ impl Backlog {
             state.last_refusal = Some(now);
             return None;
         }
+        state.last_admitted = now;
+        Some(self.enter(&mut state, bytes, now))
+    }
+
+    fn enter(&self, state: &mut State, bytes: usize, now: Duration) -> Admitted<'_> {
         let bytes = REQUEST_BYTES + bytes as u64;
         state.requests += 1;
         state.bytes += bytes;
-        Some(Admitted { backlog: self, bytes, admitted: now })
+        Admitted { backlog: self, bytes, admitted: now }
     }
 }
 
@@ -116,7 +128,9 @@ impl State {
         let within = |time, since: Option<Duration>| since.is_some_and(|since| now < since + time);
         let is_burst = within(PATIENCE, Some(long_since)) && !within(SECOND * SECONDS as u32, self.last_refusal);
         let best = self.completed.into_iter().max().unwrap_or(0);
-        !is_burst && !within(PATIENCE, self.last_fast) && self.bytes >= best
+        // One request a second finds out whether those in flight only hang.
+        let is_probe = now >= self.last_admitted + SECOND;
+        !is_burst && !is_probe && !within(PATIENCE, self.last_fast) && self.bytes >= best
     }
 }
 
@@ -126,7 +140,7 @@ impl Admitted<'_> {
         let mut state = self.backlog.0.lock();
         state.completed[0] += self.bytes;
         if now < self.admitted + FAST {
-            state.last_fast = Some(now);
+            (state.last_fast, state.last_refusal) = (Some(now), None);
         }
     }
 }
@@ -218,12 +232,34 @@ mod tests {
     }
 
     #[test]
+    fn fast_ones_get_in_again_while_others_still_hang() {
+        let backlog = Backlog::of_objects();
+        let mut disk = Disk::new(&backlog);
+        let hanging: Vec<_> = (0..1_000).map(|_| backlog.admit(0, disk.now).unwrap()).collect();
+        disk.run(60, 0, 0);
+        assert!(disk.run(50, 1, 1).refused > 0);
+        assert_eq!(disk.run(500, 1, 1).refused, 0);
+        drop(hanging);
+    }
+
+    #[test]
+    fn one_stall_does_not_condemn_all_later_bursts() {
+        let backlog = Backlog::of_objects();
+        let mut disk = Disk::new(&backlog);
+        assert!(disk.run(1_200, 5, 0).refused > 0);
+        disk.queue.clear();
+        let mut burst = || disk.run(1, 500, 500).refused + disk.run(500, 0, 0).refused;
+        burst();
+        assert_eq!(burst() + burst(), 0);
+    }
+
+    #[test]
     fn a_few_large_writes_are_always_admitted() {
         let backlog = Backlog::of_objects();
         let admit = |second| backlog.admit(8 << 20, Duration::from_secs(second));
         let held: Vec<_> = (0..OBJECTS_MIN).map(|second| admit(second).unwrap()).collect();
-        let burst = admit(100);
-        assert!(burst.is_some() && admit(101).is_none());
+        let (burst, probe) = (admit(100), admit(101));
+        assert!(burst.is_some() && probe.is_some() && admit(101).is_none());
         drop(held);
         assert!(admit(101).is_some());
     }

@@ -83,8 +83,7 @@ impl ConnectionLimit {
         let source = match state.connections.len() < self.connections_max {
             true => PermitSource::Free,
             false if state.make_room(now_us) => PermitSource::ReplacedIdle,
-            false if state.has_more_idle => return None,
-            false => state.displace_for(client).then_some(PermitSource::DisplacedBusy)?,
+            false => state.make_room_for(client, now_us)?,
         };
         state.next += 1;
         let number = state.next;
@@ -114,16 +113,19 @@ impl State {
         self.connections.remove(&number).inspect(|place| self.shares.remove(place.client, number))
     }
 
-    /// Tells a connection of a client that has far more than this one to close. Returns false if there is no such client.
-    fn displace_for(&mut self, client: ClientAddress) -> bool {
-        let Some(place) =
-            self.shares.displaced_by(client, self.connections.len()).and_then(|number| self.remove(number))
-        else {
-            return false;
-        };
+    /// Makes room if another client has far more than this one, so that it cannot use up the candidates either.
+    fn make_room_for(&mut self, client: ClientAddress, now_us: u64) -> Option<PermitSource> {
+        let displaced = self.shares.displaced_by(client, self.connections.len())?;
+        if self.has_more_idle {
+            self.next_scan_us = now_us;
+            if self.make_room(now_us) {
+                return Some(PermitSource::ReplacedIdle);
+            }
+        }
+        let place = self.remove(displaced)?;
         place.is_displaced.store(true, Ordering::Relaxed);
         place.close_request.notify_one();
-        true
+        Some(PermitSource::DisplacedBusy)
     }
 
     /// Tells the connection that has been idle longest to close. Returns false if none is idle.
@@ -246,13 +248,14 @@ mod tests {
     }
 
     #[test]
-    fn no_busy_one_closes_while_idle_ones_wait_for_the_next_scan() {
-        let limit = ConnectionLimit::new(9 * CANDIDATES_MAX as u64);
-        let mut open: Vec<_> = std::iter::from_fn(|| limit.take(LOCAL)).collect();
-        assert!(limit.state.lock().scan_idle(later(&limit) * 100));
-        open.extend(std::iter::from_fn(|| limit.take([10, 0, 0, 1].into())));
-        assert_eq!(open.len(), 10 * CANDIDATES_MAX);
-        assert!(open.iter().all(|(_, source)| *source != PermitSource::DisplacedBusy));
+    fn another_client_gets_an_idle_place_although_the_candidates_are_used_up() {
+        let limit = ConnectionLimit::new(3 * CANDIDATES_MAX as u64);
+        let open: Vec<_> = std::iter::from_fn(|| limit.take(LOCAL)).collect();
+        let (mut state, now_us) = (limit.state.lock(), later(&limit));
+        assert_eq!((0..open.len()).take_while(|_| state.make_room(now_us)).count(), CANDIDATES_MAX);
+        let source = state.make_room_for(IpAddr::from([10, 0, 0, 1]).into(), now_us);
+        drop(state);
+        assert_eq!(source, Some(PermitSource::ReplacedIdle));
     }
 
     #[test]

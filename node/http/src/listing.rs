@@ -179,7 +179,7 @@ impl ListingRequest {
         }
     }
 
-    /// Reads the first page, and records how long that took. Only this page is refused if too many wait: a listing that has
+    /// Reads the first page, and records how long that took. Only this page is refused if too many wait: a stream that has
     /// begun goes on.
     pub(crate) async fn first_page(
         &self,
@@ -189,7 +189,7 @@ impl ListingRequest {
     ) -> Result<ListAnswer, Problem> {
         let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
         let list = || self.list(state, self.after.clone(), limit);
-        let first = state.shared.listings.carry_out(state.service(), ITEM_BYTES * limit, list).await;
+        let first = state.shared.listings.carry_out(state.service(), &self.client, ITEM_BYTES * limit, list).await;
         timing.quorum = Some(state.service().now().saturating_sub(began));
         first.map_err(|failure| failed(&failure, self.options.timeout))
     }

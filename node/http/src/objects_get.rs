@@ -43,7 +43,7 @@ pub(crate) async fn get(state: &HttpState, key: Key, parts: &Parts, timing: &mut
     if parts.method == Method::GET { range::part(response, &parts.headers).await } else { Ok(response) }
 }
 
-/// Reads a key, for a plain request or for a line of a batch.
+/// Reads a key, for a plain request or for a line of a batch, unless too many wait already.
 pub(crate) async fn read(
     state: &HttpState,
     asked: &ObjectRequest,
@@ -51,26 +51,23 @@ pub(crate) async fn read(
     known: &Unchanged<'_>,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
-    let read = fetch(state, asked, timing).await;
+    // The size of the value is not known yet.
+    let read = state.reads.carry_out(state.service(), &asked.client, 0, || fetch(state, asked, timing)).await;
     let read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
     answer(asked, &read, state.service().wall_us(), format, known)
 }
 
-/// Passes a read to the coordinator, unless too many wait already.
+/// Passes a read to the coordinator.
 pub(crate) async fn fetch(
     state: &HttpState,
     asked: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
-    let read = move || async move {
-        if asked.bucket.is_linearizable() {
-            registers::read(state, asked, timing).await
-        } else {
-            fetch_object(state, asked, timing).await
-        }
+    let read = if asked.bucket.is_linearizable() {
+        registers::read(state, asked, timing).await
+    } else {
+        fetch_object(state, asked, timing).await
     };
-    // The size of the value is not known yet.
-    let read = state.reads.carry_out(state.service(), 0, read).await;
     if let Ok(read) = &read {
         let live = read.object.live(state.service().wall_us());
         asked.note_values(state, live.filter_map(|sibling| sibling.value.as_ref()));

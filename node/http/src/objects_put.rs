@@ -171,7 +171,8 @@ pub(crate) async fn attempt(
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     let value_bytes = writing.value.as_ref().map_or(0, Bytes::len);
-    state.shared.writes.carry_out(state.service(), value_bytes, || carry_out(state, asked, writing, timing)).await
+    let write = || carry_out(state, asked, writing, timing);
+    state.shared.writes.carry_out(state.service(), &asked.client, value_bytes, write).await
 }
 
 async fn carry_out(

@@ -68,12 +68,8 @@ pub(crate) async fn add(state: &HttpState, key: Key, parts: &Parts, timing: &mut
     // The value is that of the request, so that an Idempotency-Key cannot be used for another one.
     let writing = WriteContent { value: Some(Bytes::copy_from_slice(text.as_bytes())), metadata, condition };
     let operation = Operation::Add(summand, Box::new(change(state, &asked, writing)));
-    let answer = state
-        .shared
-        .writes
-        .carry_out(state.service(), text.len(), || carry_out(state, &asked, operation, timing))
-        .await
-        .and_then(written);
+    let add = || carry_out(state, &asked, operation, timing);
+    let answer = state.shared.writes.carry_out(state.service(), &asked.client, text.len(), add).await.and_then(written);
     let (write, sum) = answer.map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
     let mut response = Response::new(Full::new(Bytes::from(format!("{}\n", sum.unwrap_or_default()))));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
