@@ -67,7 +67,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let longest = |time: fn(&Seen) -> Duration| seen.iter().map(time).max().unwrap_or_default().as_millis();
     Ok(format!(
         "| | |\n|---|---|\n\
-         | peak, 64 connections | {peak:.0} requests/s |\n\
+         | peak | {peak:.0} requests/s |\n\
          | successful at {FACTOR} times that rate | {goodput:.0} requests/s, {:.2} of the peak |\n\
          | refused (429) | {:.0} requests/s, p99 {refused_ms} ms |\n\
          | failed otherwise | {:.0} requests |\n\
