@@ -23,7 +23,11 @@ export async function tokensPart(page) {
 }
 
 function limitsText({ requests_per_second: requests, bytes_per_second: rate, value_bytes: size }) {
-  const all = [requests && `${number(requests)} requests / s`, rate && `${bytes(rate)} / s`, size && `values of ${bytes(size)}`];
+  const all = [
+    requests && `${number(requests)} requests / s`,
+    rate && `${bytes(rate)} / s`,
+    size && `values of ${bytes(size)}`,
+  ];
   return all.filter(Boolean).join(", ") || "none";
 }
 
