@@ -59,10 +59,10 @@ pub struct LiveCount {
 }
 
 impl LiveCount {
-    /// Adds another count.
+    /// Adds another count. It may come from a file, so the sums stop at their maximum.
     pub fn add(&mut self, other: Self) {
-        self.keys += other.keys;
-        self.bytes += other.bytes;
+        self.keys = self.keys.saturating_add(other.keys);
+        self.bytes = self.bytes.saturating_add(other.bytes);
     }
 }
 

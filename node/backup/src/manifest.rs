@@ -83,7 +83,7 @@ impl Manifest {
 
     /// Size of the files in bytes.
     pub fn stored_bytes(&self) -> u64 {
-        self.files.values().map(|file| file.bytes).sum()
+        self.files.values().map(|file| file.bytes).fold(0, u64::saturating_add)
     }
 
     /// The name of a partition's file, and what it is. `None` if there is none.

@@ -5,6 +5,7 @@ mod lines;
 use std::collections::BTreeMap;
 
 use http::Method;
+use rondo_api::backup::LiveCount;
 use rondo_backup::{BackupBucket, Manifest};
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Conflict;
@@ -108,8 +109,9 @@ fn chosen(args: &RestoreArgs, manifest: &Manifest) -> Result<BTreeMap<String, Ba
 }
 
 fn expected(chosen: &BTreeMap<String, BackupBucket>) -> Totals {
-    let counts = || chosen.values().map(|bucket| bucket.live);
-    Totals { records: counts().map(|live| live.keys).sum(), bytes: counts().map(|live| live.bytes).sum() }
+    let mut all = LiveCount::default();
+    chosen.values().for_each(|bucket| all.add(bucket.live));
+    Totals { records: all.keys, bytes: all.bytes }
 }
 
 /// Sets the properties that the bucket had, unless it has properties of its own in this cluster. Returns what the
