@@ -4,10 +4,13 @@ use std::sync::OnceLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use rondo_http::fuzzing::{open_cursor, seal_cursor};
 use rondo_storage::Key;
-use rondo_storage::versions::{ActorId, CausalContext, ContextTokens, Dot};
+use rondo_storage::versions::{ActorId, CausalContext, ContextTokens, Dot, Metadata, Object, Sibling};
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::objects::sample_objects;
 
 const SECRET: &[u8] = b"a secret";
 const CLUSTER: u128 = 42;
@@ -44,7 +47,8 @@ pub fn context_token(bytes: &[u8]) {
         context.encode_into(&mut encoded);
         assert_eq!(encoded, bytes, "a context has one encoding");
         assert_eq!(tokens.open(&key, &tokens.seal(&key, &context)), Ok(context.clone()));
-        check_set(context);
+        check_set(&context);
+        sample_objects().into_iter().for_each(|object| check_write(object, &context));
     }
 }
 
@@ -57,12 +61,27 @@ fn signed(key: &Key, context: &[u8]) -> String {
 }
 
 /// A context is a set.
-fn check_set(context: CausalContext) {
+fn check_set(context: &CausalContext) {
     let mut joined = context.clone();
-    joined.join(&context);
-    assert_eq!(joined, context);
+    joined.join(context);
+    assert_eq!(&joined, context);
     let highest: CausalContext = context.actors().map(|(actor, counter)| Dot { actor, counter }).collect();
     assert!(context.covers(&highest) && context.covers(&CausalContext::default()));
+}
+
+/// A write with the context leaves an object that can be stored. An old copy of the object changes nothing then.
+fn check_write(old: Object, context: &CausalContext) {
+    let dot = Dot { actor: ActorId(1), counter: 1 << 20 };
+    if context.contains(dot) {
+        return;
+    }
+    let mut object = old.clone();
+    object.update(context, Sibling { dot, value: Some(Bytes::from_static(b"v")), metadata: Metadata::default() });
+    assert!(object.context.covers(context) && object.dots().any(|held| held == dot));
+    assert_eq!(Object::decode(&object.encode()).as_ref(), Ok(&object));
+    let written = object.clone();
+    object.merge(old);
+    assert_eq!(object, written);
 }
 
 /// A cursor as a client sends it, and then the bytes as the key of a cursor with a valid checksum.
