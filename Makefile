@@ -68,7 +68,7 @@ bench-linearizable: ## compares linearizable buckets with eventual ones, and wit
 bench-six: ## compares six nodes on this machine with three
 	$(BENCH_SUITE) six
 
-bench-overload: ## sends eight times what three nodes can carry out (BENCH_DURATION=60s)
+bench-overload: ## sends eight times what three nodes can carry out (BENCH_OVERLOAD=60s)
 	$(BENCH_SUITE) overload
 
 bench-steady: ## writes for ten minutes and shows how long the slowest PUTs take (BENCH_PARTS, of BENCH_DURATION each)

@@ -140,8 +140,7 @@ fn under_load(sizes: &Sizes) -> Result<Loaded> {
     let load = format!("{keys} --mix get=80,put=20");
     let rate = (bench::rounds(sizes, &endpoints, &load)?.requests_per_second / 3.0).round();
     // The load runs in parts, because the end of the join is not known before.
-    let short =
-        Sizes { duration: sizes.duration.clone(), warmup: "0s".into(), directory: sizes.directory.clone(), ..*sizes };
+    let short = Sizes { warmup: "0s".into(), ..sizes.clone() };
     let part = || bench::run(&short, &endpoints, &format!("{load} --rate {rate}"));
 
     eprintln!("{rate} requests/s before the join");

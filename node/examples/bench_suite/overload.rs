@@ -14,8 +14,10 @@ use crate::{Result, Sizes};
 
 /// The overload, as a multiple of what the nodes can carry out.
 const FACTOR: f64 = 8.0;
-/// Connections of the overload. Each has one request in flight.
-const CONNECTIONS: u16 = 6_000;
+/// The most connections of the overload. Each has one request in flight.
+const CONNECTIONS_MAX: u16 = 6_000;
+/// How long the generator waits for a response.
+const TIMEOUT_SECONDS: f64 = 5.0;
 /// The options of `rondo bench`, unless `BENCH_LOAD` has others.
 const LOAD: &str = "--mix get=50,put=50";
 /// With the two seconds that are measured after it, the nodes have five to recover.
@@ -40,18 +42,20 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let idle_mib = (0..3).map(|node| cluster.resident_mib(node)).collect::<Result<Vec<_>>>()?;
 
     let is_over = AtomicBool::new(false);
-    let line =
-        format!("{keys} {load} --rate {:.0} --duration {} --warmup 0s --timeout 5s", FACTOR * peak, sizes.duration);
+    let (rate, duration) = (FACTOR * peak, &sizes.overload);
+    let line = format!("{keys} {load} --rate {rate:.0} --duration {duration} --warmup 0s --timeout {TIMEOUT_SECONDS}s");
+    // More connections would be silent for so long that the nodes close them.
+    let connections = ((rate * TIMEOUT_SECONDS) as u16).clamp(1, CONNECTIONS_MAX);
     let (report, seen) = thread::scope(|scope| {
         let watching: Vec<_> = cluster.clients.iter().map(|client| scope.spawn(|| watch(*client, &is_over))).collect();
-        let report = bench::report(CONNECTIONS, &cluster.endpoints(), &line);
+        let report = bench::report(connections, &cluster.endpoints(), &line);
         is_over.store(true, Ordering::Relaxed);
         let seen = watching.into_iter().map(|watch| watch.join().unwrap_or_default()).collect::<Vec<_>>();
         (report, seen)
     });
     let report = report?;
     thread::sleep(RECOVERY);
-    let short = Sizes { duration: "2s".into(), warmup: "0s".into(), directory: sizes.directory.clone(), ..*sizes };
+    let short = Sizes { duration: "2s".into(), warmup: "0s".into(), ..sizes.clone() };
     let after = bench::run(&short, &cluster.endpoints(), &format!("{keys} {load}"))?.requests_per_second;
 
     let counts = |wanted: fn(u16) -> bool| -> f64 {

@@ -8,12 +8,14 @@ use std::str::FromStr;
 use crate::Result;
 
 /// The sizes of all measurements.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Sizes {
     /// `BENCH_DURATION`: duration of one run.
     pub(crate) duration: String,
     /// `BENCH_WARMUP`: duration of the warm-up before each run. `steady` has none.
     pub(crate) warmup: String,
+    /// `BENCH_OVERLOAD`: duration of the overload in `overload`.
+    pub(crate) overload: String,
     /// `BENCH_ROUNDS`: number of runs of each kind. The median is shown.
     pub(crate) rounds: usize,
     /// `BENCH_CONNECTIONS`: number of connections.
@@ -41,6 +43,7 @@ impl Sizes {
         Ok(Self {
             duration: read("BENCH_DURATION", "10s")?,
             warmup: read("BENCH_WARMUP", "2s")?,
+            overload: read("BENCH_OVERLOAD", "60s")?,
             rounds: read("BENCH_ROUNDS", "3")?,
             connections: read("BENCH_CONNECTIONS", "64")?,
             keys: read("BENCH_KEYS", "10000")?,

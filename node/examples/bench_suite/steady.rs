@@ -22,9 +22,8 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let (end, ended) = mpsc::channel();
     let file = File::create(cluster.directory.path().join("bare-log"))?;
     let appending = thread::spawn(move || append(file, &ended));
-    let (duration, directory) = (sizes.duration.clone(), sizes.directory.clone());
     // The keys of a warm-up would be written again by the measurement.
-    let sizes = &Sizes { duration, warmup: "0s".into(), directory, ..*sizes };
+    let sizes = &Sizes { warmup: "0s".into(), ..sizes.clone() };
     let mut parts = Vec::new();
     for part in 0..sizes.parts {
         // Every run begins with key 0, which is new because each part has its own bucket.
