@@ -8,7 +8,7 @@ use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
-use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Trace};
+use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
 use rondo_storage::Key;
 use serde::Serialize;
 
@@ -188,7 +188,11 @@ impl ListingRequest {
         timing: &mut RequestTiming,
     ) -> Result<ListAnswer, Problem> {
         let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
-        let list = || self.list(state, self.after.clone(), limit);
+        let deadline = began + self.options.timeout;
+        let list = || async {
+            state.service().wait_for_page(self.options.timeout).await;
+            self.list(state, self.after.clone(), limit, deadline).await
+        };
         let first = state.shared.listings.carry_out(state.service(), &self.client, ITEM_BYTES * limit, list).await;
         timing.quorum = Some(state.service().now().saturating_sub(began));
         first.map_err(|failure| failed(&failure, self.options.timeout))
@@ -200,11 +204,20 @@ impl ListingRequest {
     }
 
     async fn page(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Problem> {
+        // Otherwise streams would fill the queue that new listings wait for.
+        state.service().wait_for_page(self.options.timeout).await;
         self.client.confirm(state)?;
-        self.list(state, after, limit).await.map_err(|failure| failed(&failure, self.options.timeout))
+        let deadline = state.service().now() + self.options.timeout;
+        self.list(state, after, limit, deadline).await.map_err(|failure| failed(&failure, self.options.timeout))
     }
 
-    async fn list(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Failure> {
+    async fn list(
+        &self,
+        state: &HttpState,
+        after: Option<String>,
+        limit: usize,
+        deadline: Now,
+    ) -> Result<ListAnswer, Failure> {
         let service = state.service();
         let bucket = service.bucket(&self.bucket);
         let request = ListRequest {
@@ -216,7 +229,7 @@ impl ListingRequest {
             r: service.level(&self.bucket, &bucket, self.options.r),
             conflict: bucket.conflict,
             now_us: service.wall_us(),
-            deadline: service.now() + self.options.timeout,
+            deadline,
         };
         service.list(request, self.trace.clone()).await
     }

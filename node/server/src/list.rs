@@ -1,13 +1,14 @@
 //! Runs the state machine of a listing. Its work ends with the answer, or when the client disconnects.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rondo_coordinator::{
     Failure, List, ListAction, ListAnswer, ListEvent, ListQuery, ListRequest, Now, ReplicaReply, ReplicaRequest, Trace,
 };
 use rondo_ring::{Epoch, NodeId, View};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use crate::drive::Driver;
 use crate::service::Service;
@@ -22,6 +23,11 @@ struct PageRequest {
 }
 
 impl Service {
+    /// Waits until a listing may ask for a page, but for no more than a third of its timeout.
+    pub async fn wait_for_page(&self, of_request: Duration) {
+        let _ = timeout(of_request / 3, self.driver.pages.wait_for_turn()).await;
+    }
+
     /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
     pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
         match self.view() {

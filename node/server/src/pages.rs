@@ -1,18 +1,26 @@
 //! Reads pages of listings on separate threads, few at a time, so that they neither block a worker nor occupy the disk.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use rondo_coordinator::ListQuery;
 use rondo_coordinator::message::Refusal;
 use rondo_ring::Epoch;
 use rondo_storage::store::{ListPage, Store};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of queued pages. Further ones are refused at once, and another owner is asked.
 const WAITING_MAX: usize = 256;
 /// Maximum size of a page in bytes.
 const PAGE_BYTES_MAX: usize = 512 << 10;
+/// If all pages that are being read take longer than this, the disk may hang.
+const PAGE_MAX: Duration = Duration::from_millis(300);
+/// If a page was queued for longer than this, the disk is slow: nodes admit only a second of listings.
+const QUEUE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Reader of pages. All workers share it.
 pub(crate) struct Pages {
@@ -20,20 +28,52 @@ pub(crate) struct Pages {
     taken: Arc<Semaphore>,
     /// Permits for pages that are being read.
     reading: Arc<Semaphore>,
+    /// The listings that this node coordinates queue for this.
+    turns: Semaphore,
+    /// Until when the disk counts as quick, unless the read of another page begins.
+    quick_until: Mutex<Instant>,
 }
 
 impl Pages {
     /// Creates a reader that reads at most `at_once` pages at a time.
     pub(crate) fn new(at_once: usize) -> Arc<Self> {
         let (taken, reading) = (Semaphore::new(at_once + WAITING_MAX), Semaphore::new(at_once));
-        Arc::new(Self { taken: Arc::new(taken), reading: Arc::new(reading) })
+        let (turns, quick_until) = (Semaphore::new(1), Mutex::new(Instant::now()));
+        Arc::new(Self { taken: Arc::new(taken), reading: Arc::new(reading), turns, quick_until })
+    }
+
+    /// Waits until a listing may ask for a page: one at a time, each after the pages that are queued. So in an overload, listings
+    /// wait here, where no owner seems late, and not for their pages (`docs/decisions/0052-work-in-vain.md`).
+    ///
+    /// No listing waits for a disk that hangs or is far behind, because other owners can answer.
+    pub(crate) async fn wait_for_turn(&self) {
+        if self.reading.available_permits() > 0 {
+            return;
+        }
+        let _turn = self.turns.acquire().await;
+        let mut after_the_queue = pin!(self.reading.acquire());
+        loop {
+            let until = *self.quick_until.lock();
+            if until <= Instant::now() || timeout_at(until, &mut after_the_queue).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until a page may be read.
+    async fn begin(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+        let queued = Instant::now();
+        let reading = self.reading.clone().acquire_owned().await.map_err(|_| Refusal::Busy)?;
+        let now = Instant::now();
+        *self.quick_until.lock() = if now - queued < QUEUE_MAX { now + PAGE_MAX } else { now };
+        Ok(reading)
     }
 
     /// Reads a page, or returns why it was refused. `planned` is the epoch that the listing was planned with. Partitions
     /// with other owners by now are reported as not trusted.
     pub(crate) async fn read(&self, store: &Arc<Store>, query: ListQuery, planned: Epoch) -> Result<ListPage, Refusal> {
         let _taken = self.taken.try_acquire().map_err(|_| Refusal::Busy)?;
-        let reading = self.reading.clone().acquire_owned().await.map_err(|_| Refusal::Busy)?;
+        let reading = self.begin().await?;
         let store = store.clone();
         let page = spawn_blocking(move || {
             let page = store.list(&query.range, planned, query.rows_max as usize, PAGE_BYTES_MAX);
@@ -49,5 +89,64 @@ impl Pages {
             }
             Err(_) => Err(Refusal::Storage),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::{JoinSet, yield_now};
+    use tokio::time::sleep_until;
+
+    use super::*;
+
+    const PAGE: Duration = Duration::from_millis(10);
+
+    /// Reads a page on the paused clock. Returns how long that took, with the time in the queue.
+    async fn page(pages: Arc<Pages>) -> Duration {
+        let asked = Instant::now();
+        let _reading = pages.begin().await;
+        sleep_until(Instant::now() + PAGE).await;
+        asked.elapsed()
+    }
+
+    /// Returns how long a new listing waits.
+    async fn turn(pages: &Pages) -> Duration {
+        let began = Instant::now();
+        pages.wait_for_turn().await;
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_listings_wait_before_they_begin_and_not_for_their_pages() {
+        let (pages, began) = (Pages::new(1), Instant::now());
+        let listing = |pages: Arc<Pages>| async move {
+            pages.wait_for_turn().await;
+            page(pages).await
+        };
+        let listings: JoinSet<_> = (0..300).map(|_| listing(pages.clone())).collect();
+        let slowest = listings.join_all().await.into_iter().max().unwrap();
+        assert!(slowest <= 3 * PAGE, "{slowest:?}");
+        assert_eq!(began.elapsed(), 300 * PAGE, "the reader is never idle");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_hangs_holds_up_listings_once() {
+        let pages = Pages::new(1);
+        let _hanging = pages.begin().await;
+        assert_eq!([turn(&pages).await, turn(&pages).await], [PAGE_MAX, Duration::ZERO]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_listing_waits_for_a_disk_while_it_is_far_behind() {
+        let pages = Pages::new(1);
+        let queue = |count| (0..count).map(|_| page(pages.clone())).collect::<JoinSet<_>>();
+        let of_peers = queue(1_000);
+        yield_now().await;
+        assert!(turn(&pages).await <= QUEUE_MAX + PAGE_MAX);
+        assert_eq!(turn(&pages).await, Duration::ZERO);
+        of_peers.join_all().await;
+        let _few = queue(5);
+        yield_now().await;
+        assert_eq!(turn(&pages).await, 5 * PAGE);
     }
 }
