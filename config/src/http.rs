@@ -28,8 +28,8 @@ pub struct HttpLimits {
     pub timeout_max_ms: u64,
     /// Number of object requests in flight, 1 to 1,000,000.
     pub requests_in_flight: u64,
-    /// Bytes of uploads held at the same time, and of large responses, 1 byte to 64 GiB each. An upload that is alone is
-    /// always taken.
+    /// Bytes held at the same time for uploads, for reads of large values and for large responses, 1 byte to 64 GiB each.
+    /// An upload that is alone is always taken.
     pub body_bytes_in_flight: u64,
 }
 

@@ -15,7 +15,8 @@ use hyper::body::Body;
 use crate::access::Client;
 use crate::problem::{Kind, Problem};
 use rondo_config::HttpLimits;
-use rondo_server::{InFlight, memory};
+use rondo_coordinator::Now;
+use rondo_server::{InFlight, RecentSize, memory};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Admission(Arc<Inner>);
@@ -24,7 +25,7 @@ pub(crate) struct Admission(Arc<Inner>);
 struct Inner {
     in_flight: InFlight,
     requests_max: u64,
-    /// For uploads, and once more for responses. So clients that read slowly do not stop the writes of others.
+    /// For uploads, for reads and for responses, each. So clients that read slowly do not stop the writes of others.
     bytes_max: u64,
 }
 
@@ -32,6 +33,10 @@ struct Inner {
 const LISTINGS_MAX: u64 = 128;
 /// Smallest response that is counted. All smaller ones together take little memory.
 const LARGE_BYTES: usize = 64 << 10;
+/// A GET holds its value about this many times: once from each owner, and in the response.
+const READ_COPIES: u64 = 4;
+/// This many GETs fit into the limit, whatever the size of their values. An access token has its share of them.
+const READS_MIN: u64 = 128;
 /// An access token may hold this many times what is still free.
 const SHARE_FACTOR: u64 = 3;
 
@@ -41,6 +46,7 @@ enum Limited {
     Requests,
     Listings,
     UploadBytes,
+    ReadBytes,
     ResponseBytes,
 }
 
@@ -97,6 +103,21 @@ impl Admission {
     /// Admits a listing, which also counts as a request.
     pub(crate) fn admit_listing(&self, client: &Client) -> Result<AdmittedListing, Problem> {
         Ok(AdmittedListing { _listing: self.take(Limited::Listings, 1, client)?, _request: self.admit(client)? })
+    }
+
+    /// For the value that a GET waits for. Its size is not known yet, so it counts like the client's recent ones.
+    pub(crate) fn hold_read(&self, client: &Client, now: Now) -> Result<Held, Problem> {
+        let expected = (READ_COPIES * self.read_size(client).get(now)).min(self.0.bytes_max / READS_MIN);
+        self.take(Limited::ReadBytes, expected as usize, client)
+    }
+
+    /// Notes the bytes that a GET has found.
+    pub(crate) fn note_read(&self, bytes: u64, client: &Client, now: Now) {
+        self.read_size(client).note(if bytes < LARGE_BYTES as u64 { 0 } else { bytes }, now);
+    }
+
+    fn read_size<'a>(&'a self, client: &'a Client) -> &'a RecentSize {
+        &client.sender().map_or(&self.0.in_flight, |sender| &sender.in_flight).read_size
     }
 
     /// For the values that a response reads and sends one after the other.
@@ -159,6 +180,7 @@ impl Limited {
             Self::Requests => &of.requests,
             Self::Listings => &of.listings,
             Self::UploadBytes => &of.upload_bytes,
+            Self::ReadBytes => &of.read_bytes,
             Self::ResponseBytes => &of.response_bytes,
         }
     }
@@ -169,6 +191,7 @@ impl Limited {
             Self::Requests => (node.requests_max, "requests"),
             Self::Listings => (LISTINGS_MAX, "listings"),
             Self::UploadBytes => (node.bytes_max, "bytes of uploads"),
+            Self::ReadBytes => (node.bytes_max, "expected bytes of reads"),
             Self::ResponseBytes => (node.bytes_max, "bytes of responses"),
         }
     }
@@ -245,6 +268,16 @@ mod tests {
         );
         drop(sending);
         assert!(admission.sending(large(), ANY).await.is_ok());
+    }
+
+    #[test]
+    fn reads_count_like_the_recent_ones() {
+        let (admission, now) = (Admission::bounded(1, 256 << 20), Now::ZERO);
+        let admitted_after = |bytes| {
+            (0..500).for_each(|_| admission.note_read(bytes, ANY, now));
+            (0..10_000).map_while(|_| admission.hold_read(ANY, now).ok()).collect::<Vec<_>>().len() as u64
+        };
+        assert_eq!([256 << 10, 8 << 20, LARGE_BYTES as u64 - 1].map(admitted_after), [256, READS_MIN, 10_000]);
     }
 
     #[test]

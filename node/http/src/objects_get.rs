@@ -38,6 +38,7 @@ pub(crate) async fn get(state: &HttpState, key: Key, parts: &Parts, timing: &mut
     let known = Unchanged::read(&Preconditions::read(&parts.headers)?)?;
     params::refuse_metadata(&parts.headers)?;
     let asked = ObjectRequest::new(state, key, parts, &query)?;
+    let _reading = state.admission().hold_read(&asked.client, state.service().now())?;
     let response = read(state, &asked, &format, &known, timing).await?;
     let response = state.admission().sending(response, &asked.client).await?;
     if parts.method == Method::GET { range::part(response, &parts.headers).await } else { Ok(response) }
@@ -54,7 +55,10 @@ pub(crate) async fn read(
     // The size of the value is not known yet.
     let read = state.reads.carry_out(state.service(), &asked.client, 0, || fetch(state, asked, timing)).await;
     let read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
-    answer(asked, &read, state.service().wall_us(), format, known)
+    let now_us = state.service().wall_us();
+    let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
+    state.admission().note_read(bytes as u64, &asked.client, state.service().now());
+    answer(asked, &read, now_us, format, known)
 }
 
 /// Passes a read to the coordinator.
@@ -69,10 +73,13 @@ pub(crate) async fn fetch(
         fetch_object(state, asked, timing).await
     };
     if let Ok(read) = &read {
-        let live = read.object.live(state.service().wall_us());
-        asked.note_values(state, live.filter_map(|sibling| sibling.value.as_ref()));
+        asked.note_values(state, live_values(read, state.service().wall_us()));
     }
     read
+}
+
+fn live_values(read: &ReadAnswer, now_us: u64) -> impl Iterator<Item = &Bytes> {
+    read.object.live(now_us).filter_map(|sibling| sibling.value.as_ref())
 }
 
 async fn fetch_object(

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
 use crate::rate_limit::RateLimits;
+use crate::recent_size::RecentSize;
 use crate::service::BucketError;
 
 /// The entry of a token has this before its number. No bucket has such a name.
@@ -118,6 +119,10 @@ pub struct InFlight {
     pub listings: AtomicU64,
     /// Bytes of uploads.
     pub upload_bytes: AtomicU64,
+    /// Expected bytes of the values that GETs wait for.
+    pub read_bytes: AtomicU64,
+    /// The bytes that are expected of the next GET.
+    pub read_size: RecentSize,
     /// Bytes of large responses.
     pub response_bytes: AtomicU64,
 }
