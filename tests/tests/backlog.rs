@@ -1,6 +1,9 @@
-//! While every request of a kind is slow, a node refuses further ones instead of letting them wait (decision 0050).
+//! While every request of a kind is slow, a node refuses further ones instead of letting them wait (decision 0050). Neither
+//! large values nor the refusals themselves use it up (decision 0052).
 
-use std::time::Duration;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use rondo_tests::{Cluster, RawClient, eventually, holds, request};
 
@@ -9,14 +12,20 @@ const SOON: Duration = Duration::from_secs(20);
 const WAITING: usize = 200;
 const LISTINGS_WAITING: usize = 10;
 
-/// `target` ends so that a parameter can follow.
-fn is_refused_behind(waiting: usize, method: &str, target: &str) {
-    // The paused nodes must not count as down: requests would fail at once.
-    let cluster = Cluster::builder(3)
+/// Three nodes that do not count as down when they are paused: requests would fail at once.
+fn patient_cluster() -> Cluster {
+    Cluster::builder(3)
         .env("RONDO_WORKER_THREADS", 1)
+        .env("RONDO_LIMITS__VALUE_BYTES", 1 << 20)
+        .env("RONDO_LIMITS__BODY_BYTES_IN_FLIGHT", 2 << 20)
         .env("RONDO_GOSSIP__SUSPICION_MIN_MS", 30_000)
         .env("RONDO_GOSSIP__SUSPICION_MAX_MS", 60_000)
-        .start();
+        .start()
+}
+
+/// `target` ends so that a parameter can follow.
+fn is_refused_behind(waiting: usize, method: &str, target: &str) {
+    let cluster = patient_cluster();
     request("PUT", &cluster[0].url("/v1/buckets/counters")).body(r#"{"mode":"linearizable"}"#).send().expect(200);
     let ask = |timeout| request(method, &cluster[0].url(&format!("{target}timeout={timeout}"))).send();
     let head = format!("{method} {target}timeout=60s HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n");
@@ -54,4 +63,50 @@ fn additions() {
 #[test]
 fn listings() {
     is_refused_behind(LISTINGS_WAITING, "GET", "/v1/kv/b?limit=1000&");
+}
+
+#[test]
+fn reads_of_large_values_are_refused_before_they_begin_but_not_for_ever() {
+    let cluster = patient_cluster();
+    let node = &cluster[0];
+    node.object("PUT", "b", "large").w(3).body(vec![0; 512 << 10]).send().expect(204);
+    // The value counts although it is not sent.
+    let read = || node.object("GET", "b", "large").r(1).header("If-None-Match", "*").send();
+    cluster.nodes()[1..].iter().for_each(|node| node.pause());
+    let mut waiting = Vec::new();
+    eventually(SOON, "a refusal", || {
+        let answer = read();
+        for _ in 0..20.min(3 * WAITING - waiting.len()) {
+            let mut client = RawClient::connect(node.client_addr());
+            client.send("GET /v1/kv/b/large?r=3&timeout=60s HTTP/1.1\r\nHost: x\r\n\r\n");
+            waiting.push(client);
+        }
+        holds(answer.status == 429 && answer.text().contains("bytes of reads"), || answer.status.to_string())
+    });
+    eventually(SOON, "an answer while the others still wait", || holds(read().status == 304, String::new));
+}
+
+#[test]
+fn a_client_that_keeps_a_node_busy_with_refusals_is_slowed_down() {
+    const AT_ONCE: usize = 500;
+    let cluster = Cluster::builder(1).env("RONDO_N", 1).start();
+    let limit = r#"{"limits":{"requests_per_second":1}}"#;
+    request("PUT", &cluster[0].url("/v1/buckets/b")).body(limit).send().expect(200);
+    let requests = "GET /v1/kv/b/k HTTP/1.1\r\nHost: x\r\n\r\n".repeat(AT_ONCE);
+    // Buffered, because the client must be faster than the node.
+    let client = TcpStream::connect(cluster[0].client_addr()).unwrap();
+    client.set_read_timeout(Some(SOON)).unwrap();
+    let mut responses = BufReader::new(&client).lines().map(Result::unwrap).filter(|line| line.contains("HTTP/1.1 4"));
+    let send = || (&client).write_all(requests.as_bytes()).unwrap();
+    // Further requests always wait at the node.
+    send();
+    eventually(SOON, "about 1,000 refusals a second", || {
+        let began = Instant::now();
+        for _ in 0..6 {
+            send();
+            assert_eq!(responses.by_ref().take(AT_ONCE).count(), AT_ONCE);
+        }
+        let took = began.elapsed();
+        holds(took > Duration::from_secs(2), || format!("3,000 took {took:?}"))
+    });
 }

@@ -25,6 +25,7 @@ use crate::connection_limit::ConnectionPermit;
 use crate::guard::{ActivityFlag, Guard};
 use crate::http2;
 use crate::problem::{Kind, Problem};
+use crate::refusal_pace::LastRefusal;
 use crate::router::Http;
 
 /// Size of hyper's read buffer. It exceeds the largest head that the limits allow, so that the guard refuses large
@@ -100,14 +101,18 @@ async fn serve(
         state.counters().head_refused();
         why.problem(state.limits()).raw(&state.ids().request_id())
     });
-    let draining = AtomicBool::new(false);
+    let (draining, last_refusal) = (AtomicBool::new(false), LastRefusal::default());
     let service = service_fn(|mut request| {
         AuditedRequest::begin(&mut request, client);
-        let (working, draining) = (busy.begin(), &draining);
+        let (working, draining, last_refusal) = (busy.begin(), &draining, &last_refusal);
         let http = http.clone();
         async move {
             // Boxed, because hyper keeps room for this on every connection, also on idle ones.
             let mut response = Box::pin(http.answer(request)).await;
+            // The rest of a large upload is only read for a short time. A later response could be lost in a reset.
+            if !response.headers().contains_key(CONNECTION) {
+                http.state().refusals.wait(response.status(), last_refusal).await;
+            }
             if draining.load(Ordering::Relaxed) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }

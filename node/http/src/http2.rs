@@ -29,6 +29,7 @@ use crate::body::{BYTES_PER_SECOND_MIN, PAUSES_MAX};
 use crate::connection::until_signalled;
 use crate::connection_limit::ConnectionPermit;
 use crate::problem::{Kind, Problem};
+use crate::refusal_pace::LastRefusal;
 use crate::router::{Body, Http};
 
 /// Maximum number of requests in flight on one connection. Clients begin with up to 100, before they know the limit.
@@ -60,6 +61,7 @@ pub(crate) async fn serve(
         async move {
             let patience = PATIENCE.with(Arc::clone);
             let response = answer(&http, request).await;
+            http.state().refusals.wait(response.status(), &open.0.last_refusal).await;
             Ok::<_, Infallible>(response.map(|body| SentBody { body, rest: Bytes::new(), patience, _open: open }))
         }
     });
@@ -168,6 +170,7 @@ impl Patience {
 /// The requests of one connection.
 struct Requests {
     permit: ConnectionPermit,
+    last_refusal: LastRefusal,
     state: Mutex<RequestsState>,
 }
 
@@ -180,7 +183,8 @@ struct RequestsState {
 
 impl Requests {
     fn new(permit: ConnectionPermit) -> Self {
-        Self { permit, state: Mutex::new(RequestsState { open: 0, idle_since: Instant::now(), has_served: false }) }
+        let state = Mutex::new(RequestsState { open: 0, idle_since: Instant::now(), has_served: false });
+        Self { permit, last_refusal: LastRefusal::default(), state }
     }
 
     /// Whether the connection had no request for too long.

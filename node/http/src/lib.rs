@@ -13,8 +13,8 @@
 //!   [`HttpLimits`](rondo_config::HttpLimits).
 //! - **H4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.
 //!
-//! Deliberately absent: `axum::serve` (it has no timeout for heads), queues in front of the handlers (a request that
-//! cannot start at once gets a 429), and JSON around a single value.
+//! Deliberately absent: `axum::serve` (it has no timeout for heads), queues in front of the handlers (a request above a
+//! limit gets a 429), and JSON around a single value.
 
 mod absence;
 mod accept;
@@ -66,6 +66,7 @@ mod path;
 mod problem;
 mod query;
 mod range;
+mod refusal_pace;
 mod registers;
 mod repair;
 mod replicas;

@@ -19,6 +19,7 @@ use crate::admission::Admission;
 use crate::backlog::Backlog;
 use crate::metrics::HttpCounters;
 use crate::problem::{Kind, Problem};
+use crate::refusal_pace::RefusalPace;
 use crate::request_id::RequestIds;
 use crate::slow::SlowLog;
 use crate::{access, cross_origin};
@@ -91,13 +92,14 @@ pub(crate) struct HttpState {
     pub(crate) shared: Arc<SharedHttpState>,
     /// Each worker has its own, so that reads share no lock.
     pub(crate) reads: Backlog,
+    pub(crate) refusals: RefusalPace,
     ids: RequestIds,
 }
 
 impl HttpState {
     pub(crate) fn new(service: Arc<Service>, shared: Arc<SharedHttpState>) -> Self {
         let salt = service.wall_us() ^ service.node_id().0 as u64;
-        Self { service, shared, reads: Backlog::of_objects(), ids: RequestIds::new(salt) }
+        Self { service, shared, reads: Backlog::of_objects(), refusals: RefusalPace::new(), ids: RequestIds::new(salt) }
     }
 
     pub(crate) fn service(&self) -> &Service {
