@@ -18,6 +18,9 @@ const FACTOR: f64 = 8.0;
 const CONNECTIONS_MAX: u16 = 6_000;
 /// How long the generator waits for a response.
 const TIMEOUT_SECONDS: f64 = 5.0;
+/// Another client asks so rarely on each of its connections that it heeds every `Retry-After`.
+const PATIENT_RATE: u16 = 30;
+const PATIENT_CONNECTIONS: u16 = 3 * PATIENT_RATE;
 /// The options of `rondo bench`, unless `BENCH_LOAD` has others.
 const LOAD: &str = "--mix get=50,put=50";
 /// With the two seconds that are measured after it, the nodes have five to recover.
@@ -43,37 +46,35 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
 
     let is_over = AtomicBool::new(false);
     let (rate, duration) = (FACTOR * peak, &sizes.overload);
-    let line = format!("{keys} {load} --rate {rate:.0} --duration {duration} --warmup 0s --timeout {TIMEOUT_SECONDS}s");
+    let send = |connections, rate: f64| {
+        let times = format!("--rate {rate:.0} --duration {duration} --warmup 0s --timeout {TIMEOUT_SECONDS}s");
+        bench::report(connections, &cluster.endpoints(), &format!("{keys} {load} {times}"))
+    };
     // More connections would be silent for so long that the nodes close them.
     let connections = ((rate * TIMEOUT_SECONDS) as u16).clamp(1, CONNECTIONS_MAX);
-    let (report, seen) = thread::scope(|scope| {
+    let (report, patient, seen) = thread::scope(|scope| {
         let watching: Vec<_> = cluster.clients.iter().map(|client| scope.spawn(|| watch(*client, &is_over))).collect();
-        let report = bench::report(connections, &cluster.endpoints(), &line);
+        let patient = scope.spawn(|| send(PATIENT_CONNECTIONS, PATIENT_RATE.into()).ok());
+        let report = send(connections, rate);
         is_over.store(true, Ordering::Relaxed);
         let seen = watching.into_iter().map(|watch| watch.join().unwrap_or_default()).collect::<Vec<_>>();
-        (report, seen)
+        (report, patient.join().ok().flatten(), seen)
     });
-    let report = report?;
+    let (report, patient) = (report?, patient.ok_or("the patient client has failed")?);
     thread::sleep(RECOVERY);
     let short = Sizes { duration: "2s".into(), warmup: "0s".into(), ..sizes.clone() };
     let after = bench::run(&short, &cluster.endpoints(), &format!("{keys} {load}"))?.requests_per_second;
 
-    let counts = |wanted: fn(u16) -> bool| -> f64 {
-        let all = report["statuses"].as_object().into_iter().flatten().filter_map(|(_, counts)| counts.as_object());
-        all.flatten()
-            .filter(|(status, _)| status.parse().is_ok_and(wanted))
-            .filter_map(|(_, count)| count.as_u64())
-            .sum::<u64>() as f64
-    };
+    let counts = |wanted: fn(u16) -> bool| count(&report, wanted) + count(&patient, wanted);
     let seconds = report["seconds"].as_f64().unwrap_or(f64::INFINITY);
     let goodput = counts(|status| status < 300 || is_expected(status)) / seconds;
-    let refused_ms = report["refused_us"]["p99"].as_f64().map_or_else(|| "-".into(), |us| format!("{:.0}", us / 1e3));
     let longest = |time: fn(&Seen) -> Duration| seen.iter().map(time).max().unwrap_or_default().as_millis();
     Ok(format!(
         "| | |\n|---|---|\n\
          | peak | {peak:.0} requests/s |\n\
          | successful at {FACTOR} times that rate | {goodput:.0} requests/s, {:.2} of the peak |\n\
-         | refused (429) | {:.0} requests/s, p99 {refused_ms} ms |\n\
+         | refused (429) | {:.0} requests/s, {} |\n\
+         | refusals of a client that heeds `Retry-After` | {} |\n\
          | failed otherwise | {:.0} requests |\n\
          | no response | {} |\n\
          | slowest `/readyz`; slowest `/v1/cluster` | {} ms; {} ms |\n\
@@ -82,6 +83,8 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
          | three to five seconds after it | {after:.0} requests/s, {:.2} of the peak |",
         goodput / peak,
         counts(|status| status == 429) / seconds,
+        refusal_times(&report),
+        refusal_times(&patient),
         counts(|status| status >= 400 && status != 429 && !is_expected(status)),
         report["no_answer"],
         longest(|seen| seen.slowest_probe),
@@ -92,6 +95,18 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         seen.iter().map(|seen| seen.resident_mib).fold(0.0, f64::max),
         after / peak,
     ))
+}
+
+/// Returns the number of responses with such a status.
+fn count(report: &Value, wanted: fn(u16) -> bool) -> f64 {
+    let all = report["statuses"].as_object().into_iter().flatten().filter_map(|(_, counts)| counts.as_object());
+    let counts = all.flatten().filter(|(status, _)| status.parse().is_ok_and(wanted));
+    counts.filter_map(|(_, count)| count.as_u64()).sum::<u64>() as f64
+}
+
+fn refusal_times(report: &Value) -> String {
+    let ms = |quantile| report["refused_us"][quantile].as_f64().map(|us| us / 1e3);
+    ms("p50").zip(ms("p99")).map_or_else(|| "-".into(), |(p50, p99)| format!("p50 {p50:.0} ms, p99 {p99:.0} ms"))
 }
 
 /// Whether a read has this status because of other requests of the load: the key has no value, or concurrent ones.
