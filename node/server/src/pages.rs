@@ -94,7 +94,7 @@ impl Pages {
 
 #[cfg(test)]
 mod tests {
-    use tokio::task::{JoinSet, yield_now};
+    use tokio::task::JoinSet;
     use tokio::time::sleep_until;
 
     use super::*;
@@ -141,12 +141,12 @@ mod tests {
         let pages = Pages::new(1);
         let queue = |count| (0..count).map(|_| page(pages.clone())).collect::<JoinSet<_>>();
         let of_peers = queue(1_000);
-        yield_now().await;
+        sleep_until(Instant::now() + PAGE).await;
         assert!(turn(&pages).await <= QUEUE_MAX + PAGE_MAX);
         assert_eq!(turn(&pages).await, Duration::ZERO);
         of_peers.join_all().await;
         let _few = queue(5);
-        yield_now().await;
-        assert_eq!(turn(&pages).await, 5 * PAGE);
+        sleep_until(Instant::now() + PAGE).await;
+        assert_eq!(turn(&pages).await, 4 * PAGE, "one of the five is read");
     }
 }
