@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn every_bad_field_is_named_with_what_is_allowed() {
         let bad = fields(json!({"n":8,"r":"each-quorum","w":0,"quorum":"loose","mode":"strong",
-            "conflict":"last","blind_put":1,"durability":"none","ttl":"1w","max_siblings":0,"blindput":1,"zzzzzz":1}));
+            "conflict":"last","blind_put":1,"durability":"none","ttl":"1y","max_siblings":0,"blindput":1,"zzzzzz":1}));
         let errors = Bucket::parse(&bad).unwrap_err();
         assert_eq!(errors.len(), bad.len());
         let allowed = |field: &str| errors.iter().find(|e| e.field == field).unwrap().allowed.clone();

@@ -133,10 +133,11 @@ impl ConsistencyLevel {
 impl FromStr for ConsistencyLevel {
     type Err = ConsistencyLevelError;
 
-    /// Parses a word, or a number from 1 to 7 without sign or white space.
+    /// Parses a word, or a number from 1 to 7 without a sign.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let level = Self::NAMES.iter().find(|(word, _)| *word == text).map(|(_, level)| *level);
-        let number = || match text.as_bytes() {
+        let typed = rondo_text::word(text);
+        let level = Self::NAMES.iter().find(|(word, _)| *word == typed).map(|(_, level)| *level);
+        let number = || match typed.as_bytes() {
             [digit @ b'1'..=b'7'] => Some(Self::Count(digit - b'0')),
             _ => None,
         };
@@ -254,7 +255,7 @@ mod tests {
 
     #[test]
     fn anything_else_is_refused_with_what_is_allowed() {
-        for text in ["", "0", "8", "-1", "+1", "01", "Quorum", "two", "1 "] {
+        for text in ["", "0", "8", "-1", "+1", "01", "Quorums", "two", "1 1"] {
             assert!(text.parse::<ConsistencyLevel>().is_err(), "{text:?}");
         }
         let error = ConsistencyLevel::parse("4", n(3), LevelUse::Write).unwrap_err();

@@ -3,9 +3,7 @@
 //! - [`versions`]: dots, causal contexts, objects with siblings, their canonical encoding, context tokens. No I/O.
 //! - [`engine`]: an ordered, durable map of bytes, on disk or in memory.
 //! - [`store`]: the node's objects on top of both: atomic read-modify-write per key, instance ids, digests, quarantine.
-//! - [`duration`]: the texts of lifetimes and timeouts.
 
-pub mod duration;
 pub mod engine;
 pub mod key;
 pub mod store;

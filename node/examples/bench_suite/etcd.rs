@@ -74,8 +74,7 @@ impl Etcd {
     }
 
     pub(crate) fn run(&self, sizes: &Sizes, operation: Operation) -> Result<Figures> {
-        let duration =
-            |text| rondo_storage::duration::parse(text, &["ms", "s", "m", "h"]).ok_or("a duration is not valid");
+        let duration = |text| rondo_text::duration(text).ok_or("a duration is not valid");
         self.load(sizes, operation, Load::For(duration(&sizes.warmup)?))?;
         let cpu = self.cpu_seconds()?;
         let begin = Instant::now();

@@ -5,7 +5,6 @@ use std::time::Duration;
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue};
 use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind};
-use rondo_storage::duration;
 use rondo_storage::store::{Lifetime, Ttl, TtlError};
 
 use crate::problem::{Kind, Problem};
@@ -175,7 +174,7 @@ fn either<T>(
 }
 
 fn timeout(text: &str, max_ms: u64) -> Result<Duration, String> {
-    let timeout = duration::parse(text, &["ms", "s", "m", "h"]);
+    let timeout = rondo_text::duration(text);
     let allowed = || format!("1ms to {max_ms}ms, as in 250ms or 2s (units: ms, s, m, h)");
     timeout.filter(|timeout| (1..=max_ms.into()).contains(&timeout.as_millis())).ok_or_else(allowed)
 }
@@ -310,7 +309,7 @@ mod tests {
         for (text, ms) in [("1ms", 1), ("2s", 2_000), ("1m", 60_000), ("1h", 3_600_000)] {
             assert_eq!(timeout(text, u64::MAX), Ok(Duration::from_millis(ms)));
         }
-        for text in ["", "0ms", "ms", "1", "+1s", "1 s", "1.5s", "1S", "99999999999999999999s", "9999999999999999999h"]
+        for text in ["", "0ms", "ms", "1", "+1s", "1s1", "1,5s", "1M", "99999999999999999999s", "9999999999999999999h"]
         {
             assert!(timeout(text, u64::MAX).is_err(), "{text}");
         }

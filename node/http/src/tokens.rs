@@ -179,7 +179,7 @@ mod tests {
             (r#"{"name":"a","scopes":[]}"#, "scopes"),
             (r#"{"name":"a","scopes":["read"],"buckets":["a*b"]}"#, "buckets"),
             (r#"{"name":"a","scopes":["read"],"buckets":[]}"#, "buckets"),
-            (r#"{"name":"a","scopes":["read"],"expires":"1w"}"#, "expires"),
+            (r#"{"name":"a","scopes":["read"],"expires":"1y"}"#, "expires"),
             (r#"{"name":"a","scopes":["read"],"limits":{"value_bytes":0}}"#, "limits"),
         ] {
             let problem: Value = serde_json::from_slice(&checked(body).unwrap_err().json("-")).unwrap();

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-
-use crate::duration;
 
 /// A lifetime in whole seconds, 1 to [`SECONDS_MAX`](Self::SECONDS_MAX). Only the coordinating owner converts it into
 /// an expiry time, once. If each replica used its own clock, they would differ permanently.
@@ -69,14 +68,13 @@ impl Ttl {
     }
 }
 
-/// Parses digits with the unit `s`, `m`, `h` or `d`, or without a unit for seconds. A sign, a fraction or white space
-/// is an error.
+/// Parses a duration of whole seconds, or their number.
 impl FromStr for Ttl {
     type Err = TtlError;
 
     fn from_str(text: &str) -> Result<Self, TtlError> {
-        let lifetime = duration::parse(text, &["", "s", "m", "h", "d"]).ok_or(TtlError)?;
-        Self::new(lifetime.as_secs())
+        let lifetime = rondo_text::duration_in(text, Duration::from_secs(1));
+        Self::new(lifetime.filter(|lifetime| lifetime.subsec_nanos() == 0).ok_or(TtlError)?.as_secs())
     }
 }
 
@@ -106,7 +104,9 @@ mod tests {
 
     #[test]
     fn seconds_and_units_are_read() {
-        for (text, seconds) in [("1", 1), ("90s", 90), ("15m", 900), ("1h", 3_600), ("7d", 604_800), ("007", 7)] {
+        for (text, seconds) in
+            [("1", 1), ("90 s", 90), ("1h30m", 5_400), ("15m", 900), ("1h", 3_600), ("7d", 604_800), ("007", 7)]
+        {
             assert_eq!(text.parse::<Ttl>().map(Ttl::seconds), Ok(seconds), "{text}");
         }
         assert_eq!("3650d".parse::<Ttl>().map(Ttl::seconds), Ok(Ttl::SECONDS_MAX));
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn what_is_no_lifetime_is_refused() {
         for text in
-            ["", "0", "0s", "s", "+1", "-1", "1.5h", "1 h", "1H", "250ms", "1w", "3651d", "99999999999999999999d"]
+            ["", "0", "0s", "s", "+1", "-1", "1.5s", "1h30", "1M", "250ms", "1y", "3651d", "99999999999999999999d"]
         {
             assert_eq!(text.parse::<Ttl>(), Err(TtlError), "{text}");
         }

@@ -1,0 +1,15 @@
+//! Reads text as people save and type it: files, request bodies, headers, flags and variables.
+//!
+//! - **T1** A spelling that can mean only one thing is understood.
+//! - **T2** A spelling that can mean two things is refused, such as `1M` or `1,500`.
+//! - **T3** Keys, values and names are no words. They keep their letter case and their white space.
+
+mod encoding;
+mod quantities;
+mod reader;
+mod words;
+
+pub use encoding::{Decoder, TextError, decode, without_mark};
+pub use quantities::{duration, duration_in, size, whole};
+pub use reader::{Reader, read_file};
+pub use words::{boolean, is_word, trim, word};

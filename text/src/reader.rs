@@ -1,0 +1,85 @@
+//! Text from files and pipes.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::path::Path;
+
+use crate::encoding::{Decoder, TextError, decode};
+
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Reads and [`decode`]s a small file or a pipe. It fails as soon as there are more than `bytes_max` bytes.
+pub fn read_file(path: &Path, bytes_max: u64) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(io::Error::other(format!("it has too many bytes, at most {bytes_max} are allowed")));
+    }
+    Ok(decode(&bytes)?.into_owned())
+}
+
+/// Passes a source of any length through a [`Decoder`].
+#[derive(Debug)]
+pub struct Reader<R> {
+    source: BufReader<R>,
+    /// `None` after the end of the source. A terminal would wait for more if it were read again.
+    decoder: Option<Decoder>,
+    decoded: io::Cursor<Vec<u8>>,
+}
+
+impl<R: Read> Reader<R> {
+    /// Wraps a source, which needs no buffer of its own.
+    pub fn new(source: R) -> Self {
+        let source = BufReader::with_capacity(CHUNK_BYTES, source);
+        Self { source, decoder: Some(Decoder::default()), decoded: io::Cursor::default() }
+    }
+}
+
+impl<R: Read> BufRead for Reader<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.decoded.fill_buf()?.is_empty() {
+            let Some(decoder) = &mut self.decoder else { break };
+            let chunk = self.source.fill_buf()?;
+            let length = chunk.len();
+            self.decoded = io::Cursor::new(if length == 0 { decoder.finish()? } else { decoder.push(chunk)?.into() });
+            self.source.consume(length);
+            self.decoder.take_if(|_| length == 0);
+        }
+        self.decoded.fill_buf()
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.decoded.consume(count);
+    }
+}
+
+impl<R: Read> Read for Reader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.fill_buf()?;
+        self.decoded.read(buffer)
+    }
+}
+
+impl From<TextError> for io::Error {
+    fn from(error: TextError) -> Self {
+        Self::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pipe_may_deliver_the_mark_in_pieces() {
+        let pipe = b"\xff".chain(&b"\xfea"[..]).chain(&b"\0b\0"[..]);
+        assert_eq!(io::read_to_string(Reader::new(pipe)).unwrap(), "ab");
+        assert_eq!(io::read_to_string(Reader::new(&b"1"[..])).unwrap(), "1");
+        assert!(io::read_to_string(Reader::new(&b"\xff\xfea\0b"[..])).is_err());
+    }
+
+    #[test]
+    fn a_file_without_an_end_is_refused() {
+        assert!(read_file(Path::new("/dev/zero"), 10).unwrap_err().to_string().contains("at most 10"));
+    }
+}
