@@ -1,6 +1,6 @@
 # An image with one Rondo node and the libraries that it needs: docs/docker.md.
 #   docker build -t rondo .
-# Both base images can be replaced, for a private registry or for the tests (tests/tests/containers):
+# Both base images can be replaced, for a private registry or for the tests (tests/tests/deploy/containers):
 #   BUILDER needs Rust, a C compiler, and a C library that is not newer than the one in RUNTIME
 #   RUNTIME needs that C library, libgcc_s and libm, but no shell
 ARG BUILDER=rust:1.95-slim-bookworm

@@ -1,4 +1,4 @@
-# promtool test rules tests/prometheus/alerts_test.yaml: what tests/tests/monitoring.rs cannot make happen.
+# promtool test rules tests/prometheus/alerts_test.yaml: what tests/tests/deploy/monitoring.rs cannot make happen.
 rule_files: [../../config/prometheus/alerts.yaml]
 evaluation_interval: 30s
 tests:

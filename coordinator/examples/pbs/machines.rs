@@ -18,7 +18,7 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Stored, Updated};
 use rondo_storage::versions::{ActorId, Conflict, Dot, Metadata, Object, Sibling};
 
-use crate::distributions::N;
+use super::distributions::N;
 
 /// Longer than any delay that is drawn.
 const DEADLINE: Now = Duration::from_secs(100_000);

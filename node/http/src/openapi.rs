@@ -1,7 +1,7 @@
 //! `GET /openapi.json`: a description of the interface for programs.
 //!
 //! The document is written by hand, because the handlers parse requests themselves and there are no types to derive it
-//! from. The tests here compare it with the routes and problems of the code. `tests/tests/openapi.rs` and `make
+//! from. The tests here compare it with the routes and problems of the code. `tests/tests/api/openapi.rs` and `make
 //! schemathesis` compare it with real responses.
 
 use std::sync::LazyLock;

@@ -37,7 +37,7 @@ mod violation;
 
 /// The generator of the tests in `tests`. It names this crate as they do.
 #[cfg(test)]
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/linearizability/support/mod.rs"]
 mod support;
 #[cfg(test)]
 extern crate self as rondo_linearizability;

@@ -1,0 +1,538 @@
+//! Tests of A7 to A9: partitions change hands.
+
+#![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::moves::{Cluster, Fault, id, index, member, partitions};
+use crate::world::key;
+use bytes::Bytes;
+use rondo_antientropy::answer::{Reply, reply_installed};
+use rondo_antientropy::transfer::{Obstacle, Step};
+use rondo_antientropy::{Answer, PairState, Question, Span, Transfers};
+use rondo_ring::topology::{Change, Facts};
+use rondo_ring::{Epoch, PartitionCount, PartitionId, Phase, Random, Replication, ReplicationFactor, Topology};
+use rondo_storage::Key;
+use rondo_storage::engine::EngineError;
+use rondo_storage::versions::Round;
+
+/// The node that joins in these tests.
+const NEW: usize = 4;
+/// The number of large values in a page.
+const LARGE_PER_PAGE: u64 = 64;
+
+/// Four members with data, and a fifth node that can join.
+fn filled(partitions: u16, keys: u64) -> Cluster {
+    filled_with(partitions, keys, &[7; 100])
+}
+
+/// Four members with partitions of several pages.
+fn filled_with_large_values(partitions: u16) -> Cluster {
+    filled_with(partitions, u64::from(partitions) * 5 * LARGE_PER_PAGE, &[7; 8_192])
+}
+
+fn filled_with(partitions: u16, keys: u64, value: &[u8]) -> Cluster {
+    let cluster = Cluster::new(4, 5, partitions);
+    assert!((0..keys).all(|number| cluster.put(&key(number), Some(value), None)));
+    cluster
+}
+
+fn all_well(_: &mut Cluster, _: &Question) -> Fault {
+    Fault::None
+}
+
+/// The partitions that a node copies now, each with its source for buckets with N = 3.
+fn copies(cluster: &Cluster, receiver: usize) -> Vec<(PartitionId, usize)> {
+    let topology = &cluster.topology;
+    let source = |p: PartitionId| {
+        let placement = topology.placement(p, topology.n());
+        let mut handovers = placement.sources_and_receivers().filter(|_| placement.phase == Phase::Filling);
+        handovers.find(|h| h.receiver == id(receiver)).map(|h| (p, index(h.sources[0])))
+    };
+    partitions(topology).filter_map(source).collect()
+}
+
+/// A key in this partition that was never written.
+fn key_in(cluster: &Cluster, partition: PartitionId) -> Key {
+    keys_in(cluster, partition).next().unwrap()
+}
+
+fn keys_in(cluster: &Cluster, partition: PartitionId) -> impl Iterator<Item = Key> {
+    (1_000_000..).map(key).filter(move |key| cluster.topology.current().partition_of(key.token()) == partition)
+}
+
+fn holds(cluster: &Cluster, at: usize, key: &Key) -> bool {
+    cluster.world.nodes[at].store.row(key.row()).unwrap().is_some()
+}
+
+#[track_caller]
+fn check_each_node_has_what_it_owns(cluster: &Cluster) {
+    for at in (0..cluster.movers.len()).filter(|at| !cluster.down.contains(at)) {
+        let (rows, owned) = (cluster.world.rows(at), cluster.owned(at));
+        assert!(rows == owned, "node {at} has {} rows and should have {}", rows.len(), owned.len());
+    }
+}
+
+#[test]
+fn each_row_travels_once_and_ends_at_its_owners() {
+    let mut cluster = filled(16, 3_000);
+    let before = cluster.row_keys();
+    assert!(cluster.decide(&[Change::Join(member(NEW))]));
+    cluster.settle(all_well);
+    check_each_node_has_what_it_owns(&cluster);
+    let gained = cluster.row_keys().difference(&before).count() as u64;
+    assert!(gained > 1_500);
+    assert_eq!(cluster.world.values, gained, "A5");
+
+    // The new node leaves again. The others get back what they had.
+    assert!(cluster.decide(&[Change::Leave(id(NEW))]));
+    cluster.settle(all_well);
+    check_each_node_has_what_it_owns(&cluster);
+    assert!(cluster.world.rows(NEW).is_empty());
+}
+
+/// In the first n owners of a small bucket, nodes change places that own the partition all the time.
+#[test]
+fn buckets_with_a_smaller_n_have_sources_of_their_own() {
+    let mut cluster = Cluster::new(4, 5, 16);
+    for bucket in ["n1", "n2", "fruit"] {
+        let keys = (0..600).map(|number| Key::new(bucket, &format!("{number}")).unwrap());
+        keys.for_each(|key| _ = cluster.put(&key, Some(&[7; 100]), None));
+    }
+    let before = cluster.row_keys();
+    cluster.decide(&[Change::Join(member(NEW))]);
+    let several = partitions(&cluster.topology).flat_map(|p| cluster.topology.handovers(p));
+    assert!(several.into_iter().any(|handover| handover.sources.len() > 1));
+    cluster.settle(all_well);
+    let after = cluster.row_keys();
+    for at in 0..5 {
+        assert!(cluster.owned(at).into_iter().all(|(row, _)| after.contains(&(at, row))), "node {at} lacks rows");
+    }
+    let gained = after.difference(&before).count() as u64;
+    assert_eq!(cluster.world.values, gained, "a row goes only to a new owner of its bucket");
+}
+
+/// The table is widened before a bucket gets a greater N. Until then, the new owners own no keys.
+#[test]
+fn a_wider_table_moves_no_rows() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Owners(ReplicationFactor::new(4).unwrap())]);
+    assert!(cluster.topology.next().is_some());
+    cluster.settle(all_well);
+    assert_eq!((cluster.topology.current().n().get(), cluster.world.values), (4, 0));
+    check_each_node_has_what_it_owns(&cluster);
+}
+
+#[test]
+fn writes_go_on_meanwhile() {
+    for seed in 0..8 {
+        let (mut random, mut acknowledged, mut number) = (Random::new(seed), Vec::new(), 10_000);
+        let mut cluster = filled(8, 1_000);
+        cluster.decide(&[Change::Join(member(NEW))]);
+        let mut write = |cluster: &mut Cluster, _: &Question| {
+            // At most one node misses the writes.
+            let missed = Some(random.index(10));
+            for _ in 0..5 {
+                number += 1;
+                if cluster.put(&key(number), Some(b"new"), missed) {
+                    acknowledged.push(key(number));
+                }
+            }
+            let value = if random.below(2) == 0 { None } else { Some(&b"changed"[..]) };
+            cluster.put(&key(random.below(1_000)), value, missed);
+            Fault::None
+        };
+        // Some nodes install each decision later than others, and copies take different times.
+        for late in [3, 2, 1, 0] {
+            (0..=late).chain([NEW]).for_each(|at| cluster.install(at));
+            (0..5).for_each(|at| _ = (0..seed).take_while(|_| cluster.work_once(at, &mut write)).count());
+            cluster.decide(&[]);
+        }
+        cluster.settle(&mut write);
+        assert!(acknowledged.len() > 20);
+        for key in acknowledged {
+            let holders = cluster.owners(key.row()).into_iter().filter(|at| holds(&cluster, *at, &key)).count();
+            assert!(holders >= 2, "seed {seed}: {holders} of 3 owners have {key:?}, and a read asks two");
+        }
+        cluster.agree();
+        check_each_node_has_what_it_owns(&cluster);
+    }
+}
+
+/// Until a source has installed the topology, it accepts writes that its receiver does not get.
+#[test]
+fn a8_a_source_hands_over_nothing_before_it_has_installed_the_topology() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    let copies = copies(&cluster, NEW);
+    let (partition, late) = copies[0];
+    (0..5).filter(|at| *at != late).for_each(|at| cluster.install(at));
+    cluster.work(NEW, &mut all_well);
+    let key = key_in(&cluster, partition);
+    cluster.world.put(&[late], &key, Some(b"planned with the old topology"));
+
+    let copied = |cluster: &Cluster| cluster.movers[NEW].transfers.copied(&cluster.world.nodes[NEW].store);
+    assert!(copied(&cluster).iter().all(|copied| copied.partition != partition));
+    let progress = cluster.movers[NEW].transfers.progress(Duration::ZERO).receiving;
+    let waiting = progress.iter().find(|progress| progress.partition == partition).unwrap();
+    assert_eq!((waiting.peer, waiting.obstacle), (Some(id(late)), Some(Obstacle::NotInstalled)));
+    assert!(cluster.rows_of(NEW, partition).is_empty());
+
+    cluster.install(late);
+    cluster.work(NEW, &mut all_well);
+    assert_eq!(copied(&cluster).len(), copies.len());
+    assert!(holds(&cluster, NEW, &key));
+}
+
+/// A source that has lost its disk would hand over an empty partition.
+#[test]
+fn a8_a_source_is_refilled_before_it_hands_over_anything() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..5).for_each(|at| cluster.install(at));
+    let (partition, source) = copies(&cluster, NEW)[0];
+    cluster.world.restore(source, Arc::default());
+    cluster.work(NEW, &mut all_well);
+    let progress = cluster.movers[NEW].transfers.progress(Duration::ZERO).receiving;
+    assert!(progress.iter().any(|p| p.partition == partition && p.obstacle == Some(Obstacle::Recovering)));
+    cluster.world.refill(source, |_, _| true);
+    cluster.settle(all_well);
+    check_each_node_has_what_it_owns(&cluster);
+}
+
+#[test]
+fn a_failed_page_repeats_a_page() {
+    let mut cluster = filled_with_large_values(4);
+    let before = cluster.row_keys();
+    cluster.decide(&[Change::Join(member(NEW))]);
+    let mut random = Random::new(5);
+    cluster.settle(|_, question| match question {
+        Question::Rows { .. } => {
+            [Fault::None, Fault::None, Fault::QuestionLost, Fault::AnswerLost, Fault::MergeFailed][random.index(5)]
+        }
+        _ => Fault::None,
+    });
+    check_each_node_has_what_it_owns(&cluster);
+    let gained = cluster.row_keys().difference(&before).count() as u64;
+    assert!(cluster.wasted > 0);
+    assert_eq!(cluster.world.values, gained + cluster.wasted);
+}
+
+/// The receiver must keep what it has acknowledged, although its rows of an earlier time are removed at the beginning.
+#[test]
+fn a7_a_restart_of_either_side_half_way_loses_nothing() {
+    let mut cluster = filled_with_large_values(4);
+    let before = cluster.row_keys();
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..5).for_each(|at| cluster.install(at));
+    let copies = copies(&cluster, NEW);
+    let acknowledged = key_in(&cluster, copies[0].0);
+    cluster.world.put(&[NEW], &acknowledged, Some(b"the source gets it later"));
+    (0..5).for_each(|_| assert!(cluster.work_once(NEW, &mut all_well)));
+    let half = cluster.world.rows(NEW).len();
+    assert!(half as u64 > LARGE_PER_PAGE);
+    cluster.restart(NEW);
+    let mut sources: BTreeSet<usize> = copies.iter().map(|(_, source)| *source).collect();
+    cluster.work(NEW, &mut |cluster, question| {
+        if let (Question::Rows { .. }, Some(source)) = (question, sources.pop_first()) {
+            cluster.world.restart(source);
+        }
+        Fault::None
+    });
+    assert_eq!(cluster.movers[NEW].transfers.copied(&cluster.world.nodes[NEW].store).len(), copies.len());
+    assert!(holds(&cluster, NEW, &acknowledged));
+    (0..4).for_each(|at| cluster.world.build_trees(at));
+    let gained = cluster.row_keys().difference(&before).count() as u64;
+    let in_flight = LARGE_PER_PAGE * copies.len() as u64;
+    assert!(cluster.world.values <= gained + in_flight, "{} values for {gained} rows", cluster.world.values);
+    cluster.settle(all_well);
+    cluster.agree();
+    check_each_node_has_what_it_owns(&cluster);
+}
+
+/// A node has an old row of a key that was deleted meanwhile. The owners have forgotten the tombstone.
+#[test]
+fn a7_leftovers_of_a_deleted_key_do_not_come_back() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    let copies = copies(&cluster, NEW);
+    assert!(!copies.is_empty());
+    let deleted: Vec<Key> = copies.iter().map(|(partition, _)| key_in(&cluster, *partition)).collect();
+    deleted.iter().for_each(|key| cluster.world.put(&[NEW], key, Some(b"deleted long ago")));
+    cluster.settle(all_well);
+    for key in &deleted {
+        assert!((0..5).all(|at| !holds(&cluster, at, key)), "{key:?} is back");
+    }
+}
+
+/// A removal that began earlier must not reach rows that the node acknowledges as an owner.
+#[test]
+fn a7_a_node_does_not_become_an_owner_while_it_removes_the_partition() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    cluster.is_removing_later = true;
+    for _ in 0..10 {
+        (0..5).for_each(|at| cluster.install(at));
+        (0..5).for_each(|at| cluster.work(at, &mut all_well));
+        cluster.decide(&[]);
+    }
+    cluster.is_removing_later = false;
+    cluster.decide(&[Change::Leave(id(NEW))]);
+    let comes_back =
+        |(at, partition): &&(usize, PartitionId)| copies(&cluster, *at).iter().any(|(p, _)| p == partition);
+    let &(leaver, partition) = cluster.removals.iter().find(comes_back).unwrap();
+    let topology = cluster.topology.clone();
+    let may_install = |cluster: &mut Cluster| cluster.movers[leaver].transfers.may_install(&topology, topology.n());
+    let holds_up = |cluster: &Cluster| cluster.movers[leaver].transfers.holds_up_installation(partition);
+    assert!(!holds_up(&cluster), "the removal may pause for clients");
+    assert!(!may_install(&mut cluster) && holds_up(&cluster));
+    while let Some(Step::Remove(other)) = cluster.movers[leaver].transfers.next(Duration::ZERO) {
+        assert_ne!(other, partition, "it is being removed already");
+        cluster.remove(leaver, other);
+    }
+    assert!(!may_install(&mut cluster));
+    std::mem::take(&mut cluster.removals).into_iter().for_each(|(at, partition)| cluster.remove(at, partition));
+    assert!(may_install(&mut cluster));
+    cluster.settle(all_well);
+    check_each_node_has_what_it_owns(&cluster);
+}
+
+#[test]
+fn a9_rows_are_removed_only_after_an_owner_has_them() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    let (partition, source) = copies(&cluster, NEW)[0];
+    let in_phase =
+        |cluster: &Cluster, phase| cluster.topology.placement(partition, cluster.topology.n()).phase == phase;
+    while !in_phase(&cluster, Phase::Filled) {
+        (0..5).for_each(|at| cluster.install(at));
+        (0..5).for_each(|at| cluster.work(at, &mut all_well));
+        assert!(cluster.decide(&[]));
+    }
+    let late = key_in(&cluster, partition);
+    cluster.world.put(&[source], &late, Some(b"only the source got it"));
+    let mut no_offers = |_: &mut Cluster, question: &Question| {
+        if matches!(question, Question::Keep(_)) { Fault::QuestionLost } else { Fault::None }
+    };
+    while cluster.topology.next().is_some() && !in_phase(&cluster, Phase::New) {
+        (0..5).for_each(|at| cluster.install(at));
+        (0..5).for_each(|at| cluster.work(at, &mut no_offers));
+        cluster.decide(&[]);
+    }
+    cluster.install(source);
+    cluster.work(source, &mut no_offers);
+    assert!(holds(&cluster, source, &late));
+    cluster.world.values = 0;
+    let later = keys_in(&cluster, partition).nth(1).unwrap();
+    cluster.settle(|cluster, question| {
+        if matches!(question, Question::Keep(_)) && !holds(cluster, source, &later) {
+            cluster.world.put(&[source], &later, Some(b"a hint that arrives during the comparison"));
+        }
+        Fault::None
+    });
+    assert_eq!(cluster.world.values, 2, "only these rows are sent");
+    for key in [late, later] {
+        assert!(!holds(&cluster, source, &key));
+        assert!(cluster.owners(key.row()).into_iter().any(|at| holds(&cluster, at, &key)));
+    }
+    cluster.agree();
+    check_each_node_has_what_it_owns(&cluster);
+}
+
+/// Any of the other old owners can have the only remaining copy of a write.
+#[test]
+fn a8_a_lost_source_is_replaced_by_all_other_old_owners() {
+    let mut cluster = filled(8, 2_000);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    cluster.settle(all_well);
+    cluster.world.values = 0;
+    // Each of these writes has reached the lost node and one other owner.
+    let lost = 2;
+    let numbers = (20_000..).map(key).filter(|key| cluster.owners(key.row()).contains(&lost)).take(40);
+    let written: Vec<Key> = numbers.collect();
+    for (at, key) in written.iter().enumerate() {
+        let others: Vec<usize> = cluster.owners(key.row()).into_iter().filter(|owner| *owner != lost).collect();
+        cluster.world.put(&[others[at % 2], lost], key, Some(b"two copies"));
+    }
+    cluster.down.insert(lost);
+    let before = cluster.row_keys();
+    cluster.decide(&[Change::Remove(id(lost))]);
+    let sources = |cluster: &Cluster| {
+        partitions(&cluster.topology).flat_map(|p| cluster.topology.handovers(p)).collect::<Vec<_>>()
+    };
+    assert!(sources(&cluster).iter().any(|handover| handover.sources.len() == 2));
+    cluster.settle(all_well);
+    for key in &written {
+        let holders = cluster.owners(key.row()).into_iter().filter(|at| holds(&cluster, *at, key)).count();
+        assert!(holders >= 2, "{key:?} has {holders} copies");
+    }
+    let gained = cluster.row_keys().difference(&before).count() as u64;
+    assert!((gained..gained + 20).contains(&cluster.world.values), "{} for {gained}", cluster.world.values);
+    cluster.agree();
+    check_each_node_has_what_it_owns(&cluster);
+}
+
+/// All rows of such a partition differ. Only the copy brings them, and only from the source.
+#[test]
+fn anti_entropy_leaves_a_partition_alone_while_it_is_copied() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..5).for_each(|at| cluster.install(at));
+    for at in 0..4 {
+        assert!(cluster.world.round(at, NEW, PairState::default()).pair_state.in_sync);
+    }
+    assert!(cluster.world.rows(NEW).is_empty());
+    cluster.settle(all_well);
+    cluster.agree();
+    assert!(!cluster.world.rows(NEW).is_empty());
+}
+
+#[test]
+fn a8_a_copy_counts_only_while_the_receiver_has_its_rows() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..5).for_each(|at| cluster.install(at));
+    cluster.work(NEW, &mut all_well);
+    let copied = |cluster: &Cluster| cluster.movers[NEW].transfers.copied(&cluster.world.nodes[NEW].store).len();
+    let (all, rows) = (copied(&cluster), cluster.world.rows(NEW));
+    assert!(all > 0 && !rows.is_empty());
+    cluster.world.restore(NEW, Arc::default());
+    assert_eq!(copied(&cluster), 0);
+    cluster.world.refill(NEW, |_, _| true);
+    assert_eq!((copied(&cluster), cluster.world.rows(NEW)), (all, rows));
+}
+
+#[test]
+fn operators_see_how_far_it_is() {
+    let mut cluster = filled_with_large_values(16);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..5).for_each(|at| cluster.install(at));
+    (0..5).for_each(|_| assert!(cluster.work_once(NEW, &mut all_well)));
+    let progress = cluster.movers[NEW].transfers.progress(Duration::from_secs(1));
+    assert_eq!(progress.receiving.len(), 8, "T5");
+    assert!(progress.waiting > 0 && progress.bytes > 100_000);
+    cluster.settle(all_well);
+    let size =
+        |rows: Vec<(Bytes, Bytes)>| rows.iter().map(|(row, object)| row.len() + object.len()).sum::<usize>() as f64;
+    let expected = progress.bytes_expected.unwrap() as f64 / size(cluster.world.rows(NEW));
+    assert!((0.8..1.25).contains(&expected), "{expected}");
+}
+
+#[test]
+fn strangers_get_nothing() {
+    let cluster = filled(8, 100);
+    let since = cluster.topology.epoch();
+    let is_refused =
+        |question| reply_installed(&cluster.world.pair(0, NEW), since, question) == Reply::Answer(Answer::Refused);
+    assert!(is_refused(Question::Leaves { partition: PartitionId(8), since }), "there is no such partition");
+    let span = Span { partition: PartitionId(0), first: 0, last: 9 };
+    assert!(is_refused(Question::Rows { spans: vec![span], after: None, since }), "the other node is no receiver");
+    let foreign = (0..).map(key).find(|key| !cluster.owners(key.row()).contains(&0)).unwrap();
+    assert!(is_refused(Question::Keep(vec![(foreign.row().clone(), Bytes::new())])), "the row does not belong here");
+}
+
+/// Rows from an earlier time have missed deletes.
+#[test]
+fn an_owner_sheds_a_bucket_before_it_receives_it() {
+    let [one, three] = [1, 3].map(|n| ReplicationFactor::new(n).unwrap());
+    let founded = Topology::found((0..3).map(member).collect(), PartitionCount::new(8).unwrap(), three).unwrap();
+    let factors = [("b".into(), Replication { before: one, after: three })].into();
+    let installed = (0..3).map(|at| (id(at), founded.epoch())).collect();
+    let filling = founded.advance(&Facts { factors, installed, ..Facts::default() }).unwrap();
+
+    let (mut transfers, mut shed) = (Transfers::new(id(0), Epoch(1)), Vec::new());
+    while !transfers.may_install(&filling, three) {
+        let Some(Step::Shed(partition, buckets)) = transfers.next(Duration::ZERO) else { panic!("nothing is shed") };
+        assert!(buckets.contains("b", one) && !buckets.contains("other", three));
+        transfers.on_removed(partition);
+        shed.push(partition);
+    }
+    let is_later = |partition: &PartitionId| founded.place_of(*partition, id(0)) != Some(0);
+    assert_eq!(shed, (0..8).map(PartitionId).filter(is_later).collect::<Vec<_>>());
+}
+
+#[test]
+fn partitions_take_turns_and_one_that_is_held_up_loses_its_turn() {
+    let mut cluster = filled_with_large_values(16);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    let all = copies(&cluster, NEW);
+    let in_turn = |cluster: &Cluster| -> Vec<PartitionId> {
+        all.iter().map(|(p, _)| *p).filter(|p| cluster.movers[NEW].transfers.has_turn(*p)).collect()
+    };
+    cluster.work_once(NEW, &mut all_well);
+    assert_eq!(in_turn(&cluster), [all[0].0]);
+    assert!(cluster.movers[NEW].transfers.expects_rows());
+
+    cluster.down.insert(all[0].1);
+    cluster.work_once(NEW, &mut all_well);
+    let (next, _) = all.iter().find(|(_, source)| *source != all[0].1).unwrap();
+    for _ in 0..3 {
+        cluster.work_once(NEW, &mut all_well);
+        assert_eq!(in_turn(&cluster).last(), Some(next), "also while the question is repeated");
+    }
+
+    cluster.down.clear();
+    (0..3).for_each(|_| cluster.work(NEW, &mut all_well));
+    assert!(!cluster.movers[NEW].transfers.expects_rows());
+}
+
+#[test]
+fn a_larger_page_has_the_rows_of_four() {
+    let mut cluster = filled_with_large_values(8);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    let (partition, source) = copies(&cluster, NEW)[0];
+    let last = cluster.world.nodes[source].store.leaf_count().unwrap() as u32 - 1;
+    let (spans, since) = (vec![Span { partition, first: 0, last }], cluster.topology.epoch());
+    let rows = |installed, question| match reply_installed(&cluster.world.pair(source, NEW), installed, question) {
+        Reply::Answer(Answer::Rows(page)) => Some(page.rows),
+        _ => None,
+    };
+    let question = Question::Rows { spans, after: None, since };
+    let larger = question.enlarged().unwrap();
+    assert_eq!(rows(Epoch(0), larger.clone()), None, "A8");
+    let (few, many) = (rows(since, question).unwrap(), rows(since, larger).unwrap());
+    assert!(many.starts_with(&few) && many.len().div_ceil(few.len()) == 4, "{} and {}", few.len(), many.len());
+}
+
+#[test]
+fn a_copy_is_complete_only_with_the_promises_of_its_source() {
+    let mut cluster = filled(8, 400);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    let (partition, source) = copies(&cluster, NEW)[0];
+    cluster.world.nodes[source].store.take_over_promises(partition, &[Round(5)]).unwrap();
+    let mut fails_the_promises = |cluster: &mut Cluster, question: &Question| {
+        if matches!(question, Question::Rounds { partition: asked, .. } if *asked == partition) {
+            cluster.world.nodes[NEW].engine.fail_next(EngineError::Write("on request".into()));
+        }
+        Fault::None
+    };
+    cluster.work(NEW, &mut fails_the_promises);
+    let copied = cluster.movers[NEW].transfers.copied(&cluster.world.nodes[NEW].store);
+    assert!(copied.iter().any(|copied| copied.partition == partition));
+    cluster.restart(NEW);
+    assert_eq!(cluster.world.nodes[NEW].store.promises(partition)[0], Round(5));
+}
+
+#[test]
+fn a_source_removes_nothing_while_a_receiver_copies_from_it() {
+    let mut cluster = filled(256, 4_000);
+    cluster.decide(&[Change::Join(member(NEW))]);
+    let (handed_over, source) = copies(&cluster, NEW)[0];
+    let rows = cluster.rows_of(source, handed_over);
+    (0..=NEW).for_each(|at| cluster.install(at));
+    (0..=NEW).for_each(|at| cluster.work(at, &mut all_well));
+    while cluster.decide(&[]) {
+        (0..=NEW).for_each(|at| cluster.install(at));
+    }
+    assert!(copies(&cluster, NEW).iter().any(|(_, from)| *from == source));
+    assert!(!cluster.topology.placement(handed_over, cluster.topology.n()).takes_writes(id(source)));
+    cluster.work(source, &mut all_well);
+    assert!(!rows.is_empty() && cluster.rows_of(source, handed_over) == rows);
+    cluster.settle(all_well);
+    check_each_node_has_what_it_owns(&cluster);
+}

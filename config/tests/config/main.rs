@@ -1,0 +1,4 @@
+//! Tests of the settings.
+
+mod layers;
+mod tuning;

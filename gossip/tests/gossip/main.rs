@@ -1,0 +1,6 @@
+//! Tests of membership.
+
+mod bootstrap;
+mod decisions;
+mod join;
+mod simulation;

@@ -1,0 +1,10 @@
+//! Tests of the ring.
+
+mod common;
+mod figure_8;
+mod invariants;
+mod moves;
+mod stored;
+mod tokens;
+mod topology;
+mod view;

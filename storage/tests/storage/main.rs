@@ -1,0 +1,37 @@
+//! Tests of versions, the engine and the store.
+
+mod engine_conformance;
+mod engine_copies;
+mod engine_damage;
+mod engine_files;
+mod engine_generations;
+mod engine_kill;
+mod engine_support;
+mod small_disk;
+mod store_aside;
+mod store_buckets;
+mod store_conditions;
+mod store_damage;
+mod store_digests;
+mod store_directory;
+mod store_disk;
+mod store_expiry;
+mod store_fences;
+mod store_hints;
+mod store_instances;
+mod store_last_writer;
+mod store_leases;
+mod store_list;
+mod store_reaping;
+mod store_recent;
+mod store_registers;
+mod store_removal;
+mod store_restart;
+mod store_seen;
+mod store_space;
+mod store_support;
+mod store_writes;
+mod versions_context;
+mod versions_envelope;
+mod versions_history;
+mod versions_token;

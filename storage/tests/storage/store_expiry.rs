@@ -1,0 +1,126 @@
+//! Expired values give their space back, deleted keys cost a listing nothing, and no old value returns.
+
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+use std::sync::Arc;
+
+use crate::store_support::*;
+use bytes::Bytes;
+use rondo_storage::engine::{Engine, Keyspace, MemoryEngine};
+use rondo_storage::store::{Change, Store, Ttl};
+
+const SECOND_US: u64 = 1_000_000;
+
+fn lasting(value: &str, seconds: u64) -> Change {
+    Change { ttl: Some(Ttl::new(seconds).unwrap().into()), ..put(value) }
+}
+
+/// The rows that say when values expire.
+fn expiries(engine: &MemoryEngine) -> usize {
+    engine.scan(Keyspace::Meta, b"expiry/", Some(b"expiry0"), usize::MAX).unwrap().len()
+}
+
+fn names(engine: &MemoryEngine) -> Vec<String> {
+    let names = engine.scan(Keyspace::Names, b"", None, usize::MAX).unwrap();
+    names.iter().map(|(name, _)| String::from_utf8(name["fruit\0".len()..].to_vec()).unwrap()).collect()
+}
+
+fn stored_bytes(store: &Store, name: &str) -> usize {
+    Store::decode(&store.stored(&key(name))).unwrap().encode().len()
+}
+
+#[test]
+fn an_expired_value_loses_its_bytes_and_keeps_its_versions() {
+    let (engine, clock) = (Arc::new(MemoryEngine::new()), TestClock::at(NOW_US));
+    let store = store_at(&engine, &clock, 1);
+    let older = write(&store, &key("a"), put("older"));
+    let text = "v".repeat(10_000);
+    let written = write(&store, &key("a"), lasting(&text, 10));
+    write(&store, &key("b"), lasting("stays", 3_600));
+
+    // A reader whose clock is behind may still see it shortly after its end.
+    clock.set(NOW_US + 20 * SECOND_US);
+    seconds(&store, 1);
+    assert!(stored_bytes(&store, "a") > 10_000);
+    clock.set(NOW_US + 71 * SECOND_US);
+    seconds(&store, 12);
+    assert!(stored_bytes(&store, "a") < 100);
+    assert_eq!(object(&store, &key("b")).siblings[0].value, Some(Bytes::from("stays")));
+    assert_eq!((expiries(&engine), names(&engine)), (1, vec!["b".to_owned()]));
+
+    // The older value that a late repair brings is still known as replaced.
+    merge(&store, &key("a"), &older.object);
+    let held = object(&store, &key("a"));
+    assert_eq!((held.siblings.len(), held.has_value()), (1, false));
+    assert!(held.context.contains(written.dot));
+}
+
+/// Each replica drops a value by its own clock. If one of them is wrong, the value comes back from the other.
+#[test]
+fn a_wrong_clock_destroys_no_value() {
+    let clocks = [NOW_US, NOW_US].map(TestClock::at);
+    let engines = [(); 2].map(|()| Arc::new(MemoryEngine::new()));
+    let [one, other] = [0, 1].map(|index| store_at(&engines[index], &clocks[index], index as u64 + 1));
+    let written = write(&one, &key("a"), lasting("value", 1_000));
+    merge(&other, &key("a"), &written.object);
+    clocks[0].set(NOW_US + 2_000 * SECOND_US);
+    seconds(&one, 1);
+    let dropped = object(&one, &key("a")).encode();
+    assert!(!object(&one, &key("a")).has_value());
+    // The replicas repair each other. Each keeps what is right by its own clock.
+    merge(&other, &key("a"), &dropped);
+    merge(&one, &key("a"), &written.object);
+    assert_eq!(object(&other, &key("a")).encode(), written.object);
+    assert_eq!(object(&one, &key("a")).encode(), dropped);
+    clocks[0].set(NOW_US + SECOND_US);
+    merge(&one, &key("a"), &written.object);
+    assert_eq!(object(&one, &key("a")).encode(), written.object);
+    assert_eq!(names(&engines[0]), ["a"]);
+
+    for (store, clock) in [(&one, &clocks[0]), (&other, &clocks[1])] {
+        clock.set(NOW_US + 1_061 * SECOND_US);
+        seconds(store, 12);
+        assert_eq!(object(store, &key("a")).encode(), dropped);
+    }
+    assert_eq!(engines.each_ref().map(|engine| (expiries(engine), names(engine).len())), [(0, 0), (0, 0)]);
+}
+
+/// A cache writes the same keys all the time. Only the present lifetimes are remembered.
+#[test]
+fn a_replaced_lifetime_leaves_nothing_behind() {
+    let (engine, clock) = (Arc::new(MemoryEngine::new()), TestClock::at(NOW_US));
+    let store = store_at(&engine, &clock, 1);
+    for second in 0..50 {
+        clock.set(NOW_US + second * SECOND_US);
+        write(&store, &key("a"), lasting("value", 1_000));
+        write(&store, &key("b"), lasting("value", 1_000));
+    }
+    assert_eq!(expiries(&engine), 2);
+    write(&store, &key("a"), put("for ever"));
+    write(&store, &key("b"), delete());
+    assert_eq!(expiries(&engine), 0);
+    write(&store, &key("c"), lasting("value", 1_000));
+    let partition = q(8).partition_of(key("c").token());
+    remove(&store, partition);
+    assert_eq!(expiries(&engine), 0);
+}
+
+#[test]
+fn only_keys_with_a_value_have_a_name() {
+    let engine = Arc::new(MemoryEngine::new());
+    let store = store_over(&engine, 1);
+    for name in ["a", "b", "c"] {
+        write(&store, &key(name), put("value"));
+    }
+    write(&store, &key("b"), delete());
+    write(&store, &key("never"), delete());
+    assert_eq!(names(&engine), ["a", "c"]);
+    write(&store, &key("b"), put("again"));
+    assert_eq!(names(&engine), ["a", "b", "c"]);
+    // A replica learns of the delete from another one.
+    let other = store_over(&Arc::new(MemoryEngine::new()), 2);
+    merge(&other, &key("a"), &object(&store, &key("a")).encode());
+    let deleted = write(&other, &key("a"), delete());
+    merge(&store, &key("a"), &deleted.object);
+    assert_eq!(names(&engine), ["b", "c"]);
+}

@@ -1,0 +1,154 @@
+//! S8: what an owner of a linearizable bucket's keys promises, and what its leader decides.
+
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+use std::sync::Arc;
+
+use crate::store_support::{ANY, Machine, WriteResults, delete, key, put, store_over, values};
+use bytes::Bytes;
+use rondo_ring::ReplicationFactor;
+use rondo_storage::Key;
+use rondo_storage::engine::memory::CrashLoss;
+use rondo_storage::engine::{Durability, MemoryEngine};
+use rondo_storage::store::{
+    Candidacy, Change, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict, Store,
+    StoreError,
+};
+use rondo_storage::versions::{Metadata, Round};
+
+fn n() -> ReplicationFactor {
+    ReplicationFactor::new(3).unwrap()
+}
+
+fn group(store: &Store, key: &Key) -> Group {
+    store.group(key.token(), n()).unwrap()
+}
+
+fn promise(store: &Store, key: &Key, round: u32) -> Result<(), StoreError> {
+    let (acks, group) = (WriteResults::default(), group(store, key));
+    store.promise(group, Round(round), Candidacy::New, ANY, acks.done())?;
+    assert_eq!(acks.take(), [Ok(())]);
+    store.note_promise(group, Round(round));
+    Ok(())
+}
+
+/// Lets the node lead a round that it has promised itself.
+fn lead(store: &Store, key: &Key, round: u32) {
+    promise(store, key, round).unwrap();
+    store.lead(group(store, key), Round(round), ANY);
+}
+
+fn proposal(key: &Key, operation: Operation) -> Proposal {
+    Proposal { key: key.clone(), n: n(), operation, attempted_after: None }
+}
+
+fn propose(store: &Store, proposal: &Proposal, consulted: Option<&Consulted>) -> Result<Proposed, StoreError> {
+    store.propose(proposal, consulted, ANY, IoMode::Blocking, || Some(WriteResults::default().done()))
+}
+
+/// Carries out a request after a majority was asked, all of which have `greatest`.
+fn decide(store: &Store, proposal: &Proposal, round: u32, greatest: Option<Bytes>) -> Proposed {
+    propose(store, proposal, Some(&Consulted { round: Round(round), greatest, agree_with: None })).unwrap()
+}
+
+fn accept(store: &Store, key: &Key, round: u32, object: &Bytes) -> Result<(), StoreError> {
+    let done = || Some(WriteResults::default().done());
+    store.accept(key, n(), Round(round), object, Durability::Fsync, ANY, IoMode::Blocking, done)
+}
+
+fn write(value: &str) -> Operation {
+    Operation::Write(named(100, put(value)))
+}
+
+fn named(id: u64, change: Change) -> Box<Change> {
+    Box::new(Change { metadata: Metadata { write_id: id, ..Metadata::default() }, ..change })
+}
+
+#[test]
+fn a_promise_excludes_all_earlier_rounds() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    let leader = store_over(&Arc::<MemoryEngine>::default(), 2);
+    lead(&leader, &pear, 4);
+    let version = decide(&leader, &proposal(&pear, write("old")), 4, None).object.unwrap();
+
+    assert!(matches!(accept(&store, &pear, 4, &version), Err(StoreError::NotPromised)));
+    promise(&store, &pear, 5).unwrap();
+    assert!(matches!(accept(&store, &pear, 4, &version), Err(StoreError::Outvoted(Round(5)))));
+    assert!(matches!(promise(&store, &pear, 5), Err(StoreError::Outvoted(Round(5)))), "each round has one leader");
+    assert!(matches!(store.has_promised(group(&store, &pear), Round(4)), Err(StoreError::Outvoted(Round(5)))));
+    assert_eq!(values(&store, &pear), [""; 0]);
+}
+
+#[test]
+fn promises_survive_a_power_loss() {
+    let (machine, pear) = (Machine::new(), key("pear"));
+    let store = machine.start(StartVerdict::Confirmed);
+    promise(&store, &pear, 7).unwrap();
+    machine.crash(store, CrashLoss::Power);
+    let store = machine.start(StartVerdict::Confirmed);
+    assert_eq!(store.promised(group(&store, &pear)), Round(7));
+}
+
+#[test]
+fn a_leader_asks_a_majority_once_for_each_key() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    let first = proposal(&pear, write("first"));
+    assert!(matches!(propose(&store, &first, None), Err(StoreError::NotLeader(Round(0)))));
+    lead(&store, &pear, 1);
+    assert!(matches!(propose(&store, &first, None), Err(StoreError::FirstTouch { round: Round(1), digest: None })));
+    decide(&store, &first, 1, None);
+    assert!(matches!(propose(&store, &first, None).unwrap().judgement, Judgement::Written { .. }));
+    lead(&store, &pear, 2);
+    assert!(matches!(propose(&store, &first, None), Err(StoreError::FirstTouch { round: Round(2), .. })));
+}
+
+#[test]
+fn a_new_leader_completes_the_greatest_version() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    let earlier = store_over(&Arc::<MemoryEngine>::default(), 2);
+    lead(&earlier, &pear, 1);
+    let version = decide(&earlier, &proposal(&pear, write("on one disk")), 1, None).object;
+
+    lead(&store, &pear, 2);
+    let read = decide(&store, &proposal(&pear, Operation::Read), 2, version);
+    assert!(read.judgement == Judgement::Read && !read.is_decided, "a majority must accept it first: {read:?}");
+    assert_eq!(values(&store, &pear), ["on one disk"]);
+}
+
+#[test]
+fn repairs_copy_no_version_that_no_majority_may_have() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    let leader = store_over(&Arc::<MemoryEngine>::default(), 2);
+    lead(&leader, &pear, 1);
+    let version = decide(&leader, &proposal(&pear, write("on one disk")), 1, None).object.unwrap();
+
+    let offered = store
+        .merge(&pear, &version, Durability::Fsync, ANY, IoMode::Blocking, |_| Some(WriteResults::default().done()));
+    assert!(matches!(offered, Err(StoreError::Undecided)), "{offered:?}");
+    promise(&store, &pear, 1).unwrap();
+    accept(&store, &pear, 1, &version).unwrap();
+    assert_eq!(values(&store, &pear), ["on one disk"]);
+}
+
+#[test]
+fn a_repeated_request_gets_its_first_outcome() {
+    let (store, visits) = (store_over(&Arc::default(), 1), key("visits"));
+    lead(&store, &visits, 1);
+    let add = |id| proposal(&visits, Operation::Add(1, named(id, put(""))));
+    let sum = |proposed: Proposed| match proposed.judgement {
+        Judgement::Written { sum, .. } => sum,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(sum(decide(&store, &add(1), 1, None)), Some(1));
+    assert_eq!(sum(propose(&store, &add(2), None).unwrap()), Some(2));
+    assert_eq!(sum(propose(&store, &add(1), None).unwrap()), Some(1), "it was carried out before");
+    assert_eq!(values(&store, &visits), ["2"]);
+    propose(&store, &proposal(&visits, Operation::Write(named(3, delete()))), None).unwrap();
+    assert_eq!(sum(propose(&store, &add(2), None).unwrap()), Some(2), "a delete does not forget it");
+    assert_eq!(sum(propose(&store, &add(4), None).unwrap()), Some(1), "a deleted number counts as 0");
+
+    // Many writes later, the node no longer knows. A node that had sent the request before gets no second addition.
+    (10..90).for_each(|id| drop(propose(&store, &add(id), None).unwrap()));
+    let again = Proposal { attempted_after: Some(0), ..add(4) };
+    assert!(matches!(propose(&store, &again, None), Err(StoreError::OutcomeForgotten)));
+}

@@ -1,0 +1,101 @@
+//! A full or nearly full disk: reads still work, some room is reserved for deletes, and a start needs no free space.
+
+#![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::small_disk::SmallDisk;
+use crate::store_support::*;
+use rondo_ring::NodeId;
+use rondo_storage::engine::{Durability, Engine, MemoryEngine};
+use rondo_storage::store::{
+    DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Store, StoreError, StoreOptions, judge_start,
+};
+
+fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<Store, DirectoryError> {
+    let options = StoreOptions { reserve_bytes: Some(reserve_bytes), ..Default::default() };
+    let (directory, engine) = (Arc::new(DataDirectory::open(dir)?), engine.clone());
+    let store = Store::open_with(directory, &options, TestClock::at(NOW_US), move |path| {
+        fs::create_dir_all(path).unwrap();
+        Ok(engine.clone() as Arc<dyn Engine>)
+    })?;
+    let verdict = judge_start(&store.directory().unwrap().starts(), []);
+    store.begin(verdict, q(8))?;
+    Ok(store)
+}
+
+#[test]
+fn a_full_node_can_be_emptied() {
+    let (dir, engine) = (tempfile::tempdir().unwrap(), Arc::new(MemoryEngine::new()));
+    let store = open(dir.path(), &engine, 0).unwrap();
+    write(&store, &key("a"), put("1"));
+    let there = write(&store, &key("b"), put("2")).object;
+    let available = store.status().disk_available_bytes;
+    drop(store);
+
+    // Less than the reserve is available, but more than half of it.
+    let store = open(dir.path(), &engine, available / 2 * 3).unwrap();
+    assert!(store.status().low_disk);
+    assert_eq!(refused(&store, &key("a"), put("3")), StoreError::LowDisk);
+    assert_eq!(values(&store, &key("a")), ["1"]);
+    write(&store, &key("a"), delete());
+    assert!(values(&store, &key("a")).is_empty());
+    // A replica's delete, and one that is stored as a hint.
+    let peer = store_over(&Arc::default(), 9);
+    merge(&peer, &key("b"), &there);
+    let newer = write(&peer, &key("b"), put("3")).object;
+    let refused = store
+        .merge(&key("b"), &newer, Durability::Fsync, ANY, IoMode::Blocking, |_| Some(WriteResults::default().done()));
+    assert_eq!(refused, Err(StoreError::LowDisk));
+    let gone = write(&peer, &key("b"), delete()).object;
+    merge(&store, &key("b"), &gone);
+    assert!(values(&store, &key("b")).is_empty());
+    store.keep_hint(NodeId(7), &key("b"), &gone, Durability::Fsync, || Some(WriteResults::default().done())).unwrap();
+    drop(store);
+
+    let store = open(dir.path(), &engine, available * 3).unwrap();
+    assert_eq!(
+        self::refused(&store, &key("a"), delete()),
+        StoreError::LowDisk,
+        "deletes are refused below half of the reserve"
+    );
+}
+
+fn ballast(disk: &SmallDisk) -> PathBuf {
+    disk.0.path().join("ballast")
+}
+
+/// Fills the disk completely.
+fn fill(disk: &SmallDisk) {
+    let mut ballast = fs::File::options().create(true).append(true).open(ballast(disk)).unwrap();
+    while std::io::Write::write_all(&mut ballast, &[1; 4_096]).is_ok() {}
+}
+
+#[test]
+#[allow(clippy::print_stderr, reason = "prints why the test is skipped")]
+fn a_node_starts_on_a_full_disk_and_serves_reads() {
+    let Some(disk) = SmallDisk::mount("4m") else {
+        eprintln!("SKIPPED: a small file system cannot be mounted here (needs root)");
+        return;
+    };
+    let (data, engine) = (disk.0.path().join("data"), Arc::new(MemoryEngine::new()));
+    let store = open(&data, &engine, 256 << 10).unwrap();
+    write(&store, &key("a"), put("1"));
+    drop(store);
+    fill(&disk);
+    for start in 0..5 {
+        let store = open(&data, &engine, 256 << 10).unwrap_or_else(|error| panic!("start {start}: {error}"));
+        fill(&disk);
+        assert_eq!(values(&store, &key("a")), ["1"]);
+        assert_eq!(refused(&store, &key("a"), put("2")), StoreError::LowDisk);
+        // This change of `node.json` must work on a full disk.
+        store.trust(&[rondo_ring::PartitionId(0)], PartitionSyncStatus::Complete).unwrap();
+    }
+    let store = open(&data, &engine, 256 << 10).unwrap();
+    fs::remove_file(ballast(&disk)).unwrap();
+    store.tick();
+    write(&store, &key("a"), put("2"));
+    store.close().unwrap();
+}

@@ -1,0 +1,6 @@
+//! Tests of the checker.
+
+mod planted;
+mod random;
+mod speed;
+mod support;

@@ -1,0 +1,30 @@
+//! The HTTP API, as clients meet it.
+
+mod access;
+mod backlog;
+mod batch;
+mod buckets;
+mod clients;
+mod conflicts;
+mod docs_api;
+mod drop;
+mod followed;
+mod hostile;
+mod http2;
+mod idle_connections;
+mod lifetimes;
+mod listing;
+mod objects;
+mod one_client;
+mod openapi;
+mod overview;
+mod refusals;
+mod sessions;
+mod shapes;
+mod staleness;
+mod steps;
+mod tails;
+mod terraform;
+mod traces;
+mod watch;
+mod writes;

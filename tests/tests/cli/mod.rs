@@ -1,0 +1,13 @@
+//! The command line, and the scripts of the manual.
+
+mod backup;
+mod bad_input;
+mod bench;
+mod check;
+mod command_line;
+mod demo;
+mod diagnosis;
+mod dump;
+mod load;
+mod recipes;
+mod tls;

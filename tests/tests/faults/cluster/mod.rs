@@ -1,0 +1,20 @@
+//! Clusters of real processes, with faults under load. The tests record the requests and answers of clients, and the
+//! checkers of the simulation judge them (docs/decisions/0022-histories-of-real-processes.md). `RONDO_CLUSTER_SECONDS`
+//! (default: 2) sets the duration of each fault, and `RONDO_CLUSTER_SEED` the requests.
+
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
+
+mod changes;
+mod checkers;
+mod client;
+mod crashes;
+mod disks;
+mod http_history;
+pub(crate) mod network;
+mod partitions;
+mod pauses;
+mod recorded;
+mod registers;
+mod restarts;
+mod stage;
+mod world;

@@ -1,0 +1,15 @@
+//! Nodes, disks and networks that fail.
+
+mod anti_entropy;
+pub(crate) mod cluster;
+mod damage;
+mod disk;
+mod disk_full;
+mod handoff;
+mod kill;
+mod quorum;
+mod reaping;
+mod refill;
+mod restored;
+mod slow_disk;
+mod soak;

@@ -1,0 +1,11 @@
+//! Tests of the binary and of the repository. They are one program, so that those that wait run side by side.
+
+#![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
+
+mod api;
+mod cli;
+mod deploy;
+mod faults;
+mod membership;
+mod tidy;
+mod upgrade;

@@ -1,0 +1,11 @@
+//! Nodes that join, leave, restart and move.
+
+mod credentials;
+mod health;
+mod join_faults;
+mod lifecycle;
+mod lost_member;
+mod members;
+mod moving;
+mod resize;
+mod topology;

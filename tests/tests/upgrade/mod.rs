@@ -1,0 +1,3 @@
+//! What earlier releases stored, sent and offered still works.
+
+mod rolling;
