@@ -23,7 +23,7 @@ fn client() -> &'static Client {
 pub fn client_builder() -> ClientBuilder {
     // An error means that an earlier client has installed it.
     drop(ring::default_provider().install_default());
-    Client::builder().no_proxy().timeout(PATIENCE).tcp_nodelay(true)
+    Client::builder().tls_certs_only([]).no_proxy().timeout(PATIENCE).tcp_nodelay(true)
 }
 
 fn build(builder: ClientBuilder) -> Client {
@@ -46,7 +46,7 @@ impl TlsClient {
     /// As [`Self::new`], for a client that knows no later version of TLS.
     pub fn up_to(version: tls::Version, name: &str, address: SocketAddr, ca_pem: &[u8]) -> Self {
         let authority = Certificate::from_pem(ca_pem).expect("the authority is in PEM format");
-        let builder = client_builder().add_root_certificate(authority).max_tls_version(version).resolve(name, address);
+        let builder = client_builder().tls_certs_only([authority]).max_tls_version(version).resolve(name, address);
         Self { client: build(builder), origin: format!("https://{name}:{}", address.port()) }
     }
 

@@ -1,15 +1,11 @@
 //! An S3 server that keeps its files in a folder, and backups in it.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
+use std::time::Duration;
 
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
-use rondo_tests::{Cluster, Output, Run, rondo};
-use s3s::auth::SimpleAuth;
-use s3s::service::S3ServiceBuilder;
+use rondo_tests::{Child, Cluster, Output, Run, command, eventually, own_ip, rondo};
 use tempfile::TempDir;
-use tokio::net::TcpListener;
 
 use super::{args, dump, fill};
 
@@ -18,27 +14,22 @@ const KEYS: (&str, &str) = ("the-access-key", "the-secret-key");
 /// A running server with the bucket `backups`. It checks signatures.
 struct S3 {
     address: SocketAddr,
+    _process: Child,
     folder: TempDir,
-    _runtime: tokio::runtime::Runtime,
 }
 
 impl S3 {
     fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join("backups")).unwrap();
-        let mut service = S3ServiceBuilder::new(s3s_fs::FileSystem::new(folder.path()).unwrap());
-        service.set_auth(SimpleAuth::from_single(KEYS.0, KEYS.1));
-        let service = service.build().into_shared();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
-        let address = listener.local_addr().unwrap();
-        runtime.spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let serving = http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone());
-                tokio::spawn(async move { drop(serving.await) });
-            }
-        });
-        Self { address, folder, _runtime: runtime }
+        let address = TcpListener::bind((own_ip(), 0)).unwrap().local_addr().unwrap();
+        let mut server = command(Path::new("rclone"));
+        server.args(["serve", "s3", "--config=", "--addr", &address.to_string()]);
+        server.arg(format!("--auth-key={},{}", KEYS.0, KEYS.1)).arg(folder.path());
+        let process = Child::spawn(server, &folder.path().join("log"));
+        let connect = || TcpStream::connect(address).map_err(|error| error.to_string());
+        eventually(Duration::from_secs(60), "the S3 server", connect);
+        Self { address, _process: process, folder }
     }
 
     /// Runs a command that finds this server as it would find Amazon's.
@@ -49,6 +40,7 @@ impl S3 {
 }
 
 #[test]
+#[ignore = "needs rclone"]
 fn backups_in_an_s3_bucket_are_like_those_in_a_folder() {
     let (s3, cluster, other) = (S3::start(), Cluster::start(3), Cluster::start(1));
     let place = "s3://backups/of/rondo";
