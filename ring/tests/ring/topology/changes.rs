@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rondo_ring::topology::{Change, Facts, Role};
 use rondo_ring::{NodeId, Topology, TopologyMember};
 
-use super::common::{n, node, partitions, q};
 use super::{all_done, cluster, member, settle};
+use crate::common::{n, node, partitions, q};
 
 fn after(topology: &Topology, changes: &[Change], down: &[usize]) -> Topology {
     let down = down.iter().map(|number| node(*number)).collect();

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rondo_ring::topology::{Change, Facts};
 use rondo_ring::{Epoch, NodeId, PartitionId, Phase, Topology};
 
-use super::common::{n, node, partitions};
 use super::{all_done, cluster, in_phase, member, settle};
+use crate::common::{n, node, partitions};
 
 fn with_member(topology: &Topology, number: usize) -> Topology {
     let facts = Facts { changes: vec![Change::Join(member(number, "here"))], ..all_done(topology) };

@@ -8,7 +8,7 @@ use rondo_ring::topology::Handover;
 use rondo_ring::{NodeId, PartitionId, Topology};
 use serde_json::{Value, json};
 
-use super::common::n;
+use crate::common::n;
 
 const PHASES: [&str; 4] = ["Old", "Filling", "Filled", "New"];
 /// Nodes 0 to 4 are old owners, 5 to 7 new ones.

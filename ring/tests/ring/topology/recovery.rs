@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rondo_ring::topology::{Change, Facts, Role};
 use rondo_ring::{NodeId, Phase, Topology};
 
-use super::common::{n, node, partitions};
 use super::{all_done, cluster, in_phase, member, settle};
+use crate::common::{n, node, partitions};
 
 fn nodes(numbers: &[usize]) -> BTreeSet<NodeId> {
     numbers.iter().map(|number| node(*number)).collect()

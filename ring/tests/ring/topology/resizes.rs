@@ -55,7 +55,7 @@ fn every_partition_passes_the_phases_whenever_a_member_joins_or_is_lost() {
         let last = &all[all.len() - 1];
         assert!(last.replication("b", n(3)) == n(after).into() && !last.is_changing(), "{last:?}");
         assert_eq!(last.n(), n(after.max(3)));
-        common::partitions(last.current()).for_each(|partition| check_steps(&all, partition));
+        crate::common::partitions(last.current()).for_each(|partition| check_steps(&all, partition));
     }
 }
 

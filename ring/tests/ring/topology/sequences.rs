@@ -6,9 +6,9 @@ use proptest::prelude::*;
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{NodeId, Phase, Placement, Random, Topology};
 
-use super::common::{n, partitions, q, rules};
 use super::member;
 use super::world::World;
+use crate::common::{n, partitions, q, rules};
 
 #[derive(Clone, Copy, Debug)]
 enum Event {

@@ -4,8 +4,8 @@ use rondo_ring::topology::{Change, Facts};
 use rondo_ring::{Epoch, Topology};
 use serde_json::{Value, json};
 
-use super::common::node;
 use super::{all_done, cluster, member};
+use crate::common::node;
 
 /// A topology in which partitions move.
 fn moving() -> Topology {

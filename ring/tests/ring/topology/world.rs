@@ -9,8 +9,8 @@ use std::sync::Arc;
 use rondo_ring::topology::{Change, Copied, Facts, Role};
 use rondo_ring::{NodeId, PartitionId, Phase, Placement, Random, Topology};
 
-use super::common::{n, node, partitions};
 use super::member;
+use crate::common::{n, node, partitions};
 
 /// The keys of all buckets with one N, in one partition.
 type Place = (PartitionId, u8);
