@@ -57,6 +57,7 @@ mod replica;
 pub mod staleness;
 pub mod trace;
 mod traffic_limits;
+mod visibility;
 pub mod wire;
 
 pub use answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
@@ -74,6 +75,7 @@ pub use put::{Origin, Write, WriteRequest};
 pub use register::{Register, RegisterAnswer, RegisterRequest};
 pub use trace::Trace;
 pub use traffic_limits::TrafficLimits;
+pub use visibility::Visibility;
 pub use wire::WireError;
 
 use bytes::Bytes;

@@ -6,8 +6,7 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
-use http::header::CACHE_CONTROL;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use rondo_server::{KeyStates, Missed, Subscription, WatchEvent, WatchRefused};
 use rondo_storage::Key;
 use serde::Serialize;
@@ -77,8 +76,7 @@ pub(crate) async fn watch(State(state): State<Arc<HttpState>>, request: Request)
             Problem::new(Kind::NotReady, "most members do not report writes to this node; try another one")
         }
     })?;
-    let (pieces, mut response) = stream::events();
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    let (pieces, response) = stream::events();
     let (client, id) = (Client::of(request.extensions()), after.unwrap_or(events.id));
     let watcher = Watcher { state, bucket, prefix, client, pieces, id, sent: None };
     // It ends with the client.
@@ -133,8 +131,8 @@ impl Watcher {
     async fn send_live(&mut self, event: &Arc<WatchEvent>) -> Result<(), Ended> {
         self.id = event.id;
         self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);
-        let newer = match &mut self.sent {
-            Some((_, sent)) if !event.key.is_empty() => match sent.merge(&event.key, event.object.clone()) {
+        let newer = match &self.sent {
+            Some((_, sent)) if !event.key.is_empty() => match sent.news(&event.key, event.object.clone()) {
                 Some(object) => Some(event.with(object)),
                 None => return Ok(()),
             },
@@ -211,6 +209,7 @@ fn gap(oldest: u64) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use http::HeaderValue;
 
     #[test]
     fn an_id_is_a_number() {

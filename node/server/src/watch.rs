@@ -1,7 +1,7 @@
 //! Watching a bucket: every node can report every write of the whole cluster.
 //!
 //! Each node keeps a log of the last writes of watched buckets (`log`). A node with watchers asks all members for theirs, and
-//! reports each write once (`keys`). It is enough that one owner of each write can be asked.
+//! reports each write once reads show it (`keys`). It is enough that one owner of each write can be asked.
 //!
 //! The id of an event is a stamp up to which all logs were read before it. A client that comes back with it, to any node, gets
 //! everything after that. It may get an event twice, but misses none without being told.
@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_coordinator::ConsistencyLevel;
+use rondo_coordinator::{ConsistencyLevel, Visibility};
 use rondo_ring::{Liveness, NodeId};
+use rondo_storage::Key;
 use rondo_storage::store::WallClock;
 use rondo_storage::versions::Object;
 use tokio::runtime::Handle;
@@ -31,6 +32,7 @@ use crate::control::PeerControl;
 use crate::membership::Membership;
 use crate::time::SystemClock;
 pub use keys::KeyStates;
+use keys::{Arrival, Judge};
 pub(crate) use log::{ChangeLog, ChangePage, WatchQuestion};
 use log::{KEPT, Question};
 pub use missed::Missed;
@@ -107,6 +109,9 @@ struct WatchState {
     positions: BTreeMap<NodeId, Position>,
     /// Everything up to this stamp was reported.
     id: u64,
+    /// All logs were read up to this stamp. Events may still wait.
+    read_upto: u64,
+    began: Instant,
     keys: KeyStates,
     /// The end of the last time whose writes each member has lost.
     losses: BTreeMap<NodeId, u64>,
@@ -213,7 +218,7 @@ impl Watches {
             let changes_max = CHANGES_MAX.min(ALL_CHANGES_MAX / watched.len().max(1));
             for ((name, bucket), page) in watched.iter().zip(pages) {
                 if let Some(page) = page {
-                    bucket.take(node, page, self.writes_min(name), changes_max);
+                    bucket.take(node, page, self.writes_min(name), changes_max, &self.judge(name));
                 }
             }
             match (is_complete, has_changes) {
@@ -265,6 +270,15 @@ impl Watches {
             ConsistencyLevel::Count(w) if !properties.is_linearizable() => n.min(w.into()),
             ConsistencyLevel::One if !properties.is_linearizable() => 1,
             _ => n / 2 + 1,
+        }
+    }
+
+    /// Judges the writes of a bucket by its present owners and properties.
+    fn judge(&self, name: &str) -> impl Fn(&str, &[NodeId]) -> Visibility {
+        let (view, bucket) = (self.membership.now().view.clone(), self.buckets.get(name));
+        move |key, holders| match (&view, Key::new(name, key)) {
+            (Some(view), Ok(key)) => Visibility::of(view, &bucket, &key, holders),
+            _ => Visibility::Partial,
         }
     }
 
@@ -337,13 +351,15 @@ impl WatchedBucket {
     fn new(members: &[NodeId]) -> Arc<Self> {
         let mut state = WatchState {
             positions: BTreeMap::new(),
-            id: SystemClock.now_us(),
+            id: 0,
+            read_upto: SystemClock.now_us(),
+            began: Instant::now(),
             keys: KeyStates::new(CHANGES_MAX),
             losses: BTreeMap::new(),
             used: Instant::now(),
         };
         state.set_members(members);
-        state.id = state.lowest(1);
+        state.advance(1);
         let (events, progress) = (broadcast::Sender::new(EVENTS_WAITING_MAX), watch::Sender::new(()));
         Arc::new(Self { state: Mutex::new(state), events, progress })
     }
@@ -357,11 +373,12 @@ impl WatchedBucket {
     }
 
     /// Reports the changes of a node.
-    fn take(&self, node: NodeId, page: ChangePage, writes_min: usize, changes_max: usize) {
+    fn take(&self, node: NodeId, page: ChangePage, writes_min: usize, changes_max: usize, judge: Judge<'_>) {
         let mut state = self.state.lock();
         let position = state.position(node).upto;
         // Without a client, nothing was promised.
         if page.lacks_some_after(position) && self.events.receiver_count() > 0 {
+            state.keys.note_gap(node);
             state.losses.insert(node, page.since.max(position));
             // Other nodes that have lost writes of the same time may have had the same ones.
             if state.losses.values().filter(|upto| **upto + SKEW_MAX_US > position).count() >= writes_min {
@@ -369,14 +386,14 @@ impl WatchedBucket {
             }
         }
         state.keys.set_max(changes_max);
-        for change in page.changes {
-            if let Some(object) = state.keys.merge_change(&change) {
-                self.report(WatchEvent::new(state.id, change.key, object));
-            }
+        let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
+        page.changes.iter().for_each(|change| state.keys.add(node, change, arrival, judge));
+        for (key, object) in state.keys.events(arrival.at_us) {
+            self.report(WatchEvent::new(state.id, key, object));
         }
         // Only now: a client that has got some of these events must get the others too.
         state.positions.insert(node, Position { upto: page.upto, since: Some(page.since), answered: Instant::now() });
-        state.id = state.lowest(writes_min);
+        state.advance(writes_min);
         self.progress.send_replace(());
     }
 
@@ -428,15 +445,20 @@ impl WatchState {
         self.positions.values().filter(|position| holds(position)).count() * 2 >= self.positions.len()
     }
 
+    fn advance(&mut self, writes_min: usize) {
+        self.read_upto = self.lowest(writes_min);
+        self.id = self.keys.id(self.read_upto);
+    }
+
     /// The stamp up to which all logs were read. A node that has not answered for a long time does not count, because the
     /// others have forgotten by then what it still has. But if such nodes may be the only ones with a write, the id stands
     /// still.
     fn lowest(&self, writes_min: usize) -> u64 {
         let read = self.positions.values().filter(|position| position.answered.elapsed() < KEPT);
         if self.positions.len() - read.clone().count() >= writes_min {
-            return self.id;
+            return self.read_upto;
         }
-        read.map(|position| position.upto).min().unwrap_or(self.id)
+        read.map(|position| position.upto).min().unwrap_or(self.read_upto)
     }
 }
 

@@ -154,6 +154,44 @@ fn deletes_and_conflicts_are_told_apart_and_the_context_resolves_them() {
     assert_eq!(cluster[0].object("GET", "b", "k").send().expect(200).text(), "both");
 }
 
+/// Two of three disks hang during a write. Events from that time do not count, because reads could miss the value.
+#[test]
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+fn the_last_event_of_a_key_comes_when_every_node_reads_its_value() {
+    use rondo_tests::{Disk, Hang, for_a_while};
+
+    let disks = [Disk::new(), Disk::new()];
+    let cluster = Cluster::builder(3).disk(1, &disks[0]).disk(2, &disks[1]).start();
+    for (bucket, properties) in [
+        ("b", json!({})),
+        ("fast", json!({"r": 1})),
+        ("registers", json!({"mode": "linearizable", "lease_reads": true})),
+    ] {
+        let path = format!("/v1/buckets/{bucket}");
+        let set = request("PUT", &cluster[0].url(&path)).body(properties.to_string()).send().expect(200).json();
+        let is_known = || holds(cluster.nodes().iter().all(|node| node.get(&path).json() == set), String::new);
+        eventually(SOON, "the properties", is_known);
+        let write =
+            |value: &str| cluster[0].object("PUT", bucket, "k").header("Rondo-Timeout", "20s").body(value).send();
+        let watcher = Watcher::start(&cluster[1], bucket, None);
+        write("old").expect(204);
+        let old = watcher.next();
+        std::thread::scope(|scope| {
+            let hanging = disks.each_ref().map(|disk| disk.hang(Hang::ReadsAndSyncs));
+            scope.spawn(|| write("new").expect(204));
+            for_a_while(Duration::from_millis(300), "one owner has the write");
+            let resumed = Watcher::start(&cluster[2], bucket, Some(&old.id));
+            for_a_while(Duration::from_millis(300), "the second client gets what it has missed");
+            [&watcher, &resumed].iter().for_each(|client| client.events.try_iter().for_each(drop));
+            drop(hanging);
+            let is_new = |node: &Node| node.object("GET", bucket, "k").send().text() == "new";
+            for client in [&watcher, &resumed] {
+                while client.next().data["etag"] == old.data["etag"] || !cluster.nodes().iter().all(is_new) {}
+            }
+        });
+    }
+}
+
 /// A client goes on at another node when its own is killed. Later, the node that it used first has an empty log.
 #[test]
 fn a_client_goes_on_at_another_node_and_misses_nothing() {

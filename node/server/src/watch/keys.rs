@@ -1,88 +1,261 @@
-//! What was last reported of each key. Every owner of a key reports its writes, but a watcher gets each of them once.
+//! Turns what the owners report of each key into events. A write gets one event, once reads show it.
+//!
+//! An owner can die before it reports a write, so an event does not wait for ever. One that is sent early is repeated for
+//! each further owner, until reads show the write. So the last event of a key never comes before its value.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use rondo_coordinator::Visibility;
+use rondo_ring::NodeId;
 use rondo_storage::versions::Object;
 
 use super::log::Change;
 
-/// The states of the keys that were reported last. If an owner reports a write of an older one late, watchers get it again.
+/// How long an event waits for further owners, in µs. By then a write with the default timeout has its answer.
+const PATIENCE_US: u64 = 5_000_000;
+/// Maximum number of waiting writes of one key. Each report is compared with all of them.
+const WAITING_OF_KEY_MAX: usize = 1_024;
+
+/// Judges a write of a key by the nodes that have it.
+pub(super) type Judge<'a> = &'a dyn Fn(&str, &[NodeId]) -> Visibility;
+
+/// When a report arrives.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    /// The time in µs, by the clock that [`KeyStates::events`] gets.
+    pub(super) at_us: u64,
+    /// A stamp before that of the report. A client that goes on from it gets the write.
+    pub(super) id: u64,
+}
+
+/// The keys that were written last. If an owner reports a write of an older one late, watchers get it again.
+#[derive(Default)]
 pub struct KeyStates {
-    /// Maximum length of `order`.
+    /// Maximum length of `order` and of `arrivals`.
     changes_max: usize,
-    /// The last state of each key, and the number of the change that led to it.
-    objects: HashMap<String, (Object, u64)>,
-    /// The key of each change, oldest first.
+    sent: HashMap<String, Sent>,
+    /// The number and the key of each event, oldest first.
     order: VecDeque<(u64, String)>,
-    changes: u64,
+    /// The writes that reads can still miss, oldest first.
+    waiting: HashMap<String, Vec<Waiting>>,
+    /// The same by their numbers.
+    arrivals: BTreeMap<u64, (String, Arrival)>,
+    /// The last number of an event or of a waiting write.
+    number: u64,
+    due: Vec<(String, Object)>,
+}
+
+/// The last event of a key.
+#[derive(Default)]
+struct Sent {
+    number: u64,
+    /// The merge of all writes that had an event.
+    object: Object,
+    /// The nodes that have all of it, as long as reads can miss it.
+    early: Option<Vec<NodeId>>,
+}
+
+struct Waiting {
+    number: u64,
+    object: Object,
+    /// The nodes that have reported it, or a later state.
+    holders: Vec<NodeId>,
 }
 
 impl KeyStates {
     /// Remembers this many changes.
     pub(super) fn new(changes_max: usize) -> Self {
-        Self { changes_max, objects: HashMap::new(), order: VecDeque::new(), changes: 0 }
+        Self { changes_max, ..Self::default() }
     }
 
     pub(super) fn set_max(&mut self, changes_max: usize) {
         self.changes_max = changes_max;
     }
 
-    /// Adds what a node has of a key. Returns the new state, unless everything in it was reported before.
-    pub(super) fn merge_change(&mut self, change: &Change) -> Option<Object> {
-        self.merge(&change.key, Object::decode(&change.object).ok()?)
+    /// Adds what a node has of a key.
+    pub(super) fn add(&mut self, node: NodeId, change: &Change, arrival: Arrival, judge: Judge<'_>) {
+        let (key, Ok(object)) = (&change.key, Object::decode(&change.object)) else { return };
+        if self.sent.get(key).is_some_and(|sent| sent.object.dominates(&object)) {
+            return self.add_late(node, key, &object, judge);
+        }
+        let mut writes = self.waiting.remove(key).unwrap_or_default();
+        if !writes.iter().any(|write| write.object.context == object.context && write.object == object) {
+            self.number += 1;
+            self.arrivals.insert(self.number, (key.clone(), arrival));
+            let later = writes.iter().find(|write| write.object.dominates(&object));
+            let holders = later.iter().flat_map(|later| &later.holders).copied().filter(|other| *other != node);
+            writes.push(Waiting { number: self.number, holders: holders.collect(), object: object.clone() });
+        }
+        let mut is_crowded = writes.len() > WAITING_OF_KEY_MAX;
+        writes.retain_mut(|write| {
+            let mut visibility = Visibility::Partial;
+            if !write.holders.contains(&node) && object.dominates(&write.object) {
+                write.holders.push(node);
+                visibility = judge(key, &write.holders);
+            }
+            let is_due = std::mem::take(&mut is_crowded) || visibility > Visibility::Partial;
+            if is_due {
+                self.send(key, write, visibility);
+            }
+            !is_due
+        });
+        self.keep_waiting(key, writes);
     }
 
-    /// Adds a state of a key. Returns the new state, unless everything in it was reported before.
-    pub fn merge(&mut self, key: &str, object: Object) -> Option<Object> {
-        let merged = match self.objects.get(key) {
-            None => object,
-            Some((held, _)) => {
-                let mut merged = held.clone();
-                merged.merge(object);
-                if merged == *held {
-                    return None;
-                }
-                merged
-            }
-        };
-        self.changes += 1;
-        self.objects.insert(key.to_owned(), (merged.clone(), self.changes));
-        self.order.push_back((self.changes, key.to_owned()));
-        while self.order.len() > self.changes_max {
-            let Some((change, key)) = self.order.pop_front() else { break };
-            if self.objects.get(&key).is_some_and(|(_, last)| *last == change) {
-                self.objects.remove(&key);
+    /// Adds a report of writes that had their event. Repeats the event if it was early.
+    fn add_late(&mut self, node: NodeId, key: &str, object: &Object, judge: Judge<'_>) {
+        let Some(sent) = self.sent.get_mut(key) else { return };
+        let Some(holders) = sent.early.as_mut().filter(|holders| !holders.contains(&node)) else { return };
+        if object.dominates(&sent.object) {
+            holders.push(node);
+        }
+        sent.early.take_if(|holders| judge(key, holders) == Visibility::Everywhere);
+        self.due.push((key.to_owned(), sent.object.clone()));
+    }
+
+    /// Repeats the early events of writes that a node may have got without a report, because its log has a gap.
+    pub(super) fn note_gap(&mut self, node: NodeId) {
+        let lacks = |sent: &Sent| sent.early.as_ref().is_some_and(|holders| !holders.contains(&node));
+        let early = self.sent.iter().filter(|(_, sent)| lacks(sent));
+        self.due.extend(early.map(|(key, sent)| (key.clone(), sent.object.clone())));
+    }
+
+    /// Takes out the events that are due at this time: keys and their states.
+    pub(super) fn events(&mut self, now_us: u64) -> Vec<(String, Object)> {
+        while let Some((_, (key, arrival))) = self.arrivals.first_key_value()
+            && (arrival.at_us.saturating_add(PATIENCE_US) <= now_us || self.arrivals.len() > self.changes_max)
+        {
+            let (key, mut writes) = self.waiting.remove_entry(key).expect("invariant: each arrival has its write");
+            self.send(&key, &writes.remove(0), Visibility::Partial);
+            self.keep_waiting(&key, writes);
+        }
+        std::mem::take(&mut self.due)
+    }
+
+    /// The id of the next events, if the logs were read up to this stamp. It passes no write that waits.
+    pub(super) fn id(&self, read_upto: u64) -> u64 {
+        self.arrivals.first_key_value().map_or(read_upto, |(_, (_, arrival))| arrival.id.min(read_upto))
+    }
+
+    /// The state for a live event, after the client has got the events here. `None` if it tells the client nothing.
+    pub fn news(&self, key: &str, mut object: Object) -> Option<Object> {
+        match self.sent.get(key) {
+            Some(sent) if sent.early.is_none() && sent.object.dominates(&object) => return None,
+            Some(sent) => object.merge(sent.object.clone()),
+            None => {}
+        }
+        Some(object)
+    }
+
+    /// Puts back the writes that no event has covered.
+    fn keep_waiting(&mut self, key: &str, mut writes: Vec<Waiting>) {
+        if let Some(sent) = self.sent.get(key) {
+            for covered in writes.extract_if(.., |write| sent.object.dominates(&write.object)) {
+                self.arrivals.remove(&covered.number);
             }
         }
-        Some(merged)
+        if !writes.is_empty() {
+            self.waiting.insert(key.to_owned(), writes);
+        }
+    }
+
+    fn send(&mut self, key: &str, write: &Waiting, visibility: Visibility) {
+        self.arrivals.remove(&write.number);
+        let sent = self.sent.entry(key.to_owned()).or_default();
+        if sent.early.is_none() && sent.object.dominates(&write.object) {
+            return;
+        }
+        let has_all = write.object.dominates(&sent.object);
+        let is_early = visibility < Visibility::Everywhere || sent.early.is_some() && !has_all;
+        sent.early = is_early.then(|| if has_all { write.holders.clone() } else { Vec::new() });
+        sent.object.merge(write.object.clone());
+        self.due.push((key.to_owned(), sent.object.clone()));
+        self.number += 1;
+        sent.number = self.number;
+        self.order.push_back((self.number, key.to_owned()));
+        self.forget_oldest();
+    }
+
+    fn forget_oldest(&mut self) {
+        for (number, key) in self.order.drain(..self.order.len().saturating_sub(self.changes_max)) {
+            if self.sent.get(&key).is_some_and(|sent| sent.number == number) {
+                self.sent.remove(&key);
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rondo_ring::Random;
     use rondo_storage::versions::{ActorId, Dot, Metadata, Sibling};
 
     fn written(held: &Object, actor: u64, counter: u64) -> Object {
         let mut object = held.clone();
         let dot = Dot { actor: ActorId(actor), counter };
-        let context = held.context.clone();
-        object.update(&context, Sibling { dot, value: Some("v".into()), metadata: Metadata::default() });
+        object.update(&held.context, Sibling { dot, value: Some("v".into()), metadata: Metadata::default() });
         object
+    }
+
+    /// Reports a state of a key with three owners and R = 2. Returns the states of the events.
+    fn report(keys: &mut KeyStates, node: usize, key: &str, object: &Object, at_us: u64) -> Vec<Object> {
+        let change = Change { stamp: at_us, key: key.into(), object: object.encode() };
+        let judge = |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
+        keys.add(NodeId(node as u128), &change, Arrival { at_us, id: at_us }, &judge);
+        keys.events(at_us).into_iter().map(|(_, object)| object).collect()
     }
 
     #[test]
     fn each_write_is_reported_once_and_never_after_what_replaced_it() {
-        let (mut keys, nothing) = (KeyStates::new(3), Object::default());
+        let (keys, nothing) = (&mut KeyStates::new(3), Object::default());
         let first = written(&nothing, 1, 1);
-        let second = written(&first, 1, 2);
-        assert!(keys.merge("k", first.clone()).is_some());
-        assert_eq!(keys.merge("k", first.clone()), None, "another owner");
-        assert_eq!(keys.merge("k", second.clone()), Some(second.clone()));
-        assert_eq!(keys.merge("k", first), None, "an owner that is late");
-        let concurrent = keys.merge("k", written(&nothing, 2, 1)).unwrap();
-        assert_eq!(concurrent.siblings.len(), 2);
-        (1..=3).for_each(|number| drop(keys.merge(&number.to_string(), written(&nothing, 1, number))));
-        assert_eq!((keys.objects.len(), keys.order.len()), (3, 3), "the oldest key is forgotten");
+        let (second, concurrent) = (written(&first, 1, 2), written(&nothing, 2, 1));
+        assert_eq!((report(keys, 1, "k", &first, 5), report(keys, 1, "k", &second, 6)), (vec![], vec![]));
+        assert_eq!(keys.id(9), 5);
+        assert_eq!(report(keys, 2, "k", &second, 7), [first.clone(), second]);
+        assert_eq!((report(keys, 3, "k", &first, 8), keys.id(9)), (vec![], 9), "an owner that is late");
+        report(keys, 2, "k", &concurrent, 9);
+        assert_eq!(report(keys, 3, "k", &concurrent, 9)[0].siblings.len(), 2);
+        (1..=9).for_each(|number| drop(report(keys, 1, &number.to_string(), &first, 9)));
+        assert_eq!([keys.sent.len(), keys.order.len(), keys.waiting.len(), keys.arrivals.len()], [3; 4]);
+    }
+
+    #[test]
+    fn an_early_event_is_repeated_until_reads_show_the_write() {
+        let (keys, write) = (&mut KeyStates::new(3), written(&Object::default(), 1, 1));
+        report(keys, 1, "k", &write, 0);
+        assert_eq!((keys.events(PATIENCE_US - 1).len(), keys.events(PATIENCE_US).len()), (0, 1));
+        assert!(keys.news("k", write.clone()).is_some());
+        keys.note_gap(NodeId(2));
+        assert_eq!(keys.events(PATIENCE_US).len(), 1);
+        assert_eq!([1, 2, 3].map(|node| report(keys, node, "k", &write, PATIENCE_US).len()), [0, 1, 0]);
+        assert_eq!(keys.news("k", write), None);
+    }
+
+    /// Owners write and exchange their states in any order, with pauses of any length. The client reads the worst two.
+    #[test]
+    fn a_client_that_reads_after_each_event_ends_with_every_write() {
+        for seed in 0..500 {
+            let (mut random, mut keys) = (Random::new(seed), KeyStates::new(100));
+            let (mut owners, mut reads): ([Object; 3], [Object; 3]) = Default::default();
+            let mut steps: Vec<_> = (0..12).map(|_| (random.index(3), random.index(3))).collect();
+            steps.extend([(0, 0), (1, 0), (2, 0), (0, 1), (0, 2)]);
+            let mut now_us = 0;
+            for (counter, (from, to)) in (1..).zip(steps) {
+                let sent = if from == to { written(&owners[to], to as u64 + 1, counter) } else { owners[from].clone() };
+                if owners[to].dominates(&sent) {
+                    continue;
+                }
+                owners[to].merge(sent);
+                now_us += seed % 2 * random.below(PATIENCE_US);
+                for event in report(&mut keys, to, "k", &owners[to], now_us) {
+                    reads = owners.clone();
+                    (0..3).for_each(|node| reads[node].merge(owners[(node + 1) % 3].clone()));
+                    assert!(now_us > 0 || reads.iter().all(|read| read.dominates(&event)), "seed {seed}: early");
+                }
+            }
+            assert_eq!((reads, keys.arrivals.len()), (owners, 0), "seed {seed}");
+        }
     }
 }

@@ -7,6 +7,7 @@ use rondo_ring::NodeId;
 use tokio::sync::mpsc::{self, error::SendError};
 use tokio::task::JoinSet;
 
+use super::keys::Arrival;
 use super::log::{Change, ChangePage};
 use super::{KeyStates, WatchEvent, Watches};
 
@@ -38,7 +39,7 @@ struct Reading {
     /// The latest beginning of a log that lacks changes.
     oldest_kept: Option<u64>,
     /// Changes that wait for earlier ones of other nodes.
-    waiting: Vec<Change>,
+    waiting: Vec<(NodeId, Change)>,
 }
 
 impl Watches {
@@ -76,10 +77,13 @@ impl Watches {
                 id = oldest_kept.unwrap_or(id);
                 parts.send(Missed::Gap(id)).await?;
             }
-            let event = |change: Change| {
-                keys.merge_change(&change).map(|object| Arc::new(WatchEvent::new(id, change.key, object)))
-            };
-            let events: Vec<_> = reading.complete().into_iter().filter_map(event).collect();
+            let (sent_upto, judge) = (keys.id(id), self.judge(&name));
+            for (node, change) in reading.complete() {
+                keys.add(node, &change, Arrival { at_us: change.stamp, id }, &judge);
+            }
+            // At the end of the logs, all events are due. If one is early, a live one follows.
+            let event = |(key, object)| Arc::new(WatchEvent::new(sent_upto, key, object));
+            let events: Vec<_> = keys.events(reading.complete_upto()).into_iter().map(event).collect();
             if !events.is_empty() {
                 parts.send(Missed::Events(events)).await?;
             }
@@ -130,7 +134,7 @@ impl Reading {
         if !page.has_more {
             self.unread.remove(&node);
         }
-        self.waiting.extend(page.changes);
+        self.waiting.extend(page.changes.into_iter().map(|change| (node, change)));
     }
 
     /// Whether writes may be missing that no earlier gap covers. Contains the time from which on they are kept.
@@ -144,10 +148,10 @@ impl Reading {
     }
 
     /// Takes out the changes that wait for no earlier one, oldest first.
-    fn complete(&mut self) -> Vec<Change> {
+    fn complete(&mut self) -> Vec<(NodeId, Change)> {
         let upto = self.complete_upto();
-        self.waiting.sort_by_key(|change| change.stamp);
-        let later = self.waiting.split_off(self.waiting.partition_point(|change| change.stamp <= upto));
+        self.waiting.sort_by_key(|(_, change)| change.stamp);
+        let later = self.waiting.split_off(self.waiting.partition_point(|(_, change)| change.stamp <= upto));
         std::mem::replace(&mut self.waiting, later)
     }
 }
@@ -162,8 +166,8 @@ mod tests {
         Some(ChangePage { since: 1, upto: if has_more { stamps[stamps.len() - 1] } else { 100 }, has_more, changes })
     }
 
-    fn stamps(changes: &[Change]) -> Vec<u64> {
-        changes.iter().map(|change| change.stamp).collect()
+    fn stamps(changes: &[(NodeId, Change)]) -> Vec<u64> {
+        changes.iter().map(|(_, change)| change.stamp).collect()
     }
 
     #[test]

@@ -1,0 +1,87 @@
+//! Whether reads show a write that only some of its owners have.
+
+use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
+use rondo_storage::Key;
+
+use crate::bucket::Bucket;
+use crate::consistency_level::ConsistencyLevel;
+use crate::quorum::{Decision, Quorum};
+
+/// Whether a read with the bucket's own R shows a write, whichever node coordinates it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Visibility {
+    /// A read can miss it.
+    Partial,
+    /// A read can miss it, but only owners that are not up lack it.
+    AmongThoseUp,
+    /// The owners that lack it cannot answer a read by themselves.
+    Everywhere,
+}
+
+impl Visibility {
+    /// The visibility of a write that the `holders` have. While the partition moves, it is the lower one of its old and its
+    /// new owners, because reads change from these to those.
+    pub fn of(view: &View, bucket: &Bucket, key: &Key, holders: &[NodeId]) -> Self {
+        let placement = view.placement(key.token(), view.replication(key.bucket(), bucket.first_n()));
+        let r = match bucket.r {
+            _ if bucket.is_linearizable() => ConsistencyLevel::Quorum,
+            r if placement.n == bucket.n.into() => r,
+            r => r.for_any_n(bucket.n),
+        };
+        let (read_n, other_n) = placement.n.in_phase(placement.phase);
+        let among = |n, owners| Self::among(view, (n, r), owners, holders);
+        among(read_n, placement.read_set()).min(among(other_n, placement.other_set().unwrap_or_default()))
+    }
+
+    fn among(
+        view: &View,
+        (n, r): (ReplicationFactor, ConsistencyLevel),
+        owners: &[NodeId],
+        holders: &[NodeId],
+    ) -> Self {
+        let lacking = || owners.iter().copied().filter(|owner| !holders.contains(owner));
+        // If these are a majority of N, they are also one in some zone. So zones without owners need no check.
+        let can_answer_in_zone_of = |reader| {
+            let mut votes = Quorum::new(n, r, owners, |node| view.zone(node), view.zone(reader));
+            lacking().for_each(|owner| votes.ack(owner));
+            votes.decision() == Decision::Satisfied
+        };
+        if !lacking().any(can_answer_in_zone_of) {
+            Self::Everywhere
+        } else if lacking().all(|owner| view.liveness(owner) != Liveness::Up) {
+            Self::AmongThoseUp
+        } else {
+            Self::Partial
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Visibility::{AmongThoseUp, Everywhere, Partial};
+    use super::*;
+    use rondo_ring::{Layout, Member, PartitionCount};
+
+    #[test]
+    fn a_write_is_visible_once_the_other_owners_are_no_read_quorum() {
+        let members =
+            (1..).zip(["a", "a", "b"]).map(|(id, zone)| Member { id: NodeId(id), zone: zone.into(), weight: 1 });
+        let layout = Layout::found(members.collect(), PartitionCount::new(8).unwrap(), Bucket::default().n).unwrap();
+        let liveness = |node| if node == NodeId(2) { Liveness::Down } else { Liveness::Up };
+        let (view, key) = (View::of_layout(NodeId(1), layout.into(), liveness), Key::new("b", "k").unwrap());
+        for (r, holders, expected) in [
+            ("quorum", &[1, 9][..], Partial),
+            ("quorum", &[1, 2], Everywhere),
+            ("all", &[3], Everywhere),
+            ("one", &[1, 2], Partial),
+            ("one", &[1, 3], AmongThoseUp),
+            ("one", &[1, 2, 3], Everywhere),
+            ("local-quorum", &[1, 2], Partial),
+            ("local-quorum", &[1, 3], Everywhere),
+        ] {
+            let bucket = Bucket { r: r.parse().unwrap(), ..Bucket::default() };
+            let holders: Vec<_> = holders.iter().copied().map(NodeId).collect();
+            assert_eq!(Visibility::of(&view, &bucket, &key, &holders), expected, "{r} {holders:?}");
+        }
+    }
+}
