@@ -160,7 +160,7 @@ def siblings(tab, cluster):
     # This tab has never seen the ancestor.
     conflict(cluster, "fruit/list", cluster.put("fruit/list", "figs"), "figs\npears", "figs\nlimes")
     tab.visit("data?bucket=fruit&key=list")
-    tab.click("Merge by hand")
+    tab.click("Merge")
     tab.click("Store the merge")
     tab.shows("Decide each conflict first")
     tab.field("Value").fill("figs\npears\nlimes")
@@ -175,11 +175,21 @@ def siblings(tab, cluster):
     tab.shows("2 clients wrote this key")
     tab.check_access("a conflict")
     tab.picture("conflict")
-    tab.click("Merge three-way")
+    tab.click("Merge")
+    tab.click("Take it for the ancestor")
     tab.check_access("a merge")
     tab.picture("merge")
     tab.confirm("Store the merge")
     assert cluster.get("/v1/kv/carts/ada") == CART | {"items": {"apples": 6, "coffee": 1}, "delivery": "Saturday"}
+
+    # This tab has missed the ancestor. Beside what it has seen, the revocation looks like no change.
+    cluster.put("carts/ann", {"admin": False, "city": "Rome"})
+    tab.visit("data?bucket=carts&key=ann")
+    granted = cluster.put("carts/ann", {"admin": True, "city": "Rome"})
+    conflict(cluster, "carts/ann", granted, {"admin": False, "city": "Rome"}, {"admin": True, "city": "Oslo"})
+    tab.click("Reload")
+    tab.click("Merge")
+    assert 'sibling 1\n  "admin": false' in tab.field("Value").input_value()
 
 
 def merges(tab, _):
@@ -201,8 +211,8 @@ def merges(tab, _):
     held = tab.page.evaluate("async () => (await import('./versions.js')).readReplicas('fruit', 'exact')")
     assert "12345678901234567890" in held["replicas"][0]["copy"]["versions"][0]["text"], held
 
-    # A replica that is behind knows the ancestor too. One that has a concurrent version does not.
-    find = "async (given) => (await import('./versions.js')).ancestor('b', 'k', ...given)?.text"
+    # A replica that is behind has an earlier version too. One that has a concurrent version does not.
+    find = "async (given) => (await import('./versions.js')).earlierVersion('b', 'k', ...given)?.text"
     version = lambda etag, modified: {"etag": etag, "modified": modified, "text": etag}
     current = [version("left", "2"), version("right", "3")]
     for held, expected in [(version("old", "1"), "old"), (version("left", "2"), None), (version("new", "4"), None)]:

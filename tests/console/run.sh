@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Drives the console in a real browser against a real cluster, and makes the pictures in docs/images. Needs python3 and
-# Chromium (CHROMIUM=/usr/bin/chromium). Arguments are the names of the tests to run.
+# Drives the console in a real browser against a real cluster, and makes the pictures in docs/images. Needs python3, nginx
+# and Chromium (CHROMIUM=/usr/bin/chromium). Arguments are the names of the tests to run.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

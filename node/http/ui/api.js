@@ -4,16 +4,19 @@ import { openDialog } from "./dialog.js";
 import { el, field } from "./dom.js";
 import { noteTime } from "./format.js";
 
-const TOKEN = "rondo-token";
+/** The path under which a proxy serves the node. Mostly empty. */
+const PREFIX = new URL("..", import.meta.url).pathname.slice(0, -1);
+/** One origin can have several clusters, and none may get the token of another. */
+const TOKEN = `rondo-token${PREFIX}`;
 /** Longer than any time limit of the node for the requests of the console. */
 const PATIENCE_MS = 15_000;
 
 /** A response that is not a success. Its `status` is 0 if there was no response. */
 export class Problem extends Error {
-  constructor(status, body) {
+  constructor(status, body, headers) {
     const text = body.detail || body.title || `status ${status}`;
     super(`${text}.`);
-    Object.assign(this, { status, body });
+    Object.assign(this, { status, body, headers });
   }
 }
 
@@ -22,15 +25,17 @@ export async function ask(path, { method = "GET", headers = {}, body } = {}) {
   for (;;) {
     const token = sessionStorage.getItem(TOKEN);
     const sent = new Headers(token ? { ...headers, Authorization: `Bearer ${token}` } : headers);
+    // A proxy may normalise the path to that of another key. The node then refuses the request.
+    if (path.includes("%2F")) sent.set("X-Rondo-Path", path.split("?")[0]);
     const signal = method === "GET" ? AbortSignal.timeout(PATIENCE_MS) : undefined;
     // Without "omit", the browser would ask for a password itself.
     const options = { method, headers: sent, body, signal, credentials: "omit", cache: "no-store" };
-    const response = await fetch(path, options).catch(() => {
+    const response = await fetch(location.origin + PREFIX + path, options).catch(() => {
       throw new Problem(0, { detail: "This node does not answer" });
     });
     noteTime(response.headers.get("Date"));
     if (response.ok) return response;
-    const problem = new Problem(response.status, await response.json().catch(() => ({})));
+    const problem = new Problem(response.status, await response.json().catch(() => ({})), response.headers);
     if (response.status !== 401) throw problem;
     if (token === sessionStorage.getItem(TOKEN)) await signIn(token && problem.message);
   }

@@ -1,7 +1,7 @@
 // The dialogs that write a value: a new key, an edit, and a merge of siblings.
 
 import { openDialog, tell } from "./dialog.js";
-import { el, field } from "./dom.js";
+import { button, el, field } from "./dom.js";
 import { isJsonType, parse } from "./json.js";
 import { hasConflict, merge } from "./merge.js";
 import { address } from "./page.js";
@@ -65,29 +65,34 @@ export function editValue({ bucket, key, context, versions: [version = NEW_VERSI
   openDialog({ title: `Edit ${key}`, content: controls, action: "Store", run, isWide: true });
 }
 
-/** The result has the type, the metadata and the lifetime of the latest sibling. `base` is their ancestor, if known. */
-export function mergeSiblings({ bucket, key, context, versions, reload }, base) {
-  const latest = versions.at(-1);
-  const merged = merge(
-    versions.map(({ text }) => text),
-    base?.text,
-    isJsonType(latest.content_type),
-  );
-  const { controls, value, read } = valueControls(latest, merged);
+/**
+ * The result has the type, the metadata and the lifetime of the latest sibling. Only the user can know whether the
+ * `earlier` version is their ancestor. If it is older, a change back to it looks like none, and would be undone.
+ */
+export function mergeSiblings({ bucket, key, context, versions, reload }, earlier) {
+  const [latest, texts] = [versions.at(-1), versions.map(({ text }) => text)];
+  const merged = (base) => merge(texts, base, isJsonType(latest.content_type));
+  const { controls, value, read } = valueControls(latest, merged());
   const run = async () => {
     if (hasConflict(value.value)) throw new Error("Decide each conflict first, and remove the marks around it.");
     await write(bucket, key, ...read(), context);
     tell("The conflict is resolved.");
     await reload();
   };
-  const old = base && { ...latest, text: base.text };
   const source = (title, version, others) => el("section", {}, el("h3", {}, title), valueView(version, others));
   const sibling = (version, index) =>
-    source(`Sibling ${index + 1}`, version, old ? [old] : versions.filter((other) => other !== version));
-  const how = base
-    ? `The ancestor is the version that ${base.source}. Changes that do not collide are merged below.`
-    : "The common ancestor is not known, so each difference is marked below.";
-  const sources = el("div", { class: "side-by-side" }, old && source("Ancestor", old), versions.map(sibling));
-  const content = [el("p", {}, how), sources, controls];
+    source(`Sibling ${index + 1}`, version, versions.filter((other) => other !== version));
+  const old = earlier && source("Earlier version", { ...latest, text: earlier.text });
+  const offer = earlier && [
+    el(
+      "p",
+      { class: "note" },
+      `The earlier version is one that ${earlier.source}. Take it for the ancestor only if every sibling was made ` +
+        "from it: after another write between them, that can undo a change.",
+    ),
+    el("div", {}, button("Take it for the ancestor", () => (value.value = merged(earlier.text)))),
+  ];
+  const sources = el("div", { class: "side-by-side" }, old, versions.map(sibling));
+  const content = [el("p", {}, "Decide each difference that is marked below."), sources, offer, controls];
   openDialog({ title: `Merge ${key}`, content, action: "Store the merge", run, isWide: true });
 }

@@ -8,7 +8,7 @@ import { ago, bytes, duration, secondsUntil } from "./format.js";
 import { address } from "./page.js";
 import { replicasCard } from "./replicas.js";
 import { valueView } from "./value.js";
-import { ancestor, headersOf, readReplicas, readVersions, write } from "./versions.js";
+import { earlierVersion, headersOf, readReplicas, readVersions, write } from "./versions.js";
 
 export async function keyPage(page, bucket, key) {
   const show = async () => {
@@ -16,8 +16,8 @@ export async function keyPage(page, bucket, key) {
     const copies = await readReplicas(bucket, key).catch((error) => ({ replicas: [], error }));
     const { context, versions } = await readVersions(bucket, key);
     const object = { bucket, key, context, versions, reload: show };
-    const base = versions.length > 1 && ancestor(bucket, key, versions, copies.replicas);
-    page.place.replaceChildren(title(object), versionsCard(object, base), replicasCard(copies));
+    const earlier = versions.length > 1 && earlierVersion(bucket, key, versions, copies.replicas);
+    page.place.replaceChildren(title(object), versionsCard(object, earlier), replicasCard(copies));
   };
   await Promise.all([show(), page.follow()]);
 }
@@ -39,11 +39,11 @@ function title(object) {
   );
 }
 
-function versionsCard(object, base) {
+function versionsCard(object, earlier) {
   const { versions } = object;
   const edit = (label) => button(label, () => editValue(object), { class: "primary" });
   if (!versions.length) return card("Value", empty("This key has no value."), el("div", {}, edit("Write a value")));
-  if (versions.length > 1) return siblingsCard(object, base);
+  if (versions.length > 1) return siblingsCard(object, earlier);
   return card(
     "Value",
     facts(versions[0]),
@@ -57,7 +57,7 @@ function versionsCard(object, base) {
   );
 }
 
-function siblingsCard(object, base) {
+function siblingsCard(object, earlier) {
   const { versions } = object;
   const sibling = (version, index) =>
     el(
@@ -75,9 +75,7 @@ function siblingsCard(object, base) {
   const why =
     `${versions.length} clients wrote this key without knowing of each other. Nothing is lost: ` +
     `keep one version${isText ? ", or merge them" : ""}.`;
-  const merge = button(base ? "Merge three-way" : "Merge by hand", () => mergeSiblings(object, base), {
-    class: "primary",
-  });
+  const merge = button("Merge", () => mergeSiblings(object, earlier), { class: "primary" });
   return el(
     "section",
     { class: "card conflict" },

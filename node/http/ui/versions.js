@@ -32,7 +32,7 @@ export async function readVersions(bucket, key) {
 async function readOnce(path) {
   const { context, siblings } = await get(`${path}?siblings=json`).catch((error) => {
     if (error.status !== 404) throw error;
-    return { siblings: [] };
+    return { context: error.headers.get("Rondo-Context"), siblings: [] };
   });
   const versions = await Promise.all(siblings.map((sibling) => withContent(path, sibling)));
   versions.sort((one, other) => one.modified.localeCompare(other.modified));
@@ -77,10 +77,10 @@ function remember(path, { etag, text }) {
 }
 
 /**
- * The `text` of the version that the siblings have replaced, and the `source` of that knowledge. Nodes keep no history.
- * But this tab may have seen the version, or a replica that is behind may still have it.
+ * The `text` of a version before the siblings, and the `source` of that knowledge: this tab has seen it, or a replica
+ * that is behind still has it. It need not be their ancestor. Nodes keep no history of the writes between.
  */
-export function ancestor(bucket, key, versions, replicas) {
+export function earlierVersion(bucket, key, versions, replicas) {
   const isReplaced = (old) => versions.every(({ etag }) => etag !== old.etag);
   const seen = lastAlone.get(keyPath("kv", bucket, key));
   if (seen && isReplaced(seen)) return { text: seen.text, source: "this tab has seen before the conflict" };

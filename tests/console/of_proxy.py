@@ -1,0 +1,61 @@
+"""The console behind nginx, and the cache of the browser."""
+
+import contextlib
+import subprocess
+import urllib.request
+
+from playwright.sync_api import expect
+
+from cluster import eventually, free_ports
+
+
+@contextlib.contextmanager
+def nginx(cluster):
+    """Yields the address under which nginx serves a node, with everything compressed."""
+    [port] = free_ports(1)
+    url = f"http://127.0.0.1:{port}/db/rondo"
+    paths = "".join(f"{of}_temp_path {of};" for of in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+    server = f"server {{ listen 127.0.0.1:{port}; location /db/rondo/ {{ proxy_pass {cluster.url()}/; }} }}"
+    with open(f"{cluster.folder}/nginx.conf", "w") as file:
+        file.write("daemon off; master_process off; pid nginx.pid; events {}")
+        file.write(f"http {{ gzip on; gzip_types *; access_log off; {paths} {server} }}")
+
+    def answers():
+        with contextlib.suppress(OSError), urllib.request.urlopen(f"{url}/livez"):
+            return True
+
+    with subprocess.Popen(["nginx", "-e", "stderr", "-c", "nginx.conf", "-p", cluster.folder]) as process:
+        try:
+            eventually("nginx", answers)
+            yield url
+        finally:
+            process.kill()
+
+
+def under_a_path(tab, cluster):
+    with nginx(cluster) as tab.url:
+        for typed in ["", "/ui"]:
+            tab.page.goto(tab.url + typed)
+            expect(tab.page.locator("main h1")).to_be_visible()
+        with tab.refused(404):
+            tab.visit("data?bucket=files&key=a/b")
+        cluster.put("files/a/b", "theirs")
+        tab.click("Write a value")
+        tab.field("Value").fill("mine")
+        tab.confirm("Store")
+        expect(tab.page.locator(".value-view")).to_have_text(["theirs", "mine"])
+        tab.visit("data?bucket=files")
+        tab.click("New key")
+        tab.field("Key").fill("c//d")
+        with tab.refused(400):
+            tab.click("Store")
+            tab.shows("a proxy has changed the path")
+        tab.page.goto("about:blank")
+
+
+def caching(tab, cluster):
+    """`force-cache` takes whatever the browser has kept, however old it is."""
+    tab.visit("data")
+    for value in ["old", "new"]:
+        cluster.put("files/cached", value)
+        assert tab.page.evaluate("fetch('/v1/kv/files/cached', {cache: 'force-cache'}).then((r) => r.text())") == value
