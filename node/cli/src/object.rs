@@ -38,7 +38,14 @@ pub(super) async fn get(args: &GetArgs) -> Result<(), Failure> {
             Err(Failure::Conflict("the key has siblings; write with the context to resolve them".into()))
         }
         StatusCode::CONFLICT => Err(siblings(&answer)),
-        StatusCode::NOT_FOUND => Err(missing(name, &answer)),
+        StatusCode::NOT_FOUND if answer.header("Rondo-Acks").is_some() => {
+            if json {
+                let mut facts = facts(name, &answer);
+                facts.remove("content_type");
+                print_json(&facts.into())?;
+            }
+            Err(missing(name, &answer))
+        }
         _ if json => print_json(&as_json(name, &successful(answer)?)),
         _ => print_bytes(&successful(answer)?.body),
     }
@@ -118,12 +125,13 @@ fn line(answer: &Answer, name: &str) -> Option<String> {
 }
 
 /// Names in the output, and the response headers with their values.
-const FACTS: [(&str, &str); 7] = [
+const FACTS: [(&str, &str); 8] = [
     ("etag", "ETag"),
     ("context", "Rondo-Context"),
     ("acks", "Rondo-Acks"),
     ("siblings", "Rondo-Siblings"),
     ("content_type", "Content-Type"),
+    ("content_encoding", "Content-Encoding"),
     ("modified", "Last-Modified"),
     ("expires", "Rondo-Expires"),
 ];
@@ -131,7 +139,9 @@ const FACTS: [(&str, &str); 7] = [
 /// Returns the value of one of the [`FACTS`]. ETags lose their quotes.
 fn fact<'a>(answer: &'a Answer, name: &str) -> Option<&'a str> {
     let (_, header) = FACTS.into_iter().find(|(known, _)| *known == name)?;
-    answer.header(header).map(|value| value.trim_matches('"'))
+    answer
+        .header(header)
+        .map(|value| if name == "etag" { value.trim_start_matches("W/").trim_matches('"') } else { value })
 }
 
 /// Returns all [`FACTS`] that the response has.
@@ -214,12 +224,11 @@ fn siblings(answer: &Answer) -> Failure {
     ))
 }
 
+/// Prints the context for the next write to stderr, and returns the error.
 fn missing(name: ObjectName<'_>, answer: &Answer) -> Failure {
-    Failure::NotFound(match answer.header("Rondo-Deleted").zip(answer.header("Rondo-Context")) {
-        Some((_, context)) => {
-            say(&format!("context: {context}"));
-            format!("{name} was deleted")
-        }
+    line(answer, "context").inspect(|line| say(line));
+    Failure::NotFound(match answer.header("Rondo-Deleted") {
+        Some(_) => format!("{name} was deleted"),
         None => format!("{name}: {}", describe(answer)),
     })
 }

@@ -133,7 +133,10 @@ fn answer(
     let token = |context: &CausalContext| asked.tokens.seal(&asked.key, context);
     let (etag, response, token) = match (format, live.as_slice()) {
         (ResponseFormat::Version(wanted), several) => {
-            let one = find_version(wanted, several).ok_or_else(|| no_such_version(wanted, several, read))?;
+            let Some(one) = find_version(wanted, several) else {
+                let nothing_seen = objects::header_text(token(&CausalContext::default()));
+                return Err(no_such_version(wanted, several, read).header(CONTEXT, nothing_seen));
+            };
             let context = if several.len() == 1 { read.object.seen().into_owned() } else { covering(one.dot) };
             (wanted.clone(), value(one, known.is(wanted.as_str())), token(&context))
         }
@@ -197,16 +200,16 @@ fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
     problem.header(objects::ACKS, acks).header(objects::QUORUM, objects::kind(read.sloppy))
 }
 
-/// A 404. If a delete is remembered, the response has a context, so that the next write can replace the tombstone.
+/// A 404 for a key without a value. Its context is empty if nothing is stored. Unlike a write without a context, one with
+/// this context does not replace what another client has written since.
 fn missing(asked: &ObjectRequest, read: &ReadAnswer) -> Problem {
-    if read.object == Object::default() {
-        let problem = Problem::new(Kind::NoSuchKey, "nothing was ever stored under this key, or nothing is left of it");
-        return add_acks(problem, read);
-    }
-    let token = asked.tokens.seal(&asked.key, &read.object.seen());
-    add_acks(Problem::new(Kind::Deleted, "the value was deleted or has expired"), read)
-        .header(DELETED, HeaderValue::from_static("true"))
-        .header(CONTEXT, objects::header_text(token))
+    let problem = if read.object == Object::default() {
+        Problem::new(Kind::NoSuchKey, "nothing was ever stored under this key, or nothing is left of it")
+    } else {
+        let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");
+        problem.header(DELETED, HeaderValue::from_static("true"))
+    };
+    add_acks(problem, read).header(CONTEXT, objects::header_text(asked.tokens.seal(&asked.key, &read.object.seen())))
 }
 
 /// A 409, so that a script that does not expect siblings stops instead of using one at random.

@@ -11,7 +11,7 @@ use rondo_linearizability::{Action, CasAnswer, Condition as Expected, Operation,
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, LEASE, Operation as Asked};
-use rondo_storage::versions::{Conflict, ETag, Metadata, Object};
+use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object};
 
 use crate::node::registers::AnswerTo;
 use crate::world::{Event, World};
@@ -33,9 +33,17 @@ pub struct RegisterHistory {
     not_applied: Vec<u64>,
     /// Requests that must succeed, because all faults are over.
     must_succeed: BTreeSet<u64>,
+    /// Writes with the context of a 404. A tombstone refuses them too, so a refusal says nothing about the value.
+    with_empty_context: BTreeSet<u64>,
 }
 
 impl RegisterHistory {
+    /// Whether a client has tried to delete the key.
+    fn may_be_deleted(&self, key: &Key) -> bool {
+        let mut actions = self.requests.values().filter(|(of, ..)| of == key).map(|(_, asked, _)| &asked.action);
+        actions.any(|action| matches!(action, Action::Write(None) | Action::Cas { value: None, .. }))
+    }
+
     /// Whether this node was asked to carry out the request.
     pub(crate) fn was_sent_to(&self, id: u64, node: usize) -> bool {
         self.requests.get(&id).is_some_and(|(_, _, asked)| *asked == node)
@@ -71,7 +79,12 @@ impl World {
             65..75 => {
                 let condition = Expected::Is(None);
                 let action = Action::Cas { condition, value: Some(label.clone()), answer: CasAnswer::Done };
-                (put(Some(Condition::Absent), Some(&label)), action)
+                let mut change = self.register_change(Some(Condition::Absent), Some(&label));
+                if !self.registers.may_be_deleted(&key) {
+                    // The context of the 404 of a new key protects as the condition does.
+                    (change.condition, change.context) = (None, Some(CausalContext::default()));
+                }
+                (Asked::Write(Box::new(change)), action)
             }
             _ => match seen {
                 Some((etag, value)) => {
@@ -129,6 +142,7 @@ impl World {
         let write_id = NonZeroU64::new(self.random.bits() >> 1 | 1).expect("an odd number is not 0");
         if let Asked::Write(change) | Asked::Add(_, change) = &mut asked {
             change.metadata.write_id = write_id.get();
+            self.registers.with_empty_context.extend(change.context.as_ref().map(|_| id));
         }
         let begin = self.now.as_nanos() as u64;
         let operation = Operation { client: format!("{client}"), action, begin, end: None };
@@ -176,6 +190,12 @@ impl World {
                 seen = Some(ETag::of([write.dot]).zip(value.clone()));
                 operation.end = end;
                 "registers written"
+            }
+            (_, Err(Failure::ConditionFailed { etag: None, .. }))
+                if self.registers.with_empty_context.contains(&id) =>
+            {
+                self.registers.not_applied.push(id);
+                "conditions refused"
             }
             (Action::Cas { answer, .. }, Err(Failure::ConditionFailed { .. })) => {
                 (*answer, operation.end) = (CasAnswer::Refused, end);

@@ -92,7 +92,7 @@ fn an_etag_names_the_version_on_every_node() {
 fn a_deleted_key_is_remembered_and_a_key_that_never_was_is_not() {
     let cluster = cluster();
     let never = cluster[0].object("GET", "del", "never").send();
-    assert_eq!((never.header("Rondo-Deleted"), never.header("Rondo-Context")), (None, None));
+    assert_eq!((never.header("Rondo-Deleted"), never.header("Rondo-Context").is_some()), (None, true));
     assert!(never.problem(404)["type"].as_str().unwrap().ends_with(":no-such-key"));
     let nothing = cluster[1].object("DELETE", "del", "nothing").send().expect(204);
     assert!(nothing.header("ETag").is_none() && nothing.header("Rondo-Acks").is_some());
