@@ -36,33 +36,38 @@ const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_')
 /// Characters that are percent-encoded in keys. `/` is not one of them.
 const KEY: &AsciiSet = &NAME.remove(b'/');
 
-/// Address of a node's client listener.
+/// Address of a node's client listener, or of a proxy before it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Endpoint {
     /// `host:port`.
     authority: String,
     is_tls: bool,
+    /// The path under which a proxy serves the API, without a slash at its end. Empty for a node.
+    prefix: String,
 }
 
 impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const EXPECTED: &str = "expected http://HOST:PORT or https://HOST:PORT";
+        const EXPECTED: &str = "expected http://HOST:PORT or https://HOST:PORT, and behind a proxy perhaps a /PATH";
         let (is_tls, rest) = match text.split_once("://") {
             Some(("http", rest)) => (false, rest),
             Some(("https", rest)) => (true, rest),
             Some(_) => return Err(EXPECTED.into()),
             None => (false, text),
         };
-        let authority = rest.strip_suffix('/').unwrap_or(rest);
+        let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        if !path.is_empty() && !path.parse::<http::uri::PathAndQuery>().is_ok_and(|parsed| parsed.path() == path) {
+            return Err(EXPECTED.into());
+        }
         let parsed: http::uri::Authority = authority.parse().map_err(|_| EXPECTED.to_string())?;
         if parsed.host().is_empty() || authority.contains('@') {
             return Err(EXPECTED.into());
         }
         let port = if is_tls { 443 } else { 80 };
         let authority = if parsed.port().is_some() { authority.into() } else { format!("{authority}:{port}") };
-        Ok(Self { authority, is_tls })
+        Ok(Self { authority, is_tls, prefix: path.trim_end_matches('/').into() })
     }
 }
 
@@ -74,6 +79,11 @@ impl Endpoint {
     /// Returns `host:port`.
     pub(super) fn authority(&self) -> &str {
         &self.authority
+    }
+
+    /// The target of a request for this path of the API.
+    pub(super) fn target(&self, path: &str) -> String {
+        format!("{}{path}", self.prefix)
     }
 
     /// Another node of the same cluster, which is reached in the same way.
@@ -96,7 +106,7 @@ impl Endpoint {
 
 impl std::fmt::Display for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}://{}", if self.is_tls { "https" } else { "http" }, self.authority)
+        write!(f, "{}://{}{}", if self.is_tls { "https" } else { "http" }, self.authority, self.prefix)
     }
 }
 
@@ -142,7 +152,11 @@ impl Request {
     }
 
     fn build(&self, endpoint: &Endpoint) -> Result<http::Request<Full<Bytes>>, CallError> {
-        let mut builder = http::Request::builder().method(&self.method).uri(&self.path);
+        let mut builder = http::Request::builder().method(&self.method).uri(endpoint.target(&self.path));
+        // A proxy may normalise such a path to that of another key. The node then refuses the request.
+        if let Some(path) = self.path.split('?').next().filter(|path| path.contains("//") || path.contains("/.")) {
+            builder = builder.header("X-Rondo-Path", path);
+        }
         builder = builder
             .header("Host", &endpoint.authority)
             .header("User-Agent", concat!("rondo/", env!("CARGO_PKG_VERSION")));
@@ -172,7 +186,7 @@ pub(super) struct Answer {
 impl Answer {
     /// Returns the text of a header, or `None` if the response does not have it.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name).and_then(|value| value.to_str().ok())
+        self.headers.get(name).and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
     }
 
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
@@ -378,13 +392,14 @@ mod tests {
     fn endpoints_are_http_urls_or_host_and_port() {
         let parsed = |text: &str| text.parse::<Endpoint>().map(|e| e.to_string());
         assert_eq!(parsed("http://127.0.0.1:7700/").unwrap(), "http://127.0.0.1:7700");
+        assert_eq!(parsed("https://shop/db/rondo/").unwrap(), "https://shop:443/db/rondo");
         assert_eq!(parsed("n1:7700").unwrap(), "http://n1:7700");
         assert_eq!(parsed("http://[::1]:7700").unwrap(), "http://[::1]:7700");
         assert_eq!(parsed("http://n1").unwrap(), "http://n1:80");
         assert_eq!(parsed("https://n1").unwrap(), "https://n1:443");
         assert_eq!("https://[::1]:7700".parse::<Endpoint>().unwrap().host(), "::1");
         assert!(parsed("ftp://n1:7700").unwrap_err().contains("https://"));
-        for bad in ["", "http://", "http://a/b", "a b", "u@h:1", "http://:7700"] {
+        for bad in ["", "http://", "http://a/b?c", "http://a/b#c", "http://a/b c", "a b", "u@h:1", "http://:7700"] {
             assert!(parsed(bad).is_err(), "{bad:?}");
         }
     }

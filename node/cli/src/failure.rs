@@ -35,7 +35,7 @@ impl Failure {
         match status {
             404 => Self::NotFound(message),
             409 | 412 => Self::Conflict(message),
-            429 | 503 | 504 | 507 => Self::Unavailable(message),
+            429 | 502 | 503 | 504 | 507 => Self::Unavailable(message),
             _ => Self::Failed(message),
         }
     }

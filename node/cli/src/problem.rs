@@ -14,6 +14,7 @@ use super::failure::Failure;
 pub(super) struct Problem {
     /// The HTTP status that it has, or would have.
     pub(super) status: u16,
+    r#type: String,
     title: String,
     detail: String,
     parameter: Option<String>,
@@ -63,7 +64,17 @@ pub(super) fn refusal(answer: &Answer) -> Failure {
     if answer.status == StatusCode::UNAUTHORIZED {
         message.push_str("\nname an access token with --token-file or RONDO_TOKEN; `rondo token create` makes one");
     }
+    // A script must not take the 404 of a wrong path for a key without a value.
+    if answer.status == StatusCode::NOT_FOUND && is_of_no_route(answer) {
+        return Failure::Failed(format!("{message}\nthe endpoint does not serve this request; check its path"));
+    }
     Failure::of_status(answer.status.as_u16(), message)
+}
+
+/// Whether a 404 is from a proxy, or from a node that does not know the path.
+fn is_of_no_route(answer: &Answer) -> bool {
+    let problem: Problem = serde_json::from_slice(&answer.body).unwrap_or_default();
+    problem.r#type.strip_prefix("urn:rondo:problem:").is_none_or(|kind| kind == "no-such-route")
 }
 
 #[cfg(test)]

@@ -48,8 +48,9 @@ impl Requests {
         let quorum = |name: &str, value: &Option<String>| {
             value.as_ref().map(|value| format!("{name}: {value}\r\n")).unwrap_or_default()
         };
+        let objects = Request::object(Method::GET, &recipe.bucket, "").path;
         let head = |method: Method, after: String| Head {
-            before_key: format!("{method} {}", Request::object(method.clone(), &recipe.bucket, "").path).into(),
+            before_key: format!("{method} {}", endpoint.target(&objects)).into(),
             after_key: (common.clone() + &after).into(),
         };
         let get = || head(Method::GET, quorum("Rondo-R", &recipe.r) + "\r\n");

@@ -281,6 +281,7 @@ fn classify(result: Result<Answer, CallError>) -> PutResult {
         Ok(answer) if answer.status.is_success() => PutResult::Acknowledged,
         Ok(answer) => match answer.status {
             StatusCode::TOO_MANY_REQUESTS
+            | StatusCode::BAD_GATEWAY
             | StatusCode::SERVICE_UNAVAILABLE
             | StatusCode::GATEWAY_TIMEOUT
             | StatusCode::INSUFFICIENT_STORAGE => PutResult::Retry(describe(&answer)),
