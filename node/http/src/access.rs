@@ -12,7 +12,7 @@ use http::{Extensions, HeaderMap, HeaderValue, Method, Request};
 use rondo_server::{Readiness, Scope, Sender, TokenRefused};
 
 use crate::audit::AuditedRequest;
-use crate::console::CONSOLE;
+use crate::console::{self, CONSOLE};
 use crate::local::LOCAL;
 use crate::path;
 use crate::problem::{Kind, Problem};
@@ -23,7 +23,7 @@ use crate::terraform::STATES;
 use crate::watch::WATCHES;
 
 /// Probes, and pages that say nothing about the cluster.
-const OPEN: [&str; 4] = ["/", "/livez", "/readyz", "/openapi.json"];
+const OPEN: [&str; 5] = ["/", console::WITHOUT_SLASH, "/livez", "/readyz", "/openapi.json"];
 
 const READ: &[Scope] = &[Scope::Read];
 const WRITE: &[Scope] = &[Scope::Write];

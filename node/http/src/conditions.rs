@@ -42,12 +42,6 @@ impl<'a> Preconditions<'a> {
         self.if_match()
     }
 
-    /// Refuses conditions on a POST, because its key is always new.
-    pub(crate) fn refuse_any(&self) -> Result<(), Problem> {
-        refuse(&IF_MATCH, &self.if_match, "If-Match on PUT, PATCH and DELETE")?;
-        refuse(&IF_NONE_MATCH, &self.if_none_match, "If-None-Match on PUT and reads")
-    }
-
     fn if_none_match(&self) -> Result<Option<Condition>, Problem> {
         match self.if_none_match[..] {
             [] => Ok(None),
@@ -84,10 +78,10 @@ fn texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<[&'a 
     headers.get_all(name).iter().map(text).collect()
 }
 
-/// The text between the quotes of an ETag. Weak ETags are refused: conditions need a strong comparison (RFC 9110,
-/// section 13.1.1), and Rondo makes only strong ones.
+/// The text between the quotes of an ETag. `W/` makes no difference, although RFC 9110, section 13.1.1, asks for a strong
+/// comparison: Rondo makes only strong ETags, so a weak one is from a proxy that has compressed the same version.
 fn opaque(text: &str) -> Option<&str> {
-    let opaque = text.strip_prefix('"')?.strip_suffix('"')?;
+    let opaque = text.strip_prefix("W/").unwrap_or(text).strip_prefix('"')?.strip_suffix('"')?;
     let fits = !opaque.is_empty() && opaque.bytes().all(|b| b.is_ascii_graphic() && b != b'"');
     (fits && opaque != "*").then_some(opaque)
 }
@@ -153,10 +147,6 @@ mod tests {
         Preconditions::read(headers)?.of_change()
     }
 
-    fn refuse_any(headers: &HeaderMap) -> Result<(), Problem> {
-        Preconditions::read(headers)?.refuse_any()
-    }
-
     fn any_of(etags: &[&str]) -> Condition {
         Condition::AnyOf(etags.iter().map(|etag| etag.parse().unwrap()).collect())
     }
@@ -183,9 +173,7 @@ mod tests {
             shown["parameter"].as_str().unwrap().to_owned()
         };
         let many = vec!["\"a-1\""; Condition::ETAGS_MAX + 1].join(",");
-        for bad in
-            ["", "a-1", "\"a-1", "\"\"", "\"*\"", "W/\"a-1\"", "\"a-1\",", "*,\"a-1\"", "\"a 1\"", "\u{e9}", &many]
-        {
+        for bad in ["", "a-1", "\"a-1", "\"\"", "\"*\"", "W/a-1", "\"a-1\",", "*,\"a-1\"", "\"a 1\"", "\u{e9}", &many] {
             assert_eq!(named(of_put(&headers(&[("if-match", bad)])).unwrap_err()), "If-Match", "{bad}");
         }
         for bad in ["", "\"a-1\"", "**", "* "] {
@@ -194,8 +182,6 @@ mod tests {
         let both = headers(&[("if-match", "*"), ("if-none-match", "*")]);
         assert_eq!(named(of_put(&both).unwrap_err()), "If-None-Match");
         assert_eq!(named(of_delete(&headers(&[("if-none-match", "*")])).unwrap_err()), "If-None-Match");
-        assert_eq!(named(refuse_any(&headers(&[("if-match", "*")])).unwrap_err()), "If-Match");
-        assert_eq!(named(refuse_any(&headers(&[("if-none-match", "*")])).unwrap_err()), "If-None-Match");
     }
 
     /// A script that does not notice would otherwise overwrite what others have written.

@@ -11,6 +11,8 @@ use crate::router::with_type;
 
 /// The path of the page.
 pub(crate) const CONSOLE: &str = "/ui/";
+/// The same, as people type it.
+pub(crate) const WITHOUT_SLASH: &str = "/ui";
 /// The page may load nothing from elsewhere, run no text as a script, and be in no frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob: data:; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -30,6 +32,11 @@ const FILES: &[(&str, &str)] = embedded! {
 /// `GET /ui/`
 pub(crate) async fn page(request: Request) -> Result<Response, Problem> {
     file("index.html", &request)
+}
+
+/// `GET /ui`. The page names its files by relative addresses, because a proxy may serve it under any path.
+pub(crate) async fn page_without_slash(request: Request) -> Result<Response, Problem> {
+    Ok(page(request).await?.map(|_| include_str!("../ui/index.html").replace("=\"./", "=\"ui/").into()))
 }
 
 /// `GET /ui/{file}`

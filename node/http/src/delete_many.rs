@@ -15,7 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::access::Client;
 use crate::admission::AdmittedListing;
-use crate::conditions::Preconditions;
 use crate::listing::ListingRequest;
 use crate::objects::ObjectRequest;
 use crate::objects_put::{self, WriteContent};
@@ -70,7 +69,6 @@ pub(crate) async fn answer(
         let detail = "prefix is missing: it names the keys to delete; an empty one, ?prefix=, deletes all keys";
         return Err(Problem::new(Kind::BadParameter, detail).naming("prefix", "").allowing("a prefix, or ?prefix="));
     }
-    Preconditions::read(&parts.headers)?.refuse_any()?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
     state.admit_to(&bucket)?;

@@ -13,7 +13,8 @@ use crate::router::with_type;
 pub(crate) async fn page(request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &SupportedParams::NONE)?;
     if request.headers().get(ACCEPT).is_some_and(|value| value.as_bytes().starts_with(b"text/html")) {
-        return Ok(Redirect::to(CONSOLE).into_response());
+        // Relative, because a proxy may serve the node under any path.
+        return Ok(Redirect::to(&format!(".{CONSOLE}")).into_response());
     }
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).filter(|host| is_address(host));
     Ok(with_type("text/plain; charset=utf-8", text(host.unwrap_or("127.0.0.1:7700"))))

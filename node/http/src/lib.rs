@@ -39,6 +39,7 @@ mod content_negotiation;
 mod cross_origin;
 mod cursor;
 mod delete_many;
+mod digests;
 mod dump;
 mod events;
 #[doc(hidden)]
@@ -64,6 +65,7 @@ mod params;
 mod partitions;
 mod path;
 mod problem;
+mod proxies;
 mod query;
 mod range;
 mod refusal_pace;
@@ -86,8 +88,10 @@ mod terraform;
 mod tokens;
 mod trace;
 mod transfers;
+mod unmodified_since;
 mod unread_body;
 mod watch;
+mod write_headers;
 
 pub use accept::accept;
 pub use admin::log::Log;

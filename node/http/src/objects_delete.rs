@@ -14,6 +14,7 @@ use crate::params::refuse_metadata;
 use crate::query::{Query, SupportedParams};
 use crate::request_timing::RequestTiming;
 use crate::state::HttpState;
+use crate::unmodified_since;
 
 const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout"], flags: &[] };
 
@@ -23,7 +24,8 @@ pub(crate) async fn delete(state: &HttpState, key: Key, parts: &Parts, timing: &
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let condition = Preconditions::read(&parts.headers)?.of_change()?;
     refuse_metadata(&parts.headers)?;
-    let asked = ObjectRequest::new(state, key, parts, &query)?;
+    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     remove(state, &asked, condition, timing).await
 }
 

@@ -27,6 +27,7 @@ use crate::query::{Query, SupportedParams};
 use crate::request_timing::RequestTiming;
 use crate::siblings::rfc3339;
 use crate::state::HttpState;
+use crate::unmodified_since;
 use crate::unread_body::RequestBody;
 use crate::{objects_get, objects_put};
 
@@ -58,6 +59,7 @@ pub(crate) async fn patch(
     asked.restart_timeout(state);
     // A repeated PATCH does no harm, and each attempt may write another value.
     asked.idempotency_key = None;
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     let put = renew(state, asked, condition, PreferredReturn::read(&parts.headers), timing).await?;
     let mut response = put.response();
     response.headers_mut().insert(EXPIRES, header_text(rfc3339(put.written.expires_us)));

@@ -27,6 +27,7 @@ use crate::query::{Query, SupportedParams};
 use crate::registers;
 use crate::request_timing::RequestTiming;
 use crate::state::HttpState;
+use crate::unmodified_since;
 use crate::unread_body::RequestBody;
 
 const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
@@ -60,7 +61,6 @@ pub(crate) async fn post(
 ) -> HandlerResult {
     let chosen = format!("{:014x}{:016x}", state.service().wall_us(), state.ids().number());
     let key = Key::new(bucket, &chosen).map_err(path::refused)?;
-    Preconditions::read(&parts.headers)?.refuse_any()?;
     let put = write(state, key, parts, incoming, None, timing).await?;
     let response = put.representation.as_ref().map_or_else(empty, represented);
     let mut response = answer(StatusCode::CREATED, response, &put);
@@ -120,6 +120,7 @@ async fn write(
     let value = value?;
     asked.client.confirm(state)?;
     asked.restart_timeout(state);
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     store(state, asked, PutOptions { condition, metadata, preferred }, value, timing).await
 }
 

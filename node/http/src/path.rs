@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use http::{Request, Uri};
 use rondo_storage::Key;
 use rondo_storage::key::{KeyError, check_bucket};
 
@@ -72,6 +73,21 @@ fn hex(digit: u8) -> Option<u8> {
 fn bad_encoding(raw: &str) -> String {
     let shown: String = raw.chars().take(100).collect();
     format!("bad percent-encoding in {shown:?}: a % must be followed by two hex digits, a plain % is %25")
+}
+
+/// Lets a read of `/v1/buckets/` or `/v1/kv/fruit/` mean the same as without the last slash. A key keeps its slashes. So does
+/// the path of a write, where the slash mostly stands before a variable that is not set.
+pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) {
+    let Some(path) = request.uri().path().strip_suffix('/').filter(|_| request.method().is_safe()) else { return };
+    if !path.strip_prefix("/v1/").is_some_and(|rest| rest != "kv" && rest.split('/').count() <= 2) {
+        return;
+    }
+    let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut parts = request.uri().clone().into_parts();
+    parts.path_and_query = format!("{path}{query}").parse().ok();
+    if let Ok(uri) = Uri::from_parts(parts) {
+        *request.uri_mut() = uri;
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `Range`: requests for a part of a value (RFC 9110, section 14).
 
 use bytes::Bytes;
-use http::header::{CONTENT_RANGE, ETAG, IF_RANGE, RANGE};
+use http::header::{CONTENT_RANGE, ETAG, IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODIFIED, RANGE};
 use http::{HeaderMap, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use http_range_header::{EndPosition, StartPosition, SyntacticallyCorrectRange};
@@ -10,10 +10,11 @@ use crate::objects::{HandlerResult, header_text};
 use crate::problem::{Kind, Problem};
 
 /// Cuts the response down to the part that the request asks for. The whole value is returned if the request has several
-/// ranges, an invalid range, or an `If-Range` for another version.
+/// ranges, an invalid range, or an `If-Range` or `If-Unmodified-Since` of another version.
 pub(crate) async fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> HandlerResult {
     let Some(range) = headers.get(RANGE).filter(|_| response.status() == StatusCode::OK) else { return Ok(response) };
-    let is_same = headers.get(IF_RANGE).is_none_or(|version| response.headers().get(ETAG) == Some(version));
+    let agrees = |(sent, own)| headers.get(sent).is_none_or(|version| response.headers().get(own) == Some(version));
+    let is_same = [(IF_RANGE, ETAG), (IF_UNMODIFIED_SINCE, LAST_MODIFIED)].into_iter().all(agrees);
     let asked = range.to_str().ok().and_then(|range| http_range_header::parse_range_header(range).ok());
     let Some(asked) = asked.filter(|asked| is_same && asked.ranges.len() == 1) else { return Ok(response) };
     let (mut head, body) = response.into_parts();

@@ -21,6 +21,7 @@ use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
 use crate::request_timing::RequestTiming;
 use crate::state::HttpState;
+use crate::unmodified_since;
 
 const PARAMS: SupportedParams = SupportedParams { values: &["add", "timeout", "ttl"], flags: &[] };
 
@@ -58,12 +59,13 @@ pub(crate) async fn add(state: &HttpState, key: Key, parts: &Parts, timing: &mut
         .map_err(|_| Problem::parameter("add", text, format!("a whole number from {} to {}", i64::MIN, i64::MAX)))?;
     let condition = Preconditions::read(&parts.headers)?.of_put()?;
     refuse_metadata(&parts.headers)?;
-    let asked = ObjectRequest::new(state, key, parts, &query)?;
+    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
     if !asked.bucket.is_linearizable() {
         let detail =
             format!("{} is an eventual bucket; only linearizable ones can add to a number", asked.key.bucket());
         return Err(Problem::new(Kind::BadParameter, detail).naming("add", text).allowing("a linearizable bucket"));
     }
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     let metadata = Metadata { content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
     // The value is that of the request, so that an Idempotency-Key cannot be used for another one.
     let writing = WriteContent { value: Some(Bytes::copy_from_slice(text.as_bytes())), metadata, condition };

@@ -27,8 +27,8 @@ use crate::trace::TraceParent;
 use crate::unread_body::{self, RequestBody};
 use crate::{
     access, admin, batch, buckets, cluster, compress, cross_origin, delete_many, events, health, hints, index, listing,
-    local, nodes, objects, openapi, partitions, path, repair, replicas, ring, staleness, terraform, tokens, transfers,
-    watch,
+    local, nodes, objects, openapi, partitions, path, proxies, repair, replicas, ring, staleness, terraform, tokens,
+    transfers, watch, write_headers,
 };
 
 /// Path prefix of objects. The rest of the path is bucket and key.
@@ -61,7 +61,8 @@ impl Http {
     }
 
     /// Answers one request, with CORS headers and compression if the client wants them.
-    pub(crate) async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) async fn answer(&self, mut request: Request<Incoming>) -> Response<Body> {
+        path::drop_last_slash(&mut request);
         let headers = request.headers();
         let cross_origin = self.state.shared.cross_origin.as_ref().filter(|_| headers.contains_key(ORIGIN));
         let is_long = matches!(operation(request.method(), request.uri().path()), Operation::List | Operation::Batch);
@@ -92,6 +93,7 @@ impl Http {
         let audited = request.extensions().get::<Arc<AuditedRequest>>().cloned();
         let service = self.state.service();
         let mut audited = audited.map(|request| AuditNote { request, service, request_id: &id, status: None });
+        let is_read = request.method().is_safe();
         let is_http_1 = request.version() < Version::HTTP_2;
         let (request, unread) = unread_body::wrap_body(request);
         let mut response = self.route(request, &id, &mut timing).await;
@@ -135,6 +137,9 @@ impl Http {
             note.status = Some(response.status().as_u16());
         }
         drop(audited);
+        if is_read {
+            proxies::forbid_caching(response.headers_mut());
+        }
         response.headers_mut().insert(X_REQUEST_ID, objects::header_text(id));
         self.shard.record(operation, response.status().as_u16(), took);
         response
@@ -150,6 +155,9 @@ impl Http {
             Ok(None) => {}
             // The handlers of many keys and buckets check each of them.
             Ok(Some(sender)) => drop(request.extensions_mut().insert(sender)),
+        }
+        if let Err(problem) = proxies::check_path(&request).and_then(|()| write_headers::check(&mut request)) {
+            return problem.respond(id).map(Either::Left);
         }
         if let Some(rest) = request.uri().path().strip_prefix(OBJECTS) {
             if is_of_many_keys(request.method(), rest) {
@@ -269,7 +277,8 @@ fn router() -> Router<Arc<HttpState>> {
     let add = |router: Router<Arc<HttpState>>, Route(path, methods, handlers)| {
         router.route(path, handlers.fallback(async move || objects::not_allowed(methods)))
     };
-    routes().into_iter().fold(Router::new(), add).fallback(not_found)
+    let other_spelling = Route(console::WITHOUT_SLASH, READ, get(console::page_without_slash));
+    routes().into_iter().chain([other_spelling]).fold(Router::new(), add).fallback(not_found)
 }
 
 async fn not_found(request: Request) -> Problem {

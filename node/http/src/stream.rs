@@ -55,6 +55,8 @@ fn begin(content_type: &'static str) -> (BodySender, Response<axum::body::Body>)
     let (pieces, received) = mpsc::channel(1);
     let mut response = Response::new(axum::body::Body::new(StreamBody(received)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    // Otherwise nginx holds the pieces back until its buffer is full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     (pieces, response)
 }
 

@@ -25,7 +25,6 @@ use serde_json::{Map, Value};
 
 use crate::access::{self, Client};
 use crate::body::{self, BodyLimits};
-use crate::conditions::Preconditions;
 use crate::objects::{HandlerResult, ObjectRequest, RequestKind, failed, not_allowed};
 use crate::objects_put::WriteContent;
 use crate::params::{self, RequestOptions, RondoHeaders};
@@ -138,7 +137,6 @@ impl<'a> StateRequest<'a> {
         parts: &Parts,
         timing: &'a mut RequestTiming,
     ) -> Result<Self, Problem> {
-        Preconditions::read(&parts.headers)?.refuse_any()?;
         params::refuse_metadata(&parts.headers)?;
         http.view()?;
         let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;

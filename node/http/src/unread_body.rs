@@ -9,12 +9,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::BoxError;
 use bytes::Bytes;
 use http::header::{CONNECTION, EXPECT};
 use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
+
+use crate::digests::{Digests, is_digest};
+use crate::problem::{Kind, Problem};
 
 /// Largest rest that is read before the response is sent, if it arrives within [`SMALL_MAX`].
 const SMALL_BYTES: u64 = 64 << 10;
@@ -40,6 +44,7 @@ pub(crate) struct RequestBody {
     /// `None` if the request has no body.
     slot: Option<BodySlot>,
     was_read: bool,
+    digests: Digests,
 }
 
 pub(crate) struct UnreadBody {
@@ -54,26 +59,47 @@ pub(crate) fn wrap_body(request: Request<Incoming>) -> (Request<RequestBody>, Op
     let slot = delays_others.then(BodySlot::default);
     let waits_for_continue = request.headers().contains_key(EXPECT);
     let unread = slot.clone().map(|slot| UnreadBody { slot, waits_for_continue });
-    (request.map(|body| RequestBody { body: Some(body), slot, was_read: false }), unread)
+    (request.map(|body| RequestBody { body: Some(body), slot, was_read: false, digests: Digests::default() }), unread)
+}
+
+impl RequestBody {
+    /// Lets the body fail at its end unless it has these digests. An empty one is checked now, because it is not read.
+    pub(crate) fn expect_digests(&mut self, digests: Digests) -> Result<(), Problem> {
+        self.digests = digests;
+        self.check_at_end().map_err(|why| Problem::new(Kind::BadRequest, format!("the body is empty: {why}")))
+    }
+
+    fn check_at_end(&mut self) -> Result<(), BoxError> {
+        if self.body.as_ref().is_some_and(|body| !body.is_end_stream()) {
+            return Ok(());
+        }
+        self.digests.finish().map_err(|header| format!("it does not match its {header}").into())
+    }
 }
 
 impl Body for RequestBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         self.was_read = true;
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        let frame = ready!(Pin::new(body).poll_frame(cx));
-        if frame.is_none() {
+        let frame = ready!(Pin::new(body).poll_frame(cx)).transpose()?;
+        match &frame {
             // A chunked body does not report that it has ended.
-            self.body = None;
+            None => self.body = None,
+            Some(frame) if frame.trailers_ref().is_some_and(|trailers| trailers.keys().any(is_digest)) => {
+                return Poll::Ready(Some(Err("a digest must be in a header, not in a trailer".into())));
+            }
+            Some(frame) => self.digests.add(frame.data_ref().map_or(&[], |piece| piece)),
         }
-        Poll::Ready(frame)
+        self.check_at_end()?;
+        Poll::Ready(frame.map(Ok))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(Body::is_end_stream)
+        // In HTTP/2 the end can arrive between two reads. The digests are then checked by one more.
+        self.digests.is_empty() && self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {

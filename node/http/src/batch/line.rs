@@ -326,8 +326,9 @@ async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -
     let (parts, body) = response.into_parts();
     let Ok(body) = body.collect().await.map(http_body_util::Collected::to_bytes);
     let mut out = begun(parts.status.as_u16(), name);
-    let text = |header: &HeaderName| parts.headers.get(header).and_then(|value| value.to_str().ok());
-    push_header(&mut out, "etag", text(&ETAG));
+    let text =
+        |header: &HeaderName| parts.headers.get(header).and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
+    push_header(&mut out, "etag", text(&ETAG).map(unquoted));
     push_header(&mut out, "context", text(&CONTEXT));
     if parts.status == http::StatusCode::OK {
         let content_type = parts
@@ -354,7 +355,7 @@ pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> V
     let mut out = begun(problem.kind().parts().0, name);
     let tail = problem.tail();
     if tail.is_empty() || problem.kind() == Kind::Siblings {
-        push_header(&mut out, "etag", problem.header_text(&ETAG));
+        push_header(&mut out, "etag", problem.header_text(&ETAG).map(unquoted));
     }
     if tail.is_empty() {
         push_header(&mut out, "context", problem.header_text(&CONTEXT));
@@ -366,10 +367,14 @@ pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> V
     out
 }
 
+fn unquoted(etag: &str) -> &str {
+    etag.trim_matches('"')
+}
+
 fn push_header(out: &mut Vec<u8>, name: &str, value: Option<&str>) {
     if let Some(value) = value {
         out.push(b',');
-        push(out, name, &value.trim_matches('"'));
+        push(out, name, &value);
     }
 }
 

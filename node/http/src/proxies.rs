@@ -1,0 +1,28 @@
+//! What a node does about the caches and proxies between it and a client (`docs/proxies.md`).
+
+use http::header::{CACHE_CONTROL, VARY};
+use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use percent_encoding::percent_decode;
+
+use crate::problem::{Kind, Problem};
+
+/// The path as the client has sent it. The name does not begin with `Rondo-`, because earlier releases would refuse that.
+const SENT_PATH: HeaderName = HeaderName::from_static("x-rondo-path");
+
+/// Keeps the response to a read out of all caches.
+///
+/// `no-cache` would not do. A value and the list of its versions have the same ETag, so after a 304 a browser could use
+/// one for the other. Values can also be secrets.
+pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers.append(VARY, HeaderValue::from_static("Accept"));
+}
+
+/// Refuses a request whose path a proxy has normalised. `a//b` and `x/../a/b` are other keys than `a/b`.
+pub(crate) fn check_path<B>(request: &Request<B>) -> Result<(), Problem> {
+    let is_changed =
+        |sent: &&HeaderValue| percent_decode(sent.as_bytes()).ne(percent_decode(request.uri().path().as_bytes()));
+    let Some(sent) = request.headers().get(SENT_PATH).filter(is_changed) else { return Ok(()) };
+    let detail = "a proxy has changed the path, so that it names another key; let it pass paths on as they are";
+    Err(Problem::new(Kind::BadRequest, detail).naming("X-Rondo-Path", &String::from_utf8_lossy(sent.as_bytes())))
+}
