@@ -1,5 +1,5 @@
 # An image with one Rondo node and the libraries that it needs: docs/docker.md.
-#   docker build -t rondo .
+#   docker build --build-arg BUILD_COMMIT=$(git rev-parse HEAD) -t rondo .
 # Both base images can be replaced, for a private registry or for the tests (tests/tests/deploy/containers):
 #   BUILDER needs Rust, a C compiler, and a C library that is not newer than the one in RUNTIME
 #   RUNTIME needs that C library, libgcc_s and libm, but no shell
@@ -9,6 +9,8 @@ ARG RUNTIME=gcr.io/distroless/cc-debian12
 FROM ${BUILDER} AS build
 WORKDIR /src
 COPY . .
+# The commit that `rondo --version` names. It may be left out.
+ARG BUILD_COMMIT
 RUN cargo build --profile dist --locked --package rondo-node --bin rondo \
     && mkdir -p /image/empty \
     && cp target/dist/rondo /image/rondo

@@ -14,4 +14,4 @@ labels:
 images:
   - name: rondo
     newName: rondo
-    newTag: 0.1.0
+    newTag: 0.2.0

@@ -17,7 +17,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     abort_on_panic();
-    rondo_cli::main(|settings| {
+    rondo_cli::main(env!("VERSION_WITH_COMMIT"), |settings| {
         let watch = || memory::watch(memory_bytes(), give_back_memory);
         std::thread::Builder::new().name("memory".into()).spawn(watch)?;
         node::run(settings)

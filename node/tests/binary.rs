@@ -8,4 +8,5 @@ fn the_binary_names_its_version() {
     let output = Command::new(env!("CARGO_BIN_EXE_rondo")).arg("--version").output().expect("the binary starts");
     let version = String::from_utf8(output.stdout).expect("a version is text");
     assert!(version.starts_with(concat!("rondo ", env!("CARGO_PKG_VERSION"))), "{version}");
+    assert_eq!(version.trim_end(), concat!("rondo ", env!("VERSION_WITH_COMMIT")));
 }

@@ -46,16 +46,17 @@ use std::error::Error;
 use std::process::ExitCode;
 
 use arguments::{Arguments, Command};
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use failure::Failure;
 use rondo_config::Settings;
 
 /// Runs a node until it is stopped. The binary provides it, so that this crate does not depend on the server.
 pub type RunServer = fn(Settings) -> Result<(), Box<dyn Error>>;
 
-/// Parses the arguments and runs the command.
-pub fn main(server: RunServer) -> ExitCode {
-    let arguments = Arguments::parse();
+/// Parses the arguments and runs the command. `version` is what `--version` prints after the name.
+pub fn main(version: &'static str, server: RunServer) -> ExitCode {
+    let matches = Arguments::command().version(version).get_matches();
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(arguments.command, server) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
