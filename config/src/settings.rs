@@ -8,6 +8,7 @@ use std::time::Duration;
 use rondo_antientropy::AntiEntropyOptions;
 use rondo_coordinator::CoordinatorOptions;
 use rondo_gossip::GossipOptions;
+use rondo_gossip::upgrade::UpgradeOptions;
 use rondo_ring::{PartitionCount, ReplicationFactor};
 use rondo_storage::engine::{EngineError, EngineOptions};
 use rondo_storage::store::StoreOptions;
@@ -153,6 +154,8 @@ pub struct Settings {
     pub coordinator: CoordinatorOptions,
     /// Failure detection: section `gossip`.
     pub gossip: GossipOptions,
+    /// When the cluster version rises: section `upgrade`.
+    pub upgrade: UpgradeOptions,
     /// Comparison of replicas, and checks of the disk: section `anti_entropy`.
     pub anti_entropy: AntiEntropyOptions,
     /// Commit log, memtables and tables: section `storage`.
@@ -198,6 +201,7 @@ impl Default for Settings {
             limits: HttpLimits::default(),
             coordinator: CoordinatorOptions::default(),
             gossip: GossipOptions::default(),
+            upgrade: UpgradeOptions::default(),
             anti_entropy: AntiEntropyOptions::default(),
             engine: EngineOptions::default(),
             store: StoreOptions::default(),

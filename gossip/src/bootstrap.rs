@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_ring::cluster_version::{ClusterVersion, only_in_json};
 use rondo_ring::topology::TopologyError;
 use rondo_ring::{Layout, NodeId, PartitionCount, ReplicationFactor, Topology};
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,9 @@ pub struct Candidates {
     /// The id of a formed cluster that the sender has heard of. It is passed on, because all seeds of the next node may
     /// be outside that cluster (G3).
     pub formed: Option<u128>,
+    /// The highest cluster version with which the sender founds a cluster.
+    #[serde(skip)]
+    pub version: ClusterVersion,
 }
 
 /// The address of a candidate.
@@ -84,6 +88,9 @@ pub struct Founding {
     pub members: Vec<NodeInfo>,
     /// The founding layout, epoch 1.
     pub layout: Layout,
+    /// The cluster version at the beginning: the highest one that every founder has offered.
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_first", with = "only_in_json")]
+    pub version: ClusterVersion,
 }
 
 impl Founding {
@@ -91,7 +98,9 @@ impl Founding {
     /// this fails is neither proposed nor accepted.
     pub fn topology(&self) -> Result<Topology, TopologyError> {
         let members = self.members.iter().map(NodeInfo::topology_member).collect();
-        Topology::found_with(members, Arc::new(self.layout.clone()))
+        let mut topology = Topology::found_with(members, Arc::new(self.layout.clone()))?;
+        topology.set_cluster_version(self.version);
+        Ok(topology)
     }
 }
 
@@ -122,6 +131,7 @@ pub enum FoundingState {
 struct Candidate {
     info: NodeInfo,
     options: Option<FoundingOptions>,
+    version: ClusterVersion,
     last_heard: Duration,
 }
 
@@ -148,6 +158,9 @@ pub struct Request {
 pub struct Bootstrap {
     this: NodeInfo,
     options: Option<FoundingOptions>,
+    /// The highest cluster version that this node knows, and the highest one with which it founds a cluster.
+    highest: ClusterVersion,
+    offered: ClusterVersion,
     seeds: Vec<String>,
     state: FoundingState,
     candidates: BTreeMap<NodeId, Candidate>,
@@ -177,6 +190,8 @@ impl Bootstrap {
         Self {
             this,
             options,
+            highest: ClusterVersion::FIRST,
+            offered: ClusterVersion::FIRST,
             seeds,
             state,
             candidates: BTreeMap::new(),
@@ -190,6 +205,12 @@ impl Bootstrap {
             next_round: Duration::ZERO,
             next_proposal: Duration::ZERO,
         }
+    }
+
+    /// Sets the highest cluster version that this node knows, and the highest one with which it founds a cluster.
+    #[must_use]
+    pub fn with_versions(self, highest: ClusterVersion, offered: ClusterVersion) -> Self {
+        Self { highest, offered, ..self }
     }
 
     /// Sets this node's current address.
@@ -300,8 +321,8 @@ impl Bootstrap {
             (Message::Commit(_), Message::Ok) => {
                 self.unconfirmed.remove(&from);
             }
-            (Message::Join(_), Message::Admitted(admission)) => self.on_admitted(*admission),
-            (Message::Join(_), Message::Declined(why)) => self.on_not_admitted(why),
+            (Message::Join(..), Message::Admitted(admission)) => self.on_admitted(*admission),
+            (Message::Join(..), Message::Declined(why)) => self.on_not_admitted(why),
             (Message::AskOutcome(cluster), Message::Outcome(outcome)) => self.on_outcome(from, *cluster, &outcome),
             _ => {}
         }

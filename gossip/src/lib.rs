@@ -32,6 +32,14 @@
 //! - **G16** An operator's recovery takes effect only after all named survivors have agreed. Of two recoveries with the
 //!   same count and a common survivor, at most one takes effect. Without a common survivor, the two refuse each other.
 //! - **G17** One voter drives the moves. It knows only what the members report to it, so any voter can take its place.
+//!
+//! [`upgrade`] raises the cluster version:
+//!
+//! - **G18** Every member knows the cluster version. It rises only after each has pledged, durably, to run no earlier
+//!   release. A node that does not know it is not admitted.
+//! - **G19** While a member holds the cluster version, only an operator raises it.
+//! - **G20** A pledge ends with the next decision, and a member that has pledged brings one about. So the way back is open
+//!   again after an attempt that has failed.
 
 pub mod arrivals;
 pub mod bootstrap;
@@ -47,6 +55,7 @@ mod queue;
 pub mod registry;
 mod summary;
 pub mod update;
+pub mod upgrade;
 
 pub use bootstrap::{Bootstrap, Founding, FoundingState};
 pub use gossip::Gossip;

@@ -1,7 +1,11 @@
 //! The messages that nodes send each other about the cluster. These types are the wire format: postcard behind a
 //! version byte. Every message is a request or the reply to one.
+//!
+//! The cluster versions in a message follow it, one byte each, where release 0.1.0 ignores them.
 
-use rondo_ring::{NodeId, Topology};
+mod versions;
+
+use rondo_ring::{ClusterVersion, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
 use crate::bootstrap::{Admission, Candidates, Founding, ProposalOutcome};
@@ -10,9 +14,12 @@ use crate::decisions::{Answer, Position, Report, Request};
 use crate::node_info::{NodeInfo, Stamp};
 use crate::registry::{Entry, EntryDigest};
 use crate::update::{Digest, Update};
+use crate::upgrade::{Question, Standing};
 
 /// First byte of an encoded message: the version of the format.
 const FORMAT: u8 = 8;
+/// First byte of a message that release 0.1.0 must refuse, because it would store the content without its cluster version.
+const FORMAT_VERSIONED: u8 = 9;
 
 /// A heartbeat with updates. The request and the reply each carry one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,7 +119,8 @@ pub enum Message {
     /// The request was carried out.
     Ok,
     /// An empty node asks to become a member (G10). The reply is `Admitted`, or `Declined` as long as it is none.
-    Join(Box<NodeInfo>),
+    /// The node knows the cluster versions up to this one.
+    Join(Box<NodeInfo>, #[serde(skip)] ClusterVersion),
     /// The receiver is a member.
     Admitted(Box<Admission>),
     /// A request about the decision on a topology. The reply is `DecisionAnswer`.
@@ -123,13 +131,17 @@ pub enum Message {
     Report(Box<Report>),
     /// The sender has all data again that it should have. The text says what was missing. The reply is `Ok`.
     Repaired(String),
+    /// Asks whether the cluster version can rise (G18). The reply is `Version`. Release 0.1.0 declines it as malformed.
+    AskVersion(Question),
+    /// Where the sender stands in an upgrade.
+    Version(Standing),
 }
 
 /// Why bytes could not be decoded as a message.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum MessageError {
     /// The message has the format of another release.
-    #[error("membership message has format {0:?}, but this release uses {FORMAT}")]
+    #[error("membership message has format {0:?}, but this release uses {FORMAT} and {FORMAT_VERSIONED}")]
     Format(Option<u8>),
     /// The content does not match the format.
     #[error("malformed membership message")]
@@ -139,13 +151,25 @@ pub enum MessageError {
 impl Message {
     /// Encodes the message for the wire.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![FORMAT]).expect("writing to a vector cannot fail")
+        let mut versions = self.versions();
+        if versions.iter().all(ClusterVersion::is_first) {
+            versions.clear();
+        }
+        let format = if versions.is_empty() || self.is_for_every_release() { FORMAT } else { FORMAT_VERSIONED };
+        let mut bytes = postcard::to_extend(self, vec![format]).expect("writing to a vector cannot fail");
+        bytes.extend(versions.iter().map(|version| version.0));
+        bytes
     }
 
     /// Decodes a message from the wire.
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         match bytes.split_first() {
-            Some((&FORMAT, rest)) => postcard::from_bytes(rest).map_err(|_| MessageError::Malformed),
+            Some((&(FORMAT | FORMAT_VERSIONED), rest)) => {
+                let (mut message, versions) =
+                    postcard::take_from_bytes::<Self>(rest).map_err(|_| MessageError::Malformed)?;
+                message.set_versions(versions.iter().copied().map(ClusterVersion));
+                Ok(message)
+            }
             other => Err(MessageError::Format(other.map(|(first, _)| *first))),
         }
     }
@@ -178,7 +202,7 @@ mod tests {
         let probed = Message::ProbeReport(ProbeReport { node, reached: true, is_healthy: false });
         assert_eq!(Message::decode(&probed.encode()), Ok(probed));
         assert_eq!(Message::decode(&[]), Err(MessageError::Format(None)));
-        assert_eq!(Message::decode(&[9, 1]), Err(MessageError::Format(Some(9))));
+        assert_eq!(Message::decode(&[10, 1]), Err(MessageError::Format(Some(10))));
         assert_eq!(Message::decode(&[FORMAT, 200, 1]), Err(MessageError::Malformed));
     }
 }

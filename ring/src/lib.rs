@@ -59,6 +59,7 @@
 
 mod assign;
 mod balance;
+pub mod cluster_version;
 pub mod ids;
 pub mod layout;
 mod order;
@@ -70,6 +71,7 @@ mod table;
 pub mod topology;
 pub mod view;
 
+pub use cluster_version::ClusterVersion;
 pub use ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 pub use layout::{Layout, LayoutError, Member, Move};
 pub use partition_set::PartitionSet;

@@ -23,6 +23,7 @@ pub use recover::Recovery;
 pub use resize::Replication;
 pub use stored::TopologyError;
 
+use crate::ClusterVersion;
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, Member};
 use resize::Resizes;
@@ -103,6 +104,7 @@ pub struct Topology {
     /// Who requested the change of the members that this decision made. Empty if it made none.
     requested_by: String,
     resizes: Resizes,
+    version: ClusterVersion,
 }
 
 impl Topology {
@@ -148,6 +150,7 @@ impl Topology {
             current: layout,
             requested_by: String::new(),
             resizes: Resizes::default(),
+            version: ClusterVersion::FIRST,
         }
     }
 
@@ -155,6 +158,16 @@ impl Topology {
     /// again once it knows a newer decision. `None` if there is no higher epoch.
     pub fn renewed(&self) -> Option<Self> {
         Some(Self { epoch: self.epoch.next_version()?, requested_by: String::new(), ..self.clone() })
+    }
+
+    /// The formats and features that the members may use.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.version
+    }
+
+    /// Sets the cluster version of a topology that is being founded, proposed or decoded.
+    pub fn set_cluster_version(&mut self, version: ClusterVersion) {
+        self.version = version;
     }
 
     /// The epoch. Of two topologies, the one with the higher epoch replaces the other.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::ClusterVersion;
 use crate::ids::{NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 use crate::layout::Layout;
 use crate::topology::{Phase, Placement, Replication, Topology};
@@ -52,6 +53,11 @@ impl View {
     /// The topology. Requests carry its epoch.
     pub fn topology(&self) -> &Arc<Topology> {
         &self.topology
+    }
+
+    /// The formats and features that this node may use.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.topology.cluster_version()
     }
 
     /// The liveness of a node. A node that is not a member is down.

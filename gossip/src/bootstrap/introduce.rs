@@ -25,7 +25,13 @@ impl Bootstrap {
             peer_socket: *peer_socket,
         };
         let known = self.candidates.values().map(|candidate| known(&candidate.info)).collect();
-        Candidates { this: self.this.clone(), options: self.options, known, formed: self.foreign_cluster }
+        Candidates {
+            this: self.this.clone(),
+            options: self.options,
+            known,
+            formed: self.foreign_cluster,
+            version: self.offered,
+        }
     }
 
     pub(super) fn note_candidates(&mut self, from: NodeId, candidates: Candidates, now: Duration) {
@@ -42,7 +48,8 @@ impl Bootstrap {
             }
         }
         if self.candidates.len() < CANDIDATES_MAX || self.candidates.contains_key(&from) {
-            self.candidates.insert(from, Candidate { info, options: candidates.options, last_heard: now });
+            let (options, version) = (candidates.options, candidates.version);
+            self.candidates.insert(from, Candidate { info, options, version, last_heard: now });
         }
     }
 

@@ -52,7 +52,7 @@ impl Bootstrap {
         let mut addresses = self.known_addresses();
         addresses.extend(join_request.founders.iter().cloned());
         addresses.remove(&self.this.peer_addr);
-        let message = Message::Join(Box::new(self.this.clone()));
+        let message = Message::Join(Box::new(self.this.clone()), self.highest);
         addresses.into_iter().map(|address| Request { address, node: None, message: message.clone() }).collect()
     }
 

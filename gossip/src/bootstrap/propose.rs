@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_ring::topology::TopologyError;
-use rondo_ring::{Layout, NodeId};
+use rondo_ring::{ClusterVersion, Layout, NodeId};
 
 use super::{
     Bootstrap, Founding, FoundingOptions, FoundingState, PAUSE_AFTER_DECLINE, PROPOSAL_AGE_MAX, Proposal, Request,
@@ -25,9 +25,10 @@ impl Bootstrap {
         if founders.len() + 1 < usize::from(options.expect) || founders.iter().any(|c| c.info.id < self.this.id) {
             return;
         }
-        let chosen = founders.iter().take(usize::from(options.expect) - 1).map(|c| c.info.clone());
-        let members: Vec<_> = std::iter::once(self.this.clone()).chain(chosen).collect();
-        match found(cluster, self.this.id, members, options) {
+        let chosen = founders.iter().take(usize::from(options.expect) - 1);
+        let version = chosen.clone().map(|c| c.version).fold(self.offered, Ord::min);
+        let members: Vec<_> = std::iter::once(self.this.clone()).chain(chosen.map(|c| c.info.clone())).collect();
+        match found(cluster, self.this.id, members, options, version) {
             Ok(founding) => self.propose(founding, now),
             Err(why) => self.failure = Some(format!("a valid founding: {why}")),
         }
@@ -66,7 +67,9 @@ impl Bootstrap {
             FoundingState::Free if !member || founding.proposer != from || self.options.is_none() => {
                 Message::Declined("it is not part of this founding".into())
             }
-            FoundingState::Free if founding.topology().is_err() => Message::Declined("the founding is invalid".into()),
+            FoundingState::Free if founding.version > self.highest || founding.topology().is_err() => {
+                Message::Declined("the founding is invalid".into())
+            }
             FoundingState::Free => {
                 self.state = FoundingState::Accepted(Box::new(founding));
                 Message::Accepted
@@ -123,9 +126,10 @@ fn found(
     proposer: NodeId,
     mut members: Vec<NodeInfo>,
     options: FoundingOptions,
+    version: ClusterVersion,
 ) -> Result<Founding, TopologyError> {
     members.sort_by_key(|member| member.id);
     let layout = Layout::found(members.iter().map(NodeInfo::member).collect(), options.partitions, options.n)?;
-    let founding = Founding { cluster, proposer, members, layout };
+    let founding = Founding { cluster, proposer, members, layout, version };
     founding.topology().map(|_| founding)
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use rondo_ring::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 use super::Decided;
@@ -21,13 +22,17 @@ pub struct AcceptorState<T> {
     pub recovery: RecoveryId,
     /// Whether the disk was an old copy, so that votes may be missing (G14).
     pub lacks_votes: bool,
+    /// The cluster version that the successor of `known` may have. Until that successor is known, no release without this
+    /// version may run here (G18).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pledge: Option<ClusterVersion>,
 }
 
 impl<T: Decided> AcceptorState<T> {
     /// The state of a node that has not voted yet.
     pub fn new(known: T) -> Self {
         let recovery = known.recovery_id();
-        Self { known, promised: Ballot::default(), accepted: None, recovery, lacks_votes: false }
+        Self { known, promised: Ballot::default(), accepted: None, recovery, lacks_votes: false, pledge: None }
     }
 }
 
@@ -73,6 +78,11 @@ impl<T: Decided> Acceptor<T> {
         self.without_successor = Some(position);
     }
 
+    /// See [`AcceptorState::pledge`].
+    pub(super) fn pledge(&mut self, version: ClusterVersion) {
+        self.state.pledge = self.state.pledge.max(Some(version));
+    }
+
     /// Answers a request.
     pub(super) fn handle(&mut self, request: Request<T>) -> Answer<T> {
         match request {
@@ -93,7 +103,7 @@ impl<T: Decided> Acceptor<T> {
         if !learn(&mut state.known, value)? {
             return Ok(());
         }
-        (state.promised, state.accepted) = (Ballot::default(), None);
+        (state.promised, state.accepted, state.pledge) = (Ballot::default(), None, None);
         let now = state.known.position();
         if now.recovery.count >= state.recovery.count {
             state.recovery = now.recovery;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_ring::topology::{Change, ChangeRefused, Copied, Facts, TopologyMember};
-use rondo_ring::{Epoch, NodeId, Topology};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
 /// How often a member repeats an unchanged report. The driver may be another one, or may have restarted.
@@ -64,13 +64,16 @@ pub struct Report {
 pub struct Reports {
     /// The changes that were requested here.
     requested: Vec<OpenRequest>,
+    /// The cluster version under which they were requested.
+    requested_under: ClusterVersion,
     /// This node's last report, its receiver, and the time to repeat it.
     sent: Option<(NodeId, Report, Duration)>,
     /// The last report of each member, and when it arrived.
     received: BTreeMap<NodeId, (Report, Duration)>,
     collected: CollectedChanges,
-    /// The members when they last changed, and the topology that changed them.
+    /// The members and the cluster version when they last changed, and the topology that changed them.
     members: Vec<TopologyMember>,
+    version: ClusterVersion,
     members_since: Epoch,
 }
 
@@ -144,6 +147,10 @@ impl Reports {
         complete: Vec<Copied>,
         now: Duration,
     ) -> (Report, Vec<RequestedChange>) {
+        if std::mem::replace(&mut self.requested_under, topology.cluster_version()) != self.requested_under {
+            // A node that knows the new version asks again (G18).
+            self.requested.retain(|open| !open.is_join());
+        }
         self.requested.retain(|open| open.may_come_first(now) || !topology.shows(&open.requested.change));
         let (late, kept): (Vec<_>, _) =
             std::mem::take(&mut self.requested).into_iter().partition(|open| open.is_late(now));
@@ -198,7 +205,8 @@ impl Reports {
     /// A member that does not know the present members yet may repeat what is carried out already. If another request
     /// contradicts it, the two would otherwise take turns.
     fn changes_due(&mut self, topology: &Topology, now: Duration) -> Vec<RequestedChange> {
-        if topology.members() != self.members {
+        if topology.members() != self.members || topology.cluster_version() != self.version {
+            self.version = topology.cluster_version();
             (self.members, self.members_since) = (topology.members().to_vec(), topology.epoch());
         }
         let fresh = self.received.values().filter(|(_, at)| now < *at + REPORT_AGE_MAX).map(|(report, _)| report);

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use rondo_ring::topology::{Facts, Role};
-use rondo_ring::{Epoch, NodeId, Topology};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 
 use super::position::RecoveryId;
 use super::proposer::is_majority;
-use super::{Decided, Decisions, driver};
+use super::{AcceptorState, Decided, Decisions, driver};
 
 impl Decided for Topology {
     fn epoch(&self) -> Epoch {
@@ -27,7 +27,20 @@ impl Decided for Topology {
     }
 }
 
+impl AcceptorState<Topology> {
+    /// The cluster version that a release must know to run with this state.
+    pub fn version_needed(&self) -> ClusterVersion {
+        let accepted = self.accepted.iter().map(|(_, topology)| topology.cluster_version());
+        accepted.chain(self.pledge).fold(self.known.cluster_version(), Ord::max)
+    }
+}
+
 impl Decisions<Topology> {
+    /// See [`AcceptorState::pledge`].
+    pub(crate) fn pledge(&mut self, version: ClusterVersion) {
+        self.acceptor.pledge(version);
+    }
+
     /// Proposes the next topology if this node is the driver and the facts demand one. Must be called often.
     pub fn drive(&mut self, facts: &Facts) {
         if self.driver(&facts.down) != Some(self.this) || self.is_proposing() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rondo_gossip::bootstrap::{CandidateAddress, Candidates, FoundingOptions, Request};
 use rondo_gossip::{Bootstrap, FoundingState, Message, NodeInfo};
-use rondo_ring::{NodeId, PartitionCount, Random, ReplicationFactor};
+use rondo_ring::{ClusterVersion, NodeId, PartitionCount, Random, ReplicationFactor};
 
 #[derive(Clone)]
 enum InFlight {
@@ -191,7 +191,8 @@ fn a_founder_says_how_many_nodes_are_missing() {
         (3, options_of(4), "1 more node: 3 of 4 are here"),
         (4, options_of(4), "the founding of the cluster: every node is here"),
     ] {
-        let introduction = Candidates { this: info(other), options, known: Vec::new(), formed: None };
+        let introduction =
+            Candidates { this: info(other), options, known: Vec::new(), formed: None, version: ClusterVersion::FIRST };
         node.handle(info(other).id, Message::Introduce(introduction), Duration::ZERO);
         assert_eq!(node.waiting_for(), expected);
     }
@@ -250,7 +251,13 @@ fn restart_elsewhere(committed: bool) {
         let known =
             |info: &NodeInfo| CandidateAddress { node: info.id, peer_addr: info.peer_addr.clone(), peer_socket: None };
         let known = everyone.iter().map(known).collect();
-        let introduction = Candidates { this: other.clone(), options: options_of(3), known, formed: None };
+        let introduction = Candidates {
+            this: other.clone(),
+            options: options_of(3),
+            known,
+            formed: None,
+            version: ClusterVersion::FIRST,
+        };
         nodes[0].handle(other.id, Message::Introduce(introduction), Duration::ZERO);
     }
     let now = Duration::from_secs(1);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use rondo_gossip::bootstrap::{Admission, Founding};
 use rondo_gossip::{Bootstrap, FoundingState, Message, NodeInfo};
 use rondo_ring::topology::{Change, Facts};
-use rondo_ring::{NodeId, PartitionCount, ReplicationFactor, Topology};
+use rondo_ring::{ClusterVersion, NodeId, PartitionCount, ReplicationFactor, Topology};
 
-fn info(id: u128) -> NodeInfo {
+pub(crate) fn info(id: u128) -> NodeInfo {
     NodeInfo {
         id: NodeId(id),
         name: format!("n{id}"),
@@ -28,12 +28,12 @@ fn info(id: u128) -> NodeInfo {
     }
 }
 
-fn founding(cluster: u128) -> Founding {
+pub(crate) fn founding(cluster: u128) -> Founding {
     let members: Vec<NodeInfo> = (1..=3).map(info).collect();
     let in_topology = members.iter().map(NodeInfo::topology_member).collect();
     let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
     let layout = Topology::found(in_topology, partitions, n).unwrap().current().as_ref().clone();
-    Founding { cluster, proposer: NodeId(1), members, layout }
+    Founding { cluster, proposer: NodeId(1), members, layout, version: ClusterVersion::FIRST }
 }
 
 fn admission(cluster: u128, joined: &[Change]) -> Message {
@@ -58,7 +58,7 @@ fn a_new_node_asks_at_every_address_until_the_topology_names_it() {
     let requests = node.tick(Duration::from_secs(1), 9);
     let addresses: Vec<&str> = requests.iter().map(|request| request.address.as_str()).collect();
     assert_eq!(addresses, ["host1:1", "host2:1", "host3:1", "seed:1"]);
-    let join = Message::Join(Box::new(info(4)));
+    let join = Message::Join(Box::new(info(4)), ClusterVersion::FIRST);
     assert!(requests.iter().all(|request| request.message == join));
 
     node.reply(NodeId(1), &join, Message::Declined("the voters have not decided".into()), Duration::from_secs(1));
@@ -79,5 +79,5 @@ fn a_node_that_is_bound_to_a_founding_does_not_ask() {
     let mut node = Bootstrap::new(info(1), None, vec![], FoundingState::Accepted(Box::new(founding(6))));
     node.handle(NodeId(2), Message::Formed(Box::new(founding(7))), Duration::ZERO);
     let requests = node.tick(Duration::from_secs(1), 9);
-    assert!(requests.iter().all(|request| !matches!(request.message, Message::Join(_))));
+    assert!(requests.iter().all(|request| !matches!(request.message, Message::Join(..))));
 }

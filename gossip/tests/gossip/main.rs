@@ -4,3 +4,4 @@ mod bootstrap;
 mod decisions;
 mod join;
 mod simulation;
+mod upgrade;

@@ -49,10 +49,30 @@ pub struct Cluster {
     /// Why deleted and expired objects stay on the disks, as text for people. Empty if they go.
     #[serde(default)]
     pub reaping_delays: Vec<String>,
+    /// The cluster version, and how far an upgrade has come. `None` from release 0.1.0.
+    #[serde(default)]
+    pub upgrade: Option<Upgrade>,
     /// How many partitions have all their owners.
     pub partitions: Partitions,
     /// All members, by name.
     pub members: Vec<Member>,
+}
+
+/// `POST /v1/admin/upgrade`, and a part of [`Cluster`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Upgrade {
+    /// The version of the formats and features that the members use.
+    pub cluster_version: u8,
+    /// The highest cluster version that the answering node knows.
+    pub highest_version: u8,
+    /// `waiting`, `held`, `settling`, `finishing` or `finished`.
+    pub state: String,
+    /// Whether the cluster version rises only if an operator says so.
+    pub held: bool,
+    /// What is in the way, as text for people.
+    pub waiting_for: Vec<String>,
+    /// Seconds until the upgrade finishes by itself, while it is `settling`.
+    pub finishes_in_s: Option<u64>,
 }
 
 /// A problem of the cluster, and what to do about it. Both are sentences without a full stop.

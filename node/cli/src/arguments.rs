@@ -19,6 +19,7 @@ use super::log::LogArgs;
 use super::man::ManArgs;
 use super::members::arguments::{ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs};
 use super::members::drain::DrainArgs;
+use super::members::upgrade::UpgradeCommand;
 use super::object::arguments::{DelArgs, GetArgs, PutArgs};
 use super::output::Output;
 use super::secret::SecretCommand;
@@ -57,6 +58,9 @@ pub(super) enum Command {
     Plan(PlanCommand),
     /// Let a member send its clients elsewhere, before you stop it. It keeps its data
     Drain(DrainArgs),
+    /// Hold the way back to the previous release open, or finish an upgrade
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
     /// Continue without members that are lost for good, after the cluster has lost most of its voters
     Recover(RecoverArgs),
     /// Show the partitions that move between members

@@ -11,6 +11,7 @@ use super::arguments::{RingArgs, Target};
 use super::backup::LastBackup;
 use super::client::{Answer, Endpoint, Request, call, encoded};
 use super::failure::Failure;
+use super::members::upgrade;
 use super::output::{Output, bytes, print, print_json, say, table};
 use super::problem::{describe, successful};
 use super::transfers::Transfers;
@@ -31,8 +32,10 @@ pub(super) async fn status(target: &Target) -> Result<(), Failure> {
     match target.output {
         Output::Table => {
             let backup = backup.map(|last| format!("\n{}", last.text(Timestamp::now()))).unwrap_or_default();
+            let version =
+                cluster.upgrade.as_ref().map(|one| format!("\n{}", upgrade::in_words(one))).unwrap_or_default();
             let (verdict, summary) = (verdict(&cluster), summary(&cluster));
-            print(&format!("{verdict}\n\n{summary}{backup}\n\n{}{moves}", short(&cluster.members)))?;
+            print(&format!("{verdict}\n\n{summary}{backup}{version}\n\n{}{moves}", short(&cluster.members)))?;
         }
         Output::Json => {
             let mut shown: Value = answer.json()?;

@@ -85,6 +85,7 @@ fn run(command: Command, server: RunServer) -> Result<(), Failure> {
         Command::Change(command) => on_one_thread(members::change(&command)),
         Command::Plan(command) => on_one_thread(members::plan(&command)),
         Command::Drain(args) => on_one_thread(members::drain::run(&args)),
+        Command::Upgrade(command) => on_one_thread(members::upgrade::run(&command)),
         Command::Recover(args) => on_one_thread(members::recover::run(&args)),
         Command::Transfers(args) => on_one_thread(transfers::run(&args)),
         Command::Events(args) => on_one_thread(events::run(&args)),

@@ -3,6 +3,7 @@
 pub(crate) mod arguments;
 pub(crate) mod drain;
 pub(crate) mod recover;
+pub(super) mod upgrade;
 
 use std::time::Duration;
 

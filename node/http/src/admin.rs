@@ -12,6 +12,7 @@ mod drain;
 pub(crate) mod log;
 mod plan;
 mod recover;
+pub(crate) mod upgrade;
 
 use std::sync::Arc;
 

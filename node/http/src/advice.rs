@@ -76,7 +76,7 @@ fn problems(cluster: &Cluster, own: &OwnTroubles) -> Vec<Advice> {
     let versions = Vec::from_iter(BTreeSet::from_iter(running.map(|member| &*member.version)));
     if versions.len() > 1 {
         let problem = format!("the nodes run different releases: {}", versions.join(", "));
-        add(problem, "Finish the upgrade: new features wait for all nodes".into());
+        add(problem, "Upgrade the other nodes: new features wait for all nodes".into());
     }
     found
 }
@@ -117,6 +117,7 @@ mod tests {
             insecure: Vec::new(),
             moving: false,
             reaping_delays: Vec::new(),
+            upgrade: None,
             partitions: Partitions::default(),
             members: vec![member],
         }

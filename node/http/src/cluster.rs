@@ -13,6 +13,7 @@ use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, TopologyMembe
 use rondo_server::{Delay, ReapingStatus, Sender, Service};
 
 use crate::absence;
+use crate::admin::upgrade;
 use crate::advice::{OwnTroubles, add_advice};
 use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
@@ -72,6 +73,7 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
         insecure: service.given_up().iter().map(ToString::to_string).collect(),
         moving: view.topology().next().is_some() || view.topology().is_resizing(),
         reaping_delays: reaping_delays(&service.reaping_status(), &view),
+        upgrade: Some(upgrade::status(service, &view)),
         partitions,
         members: members(&service.members(), &view, is_failing),
     };

@@ -4,10 +4,11 @@ use std::fmt;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use rondo_api::{Member, Partitions};
+use rondo_api::{Member, Partitions, Upgrade};
 use rondo_metrics::{gauge, gauges};
 use rondo_server::{Progress, Readiness};
 
+use crate::admin::upgrade;
 use crate::cluster;
 use crate::state::HttpState;
 
@@ -21,6 +22,7 @@ pub(crate) struct ClusterMetrics {
     /// The members, and how many owners the partitions have. `None` until this node knows its cluster: zeros would hide what
     /// other nodes see.
     cluster: Option<(Vec<Member>, Partitions)>,
+    upgrade: Option<Upgrade>,
     transfers: Progress,
 }
 
@@ -29,7 +31,8 @@ impl ClusterMetrics {
         let service = state.service();
         let cluster = service.view().map(|view| cluster::summary(service, &view));
         let is_ready = service.readiness() == Readiness::Ready;
-        Self { is_ready, cluster, transfers: service.own_transfers() }
+        let upgrade = service.view().map(|view| upgrade::status(service, &view));
+        Self { is_ready, cluster, upgrade, transfers: service.own_transfers() }
     }
 }
 
@@ -47,6 +50,12 @@ impl Collector for ClusterMetrics {
             let by_owners = by_owners.map(|(owners, count)| ([("owners", owners)], f64::from(*count)));
             gauges(encoder, "partitions", "Partitions of the cluster, by how many owners are there", None, by_owners)?;
         }
+        if let Some(Upgrade { cluster_version, highest_version, held, .. }) = self.upgrade {
+            let mut number = |name, help, value: u8| gauge(encoder, name, help, None, f64::from(value));
+            number("cluster_version", "The version of the formats and features in use", cluster_version)?;
+            number("cluster_version_highest", "The highest cluster version that this node knows", highest_version)?;
+            number("upgrade_held", "1 if only an operator raises the cluster version", held.into())?;
+        }
         let Progress { receiving, waiting, leaving, .. } = &self.transfers;
         let by_step = [("copying", receiving.len()), ("waiting", *waiting), ("removing", leaving.len())];
         let by_step = by_step.map(|(step, count)| ([("step", step)], count as f64));
@@ -61,7 +70,7 @@ mod tests {
     #[test]
     fn a_cluster_has_every_state_and_no_cluster_has_none() {
         let of = |cluster| {
-            let snapshot = ClusterMetrics { is_ready: false, cluster, transfers: Progress::default() };
+            let snapshot = ClusterMetrics { is_ready: false, cluster, upgrade: None, transfers: Progress::default() };
             rondo_metrics::Metrics::new().render(snapshot, rondo_metrics::Format::OpenMetrics)
         };
         let text = of(None);

@@ -209,7 +209,7 @@ struct Route(&'static str, &'static str, MethodRouter<Arc<HttpState>>);
 const READ: &str = "GET, HEAD";
 
 /// All routes except `/v1/kv`, `/v1/terraform` and `/v1/batch`. `openapi.json` describes each of them.
-fn routes() -> [Route; 41] {
+fn routes() -> [Route; 42] {
     let bucket = get(buckets::read).put(buckets::set).delete(buckets::reset);
     [
         Route("/", READ, get(index::page)),
@@ -243,6 +243,7 @@ fn routes() -> [Route; 41] {
         Route("/v1/admin/weight", "POST", post(admin::change::<admin::Weight>)),
         Route("/v1/admin/zone", "POST", post(admin::change::<admin::Zone>)),
         Route("/v1/admin/drain", "POST", post(admin::drain)),
+        Route("/v1/admin/upgrade", "POST", post(admin::upgrade::command)),
         Route("/v1/admin/recover", "POST", post(admin::recover)),
         Route("/v1/admin/backup", "GET, HEAD, POST", get(admin::backup::last).post(admin::backup::note)),
         Route("/v1/admin/backup/{partition}", "POST", post(admin::backup::page)),

@@ -1,4 +1,4 @@
-//! Doors to the decoders of this crate, for the fuzz targets (docs/fuzzing.md). Nothing else uses them. Each one encodes
+//! Doors to the decoders of this crate, for the fuzz targets (docs/fuzzing.md). Only tests use them. Each one encodes
 //! again what it has understood.
 
 use bytes::Bytes;
@@ -9,10 +9,10 @@ use crate::batch::{self, Batch};
 use crate::handshake::{self, Challenge, Hello};
 use crate::identity::Identity;
 use crate::reply::Reply;
-use crate::{Refused, WireVersions};
+use crate::{Cause, Refused, WireVersions};
 
-/// The version of the batches.
-const WIRE: u8 = WireVersions::KNOWN.highest;
+/// The version of the batches: that of the previous release.
+const WIRE: u8 = WireVersions::KNOWN.lowest;
 
 /// Decodes a batch. The operations that were not understood, or that have no time left, are not in the result.
 pub fn batch(received: Bytes) -> Option<Bytes> {
@@ -56,4 +56,10 @@ pub fn greet(mut received: Bytes, identity: &Identity) -> Option<bool> {
     let hello = Hello::decode(&mut received).ok()?;
     let challenge = hello.answer(identity, [0; 32]).ok()?;
     Some(hello.check(&challenge).is_ok())
+}
+
+/// Answers a hello as this node: the challenge, or why it is refused.
+pub fn answer(mut received: Bytes, identity: &Identity, nonce: [u8; 32]) -> Result<Bytes, Cause> {
+    let challenge = Hello::decode(&mut received)?.answer(identity, nonce);
+    challenge.map(|challenge| challenge.encode()).map_err(|refused| refused.cause)
 }

@@ -3,7 +3,7 @@
 //! The connecting node proves itself first, so that an attacker cannot collect proofs from an open port.
 
 use bytes::{Buf, Bytes};
-use rondo_ring::NodeId;
+use rondo_ring::{ClusterVersion, NodeId};
 use subtle::ConstantTimeEq;
 
 use super::identity::{Identity, Secret};
@@ -29,8 +29,8 @@ pub struct WireVersions {
 }
 
 impl WireVersions {
-    /// The versions that this release knows.
-    pub const KNOWN: Self = Self { lowest: 6, highest: 6 };
+    /// The versions that this release knows. They have the numbers of the cluster versions.
+    pub const KNOWN: Self = Self { lowest: ClusterVersion::LOWEST.0, highest: ClusterVersion::HIGHEST.0 };
 
     /// Returns the highest version that both know.
     fn agree(self, other: Self) -> Result<u8, Cause> {
@@ -77,7 +77,7 @@ pub(super) enum End {
 
 impl Hello {
     pub(super) fn new(identity: &Identity, purpose: Purpose, expects: Option<NodeId>, nonce: [u8; 32]) -> Self {
-        let (node, cluster, wire) = (identity.node(), identity.cluster(), identity.wire());
+        let (node, cluster, wire) = (identity.node(), identity.cluster(), identity.wire_of_members());
         Self { purpose, node, cluster, expects, wire, nonce }
     }
 
@@ -94,6 +94,10 @@ impl Hello {
         check_version(input)?;
         let mut version = || input.try_get_u8().map_err(malformed);
         let wire = WireVersions { lowest: version()?, highest: version()? };
+        // The first release has its purpose here, and no versions.
+        if wire.lowest <= Purpose::Operations as u8 {
+            return Err(Cause::Version);
+        }
         let purpose = match input.try_get_u8().map_err(malformed)? {
             0 => Purpose::Control,
             1 => Purpose::Operations,
@@ -112,7 +116,9 @@ impl Hello {
         }
         let cluster = identity.cluster();
         check_clusters(self.purpose, self.cluster, cluster).map_err(refused)?;
-        let wire = identity.wire().agree(self.wire).map_err(refused)?;
+        // A node without a cluster must learn that there is one, or it would found another. It is told why it cannot join.
+        let ours = if self.cluster.is_some() { identity.wire_of_members() } else { identity.wire() };
+        let wire = ours.agree(self.wire).map_err(refused)?;
         Ok(Challenge { node: identity.node(), wire, cluster, nonce })
     }
 

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use rondo_ring::{Epoch, NodeId};
+use rondo_ring::{ClusterVersion, Epoch, NodeId};
 
 use super::handshake::WireVersions;
 use super::tls::PeerTls;
@@ -43,6 +43,7 @@ pub struct Identity {
     cluster: ArcSwapOption<u128>,
     epoch: AtomicU64,
     wire: WireVersions,
+    cluster_version: AtomicU8,
 }
 
 impl Identity {
@@ -50,7 +51,7 @@ impl Identity {
     pub fn new(node: NodeId, secrets: Vec<Secret>) -> Self {
         let (cluster, epoch) = (ArcSwapOption::empty(), AtomicU64::new(0));
         let secrets = ArcSwap::from_pointee(secrets);
-        Self { node, secrets, tls: None, cluster, epoch, wire: WireVersions::KNOWN }
+        Self { node, secrets, tls: None, cluster, epoch, wire: WireVersions::KNOWN, cluster_version: AtomicU8::new(0) }
     }
 
     /// Lets this node speak TLS with other nodes.
@@ -71,6 +72,16 @@ impl Identity {
 
     pub(super) fn wire(&self) -> WireVersions {
         self.wire
+    }
+
+    /// The versions that members may speak: none below the cluster version.
+    pub(super) fn wire_of_members(&self) -> WireVersions {
+        WireVersions { lowest: self.wire.lowest.max(self.cluster_version.load(Ordering::Relaxed)), ..self.wire }
+    }
+
+    /// Sets the cluster version. Members that do not know it get no new connection.
+    pub fn set_cluster_version(&self, version: ClusterVersion) {
+        self.cluster_version.store(version.0, Ordering::Relaxed);
     }
 
     /// This node's id.

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
+use rondo_gossip::upgrade::Status;
 use rondo_ring::topology::{Change, ChangeRefused, NodePlan, Recovery, Role};
 use rondo_ring::{Liveness, NodeId, View};
 use tokio::task::JoinSet;
 
-use crate::Service;
 use crate::events::Event;
 use crate::service::SharedServices;
+use crate::{Service, UpgradeCommand, UpgradeError};
 
 /// How often a node that wants to leave checks how far it is.
 const LEAVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,6 +99,17 @@ impl Service {
     pub async fn recover(&self, lost: BTreeSet<NodeId>, by: String) -> Result<Recovery, RecoverRefused> {
         tracing::warn!(?lost, by, "the cluster is to go on without these members");
         self.shared.membership.recover(lost, by).await
+    }
+
+    /// How far an upgrade has come.
+    pub fn upgrade_status(&self) -> Status {
+        self.shared.membership.now().upgrade.clone()
+    }
+
+    /// Holds or finishes an upgrade. That is durable when this returns.
+    pub async fn command_upgrade(&self, command: UpgradeCommand, by: &str) -> Result<(), UpgradeError> {
+        tracing::info!(?command, by, "an operator steers the upgrade");
+        self.shared.membership.command_upgrade(command).await
     }
 
     /// The transfers of this node.

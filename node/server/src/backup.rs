@@ -3,7 +3,7 @@
 
 mod job;
 mod progress;
-mod source;
+pub(crate) mod source;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +87,7 @@ pub enum BackupError {
 
 /// A question about backups. These types are the wire format (postcard).
 #[derive(Clone, Debug, Serialize, Deserialize)]
-enum Question {
+pub(crate) enum Question {
     /// Asks an owner for a page of its rows. The answer is a `Result<Bytes, BackupError>` with a
     /// [`Page`](rondo_api::backup::Page).
     Page(PartitionId, PageRequest),
@@ -99,7 +99,7 @@ enum Question {
 
 /// The last complete backup, as every node stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Noted {
+pub(crate) struct Noted {
     backup: FinishedBackup,
     /// Who reported it, for the event history.
     by: String,

@@ -1,6 +1,9 @@
 //! Both ends of the control connections. They carry membership messages, and questions about hints, about a node's own
 //! disk, about buckets and backups, and of anti-entropy. The first byte tells them apart.
 
+#[cfg(test)]
+mod releases;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +13,7 @@ use parking_lot::Mutex;
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::{Message, MessageError, NodeInfo};
 use rondo_peers::{Cause, Control, PeerError};
-use rondo_ring::{Epoch, NodeId, Token};
+use rondo_ring::{NodeId, Token, Topology};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::task::spawn_blocking;
 
@@ -269,8 +272,9 @@ impl Network for PeerControl {
         Some(SocketAddr::new(self.network.own_ip()?, self.port))
     }
 
-    fn set_epoch(&self, epoch: Epoch) {
-        self.network.identity().set_epoch(epoch);
+    fn set_topology(&self, topology: &Topology) {
+        self.network.identity().set_epoch(topology.epoch());
+        self.network.identity().set_cluster_version(topology.cluster_version());
     }
 }
 

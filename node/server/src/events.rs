@@ -70,6 +70,8 @@ pub enum EventKind {
     Resizing,
     /// A bucket has its new N.
     Resized,
+    /// The cluster version has risen.
+    Upgraded,
 }
 
 impl fmt::Display for EventKind {

@@ -6,12 +6,13 @@ use std::sync::{Arc, mpsc};
 use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::AcceptorState;
 use rondo_gossip::{Entry, FoundingState, NodeInfo};
-use rondo_ring::{Epoch, Topology};
+use rondo_ring::{ClusterVersion, Epoch, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
 
 const FOUNDING: &str = "cluster.json";
 const TOPOLOGY: &str = "topology.json";
 const INSTALLED: &str = "installed.json";
+const HELD: &str = "upgrade.json";
 const MEMBERS: &str = "members.json";
 const REGISTRY: &str = "buckets.json";
 const ADDRESSES: &str = "addresses.json";
@@ -23,6 +24,8 @@ pub(crate) struct Files {
     founding: FoundingState,
     /// The topology and this node's votes on disk. `None` if the node has never voted.
     topology: Option<AcceptorState<Topology>>,
+    /// The format of the directory. `None` after a failed write, which may have changed it.
+    format: Option<u32>,
 }
 
 /// The addresses on which this process listens, for scripts that start it with port 0.
@@ -57,7 +60,40 @@ impl Files {
             (_, FoundingState::Free | FoundingState::Accepted(_)) => None,
             (read, _) => read?,
         };
-        Ok(Self { directory, founding, topology })
+        let mut files = Self { format: Some(directory.format()?), directory, founding, topology };
+        // The process may have ended between a change of the format and that of the topology.
+        files.lower_format()?;
+        Ok(files)
+    }
+
+    /// Locks out the releases that do not know this version. It comes before anything of that version is stored.
+    fn raise_format(&mut self, version: ClusterVersion) -> Result<(), DirectoryError> {
+        let format = self.format.map_or_else(|| self.directory.format(), Ok)?;
+        self.set_format(format.max(version.directory_format()))
+    }
+
+    /// Opens the way back after a pledge has ended (G20). A state that may be incomplete does not show that.
+    fn lower_format(&mut self) -> Result<(), DirectoryError> {
+        let needed = self.topology.as_ref().filter(|state| !state.lacks_votes).map(AcceptorState::version_needed);
+        needed.map_or(Ok(()), |version| self.set_format(version.directory_format()))
+    }
+
+    fn set_format(&mut self, format: u32) -> Result<(), DirectoryError> {
+        if self.format.take() != Some(format) {
+            self.directory.set_format(format)?;
+        }
+        self.format = Some(format);
+        Ok(())
+    }
+
+    /// The highest version at which an operator has held the cluster.
+    pub(crate) fn held(&self) -> Result<Option<ClusterVersion>, DirectoryError> {
+        Ok(self.directory.get_record(HELD)?.flatten())
+    }
+
+    /// Stores that version durably, in a file that earlier releases ignore.
+    pub(crate) fn save_held(&self, held: Option<ClusterVersion>) -> Result<(), DirectoryError> {
+        self.directory.put_record(HELD, &held)
     }
 
     /// The founding state on disk.
@@ -69,6 +105,9 @@ impl Files {
     pub(crate) fn save_founding(&mut self, state: &FoundingState) -> Result<(), DirectoryError> {
         if *state == self.founding {
             return Ok(());
+        }
+        if let FoundingState::Accepted(founding) | FoundingState::Formed(founding) = state {
+            self.raise_format(founding.version)?;
         }
         // The order matters. If the directory were bound first and the process then killed, a proposer would restart,
         // withdraw its proposal, and found a cluster that its directory refuses.
@@ -88,10 +127,11 @@ impl Files {
     /// Stores the topology and the votes durably.
     pub(crate) fn save_topology(&mut self, state: &AcceptorState<Topology>) -> Result<(), DirectoryError> {
         if self.topology.as_ref() != Some(state) {
+            self.raise_format(state.version_needed())?;
             self.directory.put_record(TOPOLOGY, state)?;
             self.topology = Some(state.clone());
         }
-        Ok(())
+        self.lower_format()
     }
 
     /// Stores what a new member was told of its cluster, durably. `save_founding` comes next, and makes it a member.
@@ -190,7 +230,8 @@ mod tests {
         let member = Member { id: directory.node(), zone: "z".into(), weight: 1 };
         let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(1).unwrap());
         let layout = Layout::found(vec![member], partitions, n).unwrap();
-        FoundingState::Formed(Box::new(Founding { cluster, proposer: directory.node(), members: Vec::new(), layout }))
+        let (proposer, version) = (directory.node(), ClusterVersion::FIRST);
+        FoundingState::Formed(Box::new(Founding { cluster, proposer, members: Vec::new(), layout, version }))
     }
 
     #[test]
@@ -218,6 +259,27 @@ mod tests {
         let state = AcceptorState { promised: ballot, accepted, lacks_votes: true, ..AcceptorState::new(known) };
         files.save_topology(&state).unwrap();
         assert_eq!(Files::open(directory).unwrap().topology(), Some(&state));
+    }
+
+    /// G18, G20.
+    #[test]
+    fn earlier_releases_are_locked_out_as_long_as_a_pledge_lasts() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Arc::new(DataDirectory::open(dir.path()).unwrap());
+        let state = formed(7, &directory);
+        let FoundingState::Formed(founding) = state.clone() else { unreachable!() };
+        Files::open(directory.clone()).unwrap().save_founding(&state).unwrap();
+        let free = AcceptorState::new(Topology::fixed(Arc::new(founding.layout)));
+        let pledged = AcceptorState { pledge: Some(ClusterVersion::UPGRADES), ..free.clone() };
+        let incomplete = AcceptorState { lacks_votes: true, ..free.clone() };
+        for (state, format) in [(&free, 1), (&pledged, 2), (&incomplete, 2), (&free, 1)] {
+            Files::open(directory.clone()).unwrap().save_topology(state).unwrap();
+            assert_eq!(directory.format().unwrap(), format);
+        }
+        // The process ends before the pledge is stored.
+        directory.set_format(2).unwrap();
+        Files::open(directory.clone()).unwrap();
+        assert_eq!(directory.format().unwrap(), 1);
     }
 
     /// A process can end after it has stored the topology and before it has become a member.

@@ -55,6 +55,7 @@ pub use audit::AuditEntry;
 pub use backup::{BackupError, BackupJobError};
 pub use control::JoinRefusal;
 pub use events::{Event, EventKind};
+pub use membership::{UpgradeCommand, UpgradeError};
 pub use overview::ClientRequests;
 pub use rate_limit::RateLimits;
 pub use recent_size::RecentSize;

@@ -10,6 +10,7 @@ mod leave;
 mod properties;
 mod task;
 mod topology;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,9 +22,10 @@ use arc_swap::ArcSwap;
 use rondo_coordinator::Bucket;
 use rondo_gossip::bootstrap::{FoundingOptions, Request};
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange};
+use rondo_gossip::upgrade::{Status, UpgradeOptions};
 use rondo_gossip::{Bootstrap, Founding, FoundingState, GossipOptions, Message, NodeInfo, Registry};
 use rondo_ring::topology::Recovery;
-use rondo_ring::{Epoch, Liveness, NodeId, View};
+use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -39,6 +41,7 @@ use durable::Writes;
 use properties::Properties;
 use task::Task;
 use topology::RecoveryReply;
+pub use upgrade::{UpgradeCommand, UpgradeError};
 
 /// Time limit for storing the properties of a bucket. After it, the client gets an error.
 const SET_BUCKET_MAX: Duration = Duration::from_secs(5);
@@ -63,8 +66,8 @@ pub(crate) trait Network: Send + Sync + 'static {
     /// The socket address at which other nodes reach this one, once it is known.
     fn own_socket(&self) -> Option<SocketAddr>;
 
-    /// Sets the epoch of the topology that this node uses. Requests to other nodes carry it.
-    fn set_epoch(&self, epoch: Epoch);
+    /// Sets the topology that this node uses. Requests to other nodes carry its epoch, and members must know its version.
+    fn set_topology(&self, topology: &Topology);
 }
 
 /// Callback for a reply. It is dropped if no reply comes.
@@ -109,6 +112,10 @@ enum MembershipEvent {
         by: String,
         reply: RecoveryReply,
     },
+    Upgrade {
+        command: UpgradeCommand,
+        reply: upgrade::UpgradeReply,
+    },
     Disk {
         used_bytes: u64,
         available_bytes: u64,
@@ -138,6 +145,8 @@ pub(crate) struct Published {
     pub(crate) out_of_reach: Arc<BTreeSet<NodeId>>,
     /// The installed topology: everything that was accepted under an older one is done. The view can be ahead of it.
     pub(crate) installed: Epoch,
+    /// How far an upgrade has come.
+    pub(crate) upgrade: Status,
     /// What a node without a cluster is waiting for.
     pub(crate) waiting_for: String,
     /// Why this process has to end, if it has to.
@@ -274,6 +283,8 @@ pub(crate) struct MembershipConfig {
     pub(crate) seeds: Vec<String>,
     /// Options of gossip.
     pub(crate) options: GossipOptions,
+    /// When the cluster version rises.
+    pub(crate) upgrade: UpgradeOptions,
     /// The files with the durable state.
     pub(crate) files: Files,
     /// The table that receives bucket properties.
@@ -302,6 +313,8 @@ pub(crate) fn start(
     let founding = config.founding.filter(|_| former_cluster.is_empty());
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();
     let bootstrap = Bootstrap::new(config.this.clone(), founding, seeds, state.clone());
+    let bootstrap = bootstrap.with_versions(ClusterVersion::HIGHEST, config.upgrade.founding_version());
+    let upgrade = upgrade::UpgradeDriver::new(config.this.id, config.upgrade, config.files.held()?);
     let (events, received) = mpsc::unbounded_channel();
     let (changed, changes) = watch::channel(());
     let published = Arc::new(ArcSwap::from_pointee(Published::default()));
@@ -315,6 +328,7 @@ pub(crate) fn start(
         founding: None,
         gossip: None,
         chain: None,
+        upgrade,
         is_new: stored_topology.is_none(),
         stored_topology,
         remembered,

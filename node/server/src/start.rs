@@ -165,6 +165,7 @@ impl Server {
             founding: founding(&settings),
             seeds: settings.seeds.clone(),
             options: settings.gossip.clone(),
+            upgrade: settings.upgrade.clone(),
             files,
             buckets: buckets.clone(),
             access: access.clone(),

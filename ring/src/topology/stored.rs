@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Phase, Resizes, Role, Topology, TopologyMember};
+use crate::cluster_version::{ClusterVersion, only_in_json};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, LayoutError, check_members};
 
@@ -59,14 +60,16 @@ pub(super) struct StoredTopology {
     requested_by: String,
     #[serde(default)]
     resizes: Resizes,
+    #[serde(default, skip_serializing_if = "ClusterVersion::is_first", with = "only_in_json")]
+    version: ClusterVersion,
 }
 
 impl From<Topology> for StoredTopology {
     fn from(topology: Topology) -> Self {
-        let Topology { epoch, recovery_id, voters, members, n, current, next, phases, since, .. } = topology;
+        let Topology { epoch, recovery_id, voters, members, n, current, next, phases, since, version, .. } = topology;
         let (requested_by, resizes) = (topology.requested_by, topology.resizes);
         let (current, next) = (Arc::unwrap_or_clone(current), next.map(Arc::unwrap_or_clone));
-        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes }
+        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes, version }
     }
 }
 
@@ -74,10 +77,12 @@ impl TryFrom<StoredTopology> for Topology {
     type Error = TopologyError;
 
     fn try_from(stored: StoredTopology) -> Result<Self, TopologyError> {
-        let StoredTopology { epoch, recovery_id, voters, members, n, current, next, phases, since, .. } = stored;
+        let StoredTopology { epoch, recovery_id, voters, members, n, current, next, phases, since, version, .. } =
+            stored;
         let (requested_by, resizes) = (stored.requested_by, stored.resizes);
         let (current, next) = (Arc::new(current), next.map(Arc::new));
-        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes }.checked()
+        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes, version }
+            .checked()
     }
 }
 

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use fs4::{FileExt, TryLockError};
 use parking_lot::Mutex;
-use rondo_ring::NodeId;
+use rondo_ring::{ClusterVersion, NodeId};
 
 use super::identity::{Identity, new_instance};
 use super::read_eligibility::UntrustedPartitions;
 use super::starts::{Start, StartHistory};
 use super::{DirectoryError, files};
 
-/// The version of the directory's layout and of all its files, including the engine's. Every change of a format raises
-/// it.
-pub const FORMAT: u32 = 1;
+/// The highest format of a directory that this release reads. A directory begins with format 1, and then
+/// [follows the cluster version](DataDirectory::set_format).
+pub const FORMAT: u32 = ClusterVersion::HIGHEST.directory_format();
 
 /// The maximum number of engines that were moved aside. A start that would exceed it is refused. They are never
 /// deleted.
@@ -77,6 +77,16 @@ impl DataDirectory {
     /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Reads the format of the directory.
+    pub fn format(&self) -> Result<u32, DirectoryError> {
+        read_format(&self.path)?.ok_or_else(|| DirectoryError::NotOurs(self.path.clone()))
+    }
+
+    /// Sets the format of the directory, durably. A release that does not know it refuses to start here, and changes nothing.
+    pub fn set_format(&self, format: u32) -> Result<(), DirectoryError> {
+        write_format(&self.path, format)
     }
 
     /// The id of this node. It belongs to the directory, not to an address.
@@ -283,21 +293,29 @@ fn is_unrelated(name: &str) -> bool {
 
 /// Returns true if the directory is new. A directory with other files is left alone, since it may be a user's home.
 fn check_format(path: &Path) -> Result<bool, DirectoryError> {
+    if read_format(path)?.is_some() {
+        return Ok(false);
+    }
+    if !names_in(path)?.iter().all(|name| name == "FORMAT.new" || is_unrelated(name)) {
+        return Err(DirectoryError::NotOurs(path.into()));
+    }
+    write_format(path, 1).map(|()| true)
+}
+
+fn write_format(path: &Path, format: u32) -> Result<(), DirectoryError> {
+    files::replace(&path.join(FORMAT_FILE), format!("{FORMAT_WORD} {format}\n").as_bytes())
+}
+
+fn read_format(path: &Path) -> Result<Option<u32>, DirectoryError> {
     let file = path.join(FORMAT_FILE);
-    let Some(text) = files::read(&file)? else {
-        if !names_in(path)?.iter().all(|name| name == "FORMAT.new" || is_unrelated(name)) {
-            return Err(DirectoryError::NotOurs(path.into()));
-        }
-        files::replace(&file, format!("{FORMAT_WORD} {FORMAT}\n").as_bytes())?;
-        return Ok(true);
-    };
+    let Some(text) = files::read(&file)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&text);
     let number = text.trim().strip_prefix(FORMAT_WORD).and_then(|number| number.trim().parse::<u32>().ok());
     match number {
-        Some(FORMAT) => Ok(false),
+        Some(1..=FORMAT) => Ok(number),
         Some(found) if found > FORMAT => Err(DirectoryError::Newer { path: path.into(), found, supported: FORMAT }),
         _ => {
-            let reason = format!("expected `{FORMAT_WORD} {FORMAT}`");
+            let reason = format!("expected `{FORMAT_WORD} 1` to `{FORMAT_WORD} {FORMAT}`");
             Err(DirectoryError::Damaged { path: file, reason })
         }
     }

@@ -29,6 +29,7 @@ pub mod run;
 pub mod setup;
 pub mod topology;
 pub mod trace;
+pub mod upgrades;
 pub mod world;
 
 pub use mutant::Mutant;

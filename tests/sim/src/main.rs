@@ -1,7 +1,7 @@
 //! `rondo-sim SEED` repeats the run of one seed and prints its events. `rondo-sim FROM..TO` runs many seeds and prints
 //! those that failed. `rondo-sim moving …` does the same with clusters whose members change, `rondo-sim rushed …` with
 //! clusters whose members change all the time, `rondo-sim reaping …` with objects that are deleted soon, and
-//! `rondo-sim registers …` with linearizable buckets.
+//! `rondo-sim registers …` with linearizable buckets. `rondo-sim upgrading …` gives the nodes a new release.
 
 #![allow(clippy::print_stdout, reason = "command-line output")]
 
@@ -13,14 +13,16 @@ use rondo_sim::{Kind, Mutant, Report};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1).peekable();
-    let kind = arguments
-        .next_if(|word| ["fixed", "moving", "rushed", "resizing", "reaping", "registers"].contains(&word.as_str()));
+    let kind = arguments.next_if(|word| {
+        ["fixed", "moving", "rushed", "resizing", "reaping", "registers", "upgrading"].contains(&word.as_str())
+    });
     let kind = match kind.as_deref() {
         Some("moving") => Kind::Moving,
         Some("rushed") => Kind::Rushed,
         Some("resizing") => Kind::Resizing,
         Some("reaping") => Kind::Reaping,
         Some("registers") => Kind::Registers,
+        Some("upgrading") => Kind::Upgrading,
         _ => Kind::Fixed,
     };
     let argument = arguments.next().unwrap_or_default();
@@ -29,7 +31,7 @@ fn main() -> ExitCode {
         (Some((from, to)), _) => many(kind, from, to),
         (None, Ok(seed)) => one(kind, seed),
         (None, Err(_)) => {
-            println!("usage: rondo-sim [fixed|moving|rushed|resizing|reaping|registers] SEED|FROM..TO");
+            println!("usage: rondo-sim [fixed|moving|rushed|resizing|reaping|registers|upgrading] SEED|FROM..TO");
             ExitCode::from(2)
         }
     }

@@ -74,4 +74,6 @@ pub enum Mutant {
     AcceptsFromAnyLeader,
     /// A node that removes a partition still takes its writes for replaced ones later.
     KeepsOldContexts,
+    /// A member reports its pledge to a cluster version before that is on disk.
+    PledgesTooEarly,
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use rondo_antientropy::Handoff;
 use rondo_coordinator::{Event as Told, HedgeBudget, Now};
-use rondo_ring::{Epoch, NodeId, PartitionId, Random, View};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, PartitionId, Random, View};
 use rondo_storage::engine::MemoryEngine;
 use rondo_storage::store::{StartHistory, Store};
 
@@ -56,6 +56,8 @@ pub struct Node {
     pub name: String,
     /// Whether the node is to run.
     pub presence: Presence,
+    /// The highest cluster version that the node's release knows.
+    pub release: ClusterVersion,
     /// The disk.
     pub disk: Disk,
     /// The wall clock.
@@ -171,6 +173,7 @@ impl Node {
             id: Setup::id(index),
             name,
             presence: Presence::Here,
+            release: ClusterVersion::FIRST,
             disk: Disk { files, ..Disk::default() },
             wall: Wall::off_by(off_us),
             old_disk: None,

@@ -38,6 +38,8 @@ pub enum Kind {
     Reaping,
     /// The clients use registers, with faults and changes of the members.
     Registers,
+    /// The nodes get a new release, and some go back.
+    Upgrading,
 }
 
 /// The result of a run.
@@ -76,6 +78,7 @@ pub fn run_kind(kind: Kind, seed: u64, mutant: Mutant, readable: bool) -> Report
         Kind::Rushed => Setup::draw_rushed(seed),
         Kind::Resizing => Setup::draw_resizing(seed),
         Kind::Reaping => Setup::draw_reaping(seed),
+        Kind::Upgrading => Setup::draw_upgrading(seed),
         Kind::Registers => Setup::draw_registers(seed),
     };
     Report { kind, ..run_of(setup, mutant, readable) }
@@ -161,6 +164,9 @@ impl World {
         }
         self.judge_registers();
         self.judge_moves();
+        if self.awaits_upgrade() {
+            self.history.violated(crate::upgrades::ENDS, now, "the cluster version has not risen".into());
+        }
         self.check_coverage();
     }
 
@@ -204,6 +210,7 @@ impl Report {
             Kind::Rushed => " KIND=rushed",
             Kind::Resizing => " KIND=resizing",
             Kind::Reaping => " KIND=reaping",
+            Kind::Upgrading => " KIND=upgrading",
             Kind::Registers => " KIND=registers",
         };
         format!("seed {} (make sim SEED={}{kind}):\n{}", self.seed, self.seed, lines.join("\n"))

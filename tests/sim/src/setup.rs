@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use rondo_gossip::upgrade::UpgradeOptions;
 use rondo_gossip::{Founding, FoundingState, NodeInfo};
-use rondo_ring::{Layout, NodeId, PartitionCount, Random, ReplicationFactor, Topology};
+use rondo_ring::{ClusterVersion, Layout, NodeId, PartitionCount, Random, ReplicationFactor, Topology};
 use rondo_storage::Key;
 
 use crate::fault_plan::{Fault, FaultPlan, Rates};
@@ -66,6 +67,8 @@ pub struct Setup {
     pub plan: FaultPlan,
     /// The changes of the members. None in most setups.
     pub members: MemberPlan,
+    /// The settings of the new release, if the nodes get one.
+    pub upgrade: Option<UpgradeOptions>,
 }
 
 impl Setup {
@@ -99,6 +102,7 @@ impl Setup {
             reads_back: 0,
             plan: FaultPlan::draw(&mut random, nodes),
             members: MemberPlan::default(),
+            upgrade: None,
         }
     }
 
@@ -206,10 +210,18 @@ impl Setup {
         Self { registers, leases: random.chance(500), think, n, n_max, plan, keys: Vec::new(), ..drawn }
     }
 
+    /// Draws a setup whose nodes get a new release while the members change.
+    #[must_use]
+    pub fn draw_upgrading(seed: u64) -> Self {
+        let upgrade = UpgradeOptions { settle_s: (seed % 3) as u32, hold: false };
+        Self { upgrade: Some(upgrade), think: Duration::from_millis(500), ..Self::draw_moving(seed) }
+    }
+
     /// Returns whether the run has neither faults nor changes that lose a node. Then no request may fail.
     #[must_use]
     pub fn is_calm(&self) -> bool {
         self.plan.is_calm()
+            && self.upgrade.is_none()
             && self.members.is_planned()
             && !(self.members.changes.is_empty() && self.members.resizes.is_empty())
     }
@@ -225,7 +237,13 @@ impl Setup {
         let n = if self.members.resizes.is_empty() { self.replication_max() } else { self.replication() };
         let layout = Layout::found(members.iter().map(NodeInfo::member).collect(), partitions, n);
         // No member waits until the others have confirmed the founding.
-        Founding { cluster: 1, proposer: NodeId(0), members, layout: layout.expect("distinct members") }
+        Founding {
+            cluster: 1,
+            proposer: NodeId(0),
+            members,
+            layout: layout.expect("distinct members"),
+            version: ClusterVersion::FIRST,
+        }
     }
 
     /// Returns the files of the first members.

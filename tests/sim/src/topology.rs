@@ -21,6 +21,7 @@ impl World {
             if let Some(n) = topology.resized(BUCKET).filter(|n| n.changes() && *n != self.replication_now()) {
                 self.history.count(if n.after < n.before { "resizes down" } else { "resizes up" });
             }
+            self.check_version(topology);
             self.topology = Arc::new(topology.clone());
             self.history.count("topologies decided");
             let epoch = topology.epoch().0;
@@ -118,7 +119,11 @@ impl World {
         let is_settled =
             self.stuck().is_empty() && self.leaving().is_empty() && !self.has_requests() && !self.awaits_resize();
         let is_quiet = self.strange_rows().is_empty() && self.kept_hints().is_empty();
-        is_settled && is_quiet && self.nodes.iter().all(is_there) && self.running().all(is_done)
+        is_settled
+            && is_quiet
+            && !self.awaits_upgrade()
+            && self.nodes.iter().all(is_there)
+            && self.running().all(is_done)
     }
 
     /// Checks where the data is at the end of the run.

@@ -57,6 +57,8 @@ pub enum Event {
         /// Index of the fault in the plan.
         index: usize,
     },
+    /// An operator takes the next step of an upgrade.
+    Upgrade,
     /// The network partition ends.
     Rejoined,
     /// A change of the members is due.
@@ -251,6 +253,9 @@ impl World {
             let at = self.random.duration(Duration::from_secs(2), latest);
             self.at(at, Event::Fault { index });
         }
+        if self.setup.upgrade.is_some() {
+            self.at(Duration::from_secs(2), Event::Upgrade);
+        }
         for index in 0..self.setup.members.changes.len() {
             self.at(self.setup.members.changes[index].0, Event::Members { index });
         }
@@ -304,7 +309,7 @@ impl World {
             Event::Process { .. } => return,
             Event::Arrives { to, .. } => Some(*to),
             Event::Start { .. } | Event::Client { .. } | Event::Fault { .. } | Event::Rejoined => None,
-            Event::Members { .. } | Event::Request { .. } => None,
+            Event::Members { .. } | Event::Upgrade | Event::Request { .. } => None,
         };
         if let Some(node) = node {
             let paused_until = self.nodes[node].paused_until;
@@ -321,6 +326,7 @@ impl World {
             Event::Start { node } => self.start(node),
             Event::Client { client } => self.client_acts(client),
             Event::Fault { index } => self.inject_fault(index),
+            Event::Upgrade => self.steer_upgrade(),
             Event::Rejoined => self.rejoin(),
             Event::Members { index } => self.change_members(index),
             Event::Request { change, attempts } => self.request(*change, attempts),

@@ -419,6 +419,8 @@ fn changes_of_the_members_are_answered_as_it_says() {
         post(command, json!({"node": 7}), 400);
         post(command, json!({"node": "x".repeat(70_000)}), 413);
     }
+    post("upgrade", json!({"action": "hold"}), 200);
+    post("upgrade", json!({"action": "undo"}), 400);
     post("join?plan=true", json!({"node": "n99", "zone": "b", "weight": 2}), 200);
     post("join?plan=true", json!({"node": "x".repeat(70_000)}), 413);
     post("join", json!({"node": "n99"}), 400);

@@ -1,3 +1,4 @@
 //! What earlier releases stored, sent and offered still works.
 
+mod cluster_version;
 mod rolling;

@@ -31,7 +31,7 @@ pub(super) type HintCursor = (NodeId, Bytes);
 
 /// A page of hints, as rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct HintedRows {
+pub(crate) struct HintedRows {
     /// Row key and envelope.
     rows: Vec<(Bytes, Bytes)>,
     /// `None`: there are no more.

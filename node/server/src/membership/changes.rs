@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::{Report, RequestedChange};
+use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
-use rondo_ring::{Liveness, NodeId, Topology};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, Topology};
 use rondo_storage::store::WallClock;
 
 use super::task::Task;
@@ -34,12 +35,15 @@ impl Task {
     }
 
     /// Passes on the request of an empty node, until the topology names it as a member.
-    pub(super) fn answer_join(&mut self, from: NodeId, info: NodeInfo) -> Message {
+    pub(super) fn answer_join(&mut self, from: NodeId, info: NodeInfo, highest: ClusterVersion) -> Message {
         let (Some(topology), Some(founding), Some(gossip)) = (self.topology(), &self.founding, &self.gossip) else {
             return Message::Declined("not a member of a formed cluster".into());
         };
         if !self.serving || info.id != from {
             return Message::Declined(format!("{} is starting", self.this.name));
+        }
+        if let Some(why) = refuse_join(topology, highest) {
+            return Message::Declined(why);
         }
         if topology.member(from).is_some_and(|member| member.role != Role::Lost) {
             let (founding, topology, members) =
@@ -151,6 +155,11 @@ impl Task {
         for (kind, detail) in resizes_between(before, topology) {
             tracing::info!(%kind, detail, "the N of a bucket changes");
             self.history.note(kind, "", &detail, "");
+        }
+        if topology.cluster_version() > before.cluster_version() {
+            let detail = format!("cluster version {}", topology.cluster_version());
+            tracing::info!(detail, "the upgrade is finished: earlier releases cannot run in this cluster any more");
+            self.history.note(EventKind::Upgraded, "", &detail, "");
         }
         match (self.serving && before.next().is_some(), topology.next().is_some()) {
             (false, true) => tracing::info!("partitions begin to move"),

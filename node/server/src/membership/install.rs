@@ -122,7 +122,7 @@ impl Task {
         tracing::debug!(epoch = topology.epoch().0, "a topology is in force");
         let members = topology.members().iter().filter(|member| member.role != Role::Lost);
         gossip.set_topology(topology.position(), members.map(|member| (member.id, member.zone.clone())).collect());
-        self.network.set_epoch(topology.epoch());
+        self.network.set_topology(topology);
         self.publish();
     }
 

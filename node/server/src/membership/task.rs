@@ -19,6 +19,7 @@ use super::durable::Writes;
 use super::leave::Departure;
 use super::properties::Properties;
 use super::topology::TopologyChain;
+use super::upgrade::UpgradeDriver;
 use super::{MembershipEvent, Network, OnReply, ProcessEnd, Published};
 use crate::access::AccessTokens;
 use crate::buckets::Buckets;
@@ -45,6 +46,7 @@ pub(super) struct Task {
     pub(super) gossip: Option<Gossip>,
     /// Set together with `founding`.
     pub(super) chain: Option<TopologyChain>,
+    pub(super) upgrade: UpgradeDriver,
     /// The topology and the votes from the data directory, until `chain` has them.
     pub(super) stored_topology: Option<AcceptorState<Topology>>,
     /// Whether the data directory had no topology when the process started.
@@ -104,6 +106,7 @@ impl Task {
             MembershipEvent::Request { requested, reply } => drop(reply.send(self.request_change(requested))),
             MembershipEvent::Repaired(detail) => self.tell_repaired(&detail),
             MembershipEvent::Recover { lost, by, reply } => self.recover(&lost, &by, reply),
+            MembershipEvent::Upgrade { command, reply } => self.command_upgrade(command, reply),
             MembershipEvent::Disk { used_bytes, available_bytes } => {
                 if let Some(gossip) = &mut self.gossip {
                     gossip.set_disk(used_bytes, available_bytes);
@@ -132,7 +135,10 @@ impl Task {
             (Message::Decision(request), _) => {
                 return self.answer_decision(*request, |_, answer| drop(reply.send(answer)));
             }
-            (Message::Join(info), _) => self.answer_join(from, *info),
+            (Message::AskVersion(question), _) => {
+                return self.answer_version(question, |_, answer| drop(reply.send(answer)));
+            }
+            (Message::Join(info, highest), _) => self.answer_join(from, *info, highest),
             (Message::Report(report), _) => self.take_report(from, *report),
             (Message::Repaired(detail), _) => self.note_repaired(from, &detail),
             (message, Some(gossip)) => gossip.handle(from, message, now),
@@ -144,11 +150,13 @@ impl Task {
     fn on_reply(&mut self, from: NodeId, request: &Request, message: Message) {
         let now = self.clock.now();
         self.learn(from, &message);
-        if is_of_founding(&request.message) || matches!(request.message, Message::Join(_)) {
+        if is_of_founding(&request.message) || matches!(request.message, Message::Join(..)) {
             self.bootstrap.reply(from, &request.message, message, now);
             self.once_founding_is_durable(|_, _| {});
         } else if let Message::Decision(asked) = &request.message {
             self.on_decision_answer(from, asked, message);
+        } else if let Message::AskVersion(_) = request.message {
+            self.upgrade.machine.reply(from, &message);
         } else if let Some(gossip) = &mut self.gossip {
             self.bootstrap.on_member_informed(from);
             gossip.reply(from, request, message, now);
@@ -354,6 +362,7 @@ impl Task {
             out_of_reach: Arc::new(self.out_of_reach().collect()),
             waiting_for: self.bootstrap.waiting_for(),
             installed: self.chain.as_ref().map(|chain| chain.installation.installed).unwrap_or_default(),
+            upgrade: self.upgrade_status(),
             end: self.end.clone(),
         };
         self.published.store(Arc::new(published));

@@ -227,6 +227,7 @@ impl Task {
         let now = self.clock.now();
         if self.serving {
             self.tick_changes(now);
+            self.tick_upgrade(now);
             self.store_topology();
         }
         self.ask_for_topology(now);
@@ -312,7 +313,10 @@ impl Task {
 
     /// Continues with `then` once the known topology and this node's votes are durable, or could not be written; at once
     /// if they are unchanged.
-    fn once_topology_is_durable(&mut self, then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static) {
+    pub(super) fn once_topology_is_durable(
+        &mut self,
+        then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static,
+    ) {
         let Some(chain) = &mut self.chain else { return };
         let state = match chain.writes.begin(chain.decisions.state()) {
             Ok(Some(state)) => state,

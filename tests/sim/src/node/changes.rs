@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::{Report, RequestedChange};
+use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::topology::{Change, Copied, Facts, Role};
-use rondo_ring::{Liveness, NodeId, PartitionId, Phase, Replication, Topology};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, PartitionId, Phase, Replication, Topology};
 
 use crate::mutant::Mutant;
 use crate::setup::BUCKET;
@@ -42,7 +43,13 @@ impl World {
     }
 
     /// Passes on the request of an empty node, until the topology names it as a member.
-    pub(crate) fn answer_join(&mut self, node: usize, from: NodeId, info: &NodeInfo) -> Message {
+    pub(crate) fn answer_join(
+        &mut self,
+        node: usize,
+        from: NodeId,
+        info: &NodeInfo,
+        highest: ClusterVersion,
+    ) -> Message {
         let now = self.clock(node);
         let membership = &self.nodes[node].running().membership;
         let (Some(chain), Some(founding), Some(gossip)) = (&membership.chain, &membership.founding, &membership.gossip)
@@ -53,6 +60,9 @@ impl World {
             return Message::Declined("starting".into());
         }
         let topology = &chain.in_force;
+        if let Some(why) = refuse_join(topology, highest) {
+            return Message::Declined(why);
+        }
         if topology.member(from).is_some_and(|member| member.role != Role::Lost) {
             let members = gossip.members().infos();
             let (founding, topology) = (founding.clone(), Topology::clone(topology));

@@ -170,6 +170,7 @@ impl World {
         let now = self.clock(node);
         if self.nodes[node].running().membership.is_serving {
             self.tick_changes(node);
+            self.tick_upgrade(node);
             self.store_topology(node);
         }
         let is_serving = self.nodes[node].running().membership.is_serving;

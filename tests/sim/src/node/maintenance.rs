@@ -39,6 +39,7 @@ impl World {
         let clock_began = self.random.duration(Duration::ZERO, Duration::from_secs(1_000));
         let (seeds, id) = (self.seeds_for(node), self.nodes[node].id);
         let this = info(node, self.nodes[node].name.clone(), self.setup.zone(node), start);
+        let (release, upgrade) = (self.nodes[node].release, self.setup.upgrade.clone().unwrap_or_default());
         let files = &self.nodes[node].disk.files;
         let (founding, installed) = (files.founding.clone(), files.installed);
         self.nodes[node].process = Some(Process {
@@ -46,7 +47,7 @@ impl World {
             began: self.now,
             clock_began,
             store,
-            membership: Membership::new(this, seeds, founding.clone()),
+            membership: Membership::new(this, seeds, founding.clone(), release, upgrade),
             files: FileWriter::default(),
             view: None,
             machines: BTreeMap::new(),

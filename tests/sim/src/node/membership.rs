@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use rondo_gossip::bootstrap::Request;
 use rondo_gossip::decisions::AcceptorState;
+use rondo_gossip::upgrade::{Upgrade, UpgradeOptions};
 use rondo_gossip::{Bootstrap, Founding, FoundingState, Gossip, GossipOptions, Message, NodeInfo, Registry};
-use rondo_ring::{Liveness, NodeId, View};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, View};
 
 use super::calls::Caller;
 use super::decisions::Chain;
@@ -42,12 +43,20 @@ pub struct Membership {
     /// Whether the node takes requests.
     pub(crate) is_serving: bool,
     pub(crate) departure: Departure,
+    pub(crate) upgrade: Upgrade,
 }
 
 impl Membership {
-    pub(crate) fn new(this: NodeInfo, seeds: Vec<String>, founding: FoundingState) -> Self {
+    pub(crate) fn new(
+        this: NodeInfo,
+        seeds: Vec<String>,
+        founding: FoundingState,
+        release: ClusterVersion,
+        upgrade: UpgradeOptions,
+    ) -> Self {
         Self {
-            bootstrap: Bootstrap::new(this.clone(), None, seeds.clone(), founding),
+            bootstrap: Bootstrap::new(this.clone(), None, seeds.clone(), founding).with_versions(release, release),
+            upgrade: Upgrade::new(this.id, release, upgrade, None),
             this,
             seeds,
             is_founding_written: false,
@@ -128,7 +137,8 @@ impl World {
         membership.bootstrap.on_member_informed(from_id);
         let answer = match (message, &mut membership.gossip) {
             (Message::Decision(request), _) => return self.answer_decision(node, *request, reply),
-            (Message::Join(info), _) => self.answer_join(node, from_id, &info),
+            (Message::AskVersion(question), _) => return self.answer_version(node, question, reply),
+            (Message::Join(info, highest), _) => self.answer_join(node, from_id, &info, highest),
             (Message::Report(report), _) => self.take_report(node, from_id, *report),
             (message, Some(gossip)) => gossip.handle(from_id, message, now),
             (_, None) => Message::Declined("not a member of a formed cluster".into()),
@@ -144,11 +154,13 @@ impl World {
         let (Some(request), Some(message)) = (membership.asked.remove(&call), message) else { return };
         self.learn(node, from, &message);
         let membership = &mut self.nodes[node].running().membership;
-        if is_of_founding(&request.message) || matches!(request.message, Message::Join(_)) {
+        if is_of_founding(&request.message) || matches!(request.message, Message::Join(..)) {
             membership.bootstrap.reply(from, &request.message, message, now);
             self.once_founding_is_durable(node, |_, _, _| {});
         } else if let Message::Decision(asked) = &request.message {
             self.on_decision_answer(node, from, asked, message);
+        } else if let Message::AskVersion(_) = request.message {
+            membership.upgrade.reply(from, &message);
         } else if let Some(gossip) = &mut membership.gossip {
             gossip.reply(from, &request, message, now);
         }

@@ -8,3 +8,4 @@ mod reaping;
 mod registers;
 mod restored;
 mod seeds;
+mod upgrading;

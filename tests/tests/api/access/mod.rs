@@ -97,6 +97,7 @@ fn a_token_opens_what_it_is_for_and_nothing_else() {
         ("GET", "/v1/local/shop-1/a"),
         ("GET", "/v1/replicas/shop-1/a"),
         ("POST", "/v1/admin/drain"),
+        ("POST", "/v1/admin/upgrade"),
         ("GET", "/v1/admin/backups"),
         ("DELETE", "/v1/buckets/shop-1"),
         ("POST", "/v1/admin/repair"),

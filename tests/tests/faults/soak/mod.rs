@@ -50,6 +50,8 @@ const EVENTS: [(&str, Event, usize); 5] = [
     ("backup", backup, 0),
 ];
 
+const HOLD: &str = "RONDO_UPGRADE__HOLD";
+
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
 }
@@ -63,8 +65,9 @@ fn nothing_grows_and_nothing_is_lost() {
     let folder = workspace().join("target/soak");
     fs::create_dir_all(&folder).unwrap();
     let mut random = StdRng::seed_from_u64(seed);
-    let mut cluster =
-        SETTINGS.iter().fold(Cluster::builder(3), |cluster, (name, value)| cluster.env(name, value)).start();
+    // The way back stays open, because nodes change between the releases.
+    let held = Cluster::builder(3).env(HOLD, std::env::var_os("RONDO_PREVIOUS_BINARY").is_some());
+    let mut cluster = SETTINGS.iter().fold(held, |cluster, (name, value)| cluster.env(name, value)).start();
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.client_addr()).collect();
     let clients = Clients::start(&addresses, seed);
     let mut samples = Samples::new(folder.join(format!("{seed}.csv")));
@@ -105,6 +108,8 @@ fn upgrade(cluster: &mut Cluster, node: usize, clients: &Clients) {
         let previous = std::env::var_os("RONDO_PREVIOUS_BINARY").map(PathBuf::from);
         let was_new = cluster[node].has_own_binary();
         cluster[node].binary(previous.as_deref().filter(|_| was_new));
+        // The previous release does not know the setting. An empty value is none.
+        cluster[node].variable(HOLD, if was_new { "" } else { "true" });
         cluster[node].start();
         cluster[node].wait_ready();
     });

@@ -1,0 +1,27 @@
+//! Settings of upgrades.
+
+use rondo_ring::ClusterVersion;
+use serde::{Deserialize, Serialize};
+
+/// When the cluster version rises.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct UpgradeOptions {
+    /// Seconds for which all members run a new release before the upgrade finishes by itself.
+    pub settle_s: u32,
+    /// Whether only an operator finishes an upgrade. A new cluster then begins with the version of the previous release.
+    pub hold: bool,
+}
+
+impl Default for UpgradeOptions {
+    fn default() -> Self {
+        Self { settle_s: 600, hold: false }
+    }
+}
+
+impl UpgradeOptions {
+    /// The highest cluster version with which this node founds a cluster.
+    pub fn founding_version(&self) -> ClusterVersion {
+        if self.hold { ClusterVersion::LOWEST } else { ClusterVersion::HIGHEST }
+    }
+}

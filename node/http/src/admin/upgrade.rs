@@ -1,0 +1,65 @@
+//! `/v1/admin/upgrade`: an operator holds the way back to the previous release open, or closes it.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use rondo_api::Upgrade;
+use rondo_gossip::upgrade::{Stage, Status};
+use rondo_ring::{ClusterVersion, View};
+use rondo_server::{Service, UpgradeCommand, UpgradeError};
+use serde::Deserialize;
+
+use super::command::Command;
+use crate::problem::{Kind, Problem};
+use crate::router::json;
+use crate::state::HttpState;
+
+/// What the body can be.
+const ALLOWED: &str = r#"{"action":"hold"} or {"action":"finish"}"#;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct UpgradeWanted {
+    action: String,
+}
+
+/// `POST /v1/admin/upgrade`
+pub(crate) async fn command(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let Command { body, is_plan, by } = Command::<UpgradeWanted>::read(&state, request, ALLOWED).await?;
+    let command = match &*rondo_text::word(&body.action) {
+        "hold" => UpgradeCommand::Hold,
+        "finish" => UpgradeCommand::Finish,
+        _ => return Err(Problem::parameter("action", &body.action, "hold or finish")),
+    };
+    let (view, service) = (state.view()?, state.service());
+    if !is_plan {
+        service.command_upgrade(command, &by).await.map_err(|error| {
+            let kind = if error == UpgradeError::Unconfirmed { Kind::NotReady } else { Kind::ChangeRefused };
+            Problem::new(kind, error.to_string())
+        })?;
+    }
+    Ok(json(&status(service, &view)))
+}
+
+/// How far an upgrade has come.
+pub(crate) fn status(service: &Service, view: &View) -> Upgrade {
+    let Status { version, is_held, stage } = service.upgrade_status();
+    let (state, obstacles, left) = match stage {
+        Stage::Waiting(obstacles) => ("waiting", obstacles, None),
+        Stage::Held => ("held", Vec::new(), None),
+        Stage::Settling(left) => ("settling", Vec::new(), Some(left)),
+        Stage::Finishing => ("finishing", Vec::new(), None),
+        Stage::Finished => ("finished", Vec::new(), None),
+    };
+    let mut waiting_for: Vec<_> = obstacles.iter().map(|obstacle| obstacle.describe(view.topology())).collect();
+    waiting_for.sort_unstable();
+    Upgrade {
+        cluster_version: version.0,
+        highest_version: ClusterVersion::HIGHEST.0,
+        state: state.into(),
+        held: is_held,
+        waiting_for,
+        finishes_in_s: left.map(|left| left.as_secs()),
+    }
+}

@@ -1,0 +1,112 @@
+//! Messages that released binaries have sent each other (docs/peers.md). Those of the previous release must be read, and
+//! be written again with the same bytes.
+
+use std::collections::BTreeSet;
+
+use rondo_api::backup::Page;
+use rondo_api::reports::{self, KeyCopy, NodeReport};
+use rondo_peers::{Identity, fuzzing};
+use rondo_ring::ClusterVersion;
+use serde::de::DeserializeOwned;
+
+use super::*;
+use crate::backup::{self, BackupError, Noted};
+
+const FIRST: &str = include_str!("../../fixtures/wire/167efcc.txt");
+const PREVIOUS: &str = include_str!("../../fixtures/wire/f0c303f.txt");
+
+/// The requests on a route, with their answers.
+fn exchanges(recorded: &str, route: &str) -> Vec<(Bytes, Bytes)> {
+    let bytes =
+        |hex: &str| (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+    let pairs = recorded.lines().filter_map(|line| line.strip_prefix(route)?.trim_start().split_once(' '));
+    let found: Vec<_> = pairs.map(|(request, answer)| (bytes(request), bytes(answer))).collect();
+    assert!(!found.is_empty(), "nothing was recorded on {route}");
+    found
+}
+
+#[track_caller]
+fn recode<T: serde::Serialize + DeserializeOwned>(bytes: &[u8]) -> T {
+    let message = postcard::from_bytes(bytes).unwrap();
+    assert_eq!(encode(&message), bytes);
+    message
+}
+
+#[test]
+fn the_first_release_is_refused_for_its_version() {
+    for (hello, _) in exchanges(FIRST, "hello") {
+        assert_eq!(fuzzing::answer(hello, &Identity::new(NodeId(1), Vec::new()), [0; 32]), Err(Cause::Version));
+    }
+}
+
+#[test]
+fn a_member_of_the_previous_release_is_greeted_in_its_words_until_the_version_rises() {
+    let mut of_members = BTreeSet::new();
+    for (hello, challenge) in exchanges(PREVIOUS, "hello") {
+        let id = |at: usize| u128::from_le_bytes(*challenge[at..].first_chunk().unwrap());
+        let identity = Identity::new(NodeId(id(6)), Vec::new());
+        if challenge[22] == 1 {
+            identity.set_cluster(id(23));
+        }
+        let answer = || fuzzing::answer(hello.clone(), &identity, *challenge.last_chunk().unwrap());
+        identity.set_cluster_version(ClusterVersion::LOWEST);
+        assert_eq!((answer(), fuzzing::hello(hello.clone())), (Ok(challenge.clone()), Some(hello.clone())));
+        identity.set_cluster_version(ClusterVersion::HIGHEST);
+        let is_member = hello[24] == 1;
+        assert_eq!(answer().err(), is_member.then_some(Cause::Version));
+        of_members.insert(is_member);
+    }
+    assert_eq!(of_members.len(), 2, "hellos of members and of empty nodes");
+}
+
+#[test]
+fn operations_keep_their_bytes() {
+    for (batch, answer) in exchanges(PREVIOUS, "ops") {
+        let count = u32::from_le_bytes(*answer[1 + DiskReport::BYTES..].first_chunk().unwrap());
+        assert_eq!(fuzzing::batch(batch.clone()), Some(batch));
+        assert_eq!(fuzzing::replies(answer.clone(), count as usize), Some(answer));
+    }
+}
+
+#[test]
+fn control_messages_keep_their_bytes() {
+    let mut kinds = BTreeSet::new();
+    for (question, answer) in exchanges(PREVIOUS, "control") {
+        kinds.insert(question[0]);
+        check_control(question[0], &question[1..], &answer[1..]);
+    }
+    assert_eq!(kinds, [MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS].into());
+}
+
+fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
+    match kind {
+        MEMBERSHIP => {
+            for message in [question, answer].map(|frame| &frame[DiskReport::BYTES..]) {
+                assert_eq!(Message::decode(message).unwrap().encode(), message);
+            }
+        }
+        REPAIR => {
+            assert_eq!(rondo_antientropy::Question::decode(question).unwrap().encode(), question);
+            let (_pause, answer) = answer.split_at(2);
+            assert_eq!(rondo_antientropy::Answer::decode(answer).unwrap().encode(), answer);
+        }
+        DISK_RECORD => _ = (recode::<Token>(question), recode::<DiskRecord>(answer)),
+        TRANSFERS => _ = recode::<Progress>(answer),
+        USAGE => _ = recode::<NodeUsage>(answer),
+        WATCH => _ = (recode::<WatchQuestion>(question), recode::<Vec<Option<ChangePage>>>(answer)),
+        EVENTS => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
+        BACKUP => match recode(question) {
+            backup::Question::Page(..) => {
+                _ = recode::<Result<Bytes, BackupError>>(answer).map(|page| recode::<Page>(&page))
+            }
+            backup::Question::Hints(..) => _ = recode::<Option<backup::source::HintedRows>>(answer),
+            backup::Question::Last(_) => _ = recode::<Option<Noted>>(answer),
+        },
+        OVERVIEW => match recode(question) {
+            reports::Question::Report => _ = recode::<NodeReport>(answer),
+            reports::Question::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
+            reports::Question::Drain(_) => _ = recode::<bool>(answer),
+        },
+        _ => panic!("this release does not know messages of kind {kind}"),
+    }
+}

@@ -1,0 +1,68 @@
+//! The cluster version: which formats and features the members may use (docs/upgrading.md).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The formats and features that every member of a cluster knows. The voters raise it.
+///
+/// Code that sends or stores something that the previous release cannot read adds a constant here, makes it the
+/// [`HIGHEST`](Self::HIGHEST), and writes the new form only if `view.cluster_version() >= ClusterVersion::THAT`. It always
+/// reads both forms, because the members learn of the decision at different times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClusterVersion(pub u8);
+
+impl ClusterVersion {
+    /// Release 0.1.0. Its messages and files name no version, so this is the default.
+    pub const FIRST: Self = Self(6);
+    /// Release 0.2.0: topologies have a version, and the event history has upgrades.
+    pub const UPGRADES: Self = Self(7);
+
+    /// The lowest version in which this release works: that of the previous release.
+    pub const LOWEST: Self = Self::FIRST;
+    /// The highest version that this release knows.
+    pub const HIGHEST: Self = Self::UPGRADES;
+
+    /// Whether messages and files leave this version out.
+    pub fn is_first(&self) -> bool {
+        *self == Self::FIRST
+    }
+
+    /// The format of a data directory in which this version may be used. Earlier releases refuse such a directory.
+    pub const fn directory_format(self) -> u32 {
+        1 + self.0.saturating_sub(Self::FIRST.0) as u32
+    }
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Serialises a version that is a field in JSON, and takes no byte in a binary format. That has no room for a further
+/// field, so a message between nodes carries its versions at its end.
+pub mod only_in_json {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use super::ClusterVersion;
+
+    /// Writes the number, or nothing.
+    pub fn serialize<S: Serializer>(version: &ClusterVersion, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() { version.serialize(serializer) } else { serializer.serialize_unit() }
+    }
+
+    /// Reads the number, or nothing.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterVersion, D::Error> {
+        match deserializer.is_human_readable() {
+            true => ClusterVersion::deserialize(deserializer),
+            false => <()>::deserialize(deserializer).map(|()| ClusterVersion::FIRST),
+        }
+    }
+}

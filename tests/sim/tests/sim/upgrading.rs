@@ -1,0 +1,27 @@
+//! Checks every invariant while nodes get a new release or go back, and the cluster version rises.
+
+use rondo_sim::many::run_all;
+use rondo_sim::run::run_kind;
+use rondo_sim::upgrades::KNOWN_BY_ALL;
+use rondo_sim::{Kind, Mutant};
+
+/// Number of seeds. `RONDO_SIM_SEEDS` sets another number.
+const SEEDS: u64 = 24;
+
+#[test]
+fn every_invariant_holds_during_an_upgrade() {
+    let seeds = std::env::var("RONDO_SIM_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number of seeds"));
+    run_all(Kind::Upgrading, 0..seeds, |_| {}).check(&[
+        "upgrades finished",
+        "upgrades held",
+        "ways back",
+        "earlier releases refused",
+    ]);
+}
+
+#[test]
+fn a_pledge_that_is_not_on_disk_is_found() {
+    let is_found =
+        |seed| run_kind(Kind::Upgrading, seed, Mutant::PledgesTooEarly, false).complaint().contains(KNOWN_BY_ALL);
+    assert!((0..SEEDS).any(is_found));
+}

@@ -1,0 +1,97 @@
+//! The cluster version, without an old binary: a cluster that is founded with `upgrade.hold` has the previous one.
+
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+use std::time::Duration;
+
+use rondo_tests::{Cluster, Load, Node, Output, eventually, for_a_while, holds, rondo};
+use serde_json::Value;
+
+const HOLD: &str = "RONDO_UPGRADE__HOLD";
+pub(super) const SETTLE: &str = "RONDO_UPGRADE__SETTLE_S";
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(super) fn run(node: &Node, command: &str) -> Output {
+    rondo(command.split(' ').chain(["--endpoint", &node.url("")])).run()
+}
+
+/// Waits for a state of the upgrade, and returns all that the node says about it.
+#[track_caller]
+pub(super) fn wait_for(node: &Node, state: &str) -> Value {
+    eventually(PATIENCE, state, || {
+        let upgrade = node.get("/v1/cluster").json()["upgrade"].clone();
+        holds(upgrade["state"] == state, || upgrade.to_string()).map(|()| upgrade)
+    })
+}
+
+/// Checks the cluster version, and the format by which the previous release accepts or refuses the directory.
+#[track_caller]
+fn check_version(node: &Node, version: u8, format: u8) {
+    assert_eq!(node.metric("rondo_cluster_version"), f64::from(version));
+    assert_eq!(std::fs::read_to_string(node.data_dir().join("FORMAT")).unwrap(), format!("rondo-data {format}\n"));
+}
+
+#[test]
+fn a_new_cluster_begins_with_the_highest_version() {
+    let cluster = Cluster::start(2);
+    cluster.nodes().iter().for_each(|node| check_version(node, 7, 2));
+    assert_eq!(run(&cluster[0], "upgrade finish").expect(0).text(), "cluster version 7\n");
+    assert!(run(&cluster[0], "upgrade hold").expect(0).text().contains("the next upgrade is held"));
+    eventually(PATIENCE, "the hold to spread", || holds(cluster[1].metric("rondo_upgrade_held") == 1.0, String::new));
+}
+
+#[test]
+fn an_operator_finishes_once_all_members_are_there_and_no_request_fails() {
+    let mut cluster = Cluster::builder(3).env(HOLD, true).env(SETTLE, 0).start();
+    wait_for(&cluster[0], "held");
+    cluster[2].kill();
+    cluster.settled(&[0], "degraded");
+    run(&cluster[0], "upgrade finish").expect(6).says(&["n3 is down"]);
+    let status = run(&cluster[0], "status").text();
+    assert!(status.contains("cluster version 6; the upgrade to 7 waits: n3 is down. The way back is held"), "{status}");
+    cluster[2].restart();
+    cluster.settled(&[0, 1, 2], "healthy");
+    cluster.nodes().iter().for_each(|node| check_version(node, 6, 1));
+
+    let load = Load::start(&[cluster[0].client_addr()], "upgrade", 1);
+    run(&cluster[1], "upgrade finish").expect(0);
+    for node in cluster.nodes() {
+        wait_for(node, "finished");
+        check_version(node, 7, 2);
+    }
+    load.wait_for(20);
+    assert_eq!(load.stop().failures, Vec::<String>::new());
+    assert!(run(&cluster[0], "events").expect(0).text().contains("upgraded"));
+    cluster.add(&[]).wait_ready();
+    check_version(&cluster[3], 7, 2);
+}
+
+#[test]
+fn an_upgrade_finishes_by_itself_when_no_member_holds_it() {
+    let mut cluster = Cluster::builder(2).env(HOLD, true).env(SETTLE, 1).start();
+    for (node, state) in cluster.nodes_mut().iter_mut().zip(["held", "finished"]) {
+        node.variable(HOLD, "false");
+        node.restart();
+        wait_for(node, state);
+    }
+    cluster[1].restart();
+    check_version(&cluster[1], 7, 2);
+}
+
+#[test]
+fn a_hold_outlasts_a_restart_and_ends_with_its_upgrade() {
+    let mut cluster = Cluster::builder(1).env(HOLD, true).start();
+    let node = &mut cluster[0];
+    node.variable(HOLD, "false");
+    node.restart();
+    assert!((500..=600).contains(&wait_for(node, "settling")["finishes_in_s"].as_u64().unwrap()));
+    run(node, "upgrade hold").expect(0);
+    node.variable(SETTLE, "0");
+    node.restart();
+    for_a_while(Duration::from_secs(2), "the upgrade would finish");
+    wait_for(node, "held");
+    check_version(node, 6, 1);
+    run(node, "upgrade finish").expect(0);
+    let status: Value = serde_json::from_slice(&run(node, "status --output json").stdout).unwrap();
+    assert_eq!((&status["upgrade"]["cluster_version"], &status["upgrade"]["held"]), (&7.into(), &false.into()));
+}
