@@ -107,15 +107,20 @@ sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0)
 	cargo run --release --quiet -p rondo-sim -- rushed $(or $(FROM),0)..$(or $(SEEDS),5000)
 	cargo run --release --quiet -p rondo-sim -- resizing $(or $(FROM),0)..$(or $(SEEDS),5000)
 	cargo run --release --quiet -p rondo-sim -- registers $(or $(FROM),0)..$(or $(SEEDS),5000)
+	cargo run --release --quiet -p rondo-sim -- upgrading $(or $(FROM),0)..$(or $(SEEDS),5000)
 
-# The latest tag before this commit. Until there is one, the first commit with the present versions of messages.
-PREVIOUS = $(shell git describe --tags --abbrev=0 HEAD^ 2>/dev/null || echo 8d2d1b1)
+# The binaries of the releases. One that is missing is built from its commit.
+RELEASES = target/releases
 
-upgrade: ## tests a rolling upgrade, the way back, and joins between this release and the previous one (FROM=v0.1.0)
-	rm -rf target/previous && mkdir -p target/previous && git archive $(or $(FROM),$(PREVIOUS)) | tar -xm -C target/previous
-	cd target/previous && CARGO_TARGET_DIR=../previous-build cargo build --release -p rondo-node --bin rondo
-	RONDO_PREVIOUS_BINARY=$(CURDIR)/target/previous-build/release/rondo cargo test --workspace --test upgrade -- \
-		--ignored --nocapture
+$(RELEASES)/rondo-%:
+	rm -rf target/release-$* && mkdir -p target/release-$* $(@D)
+	git archive -o target/release-$*/source.tar $*
+	cd target/release-$* && tar -xmf source.tar && cargo build --locked --target-dir target -p rondo-node --bin rondo
+	mv target/release-$*/target/debug/rondo $@ && rm -rf target/release-$*
+
+upgrade: $(RELEASES)/rondo-167efcc $(RELEASES)/rondo-f0c303f ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
+	RONDO_FIRST_BINARY=$(abspath $<) RONDO_PREVIOUS_BINARY=$(abspath $(lastword $^)) \
+		cargo test --workspace --test binary --test system upgrade:: -- --ignored --nocapture --skip record_a_release
 
 idle-connections: ## tests 10,000 idle connections: their cost, and that new clients still connect
 	RONDO_IDLE_CONNECTIONS=10000 cargo test --release -p rondo-tests --test idle_connections -- \
