@@ -1,7 +1,10 @@
 //! Checks every invariant while nodes get a new release or go back, and the cluster version rises.
 
+use rondo_sim::fault_plan::FaultPlan;
 use rondo_sim::many::run_all;
-use rondo_sim::run::run_kind;
+use rondo_sim::member_plan::MemberPlan;
+use rondo_sim::run::run_of;
+use rondo_sim::setup::Setup;
 use rondo_sim::upgrades::KNOWN_BY_ALL;
 use rondo_sim::{Kind, Mutant};
 
@@ -21,7 +24,10 @@ fn every_invariant_holds_during_an_upgrade() {
 
 #[test]
 fn a_pledge_that_is_not_on_disk_is_found() {
-    let is_found =
-        |seed| run_kind(Kind::Upgrading, seed, Mutant::PledgesTooEarly, false).complaint().contains(KNOWN_BY_ALL);
+    let is_found = |seed| {
+        let mut setup = Setup { nodes: 4, n: 3, n_max: 3, plan: FaultPlan::default(), ..Setup::draw_upgrading(seed) };
+        setup.members = MemberPlan { slow_files: 300, ..MemberPlan::default() };
+        run_of(setup, Mutant::PledgesTooEarly, false).complaint().contains(KNOWN_BY_ALL)
+    };
     assert!((0..SEEDS).any(is_found));
 }
