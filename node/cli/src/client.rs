@@ -51,9 +51,10 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, String> {
         const EXPECTED: &str = "expected http://HOST:PORT or https://HOST:PORT, and behind a proxy perhaps a /PATH";
+        let text = rondo_text::trim(text);
         let (is_tls, rest) = match text.split_once("://") {
-            Some(("http", rest)) => (false, rest),
-            Some(("https", rest)) => (true, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
             Some(_) => return Err(EXPECTED.into()),
             None => (false, text),
         };
@@ -66,7 +67,8 @@ impl FromStr for Endpoint {
             return Err(EXPECTED.into());
         }
         let port = if is_tls { 443 } else { 80 };
-        let authority = if parsed.port().is_some() { authority.into() } else { format!("{authority}:{port}") };
+        let authority = authority.to_ascii_lowercase();
+        let authority = if parsed.port().is_some() { authority } else { format!("{authority}:{port}") };
         Ok(Self { authority, is_tls, prefix: path.trim_end_matches('/').into() })
     }
 }
@@ -393,6 +395,7 @@ mod tests {
         let parsed = |text: &str| text.parse::<Endpoint>().map(|e| e.to_string());
         assert_eq!(parsed("http://127.0.0.1:7700/").unwrap(), "http://127.0.0.1:7700");
         assert_eq!(parsed("https://shop/db/rondo/").unwrap(), "https://shop:443/db/rondo");
+        assert_eq!(parsed(" HTTP://LocalHost:7700/Db\r").unwrap(), "http://localhost:7700/Db");
         assert_eq!(parsed("n1:7700").unwrap(), "http://n1:7700");
         assert_eq!(parsed("http://[::1]:7700").unwrap(), "http://[::1]:7700");
         assert_eq!(parsed("http://n1").unwrap(), "http://n1:80");

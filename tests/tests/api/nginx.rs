@@ -98,7 +98,7 @@ impl Proxy {
             self.run(&back).expect(0);
             assert_eq!(self.cluster[0].object("GET", "c", key).send().text(), "v");
         }
-        self.run(&["status"]).expect(0);
+        rondo(["status", "--endpoint", &format!(" {}/\r", self.endpoint.replace("http", "HTTP"))]).run().expect(0);
         assert!(self.run(&["ls", "c"]).expect(0).text().contains("dir/"));
         self.run(&["bench", "--bucket", "bench", "--requests", "20", "--keys", "5", "--mix", "put"]).expect(0);
         assert_ne!(self.cluster[0].get("/v1/kv/bench").json()["items"][0], Value::Null);
