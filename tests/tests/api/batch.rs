@@ -65,7 +65,7 @@ fn lines_do_what_their_requests_do_in_their_order() {
     assert_eq!((&answers[5]["base64"], &answers[5]["bucket"]), (&json!("/wA="), &json!("batch")));
     assert!(answers[7].as_object().unwrap().contains_key("value") && answers[7]["value"].is_null(), "{}", answers[7]);
     assert_eq!(answers[9]["error"]["type"], "urn:rondo:problem:deleted");
-    assert!(answers[9]["context"].is_string() && answers[10]["context"].is_null());
+    assert!(answers[9]["context"].is_string() && answers[10]["context"].is_string());
     // An ordinary request reads what a batch wrote.
     assert_eq!(cluster[1].object("GET", "batch", "t").send().expect(200).etag(), answers[1]["etag"].as_str().unwrap());
 }
