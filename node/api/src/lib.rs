@@ -1,10 +1,14 @@
 //! The responses that nodes write and the command line reads. `docs/api.md` describes them. They are JSON, except for
-//! the pages of a backup and the [`reports`] from which a node computes some of them.
+//! the pages of a backup and the [`reports`] from which a node computes some of them. Both sides also read
+//! the lines of a [`batch`].
 //!
 //! States are texts, not enums: a newer node may report one that this release does not know.
 
 pub mod backup;
+pub mod batch;
 mod dump_line;
+pub mod json;
+pub mod metadata;
 pub mod nodes;
 pub mod reports;
 

@@ -4,7 +4,6 @@
 mod line;
 mod replace;
 mod run;
-mod version;
 
 use std::sync::Arc;
 

@@ -82,8 +82,8 @@ fn cut(error: &impl std::fmt::Display) -> Problem {
         .closing()
 }
 
-/// Returns a 413 if a body, or the value in a line of a batch, is too long.
-pub(crate) fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem> {
+/// Returns a 413 if a body is too long.
+fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem> {
     let detail = || format!("the body has more than {bytes_max} bytes, which is the limit");
     if bytes > bytes_max { Err(Problem::new(Kind::ValueTooLarge, detail())) } else { Ok(()) }
 }

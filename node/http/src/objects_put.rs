@@ -7,6 +7,7 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, LOCATION};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
+use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX, TYPE_BYTES_MAX, is_form};
 use rondo_coordinator::put::{Origin, WriteRequest};
 use rondo_coordinator::{Failure, WriteAnswer};
 use rondo_server::Answered;
@@ -31,12 +32,6 @@ use crate::unmodified_since;
 use crate::unread_body::RequestBody;
 
 const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
-
-/// Maximum number of `Rondo-Meta-…` headers of one value, and of bytes in their names and values.
-const META_FIELDS_MAX: usize = 32;
-const META_BYTES_MAX: usize = 4 << 10;
-/// Longest `Content-Type` or `Content-Encoding`, in bytes.
-const TYPE_BYTES_MAX: usize = 1 << 10;
 
 /// `PUT /v1/kv/{bucket}/{key...}`
 pub(crate) async fn put(
@@ -264,12 +259,6 @@ pub(crate) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem> {
 /// The content type to store with a value.
 fn content_type(sent: &[u8]) -> Result<Bytes, Problem> {
     bounded(&CONTENT_TYPE, sent).map(|text| if is_form(&text) { Bytes::new() } else { text })
-}
-
-/// Whether this is the type that `curl -d` sends with any data. It is not stored.
-fn is_form(content_type: &[u8]) -> bool {
-    let essence = content_type.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
-    essence.eq_ignore_ascii_case(b"application/x-www-form-urlencoded")
 }
 
 /// The value of the only header with this name, or nothing.

@@ -1,16 +1,18 @@
 //! A line with `siblings`: all versions of a key, which replace everything that the key had.
 
 use http::HeaderValue;
-use rondo_coordinator::Outcome;
+use rondo_api::batch::{Content, SIBLINGS_MAX, Version};
+use rondo_coordinator::{Bucket, Outcome};
 use rondo_storage::versions::{Conflict, ETag};
 
-use super::version::Content;
 use crate::objects::{CONTEXT, HandlerResult, ObjectRequest, RequestKind, SIBLINGS, failed, header_text, quoted};
 use crate::objects_put::{WriteContent, coordinate, empty};
 use crate::problem::Problem;
 use crate::request_timing::RequestTiming;
 use crate::state::HttpState;
-use crate::{body, objects_get};
+use crate::objects_get;
+
+const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
 
 /// Stores the versions that have not expired. If there is none, nothing is written.
 ///
@@ -19,12 +21,11 @@ use crate::{body, objects_get};
 pub(super) async fn replace(
     state: &HttpState,
     mut asked: ObjectRequest,
-    mut versions: Vec<Content>,
+    versions: Vec<Version>,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
     let now_us = state.service().wall_us();
-    check(state, &asked, &versions, now_us)?;
-    versions.retain(|version| !version.expiry.has_passed(now_us));
+    let versions = live(state, &asked, versions, now_us)?;
     if versions.is_empty() {
         return Ok(empty());
     }
@@ -33,7 +34,8 @@ pub(super) async fn replace(
     let read = read.map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
     let (replaced, name) = (read.object.seen().into_owned(), asked.idempotency_key);
     let (mut context, mut dots) = (replaced.clone(), Vec::new());
-    for (index, Content { value, metadata, expiry }) in versions.into_iter().enumerate() {
+    for (index, version) in versions.into_iter().enumerate() {
+        let Content { value, metadata, expiry } = version.content(asked.value_bytes_max(state))?;
         asked.context = Some(replaced.clone());
         asked.idempotency_key = name.map(|name| name.of_line(index));
         asked.options.ttl = expiry.lifetime(None, now_us)?;
@@ -57,18 +59,20 @@ pub(super) async fn replace(
     Ok(response)
 }
 
-/// Checks all versions before the first one is written.
-fn check(state: &HttpState, asked: &ObjectRequest, versions: &[Content], now_us: u64) -> Result<(), Problem> {
+/// Checks all versions before the first one is written. Returns those that have not expired.
+fn live(state: &HttpState, asked: &ObjectRequest, versions: Vec<Version>, now_us: u64) -> Result<Vec<Version>, Problem> {
     let count_max = usize::from(asked.bucket.max_siblings);
-    if versions.is_empty() || versions.len() > count_max {
+    if versions.len() > count_max {
         let allowed = format!("1 to {count_max} versions (the bucket's max_siblings)");
         return Err(Problem::parameter("siblings", &format!("{} versions", versions.len()), allowed));
     }
-    for Content { value, expiry, .. } in versions {
-        body::check_length(value.len(), asked.value_bytes_max(state))?;
+    let mut live = Vec::new();
+    for version in versions {
+        let Content { expiry, .. } = version.content(asked.value_bytes_max(state))?;
         if !expiry.has_passed(now_us) {
             expiry.lifetime(None, now_us)?;
+            live.push(version);
         }
     }
-    Ok(())
+    Ok(live)
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use rondo_api::batch::Line;
 use tokio::task::JoinHandle;
 
 use super::BatchRequest;
-use super::line::{self, Line, ObjectName};
-use crate::problem::Problem;
+use super::line::{self, ObjectName, Parsed};
 use crate::request_timing::RequestTiming;
 use crate::state::HttpState;
 use crate::stream::{BodySender, Stopped};
@@ -57,7 +57,7 @@ impl Run {
     async fn all_lines(mut self) -> Result<(), Stopped> {
         for index in 0..self.batch.lines.len() {
             let line = Line::parse(&self.batch.lines[index]);
-            let name = line.as_ref().ok().and_then(Line::name);
+            let name = line::name(&line);
             // Lines on the same key wait for each other, because otherwise they would be concurrent writes.
             while self.running.len() >= self.concurrent
                 || name.is_some() && self.running.iter().any(|other| other.name == name)
@@ -75,11 +75,11 @@ impl Run {
     }
 
     /// The result of a read is dropped if the waiting results would have more than `waiting_max` bytes with it.
-    fn begin(&self, index: usize, line: Result<Line, Problem>, waiting_max: usize) -> JoinHandle<Result<Bytes, usize>> {
+    fn begin(&self, index: usize, line: Parsed, waiting_max: usize) -> JoinHandle<Result<Bytes, usize>> {
         let (state, batch, waiting) = (self.state.clone(), self.batch.clone(), self.waiting.clone());
         tokio::spawn(async move {
             let BatchRequest { client, request_id, idempotency, trace, .. } = &*batch;
-            let read = line.as_ref().ok().filter(|line| line.is_read()).map(Line::name);
+            let read = matches!(&line, Ok(Some(line)) if line.is_read()).then(|| line::name(&line));
             let (idempotency, mut timing) =
                 (idempotency.map(|key| key.of_line(index)), RequestTiming::of(trace.clone()));
             let text = line::answer(&state, line, client, idempotency, request_id, &mut timing).await;

@@ -1,0 +1,233 @@
+//! A line of `POST /v1/batch`, with the rules that need no node. Nodes and `rondo load` read lines with this code.
+//!
+//! [`Line::parse`] builds only the operation and the names. So a node can check the access token before it builds the rest.
+
+mod fields;
+mod version;
+
+use bytes::Bytes;
+use rondo_storage::Key;
+use rondo_storage::key::KeyError;
+use rondo_text::is_word;
+
+use crate::json::{Json, JsonError, TEXT_BYTES_MAX};
+use crate::metadata::{META_BYTES_MAX, META_FIELDS_MAX};
+use fields::Fields;
+pub use version::{Content, Expiry, Version};
+
+/// Maximum number of `siblings` in a line. No bucket allows more.
+pub const SIBLINGS_MAX: usize = 1_000;
+
+/// The fields of a line, beside those of a version.
+const FIELDS: &[&str] = &["op", "bucket", "key", "siblings", "context", "ttl", "if_match", "if_none_match", "r", "w"];
+
+/// Why a line is refused. Nothing of it was carried out.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum LineError {
+    #[error("invalid operation: {0}")]
+    Malformed(String),
+    #[error("{field}: {value:?} is not allowed; allowed: {allowed}")]
+    Field { field: &'static str, value: String, allowed: String },
+    #[error(transparent)]
+    Name(#[from] KeyError),
+    #[error("a put needs one of value, text, base64")]
+    NoValue,
+    #[error("the value has more than {0} bytes, which is the limit")]
+    ValueTooLarge(usize),
+    #[error("meta has more than {META_FIELDS_MAX} entries, or more than {META_BYTES_MAX} bytes of names and values")]
+    TooMuchMetadata,
+}
+
+impl LineError {
+    fn field(field: &'static str, value: &str, allowed: impl Into<String>) -> Self {
+        Self::Field { field, value: value.chars().take(100).collect(), allowed: allowed.into() }
+    }
+
+    fn unread(field: &'static str, json: &Json, error: &JsonError) -> Self {
+        match error {
+            JsonError::Limit(count, unit) => Self::field(field, &json.shown(), format!("up to {count} {unit}")),
+            _ => Self::Malformed(format!("{field}: {error}")),
+        }
+    }
+}
+
+/// An operation on one key.
+#[derive(Debug)]
+pub struct Line {
+    /// The bucket as it was sent.
+    pub bucket: String,
+    /// The key as it was sent.
+    pub key: String,
+    op: String,
+    fields: Fields,
+}
+
+/// What a line asks for.
+#[derive(Debug)]
+pub enum Operation {
+    /// Reads the key.
+    Get,
+    /// Stores one version.
+    Put(Content),
+    /// Replaces all versions of the key. They are not checked yet.
+    Replace(Vec<Version>),
+    /// Deletes the key.
+    Delete,
+}
+
+/// The options of a line, each as the text of the header that it stands for.
+#[derive(Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "docs/api.md describes the headers")]
+pub struct Options {
+    pub r: Option<String>,
+    pub w: Option<String>,
+    pub ttl: Option<String>,
+    pub context: Option<String>,
+    pub if_match: Option<String>,
+    pub if_none_match: Option<String>,
+}
+
+impl Line {
+    /// Returns `None` for the last line of a dump or a listing, which has no effect.
+    pub fn parse(text: &Bytes) -> Result<Option<Self>, LineError> {
+        let fields = Fields::read(&Json::new(text))?;
+        if fields.get("end").is_some_and(|end| end.raw() == b"true") {
+            return fields.check_names(&[&["end", "count", "next"]]).map(|()| None);
+        }
+        fields.check_names(&[FIELDS, version::FIELDS])?;
+        let required = |name| fields.text(name)?.ok_or_else(|| LineError::Malformed(format!("missing field `{name}`")));
+        let (op, bucket) = (required("op")?, required("bucket")?);
+        let key = required("key").map_err(|error| match (error, fields.get("key")) {
+            (LineError::Field { .. }, Some(long)) => KeyError::TooLong(long.raw().len() - 2).into(),
+            (error, _) => error,
+        })?;
+        Ok(Some(Self { bucket, key, op, fields }))
+    }
+
+    /// Whether the line changes nothing.
+    pub fn is_read(&self) -> bool {
+        is_word(&self.op, "get")
+    }
+
+    /// Checks that the fields fit the operation, and builds the value of a put.
+    pub fn operation(&self, value_bytes_max: usize) -> Result<Operation, LineError> {
+        let fields = &self.fields;
+        match (&*rondo_text::word(&self.op), fields.get("siblings")) {
+            ("put", None) => {
+                if fields.get("expires").is_some() {
+                    fields.refuse(&[&["ttl"]], "or expires, not both")?;
+                }
+                Content::read(fields, value_bytes_max).map(Operation::Put)
+            }
+            ("put", Some(list)) => {
+                let options = &["ttl", "context", "if_match", "if_none_match"];
+                fields.refuse(&[version::FIELDS, options], "not beside siblings")?;
+                let versions = list.items(SIBLINGS_MAX).map_err(|error| LineError::unread("siblings", list, &error))?;
+                if versions.is_empty() {
+                    return Err(LineError::field("siblings", "0 versions", "1 or more versions"));
+                }
+                Ok(Operation::Replace(versions.into_iter().map(Version).collect()))
+            }
+            ("get" | "delete", _) => {
+                fields.refuse(&[version::FIELDS, &["siblings", "ttl"]], "on a put only")?;
+                Ok(if self.is_read() { Operation::Get } else { Operation::Delete })
+            }
+            _ => Err(LineError::field("op", &self.op, "put, get, delete")),
+        }
+    }
+
+    /// Reads the options. Whether they are valid depends on the bucket.
+    pub fn options(&self) -> Result<Options, LineError> {
+        Ok(Options {
+            r: self.word_or_number("r")?,
+            w: self.word_or_number("w")?,
+            ttl: self.word_or_number("ttl")?,
+            context: self.visible("context")?.filter(|context| !context.is_empty()),
+            if_match: self.visible("if_match")?.map(quoted),
+            if_none_match: self.visible("if_none_match")?.map(quoted),
+        })
+    }
+
+    /// Reads a level or a lifetime. `2`, `2.0` and `"2"` give the same text.
+    fn word_or_number(&self, name: &'static str) -> Result<Option<String>, LineError> {
+        let Some(json) = self.fields.get(name).filter(|json| !json.raw().starts_with(b"\"")) else {
+            return self.fields.text(name);
+        };
+        let short = Some(json.raw()).filter(|raw| raw.len() <= TEXT_BYTES_MAX);
+        match short.and_then(|raw| serde_json::from_slice::<f64>(raw).ok()) {
+            Some(number) => Ok(Some(number.to_string())),
+            None => Err(LineError::field(name, &json.shown(), "a string or a number")),
+        }
+    }
+
+    /// Reads a field whose header has visible ASCII only.
+    fn visible(&self, name: &'static str) -> Result<Option<String>, LineError> {
+        let is_visible = |byte| matches!(byte, b'\t' | b' '..=b'~');
+        match self.fields.text(name)? {
+            Some(text) if !text.bytes().all(is_visible) => Err(LineError::field(name, &text, "visible ASCII")),
+            text => Ok(text),
+        }
+    }
+}
+
+/// Adds the quotes that an ETag does not have in JSON.
+fn quoted(etag: String) -> String {
+    let is_header = etag.is_empty() || etag == "*" || etag.ends_with('"');
+    if is_header { etag } else { format!("\"{etag}\"") }
+}
+
+/// Checks a line that stores a key, as far as that is possible without a node. Returns the sizes of its values in bytes.
+pub fn check_put(line: &[u8]) -> Result<Vec<u64>, LineError> {
+    let Some(line) = Line::parse(&Bytes::copy_from_slice(line))? else { return Ok(Vec::new()) };
+    Key::new(&line.bucket, &line.key)?;
+    line.options()?;
+    let size = |content: Content| content.value.len() as u64;
+    match line.operation(usize::MAX)? {
+        Operation::Put(content) => Ok(vec![size(content)]),
+        Operation::Replace(versions) => versions.iter().map(|version| version.content(usize::MAX).map(size)).collect(),
+        Operation::Get | Operation::Delete => Err(LineError::field("op", &line.op, "put")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Option<Line>, LineError> {
+        Line::parse(&Bytes::copy_from_slice(line.as_bytes()))
+    }
+
+    #[test]
+    fn a_line_has_the_options_of_a_request() {
+        let line = r#"{"op":"PUT","bucket":"b","key":"a/é","value":{"x": 1.10},"r":1.0,"w":"all","ttl":"1h",
+            "context":"C","if_match":"a-1"}"#;
+        let line = parse(line).unwrap().unwrap();
+        let Ok(Operation::Put(content)) = line.operation(11) else { panic!("not a put") };
+        assert_eq!((&*line.bucket, &*line.key, &content.value[..]), ("b", "a/é", &br#"{"x": 1.10}"#[..]));
+        let [r, w, ttl, context, if_match] = ["1", "all", "1h", "C", "\"a-1\""].map(|text| Some(text.to_owned()));
+        assert_eq!(line.options(), Ok(Options { r, w, ttl, context, if_match, if_none_match: None }));
+        let blank = parse(r#"{"op":"get","bucket":"b","key":"k","r":null,"context":""}"#).unwrap().unwrap();
+        assert_eq!(blank.options(), Ok(Options::default()));
+    }
+
+    #[test]
+    fn the_end_of_a_dump_is_a_line_without_effect() {
+        for end in [r#"{"end":true,"count":7}"#, r#"{"end":true,"count":7,"next":"x"}"#] {
+            assert!(parse(end).unwrap().is_none(), "{end}");
+        }
+        for other in [r#"{"end":false}"#, r#"{"error":{}}"#, "{}", r#"{"end":true,"key":"k"}"#] {
+            assert!(parse(other).is_err(), "{other}");
+        }
+        assert!(parse(r#"{"op":"put","bucket":"end","key":"end","text":"end"}"#).unwrap().is_some());
+    }
+
+    #[test]
+    fn a_check_reads_every_version() {
+        let check = |fields: &str| check_put(format!(r#"{{"op":"put","bucket":"b","key":"k",{fields}}}"#).as_bytes());
+        assert_eq!(check(r#""siblings":[{"text":"é"},{"base64":"/w=="}]"#), Ok(vec![2, 1]));
+        assert_eq!(check(r#""siblings":[{"text":""},{}]"#), Err(LineError::NoValue));
+        let twice = check(r#""text":"","meta":{},"metadata":{}"#);
+        assert_eq!(twice, Err(LineError::Malformed("duplicate field `meta`".into())));
+    }
+}

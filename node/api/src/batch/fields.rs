@@ -1,0 +1,54 @@
+//! The fields of a line or of a version, before their values are read.
+
+use super::LineError;
+use crate::json::{Json, TEXT_BYTES_MAX};
+
+/// The fields in which `null` has a meaning. In all others it counts as absent.
+const NULLABLE: [&str; 2] = ["value", "expires"];
+
+/// Lists of names.
+type Names<'a> = &'a [&'a [&'static str]];
+
+#[derive(Debug)]
+pub(super) struct Fields(Vec<(String, Json)>);
+
+impl Fields {
+    pub(super) fn read(object: &Json) -> Result<Self, LineError> {
+        let mut fields = object.fields().map_err(|error| LineError::Malformed(error.to_string()))?;
+        // The result of a read has this name.
+        fields.iter_mut().filter(|(name, _)| name == "metadata").for_each(|(name, _)| *name = "meta".into());
+        Ok(Self(fields))
+    }
+
+    /// Refuses a field that is unknown or repeated.
+    pub(super) fn check_names(&self, known: Names<'_>) -> Result<(), LineError> {
+        for (index, (name, _)) in self.0.iter().enumerate() {
+            if !known.iter().any(|names| names.contains(&name.as_str())) {
+                let known = known.concat().join(", ");
+                return Err(LineError::Malformed(format!("unknown field `{name}`, expected one of {known}")));
+            }
+            if self.0[..index].iter().any(|(earlier, _)| earlier == name) {
+                return Err(LineError::Malformed(format!("duplicate field `{name}`")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses the first of these fields that was sent.
+    pub(super) fn refuse(&self, names: Names<'_>, why: &str) -> Result<(), LineError> {
+        match names.iter().copied().flatten().find_map(|name| Some((name, self.get(name)?))) {
+            Some((name, json)) => Err(LineError::field(name, &json.shown(), format!("{name} {why}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Json> {
+        let (_, json) = self.0.iter().find(|(sent, _)| sent == name)?;
+        (!json.is_null() || NULLABLE.contains(&name)).then_some(json)
+    }
+
+    pub(super) fn text(&self, name: &'static str) -> Result<Option<String>, LineError> {
+        let read = |json: &Json| json.text(TEXT_BYTES_MAX).map_err(|error| LineError::unread(name, json, &error));
+        self.get(name).map(read).transpose()
+    }
+}

@@ -1,0 +1,191 @@
+//! JSON from outside, read one level at a time. Each step has a limit, which is checked before anything is built.
+//!
+//! A tree of `serde_json::Value` can take a hundred times the size of its text, and serde's errors quote a wrong value in
+//! full. The parts of a [`Json`] only point into the text.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::Deserializer as _;
+use serde::de::{self, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+
+/// Longest text in a field that is no value, in bytes. It is also the default limit of a request's head.
+pub const TEXT_BYTES_MAX: usize = 16 << 10;
+/// Maximum number of fields in an object.
+pub const FIELDS_MAX: usize = 64;
+/// Longest name of a field, in bytes.
+pub const NAME_BYTES_MAX: usize = 255;
+/// Number of bytes that a message quotes.
+const SHOWN_BYTES_MAX: usize = 100;
+
+/// The text of a JSON value. The parts that [`fields`](Self::fields) and [`items`](Self::items) return have valid syntax.
+#[derive(Clone, Debug)]
+pub struct Json(Bytes);
+
+/// Why a value was not read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JsonError {
+    /// The syntax is wrong.
+    #[error("not JSON: {0}")]
+    Syntax(String),
+    /// The value has another type.
+    #[error("{0} is needed")]
+    Type(&'static str),
+    /// The value exceeds a limit, given as a number and what it counts.
+    #[error("more than {0} {1}, which is the limit")]
+    Limit(usize, &'static str),
+}
+
+impl Json {
+    /// Checks nothing yet.
+    pub fn new(text: &Bytes) -> Self {
+        Self(text.slice_ref(text.trim_ascii()))
+    }
+
+    /// The value as it was written.
+    pub fn raw(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// The beginning of the value, for a message.
+    pub fn shown(&self) -> String {
+        let text = self.0.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\"")).unwrap_or(&self.0);
+        String::from_utf8_lossy(&text[..text.len().min(SHOWN_BYTES_MAX)]).into_owned()
+    }
+
+    /// Whether the value is `null`.
+    pub fn is_null(&self) -> bool {
+        self.raw() == b"null"
+    }
+
+    /// Reads a string of at most so many bytes.
+    pub fn text(&self, bytes_max: usize) -> Result<String, JsonError> {
+        let [b'"', inner @ .., b'"'] = self.raw() else { return Err(JsonError::Type("a string")) };
+        let too_long = JsonError::Limit(bytes_max, "bytes");
+        if inner.len() > bytes_max && unescaped_bytes_min(inner) > bytes_max {
+            return Err(too_long);
+        }
+        let text: String = serde_json::from_slice(&self.0).map_err(|error| JsonError::Syntax(error.to_string()))?;
+        if text.len() > bytes_max { Err(too_long) } else { Ok(text) }
+    }
+
+    /// Reads an object with [`FIELDS_MAX`] and [`NAME_BYTES_MAX`]. A name may occur twice.
+    pub fn fields(&self) -> Result<Vec<(String, Self)>, JsonError> {
+        self.fields_within(FIELDS_MAX, NAME_BYTES_MAX)
+    }
+
+    /// Reads an object with other limits.
+    pub fn fields_within(&self, count_max: usize, name_bytes_max: usize) -> Result<Vec<(String, Self)>, JsonError> {
+        if !self.0.starts_with(b"{") {
+            return Err(JsonError::Type("a JSON object"));
+        }
+        let parts = self.parts(2 * count_max)?.ok_or(JsonError::Limit(count_max, "fields"))?;
+        let field = |[name, value]: &[Self; 2]| match name.text(name_bytes_max) {
+            Err(JsonError::Limit(..)) => Err(JsonError::Limit(name_bytes_max, "bytes in the name of a field")),
+            name => Ok((name?, value.clone())),
+        };
+        parts.as_chunks().0.iter().map(field).collect()
+    }
+
+    /// Reads a list of at most so many items.
+    pub fn items(&self, count_max: usize) -> Result<Vec<Self>, JsonError> {
+        if !self.0.starts_with(b"[") {
+            return Err(JsonError::Type("a list"));
+        }
+        self.parts(count_max)?.ok_or(JsonError::Limit(count_max, "items"))
+    }
+
+    /// The items of a list, or the names and values of an object in turn. `None` if there are too many.
+    fn parts(&self, count_max: usize) -> Result<Option<Vec<Self>>, JsonError> {
+        let mut reader = serde_json::Deserializer::from_slice(&self.0);
+        match reader.deserialize_any(Parts { count_max }).and_then(|parts| reader.end().map(|()| parts)) {
+            Ok(parts) => Ok(Some(parts.iter().map(|part| Self(self.0.slice_ref(part.get().as_bytes()))).collect())),
+            Err(error) if error.is_data() => Ok(None),
+            Err(error) => Err(JsonError::Syntax(error.to_string())),
+        }
+    }
+}
+
+/// The length of a string if each of its escapes stands for one byte.
+fn unescaped_bytes_min(escaped: &[u8]) -> usize {
+    let (mut at, mut bytes) = (0, 0);
+    while at < escaped.len() {
+        at += match escaped[at..] {
+            [b'\\', b'u', ..] => 6,
+            [b'\\', ..] => 2,
+            _ => 1,
+        };
+        bytes += 1;
+    }
+    bytes
+}
+
+/// Collects the parts of a list or an object. Its only error is that there are too many.
+struct Parts {
+    count_max: usize,
+}
+
+impl Parts {
+    fn check<E: de::Error>(&self, parts: &[&RawValue]) -> Result<(), E> {
+        if parts.len() > self.count_max { Err(E::invalid_length(parts.len(), self)) } else { Ok(()) }
+    }
+}
+
+impl<'de> Visitor<'de> for Parts {
+    type Value = Vec<&'de RawValue>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {} parts", self.count_max)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+        let mut parts = Vec::new();
+        while let Some(item) = items.next_element()? {
+            parts.push(item);
+            self.check(&parts)?;
+        }
+        Ok(parts)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
+        let mut parts = Vec::new();
+        while let Some((name, value)) = fields.next_entry::<&RawValue, &RawValue>()? {
+            parts.extend([name, value]);
+            self.check(&parts)?;
+        }
+        Ok(parts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn json(text: &'static str) -> Json {
+        Json::new(&Bytes::from(text))
+    }
+
+    #[test]
+    fn the_limit_of_a_text_counts_what_its_escapes_stand_for() {
+        for (written, text) in [(r#""abc""#, "abc"), (r#""\u0000\n\\u""#, "\0\n\\u"), (r#""\ud83d\ude00é""#, "😀é")] {
+            assert_eq!(json(written).text(text.len()).unwrap(), text);
+            assert_eq!(json(written).text(text.len() - 1), Err(JsonError::Limit(text.len() - 1, "bytes")));
+        }
+        assert_eq!(json("7").text(9), Err(JsonError::Type("a string")));
+    }
+
+    #[test]
+    fn parts_stay_as_written_and_are_counted() {
+        let object = json(r#" {"\u0061b" : [1.10, {"x": []}] ,"c":null} "#);
+        let fields = object.fields_within(2, 2).unwrap();
+        assert_eq!((&*fields[0].0, fields[1].1.is_null()), ("ab", true));
+        assert_eq!(fields[0].1.items(2).unwrap()[0].raw(), b"1.10");
+        assert_eq!(fields[0].1.items(1).unwrap_err(), JsonError::Limit(1, "items"));
+        assert_eq!(object.fields_within(1, 2).unwrap_err(), JsonError::Limit(1, "fields"));
+        assert!(matches!(object.fields_within(2, 1), Err(JsonError::Limit(1, _))));
+        for broken in ["{", "{}x", "{1:2}", r#"{"a":[1,]}"#, r#"{"\ud800":1}"#] {
+            assert!(matches!(json(broken).fields(), Err(JsonError::Syntax(_))), "{broken}");
+        }
+    }
+}
