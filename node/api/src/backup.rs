@@ -27,6 +27,19 @@ pub struct PageRequest {
     pub known_upto: Option<u64>,
 }
 
+impl PageRequest {
+    /// Maximum number of [`known`](Self::known) rows.
+    pub const KNOWN_MAX: usize = 4_096;
+    /// Maximum length of [`after`](Self::after). No row key is as long.
+    const AFTER_BYTES_MAX: usize = 2_048;
+
+    /// Decodes the request of a client. It reads the lengths first, because a row takes up to eight times its encoding.
+    pub fn decode_bounded(bytes: &[u8]) -> Option<Self> {
+        let (_source, after, known): (Option<u128>, &[u8], usize) = postcard::from_bytes(bytes).ok()?;
+        (after.len() <= Self::AFTER_BYTES_MAX && known <= Self::KNOWN_MAX).then(|| decode(bytes))?
+    }
+}
+
 /// Rows of a partition, in the order of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
@@ -138,6 +151,14 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_names_a_limited_number_of_rows() {
+        let request = |rows| PageRequest { source: Some(7), after: "a".into(), known: vec![(1, 2); rows], known_upto: None };
+        let [full, more] = [PageRequest::KNOWN_MAX, PageRequest::KNOWN_MAX + 1].map(request);
+        assert_eq!(PageRequest::decode_bounded(&encode(&full)), Some(full));
+        assert_eq!(PageRequest::decode_bounded(&encode(&more)), None);
+    }
 
     #[test]
     fn a_page_comes_back_as_it_was() {

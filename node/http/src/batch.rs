@@ -25,7 +25,7 @@ use crate::router::Body;
 use crate::state::HttpState;
 use crate::stream::{self, NDJSON};
 use crate::unread_body::RequestBody;
-use crate::{objects, params};
+use crate::{json_body, objects, params};
 pub(crate) use line::refusal;
 
 pub(crate) const PATH: &str = "/v1/batch";
@@ -83,7 +83,9 @@ impl BatchRequest {
         let began = Instant::now();
         let body = body::collect(incoming, limits, &mut held).await;
         timing.body = Some(began.elapsed());
-        let lines = lines(&body?)?;
+        let text = json_body::decoded(&body?)?;
+        held.grow_to(text.len().min(bytes_max))?;
+        let lines = lines(&text)?;
         let trace = timing.trace.clone();
         Ok(Self { lines, idempotency, request_id: id.to_owned(), trace, client, _admitted: admitted, _held: held })
     }
@@ -91,7 +93,8 @@ impl BatchRequest {
 
 /// All lines that are not blank.
 fn lines(body: &Bytes) -> Result<Vec<Bytes>, Problem> {
-    let lines = body.split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
+    let lines = body.split(|&byte| byte == b'\n').map(|line| rondo_text::without_mark(line).trim_ascii());
+    let lines = lines.filter(|line| !line.is_empty());
     let lines: Vec<Bytes> = lines.take(LINES_MAX + 1).map(|line| body.slice_ref(line)).collect();
     if lines.len() > LINES_MAX {
         let detail = format!("the batch has more than {LINES_MAX} lines, which is the limit; nothing was done");

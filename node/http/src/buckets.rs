@@ -1,22 +1,17 @@
 //! `/v1/buckets`: the properties of buckets, and what they hold.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use http::HeaderMap;
-use http::header::CONTENT_TYPE;
 use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, FieldError, ListAnswer, ListRequest, Outcome};
 use rondo_ring::{Replication, ReplicationFactor};
 use rondo_server::{BucketChange, BucketError, BucketUsage, Sender};
-use serde::de::{self, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::audit;
-use crate::body::{self, BodyLimits};
+use crate::json_body;
 use crate::path;
 use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
@@ -24,8 +19,6 @@ use crate::router::json;
 use crate::siblings::rfc3339;
 use crate::state::HttpState;
 
-/// Maximum size of a request's body, which is far more than all properties need.
-const BODY_BYTES_MAX: usize = 64 << 10;
 /// The time in which new properties reach every node that is up.
 const SPREADING: Duration = Duration::from_secs(1);
 /// The time to find out whether a bucket is empty.
@@ -75,12 +68,8 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
 pub(crate) async fn set(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
     let name = bucket_name(&request)?;
     state.view()?;
-    let (parts, mut incoming) = request.into_parts();
-    check_type(&parts.headers)?;
-    let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
-    let body = body::collect_small(&mut incoming, limits).await?;
-    audit::note_body(&parts.extensions, &body);
-    let fields = fields(&body)?;
+    let (parts, incoming) = request.into_parts();
+    let fields = fields(&json_body::read(&state, &parts, incoming).await?)?;
     change(&state, &name, Some(fields)).await
 }
 
@@ -181,60 +170,9 @@ fn bucket_name(request: &Request) -> Result<String, Problem> {
     path::bucket(request.uri().path().strip_prefix("/v1/buckets/").unwrap_or_default())
 }
 
-/// Requires JSON. Also accepts what `curl -d` sends by default.
-pub(crate) fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
-    let Some(sent) = headers.get(CONTENT_TYPE) else { return Ok(()) };
-    let text = String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase();
-    match text.split(';').next().unwrap_or_default().trim() {
-        "application/json" | "application/x-www-form-urlencoded" => Ok(()),
-        other => {
-            let detail = format!("Content-Type: {other:?} is not allowed; allowed: application/json");
-            Err(Problem::new(Kind::MediaType, detail).naming("Content-Type", other).allowing("application/json"))
-        }
-    }
-}
-
 pub(crate) fn fields(body: &[u8]) -> Result<Map<String, Value>, Problem> {
     let allowed = format!("a JSON object with any of the fields {}", Bucket::FIELDS.join(", "));
-    let problem = |what: String| {
-        let detail = format!("the body is {what}; allowed: {allowed}");
-        Problem::new(Kind::BadRequest, detail).allowing(allowed.clone())
-    };
-    match serde_json::from_slice(body) {
-        Ok(Fields(fields)) => Ok(fields),
-        Err(error) if error.is_data() => Err(problem(format!("not such an object ({error})"))),
-        Err(error) => Err(problem(format!("not JSON ({error})"))),
-    }
-}
-
-/// A JSON object without repeated fields, which would be ambiguous.
-struct Fields(Map<String, Value>);
-
-impl<'de> Deserialize<'de> for Fields {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(FieldsVisitor)
-    }
-}
-
-struct FieldsVisitor;
-
-impl<'de> Visitor<'de> for FieldsVisitor {
-    type Value = Fields;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Fields, A::Error> {
-        let mut fields = Map::new();
-        while let Some((name, value)) = entries.next_entry::<String, Value>()? {
-            if fields.contains_key(&name) {
-                return Err(de::Error::custom(format_args!("the field {name:?} is repeated")));
-            }
-            fields.insert(name, value);
-        }
-        Ok(Fields(fields))
-    }
+    json_body::parse(body, &allowed)
 }
 
 /// A 400 that lists every invalid field. No property was changed.
@@ -259,7 +197,6 @@ pub(crate) fn failed(error: &BucketError) -> Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::HeaderValue;
 
     #[test]
     fn every_bad_field_is_named() {
@@ -281,15 +218,4 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_json_is_taken() {
-        let checked = |value: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(value));
-            check_type(&headers).map_err(|problem| problem.kind())
-        };
-        assert_eq!(checked("Application/JSON; charset=utf-8"), Ok(()));
-        assert_eq!(checked("application/x-www-form-urlencoded"), Ok(()));
-        assert_eq!(checked("text/xml"), Err(Kind::MediaType));
-    }
 }

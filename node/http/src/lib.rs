@@ -50,6 +50,7 @@ mod health;
 mod hints;
 mod http2;
 mod index;
+mod json_body;
 mod listing;
 mod local;
 mod metrics;

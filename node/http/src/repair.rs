@@ -11,16 +11,12 @@ use rondo_gossip::NodeInfo;
 use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::body::{self, BodyLimits};
-use crate::buckets::check_type;
-use crate::problem::{Kind, Problem};
+use crate::json_body;
+use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::siblings::rfc3339;
 use crate::state::HttpState;
-
-/// Maximum size of the request's body: enough for `{"scrub":true}` and white space.
-const BODY_BYTES_MAX: usize = 1 << 10;
 
 /// The body of a request for a repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -73,10 +69,8 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
 pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &SupportedParams::NONE)?;
     state.view()?;
-    let (parts, mut incoming) = request.into_parts();
-    check_type(&parts.headers)?;
-    let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
-    if parse_request(&body::collect_small(&mut incoming, limits).await?)?.scrub {
+    let (parts, incoming) = request.into_parts();
+    if parse_request(&json_body::read(&state, &parts, incoming).await?)?.scrub {
         state.service().begin_scrub();
     }
     let members = state.service().members();
@@ -88,13 +82,7 @@ pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request)
 }
 
 fn parse_request(body: &[u8]) -> Result<RepairRequest, Problem> {
-    if body.is_empty() {
-        return Ok(RepairRequest::default());
-    }
-    serde_json::from_slice(body).map_err(|error| {
-        let allowed = "{} or {\"scrub\":true}";
-        Problem::new(Kind::BadRequest, format!("the body is invalid ({error}); allowed: {allowed}")).allowing(allowed)
-    })
+    json_body::parse_or_empty(body, r#"{} or {"scrub":true}"#)
 }
 
 /// The name of a node, or its id if this node does not know the member yet.
@@ -105,6 +93,7 @@ fn name_of(id: NodeId, members: &[NodeInfo]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::problem::Kind;
 
     #[test]
     fn the_body_says_little_or_nothing() {

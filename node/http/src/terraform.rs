@@ -11,17 +11,18 @@
 //! lock to another client between the two. For T3, an upload replaces only the version of the state that was there
 //! before the check. For T2, it checks the lock again after the write, and fails if the lock is gone.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response};
 use http_body_util::Full;
+use rondo_api::json::{Json, TEXT_BYTES_MAX};
 use rondo_coordinator::{Bucket, Failure, Outcome};
 use rondo_storage::Key;
 use rondo_storage::store::Condition;
 use rondo_storage::versions::Metadata;
-use serde_json::{Map, Value};
 
 use crate::access::{self, Client};
 use crate::body::{self, BodyLimits};
@@ -34,7 +35,7 @@ use crate::query::{Query, SupportedParams};
 use crate::request_timing::RequestTiming;
 use crate::state::HttpState;
 use crate::unread_body::RequestBody;
-use crate::{objects_get, objects_put};
+use crate::{json_body, objects_get, objects_put};
 
 /// Path prefix of states. The rest of the path is the bucket and the name of the state.
 pub(crate) const STATES: &str = "/v1/terraform/";
@@ -161,7 +162,8 @@ impl<'a> StateRequest<'a> {
     async fn lock(&mut self, info: Bytes) -> Result<(), Problem> {
         let client = LockInfo::parse(&info)?;
         if client.id().is_none() {
-            return Err(Problem::new(Kind::BadRequest, "the lock has no ID").naming("ID", ""));
+            let detail = format!("the lock has no ID of 1 to {TEXT_BYTES_MAX} bytes");
+            return Err(Problem::new(Kind::BadRequest, detail).naming("ID", ""));
         }
         while self.has_time() {
             if write(self.http, &self.lock, Some(info.clone()), Condition::Absent, self.timing).await? {
@@ -179,7 +181,7 @@ impl<'a> StateRequest<'a> {
     }
 
     /// Removes the lock that `info` names. `terraform force-unlock` sends an empty body, and removes any lock.
-    async fn unlock(&mut self, info: &[u8]) -> Result<(), Problem> {
+    async fn unlock(&mut self, info: &Bytes) -> Result<(), Problem> {
         let client = if info.is_empty() { LockInfo::default() } else { LockInfo::parse(info)? };
         let Some((holder, unchanged)) = self.holder().await? else { return Ok(()) };
         if client.id().is_some() && client.id() != holder.id() {
@@ -261,24 +263,26 @@ async fn write(
     }
 }
 
-/// What a client says about itself when it takes a lock.
+/// What a client says about itself when it takes a lock. Only texts count, and a long one counts as absent.
 #[derive(Debug, Default)]
-struct LockInfo(Map<String, Value>);
+struct LockInfo(BTreeMap<String, String>);
 
 impl LockInfo {
-    fn parse(body: &[u8]) -> Result<Self, Problem> {
-        let refused = |error| Problem::new(Kind::BadRequest, format!("the lock is not a JSON object: {error}"));
-        serde_json::from_slice(body).map(Self).map_err(refused)
+    fn parse(body: &Bytes) -> Result<Self, Problem> {
+        let refused = |error| Problem::new(Kind::BadRequest, format!("the lock is invalid: {error}"));
+        let fields = Json::new(&json_body::decoded(body)?).fields().map_err(refused)?;
+        let text = |(name, json): (String, Json)| Some((name, json.text(TEXT_BYTES_MAX).ok()?));
+        Ok(Self(fields.into_iter().filter_map(text).collect()))
     }
 
     fn id(&self) -> Option<&str> {
-        self.0.get("ID").and_then(Value::as_str).filter(|id| !id.is_empty())
+        self.0.get("ID").map(String::as_str).filter(|id| !id.is_empty())
     }
 
     /// The response to another client. Its members are those that Terraform expects, so it can show this client.
     fn refusal(&self) -> Problem {
         let detail = "another client has the lock; if that client has ended, remove the lock with force-unlock";
-        let known = SHOWN.iter().filter_map(|name| Some((name, self.0.get(*name)?.as_str()?)));
+        let known = SHOWN.iter().filter_map(|name| Some((name, self.0.get(*name)?)));
         known.fold(Problem::new(Kind::Locked, detail), |problem, (name, value)| problem.member(name, &value))
     }
 }
@@ -286,6 +290,7 @@ impl LockInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
 
     #[test]
     fn the_key_of_the_lock_takes_the_methods_of_an_object() {
@@ -310,7 +315,7 @@ mod tests {
     #[test]
     fn a_refusal_names_the_holder_as_terraform_expects_it() {
         let info = br#"{"ID":"7","Who":"ann@host","Created":"2026-01-31T12:00:00Z","type":"x","status":200}"#;
-        let shown: Value = serde_json::from_slice(&LockInfo::parse(info).unwrap().refusal().json("-")).unwrap();
+        let shown: Value = serde_json::from_slice(&LockInfo::parse(&info[..].into()).unwrap().refusal().json("-")).unwrap();
         assert_eq!((&shown["ID"], &shown["Who"]), (&"7".into(), &"ann@host".into()));
         assert_eq!((&shown["type"], &shown["status"]), (&"urn:rondo:problem:locked".into(), &423.into()));
         assert_eq!(shown.get("Version"), None, "Terraform would not accept an empty time, for example");
@@ -318,7 +323,7 @@ mod tests {
 
     #[test]
     fn a_lock_is_an_object_with_an_id() {
-        let id = |body: &[u8]| LockInfo::parse(body).ok().map(|info| info.id().map(str::to_owned));
+        let id = |body: &[u8]| LockInfo::parse(&body.to_vec().into()).ok().map(|info| info.id().map(str::to_owned));
         assert_eq!(id(br#"{"ID":"7"}"#), Some(Some("7".into())));
         for nameless in [&b"{}"[..], br#"{"ID":""}"#, br#"{"ID":7}"#, br#"{"id":"7"}"#] {
             assert_eq!(id(nameless), Some(None));

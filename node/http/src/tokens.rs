@@ -12,13 +12,12 @@ use rondo_coordinator::TrafficLimits;
 use rondo_server::{Grant, Scope, Sender};
 use rondo_storage::key::check_bucket;
 use rondo_storage::store::Ttl;
-use serde::Deserialize;
+use serde::de::IntoDeserializer;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::admin::command::{BODY_BYTES_MAX, parse};
-use crate::audit;
-use crate::body::{self, BodyLimits};
-use crate::buckets::{check_type, failed};
+use crate::buckets::failed;
+use crate::json_body::{self, parse};
 use crate::path;
 use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
@@ -38,12 +37,19 @@ const BUCKETS_BYTES_MAX: usize = 3_000;
 #[serde(deny_unknown_fields)]
 struct Wanted {
     name: String,
+    #[serde(deserialize_with = "scopes")]
     scopes: Vec<Scope>,
     buckets: Option<Vec<String>>,
     /// Lifetime, as in `Rondo-Ttl`.
     expires: Option<Value>,
     #[serde(default)]
     limits: Value,
+}
+
+/// Reads scopes in any letter case.
+fn scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, D::Error> {
+    let names = Vec::<String>::deserialize(deserializer)?;
+    names.iter().map(|name| Scope::deserialize(rondo_text::word(name).into_deserializer())).collect()
 }
 
 /// `GET /v1/tokens`: all tokens, without their texts.
@@ -57,11 +63,8 @@ pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) 
 pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &SupportedParams::NONE)?;
     state.view()?;
-    let (parts, mut incoming) = request.into_parts();
-    check_type(&parts.headers)?;
-    let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
-    let sent = body::collect_small(&mut incoming, limits).await?;
-    audit::note_body(&parts.extensions, &sent);
+    let (parts, incoming) = request.into_parts();
+    let sent = json_body::read(&state, &parts, incoming).await?;
     let (name, grant) = wanted(&sent, state.service().wall_us() / 1_000_000)?;
     let mut random = [0; 20];
     let detail = "the system has no random numbers";

@@ -19,7 +19,7 @@ const RETRY_FOR: Duration = Duration::from_secs(60);
 /// Pause after all nodes have been tried.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of known rows in a request. A page has at most as many rows.
-const KNOWN_MAX: usize = 4_096;
+const KNOWN_MAX: usize = PageRequest::KNOWN_MAX;
 
 /// The pages of one partition.
 pub(super) struct Pages<'a> {

@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use rondo_api::backup::{FinishedBackup, LastBackup, PAGE_TYPE, PageRequest, decode};
+use rondo_api::backup::{FinishedBackup, LastBackup, PAGE_TYPE, PageRequest};
 use rondo_ring::PartitionId;
 use rondo_server::BackupError;
 use serde::Deserialize;
@@ -78,7 +78,7 @@ pub(crate) async fn page(State(state): State<Arc<HttpState>>, request: Request) 
     let (parts, mut incoming) = request.into_parts();
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
-    let wanted: Option<PageRequest> = decode(&body::collect_small(&mut incoming, limits).await?);
+    let wanted = PageRequest::decode_bounded(&body::collect_small(&mut incoming, limits).await?);
     let detail = "the body is not a request for a page of this release; use `rondo backup` of the same release";
     let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, detail))?;
     let page = state.service().backup_page(partition, wanted).await.map_err(|error| refused(&error))?;

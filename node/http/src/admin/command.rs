@@ -6,17 +6,14 @@ use axum::extract::Request;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::DeserializeOwned;
 
-use crate::audit::{self, AuditedRequest};
-use crate::body::{self, BodyLimits};
-use crate::buckets::check_type;
+use crate::audit::AuditedRequest;
+use crate::json_body;
 use crate::params::title;
 use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
 use crate::state::HttpState;
 
 const PARAMS: SupportedParams = SupportedParams { values: &[], flags: &["plan"] };
-/// Maximum size of a request's body, which is far more than the names of all lost members need.
-pub(crate) const BODY_BYTES_MAX: usize = 64 << 10;
 /// The header that names who requests a change.
 const BY: HeaderName = HeaderName::from_static("rondo-by");
 /// Maximum length of `Rondo-By`, in characters.
@@ -35,29 +32,11 @@ impl<B: DeserializeOwned> Command<B> {
     /// `allowed`: what the body can be, for the response to an invalid one.
     pub(super) async fn read(state: &HttpState, request: Request, allowed: &str) -> Result<Self, Problem> {
         let is_plan = Query::parse(request.uri().query(), &PARAMS)?.get("plan").is_some();
-        let (parts, mut incoming) = request.into_parts();
-        check_type(&parts.headers)?;
+        let (parts, incoming) = request.into_parts();
         let by = sender(&parts.headers, parts.extensions.get::<Arc<AuditedRequest>>().map(|audited| &**audited))?;
-        let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
-        let sent = body::collect_small(&mut incoming, limits).await?;
-        audit::note_body(&parts.extensions, &sent);
-        let body = parse(&sent, allowed)?;
+        let body = json_body::parse_or_empty(&json_body::read(state, &parts, incoming).await?, allowed)?;
         Ok(Self { body, is_plan, by })
     }
-}
-
-/// Parses an object. An empty body is an empty object.
-pub(crate) fn parse<B: DeserializeOwned>(body: &[u8], allowed: &str) -> Result<B, Problem> {
-    let refused = |why: &str| {
-        let detail = format!("the body is invalid ({why}); allowed: {allowed}");
-        Problem::new(Kind::BadRequest, detail).allowing(allowed)
-    };
-    let body = if body.is_empty() { b"{}" } else { body };
-    // serde would accept an array of the values as well.
-    if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(refused("not a JSON object"));
-    }
-    serde_json::from_slice(body).map_err(|error| refused(&error.to_string()))
 }
 
 /// Who sent the request: the name of the access token, and what `Rondo-By` says. Without both, the client's address. Refuses other `Rondo-…` headers, because
