@@ -205,7 +205,7 @@ impl Bucket {
             }
             let Self { n, mode, ttl, lease_reads, limits, resized_from, .. } = bucket;
             bucket = Self { n, mode, ttl, lease_reads, limits, resized_from, ..Self::default() };
-        } else if fields.get("lease_reads").is_some_and(|value| *value != Value::Bool(false)) {
+        } else if fields.get("lease_reads").is_some_and(|value| boolean(value) != Some(false)) {
             let (field, value) = ("lease_reads".into(), shown(&fields["lease_reads"]));
             errors.push(FieldError { field, value, allowed: "true or false in a linearizable bucket".into() });
         } else {
@@ -252,7 +252,7 @@ impl Bucket {
                 self.resized_from = Some(number(value, 1, ReplicationFactor::MAX.into()).and_then(replicas)?)
             }
             "max_siblings" => self.max_siblings = number(value, 1, Self::SIBLINGS_MAX)?,
-            "lease_reads" => self.lease_reads = value.as_bool().ok_or("true, false")?,
+            "lease_reads" => self.lease_reads = boolean(value).ok_or("true, false")?,
             "limits" => self.limits = self.limits.changed(value)?,
             unknown => return Err(no_such_field(unknown)),
         }
@@ -266,9 +266,17 @@ fn number(value: &Value, min: u16, max: u16) -> Result<u16, String> {
 }
 
 /// Reads a whole number. It accepts 3.0 as 3, because JSON does not distinguish them and some clients write 3.0.
-fn integer(value: &Value) -> Option<u64> {
+/// Templates and forms write "3".
+pub(crate) fn integer(value: &Value) -> Option<u64> {
+    if let Some(text) = value.as_str() {
+        return rondo_text::whole(text);
+    }
     let is_whole = |n: &f64| n.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(n);
     value.as_u64().or_else(|| value.as_f64().filter(is_whole).map(|n| n as u64))
+}
+
+fn boolean(value: &Value) -> Option<bool> {
+    value.as_str().map_or(value.as_bool(), rondo_text::boolean)
 }
 
 fn replicas(n: u16) -> Result<ReplicationFactor, String> {
@@ -298,7 +306,8 @@ fn lifetime(value: &Value) -> Result<Option<Ttl>, String> {
 }
 
 fn keyword<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {
-    let found = words.iter().find(|(word, _)| value.as_str() == Some(word)).map(|(_, meaning)| *meaning);
+    let sent = value.as_str().map(rondo_text::word);
+    let found = words.iter().find(|(word, _)| sent.as_deref() == Some(word)).map(|(_, meaning)| *meaning);
     found.ok_or_else(|| words.iter().map(|(word, _)| format!("{word:?}")).collect::<Vec<_>>().join(", "))
 }
 

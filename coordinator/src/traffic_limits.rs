@@ -5,6 +5,8 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::bucket::integer;
+
 /// How much traffic a node takes. Each node counts for itself. `None` stands for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -34,7 +36,11 @@ impl TrafficLimits {
         };
         let mut limits = self;
         for (name, value) in fields {
-            let limit = serde_json::from_value(value.clone()).map_err(|_| Self::ALLOWED)?;
+            let number = match value.as_str() {
+                Some(size) if name.contains("bytes") => rondo_text::size(size),
+                _ => integer(value),
+            };
+            let limit = if value.is_null() { None } else { Some(number.and_then(NonZeroU64::new).ok_or(Self::ALLOWED)?) };
             match name.as_str() {
                 "requests_per_second" => limits.requests_per_second = limit,
                 "bytes_per_second" => limits.bytes_per_second = limit,

@@ -40,7 +40,7 @@ impl ResponseFormat {
         match (query.get("sibling"), query.get("siblings")) {
             (Some(etag), Some(_)) => Err(Problem::parameter("sibling", etag, "sibling or siblings, not both")),
             (Some(etag), None) => Self::version(etag),
-            (None, Some("json")) => Ok(Self::List(ListFormat::Json)),
+            (None, Some(format)) if rondo_text::is_word(format, "json") => Ok(Self::List(ListFormat::Json)),
             (None, Some(other)) => Err(Problem::parameter("siblings", other, "json")),
             (None, None) => Ok(Self::accepted(headers)),
         }

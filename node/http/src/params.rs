@@ -142,7 +142,7 @@ impl<'a> RondoHeaders<'a> {
 }
 
 fn quorum_kind(text: &str) -> Result<QuorumKind, String> {
-    match text {
+    match &*rondo_text::word(text) {
         "strict" => Ok(QuorumKind::Strict),
         "sloppy" => Ok(QuorumKind::Sloppy),
         _ => Err("strict, sloppy".into()),

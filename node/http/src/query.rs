@@ -12,7 +12,7 @@ use crate::problem::{Kind, Problem};
 pub(crate) struct SupportedParams {
     /// Parameters with a value: `name=value`.
     pub(crate) values: &'static [&'static str],
-    /// Flags: the name alone, or `name=true`.
+    /// Flags: the name alone, `name=true` or `name=false`.
     pub(crate) flags: &'static [&'static str],
 }
 
@@ -40,8 +40,8 @@ impl<'a> Query<'a> {
             if !is_flag && !known.values.contains(&&*name) {
                 return Err(unknown(&name, &value, known));
             }
-            if is_flag && !["", "true"].contains(&&*value) {
-                return Err(Problem::parameter(&name, &value, "the name alone, or true"));
+            if is_flag && !value.is_empty() && rondo_text::boolean(&value).is_none() {
+                return Err(Problem::parameter(&name, &value, "the name alone, true or false"));
             }
             if !is_flag && value.is_empty() && !MAY_BE_EMPTY.contains(&&*name) {
                 let detail = format!("{name} is empty");
@@ -53,10 +53,11 @@ impl<'a> Query<'a> {
             }
             pairs.0.push((name, value));
         }
+        pairs.0.retain(|(name, value)| !known.flags.contains(&&**name) || rondo_text::boolean(value) != Some(false));
         Ok(pairs)
     }
 
-    /// The value of a parameter. A flag has a value if it was sent. An empty `prefix`, `cursor` or `after` counts as
+    /// The value of a parameter. A flag has a value if it is on. An empty `prefix`, `cursor` or `after` counts as
     /// absent.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let is_there = |(known, value): &&(Cow<'_, str>, Cow<'_, str>)| {
@@ -135,7 +136,9 @@ mod tests {
         assert_eq!(refused("r")["parameter"], "r");
         assert_eq!(refused("r=1&r=1")["parameter"], "r");
         assert_eq!(refused("R=1")["parameter"], "R");
-        assert_eq!(refused("verbose=false")["parameter"], "verbose", "a flag cannot be switched off");
+        assert_eq!(refused("verbose=maybe")["parameter"], "verbose");
+        assert_eq!(refused("verbose=false&verbose")["parameter"], "verbose");
+        assert!(!Query::parse(Some("verbose=False"), &PARAMS).unwrap().has("verbose"));
         assert!(Query::parse(Some("verbose=true"), &PARAMS).unwrap().get("verbose").is_some());
     }
 
