@@ -7,9 +7,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rondo_config::{LogFormat, LogOptions};
 use rondo_http::Log;
+use rondo_text::{printable, printable_lines};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::writer::{MakeWriter, MakeWriterExt as _};
+use tracing_subscriber::fmt::writer::Tee;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{Layer as _, fmt, reload};
@@ -23,7 +24,9 @@ pub(crate) fn begin(options: &LogOptions) -> Log {
     let recent = RecentLines::default();
     // A line of the level `trace` is of use only with the place that wrote it.
     let has_places = options.level.ends_with("trace") || options.level.contains("trace,");
-    let lines = fmt::layer().with_writer(io::stderr.and(recent.clone())).with_target(false).with_file(has_places);
+    let (format, kept) = (options.format, recent.clone());
+    let writer = move || Escaping { format, to: Tee::new(io::stderr(), kept.clone()) };
+    let lines = fmt::layer().with_writer(writer).with_target(false).with_file(has_places);
     let lines = match options.format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
         LogFormat::Json => lines.json().boxed(),
@@ -41,18 +44,32 @@ fn targets_of(level: &str) -> Targets {
     if targets.default_level().is_none() { targets.with_default(Level::INFO) } else { targets }
 }
 
-#[derive(Clone, Default)]
-struct RecentLines(Arc<Mutex<VecDeque<String>>>);
+/// Shows control characters as text, so that a key can neither forge a line nor command the reader's terminal.
+struct Escaping<W> {
+    format: LogFormat,
+    to: W,
+}
 
-impl<'a> MakeWriter<'a> for RecentLines {
-    type Writer = &'a Self;
+impl<W: Write> Write for Escaping<W> {
+    /// The log writes each line with one call.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line));
+        let shown = match self.format {
+            LogFormat::Text => printable(&text),
+            LogFormat::Json => printable_lines(&text),
+        };
+        self.to.write_all(format!("{shown}\n").as_bytes()).map(|()| line.len())
+    }
 
-    fn make_writer(&'a self) -> &'a Self {
-        self
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
     }
 }
 
-impl Write for &RecentLines {
+#[derive(Clone, Default)]
+struct RecentLines(Arc<Mutex<VecDeque<String>>>);
+
+impl Write for RecentLines {
     /// The log writes each line with one call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let kept = &line.trim_ascii_end()[..line.trim_ascii_end().len().min(LINE_BYTES_MAX)];
@@ -75,9 +92,9 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_kept_and_long_ones_are_cut() {
-        let recent = RecentLines::default();
-        (0..=LINES_MAX).for_each(|number| (&recent).write_all(format!("line {number}\n").as_bytes()).unwrap());
-        (&recent).write_all(&[b'x'; 5_000]).unwrap();
+        let mut recent = RecentLines::default();
+        (0..=LINES_MAX).for_each(|number| recent.write_all(format!("line {number}\n").as_bytes()).unwrap());
+        recent.write_all(&[b'x'; 5_000]).unwrap();
         let lines = recent.0.lock();
         assert_eq!((lines.len(), &*lines[0], lines[LINES_MAX - 1].len()), (LINES_MAX, "line 2", LINE_BYTES_MAX));
     }

@@ -7,9 +7,11 @@
 mod encoding;
 mod quantities;
 mod reader;
+mod terminal;
 mod words;
 
 pub use encoding::{Decoder, TextError, decode, without_mark};
 pub use quantities::{duration, duration_in, size, whole};
 pub use reader::{Reader, read_file};
+pub use terminal::{printable, printable_lines};
 pub use words::{boolean, is_word, trim, word};

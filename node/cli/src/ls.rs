@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, stdout};
 
+use rondo_text::{printable, printable_lines};
 use serde::Deserialize;
 
 use super::arguments::LsArgs;
@@ -75,7 +76,7 @@ async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut S
             return Ok(());
         }
         match format {
-            Format::Json => out.extend([&*String::from_utf8_lossy(&text), "\n"]),
+            Format::Json => out.extend([&*printable_lines(&String::from_utf8_lossy(&text)), "\n"]),
             Format::Table => out.push_str(&line.row()),
             Format::Keys => out.extend([&*printable(&line.key), "\n"]),
         }
@@ -119,12 +120,6 @@ impl Line {
 /// The key is the last column, because its width varies.
 fn row(bytes: &str, siblings: &str, modified: &str, key: &str) -> String {
     format!("{bytes:>10}  {siblings:>8}  {modified:<27}  {key}\n")
-}
-
-/// Escapes control characters: a line break would make two keys of one, and others could move the terminal's cursor.
-fn printable(key: &str) -> String {
-    let shown = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    key.chars().map(shown).collect()
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
-//! Writes results to stdout and messages to stderr.
+//! Writes results to stdout and messages to stderr. Control characters in them reach a terminal as text.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
+use rondo_text::{printable, printable_lines};
 use serde_json::Value;
 
 use super::failure::Failure;
@@ -18,8 +19,16 @@ pub(super) enum Output {
     Json,
 }
 
-/// Writes a result to stdout. A closed pipe ends the command without an error, as in `rondo members | head -1`.
+/// Writes data. A file or a pipe gets it byte for byte.
 pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
+    if io::stdout().is_terminal() {
+        return print_raw(printable_lines(&String::from_utf8_lossy(bytes)).as_bytes());
+    }
+    print_raw(bytes)
+}
+
+/// Writes to stdout without escaping. A closed pipe ends the command without an error, as in `rondo members | head -1`.
+pub(super) fn print_raw(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Err(e) if e.kind() == ErrorKind::BrokenPipe => Err(Failure::ClosedPipe),
@@ -30,7 +39,7 @@ pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
 
 /// Writes a text that ends with one line break.
 pub(super) fn print(text: &str) -> Result<(), Failure> {
-    print_bytes(format!("{}\n", text.trim_end_matches('\n')).as_bytes())
+    print_raw(format!("{}\n", printable_lines(text.trim_end_matches('\n'))).as_bytes())
 }
 
 /// Writes one JSON value with indentation.
@@ -40,7 +49,7 @@ pub(super) fn print_json(value: &Value) -> Result<(), Failure> {
 
 /// Writes a line to stderr. An error is ignored, because there is no other place to report it.
 pub(super) fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", printable_lines(line));
 }
 
 /// Formats a table without borders, so that `awk` can read it as well.
@@ -54,7 +63,7 @@ pub(super) fn table_as_named(header: Vec<String>, rows: &[Vec<String>]) -> Strin
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header);
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.iter().map(|cell| printable(cell)));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));

@@ -13,7 +13,7 @@ use super::bench::duration;
 use super::client::{Answer, Request, call};
 use super::cluster::PATIENCE;
 use super::failure::Failure;
-use super::output::{Output, bytes, print, print_bytes, table};
+use super::output::{Output, bytes, print, print_raw, table};
 use super::problem::successful;
 
 /// Moves the cursor to the top left corner.
@@ -75,9 +75,10 @@ async fn ask(target: &Target) -> Result<String, Failure> {
 /// Replaces what the terminal shows. What does not fit is left out.
 fn redraw(text: &str) -> Result<(), Failure> {
     let rows = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(0, |size| usize::from(size.ws_row));
+    let text = rondo_text::printable_lines(text);
     let shown = text.lines().take(rows.checked_sub(1).unwrap_or(usize::MAX));
     let lines: String = shown.flat_map(|line| [line, ERASE_LINE, "\n"]).collect();
-    print_bytes([HOME, NO_WRAP, &lines, ERASE_BELOW, WRAP].concat().as_bytes())
+    print_raw([HOME, NO_WRAP, &lines, ERASE_BELOW, WRAP].concat().as_bytes())
 }
 
 /// The members come last, because a large cluster has more of them than a terminal has lines.

@@ -105,7 +105,8 @@ impl AuditFile {
         }
         let (at, omitted) = (rfc3339(SystemClock.now_us()), self.omitted.swap(0, Ordering::Relaxed));
         let line = Line { at, node: &self.node, entry, omitted };
-        let mut text = serde_json::to_vec(&line).expect("invariant: an entry can be encoded as JSON");
+        let text = serde_json::to_string(&line).expect("invariant: an entry can be encoded as JSON");
+        let mut text = rondo_text::printable_lines(&text).into_owned().into_bytes();
         text.push(b'\n');
         if self.lines.try_send(text).is_err() {
             self.omitted.fetch_add(omitted + 1, Ordering::Relaxed);
