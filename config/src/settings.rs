@@ -137,6 +137,9 @@ pub struct Settings {
     /// Origins whose web pages may use this node from a browser, such as `https://shop.example`, 64 at most. `*` allows
     /// all.
     pub cors_origins: Vec<String>,
+    /// Names under which a node without access tokens may be reached, such as `*.shop.example`, 64 at most. Addresses
+    /// and names without a dot are always allowed. An empty list allows all.
+    pub allowed_hosts: Vec<String>,
     /// Q, the number of partitions: a power of two up to 16,384. It is fixed when the cluster is formed.
     pub partitions: PartitionCount,
     /// N of the buckets whose properties were never set, 1 to 7. It must be the same on all nodes that form the
@@ -193,6 +196,7 @@ impl Default for Settings {
             backup_target: None,
             insecure: false,
             cors_origins: Vec::new(),
+            allowed_hosts: Vec::new(),
             partitions: PartitionCount::new(256).expect("256 is a power of two in range"),
             n: ReplicationFactor::new(3).expect("3 is from 1 to 7"),
             worker_threads: available_parallelism().map_or(1, |cores| cores.get().min(256) as u16),
@@ -298,7 +302,8 @@ impl Settings {
         if self.bootstrap_expect.is_some_and(|k| !(1..=64).contains(&k)) {
             add_invalid(invalid, "bootstrap_expect", "1 to 64 is allowed");
         }
-        for (key, list) in [("seeds", &self.seeds), ("cors_origins", &self.cors_origins)] {
+        let lists = [("seeds", &self.seeds), ("cors_origins", &self.cors_origins), ("allowed_hosts", &self.allowed_hosts)];
+        for (key, list) in lists {
             if list.len() > 64 {
                 add_invalid(invalid, key, "at most 64 are allowed");
             }
@@ -306,6 +311,10 @@ impl Settings {
         if let Some(origin) = self.cors_origins.iter().find(|origin| !is_origin(origin)) {
             let allowed = format!("{origin:?} is neither * nor an origin such as https://shop.example:8443");
             add_invalid(invalid, "cors_origins", &allowed);
+        }
+        if let Some(host) = self.allowed_hosts.iter().find(|host| !is_host_pattern(host)) {
+            let allowed = format!("{host:?} is not a name such as db.example or *.example, without scheme and port");
+            add_invalid(invalid, "allowed_hosts", &allowed);
         }
     }
 
@@ -410,6 +419,11 @@ fn is_origin(text: &str) -> bool {
     text == "*"
         || host
             .is_some_and(|host| !host.is_empty() && host.bytes().all(|b| b.is_ascii_graphic() && !b"/?#@".contains(&b)))
+}
+
+fn is_host_pattern(text: &str) -> bool {
+    let is_address = text.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok();
+    text == "*" || is_address || text.strip_prefix("*.").unwrap_or(text).trim_end_matches('.').split('.').all(is_name)
 }
 
 fn is_host_port(text: &str) -> bool {

@@ -48,6 +48,7 @@ mod guard;
 mod head;
 mod health;
 mod hints;
+mod hosts;
 mod http2;
 mod index;
 mod json_body;

@@ -26,7 +26,7 @@ use crate::state::{HttpState, SharedHttpState};
 use crate::trace::TraceParent;
 use crate::unread_body::{self, RequestBody};
 use crate::{
-    access, admin, batch, buckets, cluster, compress, cross_origin, delete_many, events, health, hints, index, listing,
+    access, admin, batch, buckets, cluster, compress, cross_origin, delete_many, events, health, hints, hosts, index, listing,
     local, nodes, objects, openapi, partitions, path, proxies, repair, replicas, ring, staleness, terraform, tokens,
     transfers, watch, write_headers,
 };
@@ -148,6 +148,7 @@ impl Http {
     async fn route(&self, mut request: Request<RequestBody>, id: &str, timing: &mut RequestTiming) -> Response<Body> {
         tracing::trace!(target: "rondo::step", "route {} {}", request.method(), request.uri());
         let checked = check_host(request.headers(), request.version())
+            .and_then(|()| hosts::check(&self.state.shared.allowed_hosts, &request))
             .and_then(|()| check_expectation(request.headers()))
             .and_then(|()| cross_origin::check_post(&self.state.shared.cors_origins, &request));
         match checked.and_then(|()| access::check(&self.state, &request)) {

@@ -34,6 +34,8 @@ pub struct SharedHttpState {
     pub(crate) listings: Backlog,
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
+    /// Empty if clients need access tokens, which no foreign page has.
+    pub(crate) allowed_hosts: Vec<String>,
     /// Whether `/metrics` needs no access token.
     pub(crate) public_metrics: bool,
     pub(crate) slow: SlowLog,
@@ -68,6 +70,7 @@ impl SharedHttpState {
             listings: Backlog::of_listings(),
             cross_origin,
             cors_origins: settings.cors_origins.clone(),
+            allowed_hosts: if settings.requires_tokens() { Vec::new() } else { settings.allowed_hosts.clone() },
             public_metrics,
             slow,
             log,

@@ -25,6 +25,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 const LOG_LINES: usize = 15;
 /// Variables of the user's environment that the nodes do not inherit, because all nodes would get the same value.
 const NOT_INHERITED: [&str; 4] = ["RONDO_CONFIG", "RONDO_ADVERTISE", "RONDO_ADVERTISE_CLIENT", "RONDO_ZONE"];
+/// Names that no page on the internet can have. Containers reach their host under `.internal`.
+const ALLOWED_HOSTS: &str = "localhost,*.localhost,*.localdomain,*.internal,*.test";
 
 /// What the nodes of a local cluster have in common.
 #[derive(Clone, Debug)]
@@ -105,6 +107,7 @@ impl LocalNode {
             command.env_remove(variable);
         }
         let defaults = [
+            ("RONDO_ALLOWED_HOSTS", ALLOWED_HOSTS.into()),
             ("RONDO_N", self.n.to_string()),
             ("RONDO_WORKER_THREADS", self.worker_threads.to_string()),
             ("RONDO_BACKUP_TARGET", self.directory.with_file_name("backups").display().to_string()),
