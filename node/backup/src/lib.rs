@@ -21,6 +21,7 @@ mod name;
 mod plan;
 mod reader;
 mod rows;
+mod s3;
 mod target;
 mod writer;
 

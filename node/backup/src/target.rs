@@ -5,28 +5,22 @@ use std::fmt;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use tokio::task::spawn_blocking;
 
 use crate::error::Error;
 use crate::file::FileWriter;
-use crate::manifest;
+use crate::{manifest, s3};
 use crate::name::BackupName;
 
 /// What stands before the name of an S3 bucket.
 const S3: &str = "s3://";
-/// How often a request to S3 is repeated, and for how long.
-const RETRIES_MAX: usize = 8;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of bytes that a request reads.
 const PIECE_BYTES: usize = 4 << 20;
 /// The file that ext4 creates at the root of a disk.
@@ -56,7 +50,7 @@ impl Target {
     pub fn open(location: &str) -> Result<Self, Error> {
         let refused = |why: String| Error::Target { target: location.into(), why };
         let (store, folder): (Arc<dyn ObjectStore>, _) = match location.strip_prefix(S3) {
-            Some(rest) => (s3(rest).map_err(refused)?, None),
+            Some(rest) => (s3::open(rest).map_err(refused)?, None),
             None if location.contains("://") => {
                 return Err(refused("a folder or s3://BUCKET/PREFIX is needed".into()));
             }
@@ -211,21 +205,4 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.location)
     }
-}
-
-/// Opens a part of a bucket. Does not connect yet.
-#[allow(deprecated, reason = "the provider `ring` lacks post-quantum algorithms, but has far less C code to compile")]
-fn s3(rest: &str) -> Result<Arc<dyn ObjectStore>, String> {
-    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    if bucket.is_empty() {
-        return Err("the name of a bucket is needed: s3://BUCKET/PREFIX".into());
-    }
-    let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
-    // An error means that there is one already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    // The address in `AWS_ENDPOINT_URL` says whether the connection is encrypted.
-    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_allow_http(true).with_retry(retry);
-    let store = builder.build().map_err(|error| error.to_string())?;
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
 }
