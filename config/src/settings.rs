@@ -302,7 +302,8 @@ impl Settings {
         if self.bootstrap_expect.is_some_and(|k| !(1..=64).contains(&k)) {
             add_invalid(invalid, "bootstrap_expect", "1 to 64 is allowed");
         }
-        let lists = [("seeds", &self.seeds), ("cors_origins", &self.cors_origins), ("allowed_hosts", &self.allowed_hosts)];
+        let lists =
+            [("seeds", &self.seeds), ("cors_origins", &self.cors_origins), ("allowed_hosts", &self.allowed_hosts)];
         for (key, list) in lists {
             if list.len() > 64 {
                 add_invalid(invalid, key, "at most 64 are allowed");

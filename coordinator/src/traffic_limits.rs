@@ -40,7 +40,8 @@ impl TrafficLimits {
                 Some(size) if name.contains("bytes") => rondo_text::size(size),
                 _ => integer(value),
             };
-            let limit = if value.is_null() { None } else { Some(number.and_then(NonZeroU64::new).ok_or(Self::ALLOWED)?) };
+            let limit =
+                if value.is_null() { None } else { Some(number.and_then(NonZeroU64::new).ok_or(Self::ALLOWED)?) };
             match name.as_str() {
                 "requests_per_second" => limits.requests_per_second = limit,
                 "bytes_per_second" => limits.bytes_per_second = limit,

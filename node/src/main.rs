@@ -6,31 +6,31 @@ mod stop;
 mod workers;
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rondo_config::memory_bytes;
-use rondo_server::memory;
+use rondo_server::{memory, panics};
 
 /// A request makes a few dozen small allocations on one thread, and another thread frees some of them. glibc's
 /// allocator spends a tenth of a node's time on that.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+static IS_NODE: AtomicBool = AtomicBool::new(false);
+
 fn main() -> ExitCode {
-    abort_on_panic();
+    panics::end_unless_contained(end_after_panic);
     rondo_cli::main(env!("VERSION_WITH_COMMIT"), |settings| {
+        IS_NODE.store(true, Ordering::Relaxed);
         let watch = || memory::watch(memory_bytes(), give_back_memory);
         std::thread::Builder::new().name("memory".into()).spawn(watch)?;
         node::run(settings)
     })
 }
 
-/// A panic would leave locks and data structures in an unknown state. A process that panicked is restarted, not repaired.
-fn abort_on_panic() {
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
-        std::process::abort();
-    }));
+/// A node whose state is unknown is restarted, not repaired. Any other command has failed, and says so with its exit code.
+fn end_after_panic() -> ! {
+    if IS_NODE.load(Ordering::Relaxed) { std::process::abort() } else { std::process::exit(1) }
 }
 
 /// Returns freed memory to the operating system. mimalloc does so only during later large allocations. An idle node

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rondo_http::{ConnectionPermit, Http};
 use rondo_peers::PeerServer;
+use rondo_server::panics::contained;
 use rondo_tls::TlsIdentity;
 use tokio::sync::{mpsc, watch};
 
@@ -44,7 +45,8 @@ impl Worker {
                 let Ok(stream) = tokio::net::TcpStream::from_std(stream) else { return };
                 let (tls, http, drain) = (self.tls.clone(), self.http.clone(), self.drain_clients.clone());
                 tokio::spawn(async move {
-                    rondo_http::serve_connection(stream, tls, permit, http, drain).await;
+                    let _ =
+                        contained("a connection", rondo_http::serve_connection(stream, tls, permit, http, drain)).await;
                     drop(entered);
                 });
             }

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_request_names_a_limited_number_of_rows() {
-        let request = |rows| PageRequest { source: Some(7), after: "a".into(), known: vec![(1, 2); rows], known_upto: None };
+        let request =
+            |rows| PageRequest { source: Some(7), after: "a".into(), known: vec![(1, 2); rows], known_upto: None };
         let [full, more] = [PageRequest::KNOWN_MAX, PageRequest::KNOWN_MAX + 1].map(request);
         assert_eq!(PageRequest::decode_bounded(&encode(&full)), Some(full));
         assert_eq!(PageRequest::decode_bounded(&encode(&more)), None);

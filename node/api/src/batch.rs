@@ -178,14 +178,21 @@ fn quoted(etag: String) -> String {
 }
 
 /// Checks a line that stores a key, as far as that is possible without a node. Returns the sizes of its values in bytes.
-pub fn check_put(line: &[u8]) -> Result<Vec<u64>, LineError> {
+pub fn check_put(line: &[u8], now_us: u64) -> Result<Vec<u64>, LineError> {
     let Some(line) = Line::parse(&Bytes::copy_from_slice(line))? else { return Ok(Vec::new()) };
     Key::new(&line.bucket, &line.key)?;
     line.options()?;
-    let size = |content: Content| content.value.len() as u64;
+    let size = |Content { value, expiry, .. }| {
+        if !expiry.has_passed(now_us) {
+            expiry.lifetime(None, now_us)?;
+        }
+        Ok(value.len() as u64)
+    };
     match line.operation(usize::MAX)? {
-        Operation::Put(content) => Ok(vec![size(content)]),
-        Operation::Replace(versions) => versions.iter().map(|version| version.content(usize::MAX).map(size)).collect(),
+        Operation::Put(content) => Ok(vec![size(content)?]),
+        Operation::Replace(versions) => {
+            versions.iter().map(|version| version.content(usize::MAX).and_then(size)).collect()
+        }
         Operation::Get | Operation::Delete => Err(LineError::field("op", &line.op, "put")),
     }
 }
@@ -224,9 +231,11 @@ mod tests {
 
     #[test]
     fn a_check_reads_every_version() {
-        let check = |fields: &str| check_put(format!(r#"{{"op":"put","bucket":"b","key":"k",{fields}}}"#).as_bytes());
+        let check =
+            |fields: &str| check_put(format!(r#"{{"op":"put","bucket":"b","key":"k",{fields}}}"#).as_bytes(), 5);
         assert_eq!(check(r#""siblings":[{"text":"é"},{"base64":"/w=="}]"#), Ok(vec![2, 1]));
         assert_eq!(check(r#""siblings":[{"text":""},{}]"#), Err(LineError::NoValue));
+        assert!(check(r#""text":"","expires":"2999-01-01T00:00:00Z""#).is_err());
         let twice = check(r#""text":"","meta":{},"metadata":{}"#);
         assert_eq!(twice, Err(LineError::Malformed("duplicate field `meta`".into())));
     }

@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn the_limit_of_a_text_counts_what_its_escapes_stand_for() {
-        for (written, text) in [(r#""abc""#, "abc"), (r#""\u0000\n\\u""#, "\0\n\\u"), (r#""\ud83d\ude00é""#, "😀é")] {
+        for (written, text) in [(r#""abc""#, "abc"), (r#""\u0000\n\\u""#, "\0\n\\u"), (r#""\ud83d\ude00é""#, "😀é")]
+        {
             assert_eq!(json(written).text(text.len()).unwrap(), text);
             assert_eq!(json(written).text(text.len() - 1), Err(JsonError::Limit(text.len() - 1, "bytes")));
         }

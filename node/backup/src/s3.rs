@@ -9,7 +9,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, RetryConfig};
-use reqwest_tls::Url;
+use reqwest::Url;
 
 /// How often a request to S3 is repeated, and for how long.
 const RETRIES_MAX: usize = 8;
@@ -23,7 +23,9 @@ pub(crate) fn open(place: &str) -> Result<Arc<dyn ObjectStore>, String> {
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     // Ceph has `tenant:bucket`.
     if !bucket.split(':').all(is_name) {
-        return Err("the name of a bucket is needed: s3://BUCKET/PREFIX, with letters, digits and . _ - in BUCKET".into());
+        return Err(
+            "the name of a bucket is needed: s3://BUCKET/PREFIX, with letters, digits and . _ - in BUCKET".into()
+        );
     }
     if place.len() > NAME_BYTES_MAX {
         return Err(format!("bucket and prefix have more than {NAME_BYTES_MAX} bytes"));

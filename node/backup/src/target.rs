@@ -16,8 +16,8 @@ use tokio::task::spawn_blocking;
 
 use crate::error::Error;
 use crate::file::FileWriter;
-use crate::{manifest, s3};
 use crate::name::BackupName;
+use crate::{manifest, s3};
 
 /// What stands before the name of an S3 bucket.
 const S3: &str = "s3://";

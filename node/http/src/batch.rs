@@ -55,7 +55,7 @@ pub(crate) async fn answer(
     let (parts, mut incoming) = request.into_parts();
     let batch = BatchRequest::read(state, &parts, &mut incoming, id, timing).await?;
     let (pieces, response) = stream::lines();
-    tokio::spawn(run::run(Arc::new(batch), state.clone(), pieces));
+    stream::spawn(pieces.clone(), id, run::run(Arc::new(batch), state.clone(), pieces));
     Ok(response)
 }
 

@@ -217,5 +217,4 @@ mod tests {
             assert_eq!(fields(body).unwrap_err().kind(), Kind::BadRequest);
         }
     }
-
 }

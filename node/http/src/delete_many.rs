@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::Response;
 use http::request::Parts;
 use rondo_coordinator::{ListAnswer, ListItem, Trace};
+use rondo_server::panics::contained;
 use rondo_storage::Key;
 use rondo_storage::versions::Metadata;
 use serde::Serialize;
@@ -78,7 +79,7 @@ pub(crate) async fn answer(
     let (pieces, response) = stream::lines();
     let next_line = Instant::now() + LINE_INTERVAL;
     let deletes = Deletes { state: state.clone(), listing, pieces, deleted: 0, reported: 0, next_line };
-    tokio::spawn(deletes.run(first, id.to_owned(), admitted));
+    stream::spawn(deletes.pieces.clone(), id, deletes.run(first, id.to_owned(), admitted));
     Ok(response)
 }
 
@@ -114,12 +115,16 @@ impl Deletes {
             for ListItem { key, .. } in items.by_ref().take(free) {
                 let key = Key::new(&self.listing.bucket, &key).map_err(|e| Stopped::Failed(path::refused(e)))?;
                 let ListingRequest { client, options, trace, .. } = &self.listing;
-                running.spawn(delete(self.state.clone(), client.clone(), key, *options, trace.clone()));
+                running.spawn(contained(
+                    "a delete",
+                    delete(self.state.clone(), client.clone(), key, *options, trace.clone()),
+                ));
             }
             match timeout_at(self.next_line, running.join_next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(ended)) => {
-                    ended.expect("a delete neither panics nor is cancelled").map_err(Stopped::Failed)?;
+                    let ended = ended.expect("a delete is contained and not cancelled");
+                    ended.unwrap_or_else(|panicked| Err(panicked.into())).map_err(Stopped::Failed)?;
                     self.deleted += 1;
                 }
                 // It is time for a line.

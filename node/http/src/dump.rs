@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use rondo_api::dump_line;
 use rondo_coordinator::{ListItem, Trace};
+use rondo_server::panics::contained;
 use rondo_storage::Key;
 use tokio::task::JoinHandle;
 
@@ -64,8 +65,8 @@ pub(crate) async fn send(
             lines.next().await?;
         }
         let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
-        let line =
-            tokio::spawn(read(state.clone(), listing.client.clone(), key, listing.options, listing.trace.clone()));
+        let reading = read(state.clone(), listing.client.clone(), key, listing.options, listing.trace.clone());
+        let line = tokio::spawn(async { contained("a dump", reading).await? });
         lines.bytes += bytes;
         lines.running.push_back(RunningRead { bytes: *bytes, line });
     }
@@ -85,7 +86,7 @@ impl Lines<'_> {
         }
         // A read can wait long for the limits of its bucket or token.
         let line = tokio::select! {
-            line = line => line.expect("a read does not panic").map_err(Stopped::Failed)?,
+            line = line => line.expect("a read is contained").map_err(Stopped::Failed)?,
             () = self.pieces.closed() => return Err(Stopped::Gone),
         };
         self.bytes -= self.running.pop_front().map_or(0, |read| read.bytes);

@@ -33,7 +33,10 @@ fn is_allowed(allowed: &[String], host: &str) -> bool {
     }
     let plain = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
     let host = plain(host);
-    allowed.iter().map(|name| plain(name)).any(|name| name.strip_prefix('*').map_or(host == name, |end| host.ends_with(end)))
+    allowed
+        .iter()
+        .map(|name| plain(name))
+        .any(|name| name.strip_prefix('*').map_or(host == name, |end| host.ends_with(end)))
 }
 
 #[cfg(test)]

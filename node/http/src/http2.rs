@@ -20,6 +20,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rondo_config::HttpLimits;
+use rondo_server::panics::contained;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -116,7 +117,7 @@ impl<F: Future + Send + 'static> Executor<F> for Streams {
         let patience = Arc::new(Patience::new(self.0.body_stall()));
         tokio::spawn(async move {
             tokio::select! {
-                _ = PATIENCE.scope(patience.clone(), stream) => {}
+                _ = PATIENCE.scope(patience.clone(), contained("a stream", stream)) => {}
                 () = patience.is_over() => {}
             }
         });

@@ -65,7 +65,9 @@ fn measure(json: &Json, depth: usize, values_left: &mut usize) -> Result<(), Str
     *values_left = values_left.checked_sub(1).ok_or(JsonError::Limit(VALUES_MAX, "values")).map_err(why)?;
     match json.raw().first() {
         Some(b'[' | b'{') if depth == DEPTH_MAX => Err(why(JsonError::Limit(DEPTH_MAX, "levels"))),
-        Some(b'[') => json.items(VALUES_MAX).map_err(why)?.iter().try_for_each(|item| measure(item, depth + 1, values_left)),
+        Some(b'[') => {
+            json.items(VALUES_MAX).map_err(why)?.iter().try_for_each(|item| measure(item, depth + 1, values_left))
+        }
         Some(b'{') => {
             let fields = json.fields().map_err(why)?;
             for (index, (name, value)) in fields.iter().enumerate() {

@@ -110,7 +110,11 @@ pub(crate) async fn answer(
         true => {
             let (pieces, response) = stream::lines();
             if parts.method == Method::GET {
-                tokio::spawn(asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, held)));
+                stream::spawn(
+                    pieces.clone(),
+                    id,
+                    asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, held)),
+                );
             }
             response
         }

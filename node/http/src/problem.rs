@@ -9,6 +9,7 @@ use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use rondo_coordinator::Outcome;
+use rondo_server::panics::Panicked;
 use serde::Serialize;
 use smallvec::SmallVec;
 
@@ -49,6 +50,7 @@ pub(crate) enum Kind {
     TooMuchMetadata,
     Busy,
     RateLimited,
+    Internal,
     Unavailable,
     ContextNotReached,
     NotReady,
@@ -95,6 +97,7 @@ impl Kind {
             Self::TooMuchMetadata => (431, "too-much-metadata", "There is too much metadata"),
             Self::Busy => (429, "busy", "The node is too busy"),
             Self::RateLimited => (429, "rate-limited", "The bucket or access token has reached its limit"),
+            Self::Internal => (500, "internal", "The node has failed at this request"),
             Self::Unavailable => (503, "quorum-unavailable", "Not enough of the key's owners can be reached"),
             Self::ContextNotReached => (503, "context-not-reached", "No reachable owner has the write in the context"),
             Self::NotReady => (503, "not-ready", "The node is not ready"),
@@ -312,6 +315,12 @@ impl Problem {
         raw.extend_from_slice(b"\r\n");
         raw.extend_from_slice(&json);
         raw.into()
+    }
+}
+
+impl From<Panicked> for Problem {
+    fn from(panicked: Panicked) -> Self {
+        Self::new(Kind::Internal, panicked.to_string()).outcome(Outcome::Unknown)
     }
 }
 

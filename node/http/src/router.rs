@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version};
 use http_body_util::{Either, Full};
 use hyper::body::{Body as _, Incoming};
 use rondo_server::Service;
+use rondo_server::panics::contained;
 use rondo_traces::Span;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -26,9 +27,9 @@ use crate::state::{HttpState, SharedHttpState};
 use crate::trace::TraceParent;
 use crate::unread_body::{self, RequestBody};
 use crate::{
-    access, admin, batch, buckets, cluster, compress, cross_origin, delete_many, events, health, hints, hosts, index, listing,
-    local, nodes, objects, openapi, partitions, path, proxies, repair, replicas, ring, staleness, terraform, tokens,
-    transfers, watch, write_headers,
+    access, admin, batch, buckets, cluster, compress, cross_origin, delete_many, events, health, hints, hosts, index,
+    listing, local, nodes, objects, openapi, partitions, path, proxies, repair, replicas, ring, staleness, terraform,
+    tokens, transfers, watch, write_headers,
 };
 
 /// Path prefix of objects. The rest of the path is bucket and key.
@@ -96,7 +97,8 @@ impl Http {
         let is_read = request.method().is_safe();
         let is_http_1 = request.version() < Version::HTTP_2;
         let (request, unread) = unread_body::wrap_body(request);
-        let mut response = self.route(request, &id, &mut timing).await;
+        let routed = contained(&id, self.route(request, &id, &mut timing)).await;
+        let mut response = routed.unwrap_or_else(|panicked| Problem::from(panicked).respond(&id).map(Either::Left));
         if let Some(unread) = unread {
             unread.finish_request(&mut response).await;
         }

@@ -9,7 +9,7 @@ use rondo_config::{HttpLimits, Settings};
 use rondo_coordinator::Bucket;
 use rondo_metrics::Metrics;
 use rondo_ring::View;
-use rondo_server::{RateLimits, Readiness, Service};
+use rondo_server::{RateLimits, Readiness, Service, panics};
 use rondo_storage::versions::ContextTokens;
 use tower_http::cors::CorsLayer;
 
@@ -47,6 +47,7 @@ impl SharedHttpState {
     pub fn new(settings: &Settings, log: Log, metrics: Arc<Metrics>) -> Arc<Self> {
         let limits = settings.limits.clone();
         let counters = HttpCounters::register(&metrics);
+        metrics.register_total("panics", "Internal errors that ended a request or a backup", panics::contained_total);
         let admission = Admission::new(&limits);
         let (requests, bytes) = (admission.clone(), admission.clone());
         metrics.register_gauge("http_requests_in_flight", "Object requests in flight", None, move || {

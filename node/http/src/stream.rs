@@ -9,6 +9,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 use http_body_util::Either;
 use hyper::body::Frame;
+use rondo_server::panics::contained;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -46,6 +47,19 @@ pub(crate) fn lines() -> (BodySender, Response<Body>) {
     (pieces, response.map(Either::Right))
 }
 
+/// Runs the task that sends lines to `pieces`. If it panics, the response ends with an error instead of looking complete.
+pub(crate) fn spawn(pieces: BodySender, request_id: &str, task: impl Future<Output = ()> + Send + 'static) {
+    let id = request_id.to_owned();
+    tokio::spawn(async move {
+        if let Err(panicked) = contained(&id, task).await {
+            let mut line = Vec::new();
+            push_error(&mut line, &panicked.into(), &id);
+            // An error means that the client is gone.
+            drop(pieces.send(line.into()).await);
+        }
+    });
+}
+
 /// A 200 response with server-sent events. The body ends when the sender is dropped.
 pub(crate) fn events() -> (BodySender, Response<axum::body::Body>) {
     begin("text/event-stream")
@@ -71,4 +85,19 @@ pub(crate) fn push_error(out: &mut Vec<u8>, problem: &Problem, request_id: &str)
     out.extend_from_slice(br#"{"error":"#);
     out.extend_from_slice(&problem.json(request_id));
     out.extend_from_slice(b"}\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt;
+
+    #[tokio::test]
+    async fn a_panic_is_the_last_line() {
+        let (pieces, response) = lines();
+        spawn(pieces, "id-1", async { panic!("on purpose") });
+        let body = response.into_body().collect().await.unwrap().to_bytes();
+        let line: serde_json::Value = serde_json::from_slice(&body).unwrap();
+        assert_eq!((&line["error"]["status"], &line["error"]["request_id"]), (&500.into(), &"id-1".into()));
+    }
 }

@@ -162,8 +162,7 @@ impl<'a> StateRequest<'a> {
     async fn lock(&mut self, info: Bytes) -> Result<(), Problem> {
         let client = LockInfo::parse(&info)?;
         if client.id().is_none() {
-            let detail = format!("the lock has no ID of 1 to {TEXT_BYTES_MAX} bytes");
-            return Err(Problem::new(Kind::BadRequest, detail).naming("ID", ""));
+            return Err(Problem::new(Kind::BadRequest, "the lock has no ID").naming("ID", ""));
         }
         while self.has_time() {
             if write(self.http, &self.lock, Some(info.clone()), Condition::Absent, self.timing).await? {
@@ -263,7 +262,7 @@ async fn write(
     }
 }
 
-/// What a client says about itself when it takes a lock. Only texts count, and a long one counts as absent.
+/// What a client says about itself when it takes a lock. It has only the texts that are short enough to show.
 #[derive(Debug, Default)]
 struct LockInfo(BTreeMap<String, String>);
 
@@ -271,8 +270,12 @@ impl LockInfo {
     fn parse(body: &Bytes) -> Result<Self, Problem> {
         let refused = |error| Problem::new(Kind::BadRequest, format!("the lock is invalid: {error}"));
         let fields = Json::new(&json_body::decoded(body)?).fields().map_err(refused)?;
-        let text = |(name, json): (String, Json)| Some((name, json.text(TEXT_BYTES_MAX).ok()?));
-        Ok(Self(fields.into_iter().filter_map(text).collect()))
+        let text = |(name, json): (String, Json)| match json.text(TEXT_BYTES_MAX) {
+            // Without its ID, an UNLOCK would remove any lock.
+            Err(error) if name == "ID" && json.raw().starts_with(b"\"") => Some(Err(refused(error))),
+            text => Some(Ok((name, text.ok()?))),
+        };
+        fields.into_iter().filter_map(text).collect::<Result<_, _>>().map(Self)
     }
 
     fn id(&self) -> Option<&str> {
@@ -315,7 +318,8 @@ mod tests {
     #[test]
     fn a_refusal_names_the_holder_as_terraform_expects_it() {
         let info = br#"{"ID":"7","Who":"ann@host","Created":"2026-01-31T12:00:00Z","type":"x","status":200}"#;
-        let shown: Value = serde_json::from_slice(&LockInfo::parse(&info[..].into()).unwrap().refusal().json("-")).unwrap();
+        let shown: Value =
+            serde_json::from_slice(&LockInfo::parse(&info[..].into()).unwrap().refusal().json("-")).unwrap();
         assert_eq!((&shown["ID"], &shown["Who"]), (&"7".into(), &"ann@host".into()));
         assert_eq!((&shown["type"], &shown["status"]), (&"urn:rondo:problem:locked".into(), &423.into()));
         assert_eq!(shown.get("Version"), None, "Terraform would not accept an empty time, for example");

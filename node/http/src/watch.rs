@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use http::HeaderMap;
+use rondo_server::panics::contained;
 use rondo_server::{KeyStates, Missed, Subscription, WatchEvent, WatchRefused};
 use rondo_storage::Key;
 use serde::Serialize;
@@ -80,7 +81,7 @@ pub(crate) async fn watch(State(state): State<Arc<HttpState>>, request: Request)
     let (client, id) = (Client::of(request.extensions()), after.unwrap_or(events.id));
     let watcher = Watcher { state, bucket, prefix, client, pieces, id, sent: None };
     // It ends with the client.
-    tokio::spawn(async move { drop(watcher.run(events, after.is_some()).await) });
+    tokio::spawn(contained("a watch", async move { drop(watcher.run(events, after.is_some()).await) }));
     Ok(response)
 }
 

@@ -24,6 +24,7 @@ use crate::buckets::Buckets;
 use crate::local_store::LocalStore;
 use crate::mailbox::{Acknowledgements, Mailbox};
 use crate::pages::Pages;
+use crate::panics::{vital, vital_call};
 use crate::register::Elections;
 use crate::service::Service;
 use crate::steps::{Answered, Steps};
@@ -133,13 +134,13 @@ impl Service {
         request: WriteRequest,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
-        let writing = self.view().map(|view| self.driver.write(request, &view, trace));
-        async {
+        let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
+        vital(async {
             match writing {
                 Some(writing) => writing.await,
                 None => Failure::Busy.into(),
             }
-        }
+        })
     }
 
     /// Carries out a client's read. For the trace, see [`Service::write`].
@@ -151,8 +152,8 @@ impl Service {
         // Only a read with a context may have to be repeated.
         let repeated = || (self.shared.clone(), self.driver.clone(), request.clone());
         let repeated = request.at_least.is_some().then(repeated);
-        let reading = self.view().map(|view| self.driver.read(request, &view, trace));
-        async move {
+        let reading = self.view().map(|view| vital_call(|| self.driver.read(request, &view, trace)));
+        vital(async move {
             let Some(reading) = reading else { return Failure::Busy.into() };
             let answer = reading.await;
             let (Err(Failure::ContextNotReached), Some((shared, driver, request))) = (&answer.result, repeated) else {
@@ -165,7 +166,7 @@ impl Service {
             let Ok(Some(left)) = tokio::time::timeout(limit, asking).await else { return answer };
             let Some(view) = shared.membership.now().view.clone() else { return Failure::Busy.into() };
             driver.read(ReadRequest { at_least: Some(left), ..request }, &view, None).await
-        }
+        })
     }
 }
 

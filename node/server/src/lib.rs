@@ -28,6 +28,7 @@ mod metrics;
 mod overview;
 mod pace;
 mod pages;
+pub mod panics;
 mod rate_limit;
 mod recent_size;
 mod reexec;

@@ -11,6 +11,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{timeout, timeout_at};
 
 use crate::drive::Driver;
+use crate::panics::vital;
 use crate::service::Service;
 
 /// A request for a page from one node.
@@ -31,7 +32,7 @@ impl Service {
     /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
     pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
         match self.view() {
-            Some(view) => self.driver.list(request, &view, trace.as_deref()).await,
+            Some(view) => vital(self.driver.list(request, &view, trace.as_deref())).await,
             None => Err(Failure::Busy),
         }
     }

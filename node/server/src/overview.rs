@@ -30,6 +30,7 @@ use crate::control::PeerControl;
 use crate::events::{EventKind, EventLog};
 use crate::local_store::LocalStore;
 use crate::membership::Membership;
+use crate::panics::vital;
 use crate::service::Service;
 use crate::stability::StabilityDriver;
 use crate::time::Clock;
@@ -259,7 +260,7 @@ impl Service {
 
     /// Reads what this node's disk holds of a key. `None` if the disk is too slow.
     pub async fn own_copy(&self, key: Key) -> Option<KeyCopy> {
-        read_copy(&self.driver.local, key).await
+        vital(read_copy(&self.driver.local, key)).await
     }
 
     /// What the members hold of a key, as far as they answer within a second. All are asked, because any of them may

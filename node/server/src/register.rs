@@ -18,6 +18,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::timeout_at;
 
 use crate::drive::Driver;
+use crate::panics::{vital, vital_call};
 use crate::service::Service;
 use crate::steps::{Answered, Steps};
 
@@ -28,7 +29,7 @@ impl Service {
     /// Carries out a client's request on a linearizable bucket. The trace is sent with every operation to the peers.
     pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
         match self.view() {
-            Some(view) => self.driver.register(request, view, trace).await,
+            Some(view) => vital(self.driver.register(request, view, trace)).await,
             None => Failure::Busy.into(),
         }
     }
@@ -37,7 +38,7 @@ impl Service {
 impl Service {
     /// A counter that a key of a linearizable bucket has reached. 0 if this node does not know the key.
     pub fn counter_reached(&self, key: &Key) -> u64 {
-        self.driver.local.store().counter_reached(key)
+        vital_call(|| self.driver.local.store().counter_reached(key))
     }
 }
 

@@ -29,7 +29,7 @@ impl<'a> ObjectName<'a> {
 
 impl fmt::Display for ObjectName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.bucket, self.key)
+        write!(f, "{}/{}", self.bucket, rondo_text::printable(self.key))
     }
 }
 

@@ -207,9 +207,9 @@ fn checked_name(field: &str, name: &str) -> Result<String, Problem> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::command::parse;
     use super::super::tests::{shown, view};
     use super::*;
+    use crate::json_body::parse_or_empty as parse;
     use serde_json::{Value, json};
 
     fn changed<B: ChangeBody>(body: &str) -> Result<Change, Value> {

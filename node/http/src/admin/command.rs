@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use crate::audit::AuditedRequest;
 use crate::json_body;
 use crate::params::title;
-use crate::problem::{Kind, Problem};
+use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
 use crate::state::HttpState;
 
@@ -71,6 +71,7 @@ mod tests {
     use super::super::tests::shown;
     use super::*;
     use crate::audit::tests::audited;
+    use crate::problem::Kind;
 
     #[test]
     fn the_sender_names_itself_or_is_an_address() {

@@ -120,9 +120,9 @@ fn not_recovered(error: &RecoverRefused, topology: &Topology) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use super::super::command::parse;
     use super::super::tests::{shown, view};
     use super::*;
+    use crate::json_body::parse_or_empty as parse;
     use serde_json::json;
 
     #[test]

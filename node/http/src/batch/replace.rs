@@ -6,11 +6,11 @@ use rondo_coordinator::{Bucket, Outcome};
 use rondo_storage::versions::{Conflict, ETag};
 
 use crate::objects::{CONTEXT, HandlerResult, ObjectRequest, RequestKind, SIBLINGS, failed, header_text, quoted};
+use crate::objects_get;
 use crate::objects_put::{WriteContent, coordinate, empty};
 use crate::problem::Problem;
 use crate::request_timing::RequestTiming;
 use crate::state::HttpState;
-use crate::objects_get;
 
 const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
 
@@ -60,7 +60,12 @@ pub(super) async fn replace(
 }
 
 /// Checks all versions before the first one is written. Returns those that have not expired.
-fn live(state: &HttpState, asked: &ObjectRequest, versions: Vec<Version>, now_us: u64) -> Result<Vec<Version>, Problem> {
+fn live(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    versions: Vec<Version>,
+    now_us: u64,
+) -> Result<Vec<Version>, Problem> {
     let count_max = usize::from(asked.bucket.max_siblings);
     if versions.len() > count_max {
         let allowed = format!("1 to {count_max} versions (the bucket's max_siblings)");

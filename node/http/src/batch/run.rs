@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use rondo_api::batch::Line;
+use rondo_server::panics::contained;
 use tokio::task::JoinHandle;
 
 use super::BatchRequest;
@@ -79,15 +80,17 @@ impl Run {
         let (state, batch, waiting) = (self.state.clone(), self.batch.clone(), self.waiting.clone());
         tokio::spawn(async move {
             let BatchRequest { client, request_id, idempotency, trace, .. } = &*batch;
-            let read = matches!(&line, Ok(Some(line)) if line.is_read()).then(|| line::name(&line));
+            let (name, is_read) = (line::name(&line), matches!(&line, Ok(Some(line)) if line.is_read()));
             let (idempotency, mut timing) =
                 (idempotency.map(|key| key.of_line(index)), RequestTiming::of(trace.clone()));
-            let text = line::answer(&state, line, client, idempotency, request_id, &mut timing).await;
-            let text = match read {
+            let text = contained(request_id, line::answer(&state, line, client, idempotency, request_id, &mut timing))
+                .await
+                .unwrap_or_else(|panicked| line::failed(name.as_ref(), panicked.into(), request_id));
+            let text = match is_read {
                 // The result of a write must arrive in any case.
-                None => text.into(),
-                Some(_) if waiting.load(Ordering::Relaxed) + text.len() > waiting_max => return Err(text.len()),
-                Some(name) => {
+                false => text.into(),
+                true if waiting.load(Ordering::Relaxed) + text.len() > waiting_max => return Err(text.len()),
+                true => {
                     let counted = state.admission().sending_part(text.into(), client);
                     counted.unwrap_or_else(|problem| line::failed(name.as_ref(), problem, request_id).into())
                 }
@@ -104,7 +107,7 @@ impl Run {
             self.flush().await?;
         }
         let text = loop {
-            let result = answer.await.expect("a line neither panics nor is cancelled");
+            let result = answer.await.expect("a line is contained and not cancelled");
             let bytes = result.as_ref().map_or_else(|bytes| *bytes, Bytes::len);
             self.concurrent = (self.waiting_max / bytes.max(1)).clamp(1, self.concurrent);
             match result {

@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use super::progress::AskedPartitions;
 use super::{BackupError, Backups, Noted};
 use crate::Service;
+use crate::panics::{Panicked, contained_call};
 
 /// After each page the backup rests for as long as the page took, so that clients do not wait. This is the longest rest.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -46,6 +47,9 @@ pub enum BackupJobError {
     /// The system refused a thread.
     #[error("the backup cannot start: {0}")]
     System(#[from] std::io::Error),
+    /// The job has panicked, for example at a response of S3.
+    #[error(transparent)]
+    Internal(#[from] Panicked),
 }
 
 /// The state of the last backup that this node has begun.
@@ -74,7 +78,9 @@ impl Backups {
 
     fn run_job(self: Arc<Self>, target: &str, by: String) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let ended = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(self.write(target, by)));
+        // This includes the tasks that the client of S3 starts, because they run on this thread.
+        let ended = contained_call("a backup", || runtime?.block_on(self.write(target, by)));
+        let ended = ended.unwrap_or_else(|panicked| Err(panicked.into()));
         *self.asked.lock() = AskedPartitions::default();
         *self.job.lock() = match ended {
             Ok(()) => JobState::Idle,
@@ -162,8 +168,9 @@ fn properties(bucket: &Bucket) -> Map<String, Value> {
 /// The last backups of a target, the newest one first. A folder that does not exist yet has none.
 async fn listed(target: String) -> Result<Vec<ListedBackup>, BackupJobError> {
     let exists = |target: &str| target.contains("://") || std::path::Path::new(target).exists();
-    let opened = spawn_blocking(move || exists(&target).then(|| Target::open(&target)));
-    let Some(target) = opened.await.map_err(std::io::Error::other)? else { return Ok(Vec::new()) };
+    let opened =
+        spawn_blocking(move || contained_call("opening backups", || exists(&target).then(|| Target::open(&target))));
+    let Some(target) = opened.await.map_err(std::io::Error::other)?? else { return Ok(Vec::new()) };
     let catalogue = Catalogue::read(Arc::new(target?)).await?;
     Ok(catalogue.backups().iter().rev().take(LISTED_MAX).map(|(name, state)| shown(name, state)).collect())
 }

@@ -1,0 +1,144 @@
+//! Decides whether a panic ends the process, or only the work that has panicked.
+//!
+//! A panic can leave shared state half changed, so by default it ends the process before anything unwinds. Work that only
+//! reads a request, renders a response or writes a backup runs [`contained`]. Where it calls the machines and the store, it
+//! is `vital` again. A task or a thread that it starts has the default.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+
+use pin_project_lite::pin_project;
+
+/// Longest message that is logged, in characters. It may quote the input.
+const MESSAGE_CHARS_MAX: usize = 500;
+
+static CONTAINED_TOTAL: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static IS_CONTAINED: Cell<bool> = const { Cell::new(false) };
+    /// Place and message of the panic that unwinds. The hook does not log them, because the thread may hold the log's lock.
+    static MESSAGE: Cell<String> = const { Cell::new(String::new()) };
+}
+
+/// The work has ended with a panic, which was logged and counted. A part of the work may be done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an internal error occurred; the log of this node has the cause")]
+pub struct Panicked;
+
+/// From now on, a panic that is not contained is reported, and `end` ends the process.
+pub fn end_unless_contained(end: fn() -> !) {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if !IS_CONTAINED.get() {
+            report(panic);
+            end();
+        }
+        MESSAGE.set(panic.to_string().chars().take(MESSAGE_CHARS_MAX).collect());
+    }));
+}
+
+/// The number of contained panics in this process.
+pub fn contained_total() -> u64 {
+    CONTAINED_TOTAL.load(Ordering::Relaxed)
+}
+
+/// Turns a panic of the work into an error. `name` stands for the work in the log, such as the id of a request.
+pub fn contained<F: Future>(name: &str, work: F) -> impl Future<Output = Result<F::Output, Panicked>> {
+    Contained { name, work }
+}
+
+/// [`contained`] for work that does not wait.
+pub(crate) fn contained_call<T>(name: &str, work: impl FnOnce() -> T) -> Result<T, Panicked> {
+    let before = IS_CONTAINED.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(work));
+    IS_CONTAINED.set(before);
+    result.map_err(|_| {
+        CONTAINED_TOTAL.fetch_add(1, Ordering::Relaxed);
+        tracing::error!(work = name, cause = MESSAGE.take(), "an internal error ended this work; the node goes on");
+        Panicked
+    })
+}
+
+/// Lets a panic of the work end the process, even if its caller is contained.
+pub(crate) fn vital<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    Vital { work }
+}
+
+/// [`vital`] for work that does not wait.
+pub(crate) fn vital_call<T>(work: impl FnOnce() -> T) -> T {
+    let before = IS_CONTAINED.replace(false);
+    let result = work();
+    IS_CONTAINED.set(before);
+    result
+}
+
+// These are no `async fn`, which would take twice the memory of its work.
+pin_project! {
+    struct Contained<'a, F> { name: &'a str, #[pin] work: F }
+}
+pin_project! {
+    struct Vital<F> { #[pin] work: F }
+}
+
+impl<F: Future> Future for Contained<'_, F> {
+    type Output = Result<F::Output, Panicked>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        contained_call(self.name, || self.project().work.poll(cx))?.map(Ok)
+    }
+}
+
+impl<F: Future> Future for Vital<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        vital_call(|| self.project().work.poll(cx))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::{Command, exit};
+
+    const CASE: &str = "PANICS_TEST_CASE";
+
+    async fn fail() {
+        tokio::task::yield_now().await;
+        panic!("on purpose");
+    }
+
+    async fn run(case: &str) {
+        end_unless_contained(|| exit(42));
+        let work = async {
+            vital(tokio::task::yield_now()).await;
+            match case {
+                "vital" => vital(fail()).await,
+                "spawned" => drop(tokio::spawn(fail()).await),
+                _ => fail().await,
+            }
+        };
+        assert_eq!((contained(case, work).await, contained_total()), (Err(Panicked), 1));
+        if case == "afterwards" {
+            fail().await;
+        }
+    }
+
+    /// The hook belongs to the process, so each case runs in one of its own.
+    #[tokio::test]
+    async fn only_a_contained_panic_is_survived() {
+        if let Ok(case) = std::env::var(CASE) {
+            return run(&case).await;
+        }
+        for (case, code) in [("contained", 0), ("vital", 42), ("spawned", 42), ("afterwards", 42)] {
+            let mut test = Command::new(std::env::current_exe().unwrap());
+            test.args(["only_a_contained_panic_is_survived", "--nocapture"]).env(CASE, case).env("RUST_BACKTRACE", "0");
+            let ended = test.output().unwrap();
+            let is_reported = String::from_utf8_lossy(&ended.stderr).contains("on purpose");
+            assert_eq!((ended.status.code(), is_reported), (Some(code), code != 0), "{case}");
+        }
+    }
+}
