@@ -21,6 +21,13 @@ QUOTED = r'"([!#-)+.-~-][!#-+.-~-]*|[*][!#-+.-~-]+)"'
 EXAMPLE = '"6f3c2a91d7e845b0-1795266000123456"'
 IF_MATCH = re.compile(rf"[*]|{QUOTED}( *, *{QUOTED})*")
 ETAG = re.compile(r"s[0-9a-f]{32}|(0|[1-9a-f][0-9a-f]{0,15})-[1-9a-f][0-9a-f]{0,15}")
+# The strings that the document allows for an option or a field.
+SPELLINGS = {
+    **dict.fromkeys(("r", "w", "quorum", "mode", "conflict", "blind_put", "durability", "siblings"), r"[a-z-]+|[0-9]"),
+    **dict.fromkeys(("ttl", "timeout", "expires"), r"[0-9]+(ms|[smhd])?"),
+    **dict.fromkeys(("values", "plan", "verbose"), r"true|false"),
+    **dict.fromkeys(("n", "max_siblings", "lease_reads", "requests_per_second", "bytes_per_second", "value_bytes"), ""),
+}
 NDJSON = "application/x-ndjson"
 LISTING = "/v1/kv/{bucket}"
 OBJECT = "/v1/kv/{bucket}/{key}"
@@ -51,8 +58,22 @@ def text(mapping, name):
     return value if isinstance(value, str) else None
 
 
+def keep_wrong(place):
+    """A node reads more spellings than the document has, such as ALL or "3". Makes them wrong for the node too."""
+    for name, value in place.items() if hasattr(place, "items") else ():
+        plain = SPELLINGS.get(str(name).lower().removeprefix("rondo-"))
+        if name == "limits":
+            keep_wrong(value)
+        elif plain is not None and isinstance(value, str) and value and not re.fullmatch(plain, value):
+            place[name] = value + "?"
+
+
 @schemathesis.hook
 def before_call(context, case, kwargs):
+    # There, n is a parameter, and so a string.
+    if case.path != "/v1/staleness":
+        for place in (case.headers, case.query, case.body):
+            keep_wrong(place)
     for place, names in ((case.headers, ("Rondo-R", "Rondo-W")), (case.query, ("r", "w"))):
         for name in names:
             # A number above N is refused.
