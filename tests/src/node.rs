@@ -241,6 +241,11 @@ impl Node {
         self.process_status("VmRSS:") * 1_024
     }
 
+    /// The most memory that the process has had resident.
+    pub fn peak_bytes(&self) -> u64 {
+        self.process_status("VmHWM:") * 1_024
+    }
+
     /// Number of threads of the process.
     pub fn threads(&self) -> u64 {
         self.process_status("Threads:")

@@ -193,7 +193,7 @@ fn bad_listings_are_refused_by_name() {
         ("prefix=a&after=x", "after"),
         (&format!("after=x&cursor={other}"), "after"),
         ("values=true", "values"),
-        ("values=false", "values"),
+        ("values=some", "values"),
     ] {
         let problem = node.get(&format!("/v1/kv/bad?{query}")).problem(400);
         assert_eq!(problem["parameter"], parameter, "{query}: {problem}");

@@ -34,7 +34,7 @@ fn a_bad_header_or_parameter_is_named_with_its_value_and_what_is_allowed() {
         ),
         ("Rondo-W", "w", &["0", "4", "-1", "none", "ALL", "0x1"][..]),
         ("Rondo-Timeout", "timeout", &["0", "0ms", "5", "1 s", "-1s", "61s", "60001ms", "1d", "s", "1e3ms"][..]),
-        ("Rondo-Quorum", "quorum", &["loose", "STRICT"][..]),
+        ("Rondo-Quorum", "quorum", &["loose", "strictly"][..]),
     ] {
         for value in bad {
             for method in ["PUT", "GET", "DELETE"] {

@@ -75,6 +75,7 @@ fn nodes_come_and_go_while_it_runs() {
         holds(shown.contains("curl"), || shown)
     });
     let endpoint = url("");
+    request("GET", &url("/v1/cluster")).header("Host", "rebound.example").send().problem(403);
     for number in 0..100 {
         request("PUT", &url(&format!("/v1/kv/b/{number}"))).body("value").send().expect(204);
     }

@@ -7,6 +7,7 @@ mod disk;
 mod disk_full;
 mod handoff;
 mod kill;
+mod panics;
 mod quorum;
 mod reaping;
 mod refill;
