@@ -130,7 +130,7 @@ impl Line {
                 Ok(Operation::Replace(versions.into_iter().map(Version).collect()))
             }
             ("get" | "delete", _) => {
-                fields.refuse(&[version::FIELDS, &["siblings", "ttl"]], "on a put only")?;
+                fields.refuse(&[version::FIELDS, &["siblings"]], "on a put only")?;
                 Ok(if self.is_read() { Operation::Get } else { Operation::Delete })
             }
             _ => Err(LineError::field("op", &self.op, "put, get, delete")),

@@ -65,5 +65,5 @@ fn a_slip_in_a_variable_is_named() {
         assert!(!output.stderr.contains(value), "it may be a secret: {output:?}");
     }
     ls(&variables, "s3://my bucket/p").run().expect(1).says(&["BUCKET"]);
-    ls(&variables, "s3://b/p").env("AWS_ACCESS_KEY_ID", "id\r\n").run().expect(0);
+    ls(&variables, "s3://b/p").env("AWS_ACCESS_KEY_ID", "id\r\n").run().expect(5).says(&["no backups"]);
 }

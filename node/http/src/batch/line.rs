@@ -74,6 +74,10 @@ fn headers(options: &Options) -> (RondoHeaders<'_>, Preconditions<'_>) {
     (RondoHeaders { r, w, ttl, context, ..RondoHeaders::default() }, Preconditions { if_match, if_none_match })
 }
 
+fn refuse_ttl(operation: &Operation, headers: &RondoHeaders<'_>) -> Result<(), Problem> {
+    if matches!(operation, Operation::Get | Operation::Delete) { headers.refuse_ttl() } else { Ok(()) }
+}
+
 /// Carries out a line. Returns the line of the response, without its line end.
 pub(super) async fn answer(
     state: &HttpState,
@@ -118,6 +122,7 @@ async fn carry_out(
     let _admitted = state.admission().admit(client)?;
     // The batch as a whole counts among the uploads. Its lines do not count again.
     let operation = line.operation(state.value_bytes_max(&state.service().bucket(&line.bucket), client))?;
+    refuse_ttl(&operation, &headers)?;
     let kind = if line.is_read() { RequestKind::Read } else { RequestKind::Write };
     let asked = ObjectRequest::with_options(state, client.clone(), key, kind, &headers, &Query::default())?;
     let mut asked = ObjectRequest { idempotency_key, ..asked };
@@ -149,7 +154,9 @@ pub(crate) fn refusal(text: &[u8]) -> Option<Vec<u8>> {
         Key::new(&line.bucket, &line.key).map_err(path::refused)?;
         let (options, limits) = (line.options()?, HttpLimits::default());
         let ((headers, conditions), bytes_max) = (headers(&options), limits.value_bytes as usize);
-        match line.operation(bytes_max)? {
+        let operation = line.operation(bytes_max)?;
+        refuse_ttl(&operation, &headers)?;
+        match operation {
             Operation::Get => Unchanged::read(&conditions).map(drop)?,
             Operation::Put(_) => conditions.of_put().map(drop)?,
             Operation::Replace(versions) => versions.iter().try_for_each(|one| one.content(bytes_max).map(drop))?,
