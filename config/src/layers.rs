@@ -10,6 +10,9 @@ use crate::error::{ConfigError, ConfigErrors};
 use crate::settings::Settings;
 use crate::{environment, file, schema};
 
+/// Settings of earlier releases that have no effect any more, each with the reason. They stay valid.
+const RETIRED: [(&str, &str); 1] = [("storage.open_tables", "all tables stay open")];
+
 /// Where a value was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -69,6 +72,8 @@ pub struct Sources {
 pub struct Loaded {
     /// The settings.
     pub settings: Settings,
+    /// A line for the user about each retired setting that was given.
+    pub notices: Vec<String>,
     origins: BTreeMap<String, Origin>,
 }
 
@@ -121,12 +126,14 @@ struct Layers {
     values: BTreeMap<String, Value>,
     origins: BTreeMap<String, Origin>,
     errors: Vec<ConfigError>,
+    notices: Vec<String>,
 }
 
 impl Layers {
     fn new(memory_bytes: Option<u64>) -> Self {
         let schema = schema::defaults(&Settings::default());
-        let mut layers = Self { values: schema.clone(), schema, origins: BTreeMap::new(), errors: Vec::new() };
+        let mut layers =
+            Self { values: schema.clone(), schema, origins: BTreeMap::new(), errors: Vec::new(), notices: Vec::new() };
         for (path, value) in
             memory_bytes.map(|bytes| schema::defaults(&Settings::sized_for(bytes))).into_iter().flatten()
         {
@@ -172,7 +179,9 @@ impl Layers {
 
     fn is_known(&mut self, path: &str, value: &str, origin: &Origin) -> bool {
         let known = self.schema.contains_key(path);
-        if !known && schema::is_section(&self.schema, path) {
+        if let Some((_, why)) = RETIRED.iter().find(|(retired, _)| *retired == path) {
+            self.notices.push(format!("{origin}: {path} has no effect any more, and can be removed: {why}"));
+        } else if !known && schema::is_section(&self.schema, path) {
             self.invalid(path, value, "this is a section with settings of its own".into(), origin.clone());
         } else if !known {
             self.unknown(path, origin.clone());
@@ -214,7 +223,7 @@ impl Layers {
             self.invalid(&setting.key, &value, setting.allowed, origin);
         }
         if self.errors.is_empty() {
-            Ok(Loaded { settings, origins: self.origins })
+            Ok(Loaded { settings, notices: self.notices, origins: self.origins })
         } else {
             Err(ConfigErrors(self.errors))
         }

@@ -3,7 +3,8 @@
 //! There are four layers, each over the one before: defaults, the configuration file, `RONDO_*` environment variables,
 //! flags.
 //!
-//! - **F1** An unknown key is an error that names the most similar key. It is never ignored.
+//! - **F1** An unknown key is an error that names the most similar key. It is never ignored. A key of an earlier
+//!   release stays valid, and gets a notice if it has no effect any more.
 //! - **F2** An error says where the value was set, what it was and what is allowed. All errors are reported together.
 //! - **F3** Every value has an [`Origin`].
 //! - **F4** A node that other machines can reach needs a cluster secret. It also needs TLS and access tokens, unless

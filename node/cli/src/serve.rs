@@ -9,6 +9,7 @@ use rustix::process::{Signal, getpid, kill_process};
 use super::RunServer;
 use super::arguments::ServerArgs;
 use super::failure::Failure;
+use super::output::say;
 
 /// How long a node may drain after its parent has exited.
 const DRAIN: Duration = Duration::from_secs(3);
@@ -28,7 +29,9 @@ pub(super) fn load(args: &ServerArgs) -> Result<Loaded, Failure> {
     let environment = environment.map(|(name, value)| (name, value.to_string_lossy().into_owned())).collect();
     let memory_bytes = Some(memory_bytes());
     let sources = Sources { file: args.config.clone(), environment, flags: flags(args), memory_bytes };
-    sources.load().map_err(|errors| Failure::Failed(errors.to_string()))
+    let loaded = sources.load().map_err(|errors| Failure::Failed(errors.to_string()))?;
+    loaded.notices.iter().for_each(|notice| say(&format!("rondo: {notice}")));
+    Ok(loaded)
 }
 
 fn flags(args: &ServerArgs) -> Vec<Flag> {

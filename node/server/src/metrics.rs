@@ -122,6 +122,7 @@ fn encode_engine(encoder: &mut DescriptorEncoder<'_>, status: &EngineStatus) -> 
         ("engine_fsyncs", "Calls of fsync for the commit log", status.fsyncs_total),
         ("engine_flushes", "Memtables flushed to tables", status.flushes_total),
         ("engine_compactions", "Compactions of tables", status.compactions_total),
+        ("engine_stall_milliseconds", "Earlier form of rondo_engine_stall_seconds_total", status.stall_ms_total),
     ] {
         total(encoder, name, help, value)?;
     }
@@ -159,13 +160,14 @@ impl Collector for PeerMetrics {
         let members = self.membership.now().members.clone();
         let name = |node: &NodeId| members.iter().find(|member| member.id == *node).map(|member| member.name.clone());
         // A node that is no member has no name.
-        let peers: Vec<_> = known.iter().filter_map(|(node, stats)| Some((name(node)?, stats))).collect();
+        let peers: Vec<_> =
+            known.iter().filter_map(|(node, stats)| Some((name(node)?, node.to_string(), stats))).collect();
         for (name, help, read) in CLASS_COUNTERS {
             let total = ConstCounter::new(0_u64);
             let mut family = encoder.encode_descriptor(name, help, None, total.metric_type())?;
-            for (peer, stats) in &peers {
+            for (peer, id, stats) in &peers {
                 for class in TrafficClass::ALL {
-                    let labels = [("peer", peer.as_str()), ("lane", class.name())];
+                    let labels = [("peer", peer.as_str()), ("lane", class.name()), ("node", id.as_str())];
                     let value = ConstCounter::new(read(&stats.counters(class)));
                     value.encode(family.encode_family(&labels)?)?;
                 }
@@ -176,7 +178,7 @@ impl Collector for PeerMetrics {
             ("peer_latency_p50", "Median time until a peer answers, in the last 2 to 4 minutes", 0.5),
             ("peer_latency_p99", "99th percentile of that time", 0.99),
         ] {
-            let latencies = peers.iter().flat_map(|(peer, stats)| {
+            let latencies = peers.iter().flat_map(|(peer, _, stats)| {
                 [TrafficClass::Read, TrafficClass::Write].map(|class| {
                     let labels = [("peer", peer.as_str()), ("lane", class.name())];
                     (labels, stats.latencies(class, stats.now()).quantile_ms(share) / 1e3)

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 use http::{HeaderName, HeaderValue};
 
-use super::name::{ObjectName, one_too_many};
+use super::name::{ObjectName, not_empty, one_too_many};
 use crate::arguments::Target;
 use crate::failure::{EXIT_CODES, Failure};
 
 /// How the arguments name the object, for `--help`.
 const NAMING: &str = "If the first argument contains a slash, it is BUCKET/KEY: the text after the first slash is the \
-                      key.\nOtherwise it is the bucket, and the second argument is the key.";
+                      key.\nOtherwise it is the bucket, and the second argument is the key.\n\
+                      With --bucket, the first argument is the whole key.";
 
 /// Arguments that `get`, `put` and `del` share.
 #[derive(Clone, Debug, Args)]
@@ -23,6 +24,9 @@ pub(crate) struct ObjectArgs {
     /// The key, if the first argument is only the bucket
     #[arg(value_name = "KEY", allow_negative_numbers = true)]
     second: Option<String>,
+    /// The bucket. The first argument is then the key, even if it contains a slash
+    #[arg(long)]
+    bucket: Option<String>,
     /// Causal context from an earlier response. An empty one counts as absent
     #[arg(long)]
     pub(crate) context: Option<String>,
@@ -98,11 +102,28 @@ pub(crate) struct DelArgs {
 }
 
 impl ObjectArgs {
+    /// Returns the object, and the second argument unless it is a part of the name.
+    fn name_and_rest(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
+        let second = self.second.as_deref();
+        let Some(bucket) = &self.bucket else { return ObjectName::parse(&self.first, second) };
+        Ok((ObjectName { bucket: not_empty("bucket", bucket)?, key: not_empty("key", &self.first)? }, second))
+    }
+
+    fn one_too_many(&self, extra: &str) -> Failure {
+        let first = &self.first;
+        match self.bucket {
+            Some(_) => {
+                Failure::Usage(format!("{extra:?} is one argument too many: with --bucket, {first:?} is the key"))
+            }
+            None => one_too_many(extra, first),
+        }
+    }
+
     /// Returns the object of a command without further arguments.
     pub(crate) fn name(&self) -> Result<ObjectName<'_>, Failure> {
-        match ObjectName::parse(&self.first, self.second.as_deref())? {
+        match self.name_and_rest()? {
             (name, None) => Ok(name),
-            (_, Some(extra)) => Err(one_too_many(extra, &self.first)),
+            (_, Some(extra)) => Err(self.one_too_many(extra)),
         }
     }
 }
@@ -110,9 +131,9 @@ impl ObjectArgs {
 impl PutArgs {
     /// Returns the object and the value, which is `None` if it is not an argument.
     pub(crate) fn name_and_value(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
-        let (name, rest) = ObjectName::parse(&self.object.first, self.object.second.as_deref())?;
+        let (name, rest) = self.object.name_and_rest()?;
         match (rest, self.third.as_deref()) {
-            (Some(_), Some(extra)) => Err(one_too_many(extra, &self.object.first)),
+            (Some(_), Some(extra)) => Err(self.object.one_too_many(extra)),
             (value, None) | (None, value) => Ok((name, value)),
         }
     }
