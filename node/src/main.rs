@@ -1,6 +1,7 @@
 //! The `rondo` binary: the command line, and `rondo server`, which this crate assembles.
 
 mod log;
+mod migration;
 mod node;
 mod stop;
 mod workers;

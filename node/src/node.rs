@@ -9,7 +9,7 @@ use rondo_config::Settings;
 use rondo_http::{Http, Log, SharedHttpState};
 use rondo_kubernetes::{Pod, ScaleDown, scale_down};
 use rondo_metrics::Metrics;
-use rondo_server::{ChangeError, MembershipEnd, Ports, Server, ServerError};
+use rondo_server::{ChangeError, MembershipEnd, Ports, Premises, Server, ServerError};
 use rondo_tls::TlsIdentity;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -27,8 +27,13 @@ pub(crate) fn run(settings: Settings) -> Result<(), Box<dyn Error>> {
     // While partitions move, dozens of threads read the disk. Each keeps memory of its own until it ends.
     let runtime = runtime.enable_all().thread_keep_alive(Duration::from_secs(1)).build()?;
     let ended = runtime.block_on(async {
-        let signals = StopSignals::listen()?;
-        Ok(Node::start(settings, log)?.run(signals).await?)
+        let mut signals = StopSignals::listen()?;
+        tokio::select! {
+            biased;
+            node = Node::start(settings, log) => node?.run(signals).await?,
+            () = signals.wait() => tracing::info!("stopped; the next start continues the migration"),
+        }
+        Ok(())
     });
     // This does not wait for the runtime's threads, because a name lookup may take half a minute.
     runtime.shutdown_background();
@@ -46,15 +51,17 @@ struct Node {
 }
 
 impl Node {
-    /// Opens the ports and starts the threads. [`Node::run`] looks for the cluster.
-    fn start(settings: Settings, log: Log) -> Result<Self, Box<dyn Error>> {
+    /// Opens the ports, migrates the data if needed, and starts the threads. [`Node::run`] looks for the cluster.
+    async fn start(settings: Settings, log: Log) -> Result<Self, Box<dyn Error>> {
         let files = settings.tls_cert_file.as_deref().zip(settings.tls_key_file.as_deref());
         let tls = files.map(|(certificate, key)| rondo_tls::for_clients(certificate, key)).transpose()?;
         let (metrics, threads) = (Arc::new(Metrics::new()), usize::from(settings.worker_threads));
         let http = SharedHttpState::new(&settings, log, metrics.clone());
         let (measured, counted) = (http.clone(), http.clone());
         let (latencies, requests) = (Box::new(move || measured.latencies()), Box::new(move || counted.requests()));
-        let (server, ports) = Server::start(settings, &metrics, latencies, requests)?;
+        let premises = Premises::take(&settings)?;
+        crate::migration::run(&premises, &settings, &http, tls.as_deref()).await?;
+        let (server, ports) = Server::start(premises, settings, &metrics, latencies, requests)?;
         let drain = Drain::default();
         let workers = Workers::start(threads, worker(&server, &http, &tls, &drain))?;
         Ok(Self { server, ports, http, tls, workers, drain })

@@ -47,6 +47,7 @@ mod lifecycle;
 mod list;
 mod merge;
 mod merkle;
+mod migration;
 mod name_index;
 mod observer;
 mod options;
@@ -90,6 +91,7 @@ pub use fence::Fence;
 pub use hints::{Hint, HintCount, HintPage, KeyHints};
 pub use in_flight::EarlierWrites;
 pub use list::{ListPage, ListRange, Listed};
+pub use migration::MigrationProgress;
 pub use observer::WriteObserver;
 pub use options::StoreOptions;
 pub use peer_disks::DiskRecord;
@@ -193,13 +195,14 @@ pub struct Store {
 impl Store {
     /// Opens the disk engine in the directory. An engine that is damaged as a whole is moved aside, not deleted, and
     /// the other owners refill this node. An I/O error or an invalid setting changes nothing. The store serves nothing
-    /// until [`begin`](Self::begin).
+    /// until [`begin`](Self::begin). An engine of an earlier format is [migrated](DataDirectory::migrate) first.
     pub fn open(
         directory: Arc<DataDirectory>,
         options: &StoreOptions,
         engine: &EngineOptions,
         clock: Arc<dyn WallClock>,
     ) -> Result<Self, DirectoryError> {
+        directory.migrate(engine, &|_| ())?;
         let engine = engine.clone();
         Self::open_with(directory, options, clock, move |path| Ok(Arc::new(DiskEngine::open(path, &engine)?)))
     }

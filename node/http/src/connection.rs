@@ -30,7 +30,7 @@ use crate::router::Http;
 
 /// Size of hyper's read buffer. It exceeds the largest head that the limits allow, so that the guard refuses large
 /// heads and not hyper.
-const BUFFER_BYTES_MAX: usize = 128 << 10;
+pub(crate) const BUFFER_BYTES_MAX: usize = 128 << 10;
 
 /// How long an idle connection stays open after a drain has begun. A request may be on the way.
 const GRACE: Duration = Duration::from_secs(2);

@@ -5,8 +5,8 @@ use std::sync::{Arc, mpsc};
 
 use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::AcceptorState;
-use rondo_gossip::{Entry, FoundingState, NodeInfo};
-use rondo_ring::{ClusterVersion, Epoch, Topology};
+use rondo_gossip::{Entry, Founding, FoundingState, NodeInfo};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
 
 const FOUNDING: &str = "cluster.json";
@@ -35,11 +35,30 @@ struct Addresses {
     peer_addr: String,
 }
 
+/// The founding state that release 167efcc has stored for a node that took the place of a lost member.
+#[derive(serde::Serialize, serde::Deserialize)]
+enum EarlierFounding {
+    /// The place is taken once `node.json` has the id `node`.
+    Claimed { founding: Box<Founding>, node: NodeId },
+}
+
+fn read_founding(directory: &DataDirectory) -> Result<FoundingState, DirectoryError> {
+    match directory.get_record(FOUNDING) {
+        Err(damaged @ DirectoryError::Damaged { .. }) => {
+            let Ok(Some(EarlierFounding::Claimed { founding, node })) = directory.get_record(FOUNDING) else {
+                return Err(damaged);
+            };
+            Ok(if node == directory.node() { FoundingState::Formed(founding) } else { FoundingState::Free })
+        }
+        read => Ok(read?.unwrap_or_default()),
+    }
+}
+
 impl Files {
     /// Reads the files. A directory that is bound to a cluster but has lost the record of its founding is refused. It
     /// would otherwise take part in founding another cluster.
     pub(crate) fn open(directory: Arc<DataDirectory>) -> Result<Self, DirectoryError> {
-        let founding = directory.get_record(FOUNDING)?.unwrap_or_default();
+        let founding = read_founding(&directory)?;
         match (&founding, directory.cluster()) {
             // Repeats the second step of `save_founding`, in case the process ended between the two.
             (FoundingState::Formed(founding), _) => directory.join(founding.cluster)?,
@@ -220,9 +239,8 @@ pub(crate) fn publish_addresses(
 
 #[cfg(test)]
 mod tests {
-    use rondo_gossip::Founding;
     use rondo_gossip::decisions::Ballot;
-    use rondo_ring::{Layout, Member, NodeId, PartitionCount, ReplicationFactor};
+    use rondo_ring::{Layout, Member, PartitionCount, ReplicationFactor};
 
     use super::*;
 

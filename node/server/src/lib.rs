@@ -64,7 +64,7 @@ pub use scrub::ScrubStatus;
 pub use service::{BucketChange, BucketError, Readiness, Service};
 pub use stability::ReapingStatus;
 pub use staleness::{AGES_MS, Estimate, Report, SAMPLES_MIN};
-pub use start::{MembershipEnd, Ports, Server, ServerError};
+pub use start::{MembershipEnd, Ports, Premises, Server, ServerError};
 pub use steps::Answered;
 pub use usage::{BucketUsage, ClusterUsage};
 pub use watch::{KeyStates, Missed, Subscription, WatchEvent, WatchRefused};

@@ -127,27 +127,53 @@ pub struct Ports {
     pub peer: tokio::net::TcpListener,
 }
 
+/// What a node takes before it opens its store: its secrets, the data directory and the ports.
+pub struct Premises {
+    credentials: Arc<Credentials>,
+    directory: Arc<DataDirectory>,
+    client: TcpListener,
+    peer: TcpListener,
+}
+
+impl Premises {
+    /// Locks the directory and binds the ports. No connection is accepted yet.
+    pub fn take(settings: &Settings) -> Result<Self, ServerError> {
+        let credentials = Arc::new(Credentials::load(settings)?);
+        let directory = Arc::new(DataDirectory::open(&settings.data_dir)?);
+        let (client, peer) = (listen("clients", settings.client_addr)?, listen("peers", settings.peer_addr)?);
+        files::publish_addresses(&directory, client.local_addr()?, peer.local_addr()?)?;
+        // The engine opens all of its tables at once.
+        descriptors::provide(settings.limits.connections, PeerOptions::default().server.connections_max as u64);
+        Ok(Self { credentials, directory, client, peer })
+    }
+
+    /// The data directory.
+    pub fn directory(&self) -> &Arc<DataDirectory> {
+        &self.directory
+    }
+
+    /// A second handle of the client port. The port stays open when it is dropped.
+    pub fn client_port(&self) -> std::io::Result<tokio::net::TcpListener> {
+        tokio::net::TcpListener::from_std(self.client.try_clone()?)
+    }
+}
+
 impl Server {
-    /// Takes the data directory and the ports, and starts the membership. [`Server::join`] looks for the cluster.
+    /// Opens the store, and starts the membership. [`Server::join`] looks for the cluster.
     pub fn start(
+        premises: Premises,
         settings: Settings,
         registry: &Metrics,
         latencies: ClientLatencies,
         requests: ClientRequests,
     ) -> Result<(Self, Ports), ServerError> {
         let clock = Clock::start();
-        let credentials = Arc::new(Credentials::load(&settings)?);
+        let Premises { credentials, directory, client, peer } = premises;
         let access = Arc::new(AccessTokens::new(&credentials.access_tokens()));
-        let directory = Arc::new(DataDirectory::open(&settings.data_dir)?);
-        let client = listen("clients", settings.client_addr)?;
-        let peer = listen("peers", settings.peer_addr)?;
         let bound = (client.local_addr()?, peer.local_addr()?);
-        files::publish_addresses(&directory, bound.0, bound.1)?;
         let store = open_store(&directory, &settings)?;
         let identity = Arc::new(credentials.identity(directory.node()));
         let options = PeerOptions::default().with_queues_of(settings.engine.queue_bytes as usize);
-        let peers_max = options.server.connections_max as u64;
-        descriptors::provide(settings.limits.connections, peers_max);
         let network = Network::new(identity, Arc::new(AddressBook::new()), options, clock.origin());
         network.set_store(store.clone());
         network.set_own_ip(bound.1.ip());

@@ -103,6 +103,12 @@ impl DiskEngine {
         Self::start(core, log, woken).map_err(|error| unopenable(dir, &error))
     }
 
+    /// Creates an empty engine whose batches have the numbers after `sequence`. `dir` must not exist.
+    pub(crate) fn create_after(dir: &Path, sequence: u64, options: &EngineOptions) -> Result<Self, EngineError> {
+        catalogue::begin(dir, sequence)?;
+        Self::open(dir, options)
+    }
+
     fn start(core: Arc<Core>, log: Log, woken: Receiver<()>) -> std::io::Result<Self> {
         let (queue, commands) = bounded(core.options.queue_len);
         let writer = Writer::new(Arc::clone(&core), log, commands);
@@ -173,7 +179,7 @@ fn check_format(dir: &Path) -> Result<(), EngineError> {
     if file.exists() {
         return Err(unopenable(
             &file,
-            &"the engine is of format 1, which this release does not read: start with an empty directory",
+            &"the engine is of format 1, which must be migrated first, as a node does at its start",
         ));
     }
     Ok(())

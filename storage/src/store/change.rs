@@ -1,5 +1,7 @@
 //! The input and the results of writes to the store.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use super::{Condition, Lifetime};
@@ -43,6 +45,22 @@ pub struct Change {
 }
 
 impl Change {
+    /// This write with the id under which the object already has it. Migrated versions have the whole hash of their
+    /// `Idempotency-Key` as their id, without the first bit and the content.
+    pub(super) fn under_stored_id(&self, held: &Object) -> Cow<'_, Self> {
+        let own = &self.metadata;
+        let repeated = held.siblings.iter().find(|stored| {
+            let Metadata { write_id, content_type, content_encoding, user, .. } = &stored.metadata;
+            Metadata::is_same_request(own.write_id, write_id | 1 << 63)
+                && (content_type, content_encoding, user) == (&own.content_type, &own.content_encoding, &own.user)
+                && stored.value == self.value
+        });
+        match repeated.map(|stored| stored.metadata.write_id).filter(|&id| id != 0 && id != own.write_id) {
+            Some(write_id) => Cow::Owned(Self { metadata: Metadata { write_id, ..own.clone() }, ..self.clone() }),
+            None => Cow::Borrowed(self),
+        }
+    }
+
     /// The versions that the client of the write counts as having seen. A blind write counts as having seen the stored
     /// versions, unless the bucket makes it concurrent with everything and its condition does not name the versions
     /// that it replaces.

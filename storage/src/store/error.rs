@@ -79,6 +79,16 @@ pub enum DirectoryError {
         "{path} already has {count} damaged engines that were moved aside: inspect them, move them away, then start again"
     )]
     QuarantineFull { path: PathBuf, count: usize },
+    #[error(
+        "the data in {path} must be migrated, which needs {} MiB of free space, but the disk has {} MiB: make room and start again; the data is unchanged",
+        needed.div_ceil(1 << 20),
+        free >> 20
+    )]
+    NoRoomToMigrate { path: PathBuf, needed: u64, free: u64 },
+    #[error(
+        "the migrated data in {0} was not read back as it was written: check the disk and start again; the old data is unchanged"
+    )]
+    MigrationDiffers(PathBuf),
     #[error("the system returned no random numbers: {0}")]
     Random(String),
     #[error(transparent)]

@@ -102,6 +102,20 @@ fn seal_of(content: &impl Serialize) -> String {
     format!("{:016x}", xxh3_64(&compact))
 }
 
+/// The seal of the content as it stands in the file. A record of an earlier release lacks the fields that were added
+/// since, so it would have another seal if it were encoded again.
+fn seal_as_written(file: &[u8]) -> Option<String> {
+    const CONTENT: &[u8] = br#""content":"#;
+    let (mut compact, mut in_string, mut is_escaped) = (file.to_vec(), false, false);
+    compact.retain(|&byte| {
+        in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        in_string || !byte.is_ascii_whitespace()
+    });
+    let start = memchr::memmem::find(&compact, CONTENT)? + CONTENT.len();
+    Some(format!("{:016x}", xxh3_64(compact[start..].strip_suffix(b"}")?)))
+}
+
 /// Replaces a sealed JSON file, durably.
 pub(super) fn replace_sealed<T: Serialize>(path: &Path, content: &T) -> Result<(), DirectoryError> {
     let sealed = Sealed { xxh3: seal_of(content), content };
@@ -115,7 +129,7 @@ pub(super) fn read_sealed<T: Serialize + DeserializeOwned>(path: &Path) -> Resul
     let Some(text) = read(path)? else { return Ok(None) };
     let damaged = |reason: String| DirectoryError::Damaged { path: path.into(), reason };
     let sealed: Sealed<T> = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-    if sealed.xxh3 != seal_of(&sealed.content) {
+    if sealed.xxh3 != seal_of(&sealed.content) && Some(sealed.xxh3) != seal_as_written(&text) {
         return Err(damaged("its checksum does not match".into()));
     }
     Ok(Some(sealed.content))
@@ -141,6 +155,19 @@ mod tests {
             let error = read_sealed::<Vec<u64>>(&path).unwrap_err();
             assert!(matches!(error, DirectoryError::Damaged { .. }), "position {at}: {error}");
         }
+    }
+
+    #[test]
+    fn a_record_that_lacks_a_later_field_is_intact() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Later {
+            text: String,
+            added: Option<u8>,
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (path, text) = (dir.path().join("x.json"), r#"a " b \"#);
+        replace_sealed(&path, &serde_json::json!({ "text": text })).unwrap();
+        assert_eq!(read_sealed(&path).unwrap(), Some(Later { text: text.into(), added: None }));
     }
 
     #[test]

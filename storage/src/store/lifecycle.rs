@@ -18,7 +18,7 @@ use super::{DataDirectory, DirectoryError, Inner, ServingState, WallClock, Write
 use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 use crate::versions::ActorId;
 
-const MARK_FILE: &str = "mark";
+pub(super) const MARK_FILE: &str = "mark";
 const DIGESTS_FILE: &str = "digests";
 /// When a write of this row is durable, everything before it is too.
 const BARRIER_ROW: &[u8] = b"store/mark";

@@ -19,7 +19,7 @@ use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 
 /// The row that stores the last report of each node.
-const ROW: &[u8] = b"store/seen";
+pub(super) const ROW: &[u8] = b"store/seen";
 /// The maximum number of remembered writes of one peer that may not be on its disk yet. It exceeds what its engine's
 /// queue and one batch between nodes hold.
 const UNCONFIRMED_MAX: usize = 1 << 16;

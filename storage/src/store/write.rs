@@ -140,6 +140,7 @@ impl Inner {
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), object),
             StoredState::Unreadable => return Err(StoreError::Damaged),
         };
+        let change = &*change.under_stored_id(&object);
         if object.reuses_write_id(change.metadata.write_id) {
             return Err(StoreError::IdempotencyKeyReused);
         }

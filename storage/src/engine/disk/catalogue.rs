@@ -59,9 +59,9 @@ impl Catalogue {
         let shared = Arc::new(TablesShared::new(cache_bytes));
         let (number, manifest) = match Manifest::read(dir) {
             Ok(Some(found)) => found,
-            Ok(None) => begin(dir)?,
+            Ok(None) => begin(dir, 0)?,
             // Without data, the creation of the directory was interrupted, and it starts over.
-            Err(damaged @ EngineError::Damaged(_)) => begin(dir).map_err(|_| damaged)?,
+            Err(damaged @ EngineError::Damaged(_)) => begin(dir, 0).map_err(|_| damaged)?,
             Err(error) => return Err(error),
         };
         let files = table_files(&dir.join(TABLES_DIR)).map_err(|error| unopenable(dir, &error))?;
@@ -296,7 +296,8 @@ impl Replaced {
 
 /// Creates the first manifest. Fails if there are tables or log segments: then the manifest was lost, and the data must
 /// not be mistaken for leftovers.
-fn begin(dir: &Path) -> Result<(u64, Manifest), EngineError> {
+pub(super) fn begin(dir: &Path, flushed: u64) -> Result<(u64, Manifest), EngineError> {
+    let first = Manifest { flushed, ..Manifest::default() };
     let (tables, log) = (dir.join(TABLES_DIR), log_dir(dir));
     let make = || -> io::Result<Option<PathBuf>> {
         for part in [&tables, &log] {
@@ -306,7 +307,7 @@ fn begin(dir: &Path) -> Result<(u64, Manifest), EngineError> {
             }
         }
         manifest::remove_others(dir, 0)?;
-        Manifest::default().write(dir, 1)?;
+        first.write(dir, 1)?;
         // This makes the name of `dir` durable, in case it was created by this call.
         dir.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)?;
         Ok(None)
@@ -315,7 +316,7 @@ fn begin(dir: &Path) -> Result<(u64, Manifest), EngineError> {
         Some(part) => {
             Err(EngineError::Damaged(format!("the manifest is missing, and {} is not empty", part.display())))
         }
-        None => Ok((1, Manifest::default())),
+        None => Ok((1, first)),
     }
 }
 
