@@ -1,0 +1,104 @@
+//! Records the fixtures of a release from its binary. `docs/formats.md` has the command.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Output};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use rondo_tests::{Cluster, command, copy_directory, eventually, holds, workspace};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::fixture::{files_in, folder, replace_in_records};
+use super::{interface, sample};
+
+#[test]
+#[ignore = "writes the fixtures of the commit RONDO_RELEASE, whose binary is RONDO_RELEASE_BINARY"]
+fn record_a_release() {
+    let given = |name| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
+    let (release, binary) = (given("RONDO_RELEASE"), workspace().join(given("RONDO_RELEASE_BINARY")));
+    assert!(!folder(&release).exists(), "{release} is recorded, and what a release wrote never changes");
+    let git = |name: &str| Command::new("git").args(["show", "-s", name]).output().unwrap();
+    assert!(git(&release).status.success(), "{release} is no commit or tag");
+    let chart = String::from_utf8(git(&format!("{release}:{}", interface::CHART)).stdout).unwrap();
+
+    let made = TempDir::new().unwrap();
+    let offered = interface::record(&binary, &chart);
+    fs::write(made.path().join("interface.txt"), offered.iter().flat_map(|it| [it, "\n"]).collect::<String>()).unwrap();
+    fs::write(made.path().join("rondo.toml"), configuration(&binary)).unwrap();
+    for ending in ["clean", "killed"] {
+        let dir = TempDir::new().unwrap();
+        let mut cluster = sample::cluster_of(&binary, dir.path());
+        if ending == "killed" {
+            replace_a_disk(&mut cluster);
+        }
+        let has_copies = ending == "clean" && offered.contains("command rondo backup");
+        let seen = if has_copies { write_with_copies(&cluster, &binary, dir.path()) } else { sample::write(&cluster) };
+        fs::write(dir.path().join("seen.json"), seen.to_string()).unwrap();
+        sample::end(&mut cluster, ending);
+        cluster.nodes().iter().for_each(|node| copy_directory(node.data_dir(), &dir.path().join(node.name())));
+        // The nodes have noted where the backups went.
+        replace_in_records(dir.path(), dir.path().to_str().unwrap(), "/srv");
+        pack(dir.path(), &made.path().join(format!("{ending}.tar.gz")));
+    }
+    copy_directory(made.path(), &folder(&release));
+}
+
+/// Runs a command of any release in `dir`.
+pub(super) fn try_run(binary: &Path, dir: &Path, endpoint: &str, line: &str) -> Output {
+    let endpoint = (!endpoint.is_empty()).then_some(("RONDO_ENDPOINT", endpoint));
+    command(binary).args(line.split_whitespace()).envs(endpoint).current_dir(dir).output().unwrap()
+}
+
+/// Returns the output of a command that must succeed.
+pub(super) fn run(binary: &Path, dir: &Path, endpoint: &str, line: &str) -> String {
+    let output = try_run(binary, dir, endpoint, line);
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Every setting that has a default, with that value.
+fn configuration(binary: &Path) -> String {
+    let settings = interface::settings(binary).into_iter().filter(|(_, value)| !value.is_null());
+    settings.map(|(key, value)| format!("{key} = {value}\n")).collect()
+}
+
+/// A node that has taken the place of a lost one has other files than a founder.
+fn replace_a_disk(cluster: &mut Cluster) {
+    cluster[1].kill();
+    fs::remove_dir_all(cluster[1].data_dir()).unwrap();
+    cluster[1].restart();
+    eventually(sample::PATIENCE, "the end of the replacement", || {
+        holds(cluster.nodes().iter().all(|node| node.get("/v1/cluster").json()["moving"] != true), String::new)
+    });
+    cluster.settled(&[0, 1, 2], "healthy");
+}
+
+/// Writes the sample, a full backup, one that builds on it, and a dump of each bucket.
+fn write_with_copies(cluster: &Cluster, binary: &Path, dir: &Path) -> Value {
+    let (seen, rondo) = (sample::write(cluster), |line: &str| run(binary, dir, &cluster.endpoints(), line));
+    rondo("backup backups");
+    rondo("put odd/later increment --w all");
+    rondo("backup backups --since latest");
+    fs::create_dir(dir.join("dumps")).unwrap();
+    for bucket in seen["properties"].as_object().unwrap().keys().map(String::as_str).chain(["plain", "odd"]) {
+        rondo(&format!("dump {bucket} --file dumps/{bucket}"));
+    }
+    seen
+}
+
+/// Writes an archive without owners and times. The files must name no directory of this machine.
+fn pack(dir: &Path, archive: &Path) {
+    for file in files_in(dir) {
+        let text = String::from_utf8_lossy(&fs::read(&file).unwrap()).into_owned();
+        for local in [std::env::temp_dir(), workspace()] {
+            assert!(!text.contains(local.to_str().unwrap()), "{file:?} names {local:?}: {text}");
+        }
+    }
+    let mut builder = tar::Builder::new(GzEncoder::new(File::create(archive).unwrap(), Compression::best()));
+    builder.mode(tar::HeaderMode::Deterministic);
+    builder.sparse(false);
+    builder.append_dir_all(".", dir).unwrap();
+    builder.into_inner().unwrap().finish().unwrap();
+}
