@@ -25,11 +25,7 @@ pub(crate) struct FileEntry {
 /// Reads all keys of the file in their order.
 pub(crate) fn read(path: &Path) -> Result<Vec<FileEntry>, ConfigError> {
     let unreadable = |reason: String| ConfigError::Unreadable { path: path.into(), reason };
-    let metadata = std::fs::metadata(path).map_err(|e| unreadable(e.to_string()))?;
-    if metadata.len() > BYTES_MAX {
-        return Err(unreadable(format!("it has {} bytes, at most {BYTES_MAX} are allowed", metadata.len())));
-    }
-    let text = std::fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
+    let text = rondo_text::read_file(path, BYTES_MAX).map_err(|e| unreadable(e.to_string()))?;
     parse(&text).map_err(|reason| ConfigError::Syntax { path: path.into(), reason })
 }
 

@@ -1,6 +1,6 @@
 //! Combines the layers of the configuration: defaults < file < environment < flags.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::error::{ConfigError, ConfigErrors};
 use crate::settings::Settings;
-use crate::{environment, file, schema};
+use crate::{environment, file, schema, spelling};
 
 /// Settings of earlier releases that have no effect any more, each with the reason. They stay valid.
 const RETIRED: [(&str, &str); 1] = [("storage.open_tables", "all tables stay open")];
@@ -105,10 +105,10 @@ impl Sources {
     pub fn load(&self) -> Result<Loaded, ConfigErrors> {
         let mut layers = Layers::new(self.memory_bytes);
         if let Some(path) = &self.file {
-            layers.add_file(path);
+            layers.add_file(path.to_str().map_or(path, |path| spelling::typed_path(path).as_ref()));
         }
         for (variable, value) in &self.environment {
-            let path = environment::path(variable, value).filter(|_| !value.is_empty());
+            let path = environment::path(variable, value).filter(|_| !rondo_text::trim(value).is_empty());
             if let Some(path) = path {
                 layers.add_text(&path, value, Origin::Environment(variable.clone()));
             }
@@ -150,19 +150,27 @@ impl Layers {
             Ok(entries) => entries,
             Err(error) => return self.errors.push(error),
         };
-        for entry in entries {
+        let mut written: BTreeSet<String> = entries.iter().map(|entry| entry.path.clone()).collect();
+        for mut entry in entries {
+            // A second spelling of the same setting stays unknown, so that neither is ignored.
+            let usual = entry.path.to_ascii_lowercase().replace('-', "_");
+            let is_known = self.schema.contains_key(&usual) || schema::is_section(&self.schema, &usual);
+            if is_known && written.insert(usual.clone()) {
+                entry.path = usual;
+            }
             let origin = Origin::File { path: path.into(), line: entry.line };
             match entry.value {
-                Some(value) if self.is_known(&entry.path, &value.to_string(), &origin) => {
-                    self.add(&entry.path, &[value], origin)
-                }
+                Some(value) if self.is_known(&entry.path, &value.to_string(), &origin) => match value {
+                    Value::String(text) => self.add_text(&entry.path, &text, origin),
+                    value => self.add(&entry.path, &[value], origin),
+                },
                 None if !schema::is_section(&self.schema, &entry.path) => self.unknown(&entry.path, origin),
                 _ => {}
             }
         }
     }
 
-    /// Sets a value from the text of a variable or flag. The setting decides which type the text is converted to.
+    /// Sets a value from a text. The setting decides which type the text is converted to.
     fn add_text(&mut self, path: &str, text: &str, origin: Origin) {
         if !self.is_known(path, text, &origin) {
             return;
@@ -171,10 +179,7 @@ impl Layers {
             let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
             return self.add(path, &[items.collect()], origin);
         }
-        let mut candidates = vec![Value::String(text.into())];
-        candidates.extend(text.replace('_', "").parse::<u64>().ok().map(Value::from));
-        candidates.extend(text.parse::<bool>().ok().map(Value::from));
-        self.add(path, &candidates, origin);
+        self.add(path, &spelling::meanings(path, text), origin);
     }
 
     fn is_known(&mut self, path: &str, value: &str, origin: &Origin) -> bool {
@@ -208,7 +213,7 @@ impl Layers {
             self.values.insert(path.into(), candidate.clone());
             match schema::settings(&self.values) {
                 Ok(_) => return drop(self.origins.insert(path.into(), origin)),
-                Err(error) => refused = schema::allowed(&error.to_string()),
+                Err(error) => refused = schema::allowed(&error.to_string()) + spelling::units(path),
             }
         }
         self.values.insert(path.into(), before);

@@ -21,6 +21,7 @@ pub mod memory;
 mod schema;
 pub mod secret;
 pub mod settings;
+mod spelling;
 
 pub use access_token::AccessToken;
 pub use error::{ConfigError, ConfigErrors};
@@ -29,6 +30,7 @@ pub use layers::{Flag, Loaded, Origin, Row, Sources};
 pub use memory::{MEMORY_MIN, MemoryError, memory_bytes};
 pub use secret::{ClusterSecret, SecondSecret, SecretError};
 pub use settings::{LogFormat, LogOptions, Settings, TraceOptions, is_name};
+pub use spelling::typed_path;
 
 /// The configuration file that Rondo ships: every setting with its default, commented out.
 pub const SHIPPED: &str = include_str!("../rondo.toml");

@@ -8,10 +8,15 @@ use std::path::{Path, PathBuf};
 
 /// The content of a secret file: the secret that nodes prove, without white space around it. While the cluster changes
 /// its secret, a second one that they accept as well follows on a new line. Secrets are never printed.
+///
+/// A byte order mark and the line ends within a secret are part of what a node proves, because nodes of earlier releases
+/// with the same file accept nothing else. The secret without them is accepted too.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret {
     first: String,
     second: Option<(SecondSecret, String)>,
+    /// The same secrets without what an editor has added.
+    plain: Vec<String>,
 }
 
 /// What the second secret of a file is.
@@ -74,8 +79,9 @@ impl ClusterSecret {
             return Err(SecretError::TooLong { path: path.into(), bytes: metadata.len() });
         }
         let bytes = std::fs::read(path).map_err(unreadable)?;
-        let text = String::from_utf8(bytes).map_err(|_| SecretError::NotText { path: path.into() })?;
-        let (first, second) = split(&text);
+        let decoded = rondo_text::decode(&bytes).ok();
+        let text = std::str::from_utf8(&bytes).ok().or(decoded.as_deref());
+        let (first, second) = split(text.ok_or_else(|| SecretError::NotText { path: path.into() })?);
         if second.is_some_and(|(_, second)| split(first).1.is_some() || split(second).1.is_some()) {
             return Err(SecretError::TooMany { path: path.into() });
         }
@@ -86,7 +92,7 @@ impl ClusterSecret {
             secret => Ok(secret.to_string()),
         };
         let second = second.map(|(kind, secret)| Ok((kind, checked(secret)?))).transpose()?;
-        Ok(Self { first: checked(first)?, second })
+        Ok(Self { first: checked(first)?, second, plain: decoded.as_deref().map(plain).unwrap_or_default() })
     }
 
     /// Creates a secret file from these random bytes, readable by its owner only. Folders that are missing on its path
@@ -113,20 +119,14 @@ impl ClusterSecret {
     /// 2. They become the first secret, which nodes prove. The previous one is still accepted.
     /// 3. The previous secret goes.
     pub fn rotate(path: &Path, random: &[u8; 32]) -> Result<Option<SecondSecret>, SecretError> {
-        let Self { first, second } = Self::read(path)?;
-        let after = match second {
-            None => Self { first, second: Some((SecondSecret::Next, hexadecimal(random))) },
-            Some((SecondSecret::Next, next)) => Self { first: next, second: Some((SecondSecret::Previous, first)) },
-            Some((SecondSecret::Previous, _)) => Self { first, second: None },
+        let Self { first, second, .. } = Self::read(path)?;
+        let (text, second) = match second {
+            None => (format!("{first}\nnext {}\n", hexadecimal(random)), Some(SecondSecret::Next)),
+            Some((SecondSecret::Next, next)) => (format!("{next}\nprevious {first}\n"), Some(SecondSecret::Previous)),
+            Some((SecondSecret::Previous, _)) => (format!("{first}\n"), None),
         };
-        let second = match &after.second {
-            None => String::new(),
-            Some((SecondSecret::Next, secret)) => format!("next {secret}\n"),
-            Some((SecondSecret::Previous, secret)) => format!("previous {secret}\n"),
-        };
-        let replaced = replace(path, &format!("{}\n{second}", after.first));
-        replaced.map_err(|source| SecretError::Unchanged { path: path.into(), source })?;
-        Ok(after.second())
+        replace(path, &text).map_err(|source| SecretError::Unchanged { path: path.into(), source })?;
+        Ok(second)
     }
 
     /// Returns the bytes of the secret that nodes prove to each other.
@@ -136,13 +136,38 @@ impl ClusterSecret {
 
     /// Returns all secrets that nodes accept, first the one that they prove.
     pub fn all(&self) -> impl Iterator<Item = &[u8]> {
-        [self.as_bytes()].into_iter().chain(self.second.iter().map(|(_, secret)| secret.as_bytes()))
+        let written = [&self.first].into_iter().chain(self.second.iter().map(|(_, secret)| secret));
+        let plain = self.plain.iter().zip(written.clone()).filter(|(plain, written)| plain != written);
+        written.chain(plain.map(|(plain, _)| plain)).map(String::as_bytes)
+    }
+
+    /// Returns [`all`](Self::all), and what other nodes prove if an editor has saved their copy of the file. Clients
+    /// bring contexts and access tokens from those nodes.
+    pub fn spellings(&self) -> Vec<Vec<u8>> {
+        let mut spellings: Vec<Vec<u8>> = self.all().map(Vec::from).collect();
+        for plain in &self.plain {
+            let crlf = plain.replace('\n', "\r\n");
+            for saved in [format!("\u{feff}{plain}"), format!("\u{feff}{crlf}"), crlf].map(String::into_bytes) {
+                if !spellings.contains(&saved) {
+                    spellings.push(saved);
+                }
+            }
+        }
+        spellings
     }
 
     /// Returns what the second secret is, if there is one.
     pub fn second(&self) -> Option<SecondSecret> {
         self.second.as_ref().map(|(kind, _)| *kind)
     }
+}
+
+/// Returns the secrets of a file without byte order marks, and with LF as their line ends.
+fn plain(text: &str) -> Vec<String> {
+    let (first, second) = split(text);
+    let secrets = [first].into_iter().chain(second.map(|(_, secret)| secret));
+    let plain = secrets.map(|secret| rondo_text::trim(secret).replace("\r\n", "\n"));
+    plain.filter(|secret| secret.len() >= ClusterSecret::BYTES_MIN).collect()
 }
 
 /// Splits the text of a file before the line of its second secret. A secret itself can have several lines.
@@ -226,6 +251,20 @@ mod tests {
         assert_eq!(secret.as_bytes(), b"0123456789abcdef");
         assert!(!format!("{secret:?}").contains("0123"));
         assert!(ClusterSecret::read(file(b"0123456789abcdef", 0o400).path()).is_ok());
+    }
+
+    #[test]
+    fn a_file_of_windows_proves_its_bytes_and_agrees_with_the_plain_one() {
+        let (text, saved) = ("0123456789abcdef\ngh", "\u{feff}0123456789abcdef\r\ngh");
+        let utf16: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let read = |bytes: &[u8]| ClusterSecret::read(file(bytes, 0o600).path()).unwrap();
+        let all = [read(text.as_bytes()), read(saved.as_bytes()), read(&utf16)];
+        assert_eq!(all[1].as_bytes(), saved.as_bytes(), "earlier releases know only this one");
+        for one in &all {
+            assert!(one.all().any(|secret| secret == text.as_bytes()));
+            assert!(all.iter().all(|other| one.spellings().contains(&other.as_bytes().to_vec())));
+        }
+        assert_eq!(read("\u{feff}".repeat(6).as_bytes()).all().count(), 1, "the empty secret is not accepted");
     }
 
     #[test]

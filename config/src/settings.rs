@@ -411,7 +411,7 @@ fn is_directive(text: &str) -> bool {
     let levels = ["off", "error", "warn", "info", "debug", "trace"];
     let (part, level) = text.split_once('=').unwrap_or(("all", text));
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b':' | b'-');
-    levels.contains(&level) && !part.is_empty() && part.bytes().all(allowed)
+    levels.iter().any(|known| known.eq_ignore_ascii_case(level)) && !part.is_empty() && part.bytes().all(allowed)
 }
 
 /// Returns true for `*`, or an origin as browsers send it: with nothing after the host and its port.

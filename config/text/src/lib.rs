@@ -12,6 +12,6 @@ mod words;
 
 pub use encoding::{Decoder, TextError, decode, without_mark};
 pub use quantities::{duration, duration_in, size, whole};
-pub use reader::{Reader, read_file};
+pub use reader::{Reader, read_file, read_pem};
 pub use terminal::{printable, printable_lines};
 pub use words::{boolean, is_word, trim, word};

@@ -7,15 +7,28 @@ use std::path::Path;
 use crate::encoding::{Decoder, TextError, decode};
 
 const CHUNK_BYTES: usize = 64 << 10;
+/// Largest file in PEM format. All public authorities together have less than 1 MiB.
+const PEM_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads and [`decode`]s a small file or a pipe. It fails as soon as there are more than `bytes_max` bytes.
 pub fn read_file(path: &Path, bytes_max: u64) -> io::Result<String> {
+    Ok(decode(&read_bytes(path, bytes_max)?)?.into_owned())
+}
+
+/// Reads the text of a file in PEM format. A byte order mark would hide the section behind it, also where files were joined.
+pub fn read_pem(path: &Path) -> io::Result<String> {
+    let bytes = read_bytes(path, PEM_BYTES_MAX)?;
+    // Comments between the sections can have any encoding.
+    Ok(decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes)).replace('\u{feff}', "\n"))
+}
+
+fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
         return Err(io::Error::other(format!("it has too many bytes, at most {bytes_max} are allowed")));
     }
-    Ok(decode(&bytes)?.into_owned())
+    Ok(bytes)
 }
 
 /// Passes a source of any length through a [`Decoder`].

@@ -47,8 +47,8 @@ impl Credentials {
     /// The access tokens that the cluster's secrets stand for, and those of the operator's file. Without a secret there are
     /// none: anyone could make them.
     pub(crate) fn access_tokens(&self) -> Vec<FileToken> {
-        let of_secrets = self.secret.as_ref().map_or_else(Vec::new, |_| self.derived(AccessToken::of_secret));
-        let of_secrets = of_secrets.into_iter().map(FileToken::OfSecret);
+        let of_secrets = self.secret.iter().flat_map(|file| file.current().spellings());
+        let of_secrets = of_secrets.map(|secret| FileToken::OfSecret(AccessToken::of_secret(&secret)));
         let current = self.admin_token.as_ref().map(|file| file.current());
         let given = current.iter().flat_map(|file| file.all()).map(|text| {
             FileToken::Given(AccessToken::given(std::str::from_utf8(text).expect("invariant: a secret is text")))
@@ -58,8 +58,9 @@ impl Credentials {
 
     /// Makes context tokens with the first secret, and accepts those of all secrets.
     pub(crate) fn context_tokens(&self, cluster: u128) -> Option<Arc<ContextTokens>> {
-        let each = self.derived(|secret| ContextTokens::new(secret, cluster));
-        each.into_iter().reduce(ContextTokens::accepting).map(Arc::new)
+        let secrets = self.secret.as_ref().map_or_else(|| vec![Vec::new()], |file| file.current().spellings());
+        let each = secrets.iter().map(|secret| ContextTokens::new(secret, cluster));
+        each.rev().reduce(|later, earlier| earlier.accepting(later)).map(Arc::new)
     }
 
     /// Follows changes of the files for as long as the process lives.

@@ -10,7 +10,7 @@ use crate::TlsError;
 
 /// Reads a certificate, followed by those of intermediate authorities. Returns at least one.
 pub(crate) fn chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let chain = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = CertificateDer::pem_slice_iter(read(file)?.as_bytes()).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| TlsError::new(file, format!("not a certificate in PEM format: {error}")))?;
     if chain.is_empty() {
         return Err(TlsError::new(file, "there is no certificate in PEM format"));
@@ -20,7 +20,7 @@ pub(crate) fn chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
 
 /// Reads a private key.
 pub(crate) fn key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let key = PrivateKeyDer::from_pem_file(file);
+    let key = PrivateKeyDer::from_pem_slice(read(file)?.as_bytes());
     key.map_err(|error| TlsError::new(file, format!("not a private key in PEM format: {error}")))
 }
 
@@ -31,6 +31,10 @@ pub(crate) fn authorities(file: &Path) -> Result<RootCertStore, TlsError> {
         roots.add(certificate).map_err(|error| TlsError::new(file, error))?;
     }
     Ok(roots)
+}
+
+fn read(file: &Path) -> Result<String, TlsError> {
+    rondo_text::read_pem(file).map_err(|error| TlsError::new(file, format!("the file cannot be read: {error}")))
 }
 
 /// The error of a certificate that was combined with a key.

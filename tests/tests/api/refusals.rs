@@ -30,10 +30,10 @@ fn a_bad_header_or_parameter_is_named_with_its_value_and_what_is_allowed() {
         (
             "Rondo-R",
             "r",
-            &["0", "4", "-1", "+1", "1.0", "two", "each-quorum", "Quorum", "1,2", "99999999999999999999"][..],
+            &["0", "4", "-1", "+1", "1.0", "two", "each-quorum", "quorums", "1,2", "99999999999999999999"][..],
         ),
-        ("Rondo-W", "w", &["0", "4", "-1", "none", "ALL", "0x1"][..]),
-        ("Rondo-Timeout", "timeout", &["0", "0ms", "5", "1 s", "-1s", "61s", "60001ms", "1d", "s", "1e3ms"][..]),
+        ("Rondo-W", "w", &["0", "4", "-1", "none", "a ll", "0x1"][..]),
+        ("Rondo-Timeout", "timeout", &["0", "0ms", "5", "1,5s", "-1s", "61s", "60001ms", "1d", "s", "1e3ms"][..]),
         ("Rondo-Quorum", "quorum", &["loose", "strictly"][..]),
     ] {
         for value in bad {

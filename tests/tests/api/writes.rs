@@ -114,7 +114,7 @@ fn bad_conditions_and_lifetimes_are_named_and_write_nothing() {
     for (name, bad) in [
         ("If-Match", &["", "x", "\"x", "W/1-1", "\"1-1\",", "*, \"1-1\""][..]),
         ("If-None-Match", &["", "\"1-1\"", "x"][..]),
-        ("Rondo-Ttl", &["0", "-1", "1.5", "250ms", "1w", "3651d", "soon"][..]),
+        ("Rondo-Ttl", &["0", "-1", "1.5", "250ms", "1y", "3651d", "soon"][..]),
     ] {
         for value in bad {
             named(put(node, "bad", "v").header(name, value).send(), name);
