@@ -15,6 +15,7 @@ use super::dev::arguments::DevArgs;
 use super::diag::DiagArgs;
 use super::failure::EXIT_CODES;
 use super::inspect::InspectArgs;
+use super::load::arguments::LoadArgs;
 use super::log::LogArgs;
 use super::man::ManArgs;
 use super::members::arguments::{ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs};
@@ -26,7 +27,7 @@ use super::secret::SecretCommand;
 use super::token::TokenCommand;
 use super::top::TopArgs;
 use super::watch::WatchArgs;
-use super::{credentials, tls};
+use super::{credentials, tls, typed};
 
 /// A Dynamo-style replicated key-value store.
 #[derive(Debug, Parser)]
@@ -81,7 +82,7 @@ pub(super) enum Command {
     Ls(LsArgs),
     /// Show the writes of a bucket as they happen, on any node
     Watch(WatchArgs),
-    /// Store the lines of a file: {"key":…,"value":…}, or those of a dump
+    /// Store the records of a file: JSON, CSV, TSV, a dump, or an export of etcd, Consul or DynamoDB
     Load(LoadArgs),
     /// Write the keys of a bucket with their values, as lines that `rondo load` takes back
     Dump(DumpArgs),
@@ -261,26 +262,6 @@ pub(super) struct LsArgs {
     pub(super) target: Target,
 }
 
-/// `rondo load`.
-#[derive(Clone, Debug, Args)]
-pub(super) struct LoadArgs {
-    /// File of JSON lines, plain or gzip. - reads stdin, whose lines are not checked beforehand
-    pub(super) file: PathBuf,
-    /// Bucket for the records [default: the bucket in the line of a dump, otherwise default]
-    #[arg(long)]
-    pub(super) bucket: Option<String>,
-    /// Only check the file: every line, and whether a dump is complete
-    #[arg(long)]
-    pub(super) check: bool,
-    /// Largest value that the nodes accept, in bytes
-    #[arg(long, value_name = "BYTES", default_value_t = rondo_config::HttpLimits::default().value_bytes)]
-    pub(super) value_bytes_max: u64,
-    #[command(flatten)]
-    pub(super) write: BulkWrite,
-    #[command(flatten)]
-    pub(super) target: Target,
-}
-
 /// How `rondo load` and `rondo restore` write.
 #[derive(Clone, Debug, Args)]
 pub(super) struct BulkWrite {
@@ -290,8 +271,8 @@ pub(super) struct BulkWrite {
     /// Maximum number of requests in flight
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(super) concurrency: u16,
-    /// How long to retry a record before the command fails, in seconds
-    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
+    /// How long to retry a record before the command fails, in seconds or as in 5m
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = typed::seconds)]
     pub(super) retry_for: Duration,
 }
 
@@ -403,15 +384,6 @@ pub(super) enum ConfigCommand {
     },
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds: u32 = text.parse().map_err(|_| "a whole number of seconds is allowed".to_string())?;
-    if (1..=86_400).contains(&seconds) {
-        Ok(Duration::from_secs(seconds.into()))
-    } else {
-        Err("1 to 86,400 is allowed".into())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -432,7 +404,6 @@ mod tests {
             "rondo put b/k v --if-none-match=a-1",
             "rondo put b/k v --if-match=",
             "rondo put b/k v --meta owner",
-            "rondo get k --bucket b",
             "rondo bucket set b",
             "rondo status --endpoint ftp://n1",
             "rondo load f --concurrency 0",

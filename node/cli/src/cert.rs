@@ -45,7 +45,7 @@ pub(super) fn run(args: &CertArgs) -> Result<(), Failure> {
     let dir = &args.dir;
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed(dir))?;
     let (ca_file, ca_key_file) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
-    let authority = match fs::read_to_string(&ca_key_file) {
+    let authority = match rondo_text::read_pem(&ca_key_file) {
         Ok(key) => Authority::of(KeyPair::from_pem(&key).map_err(refused(&ca_key_file))?)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let authority = Authority::of(KeyPair::generate().map_err(refused(&ca_key_file))?)?;
@@ -62,7 +62,7 @@ pub(super) fn run(args: &CertArgs) -> Result<(), Failure> {
         Err(error) => return Err(failed(&ca_key_file)(error)),
     };
     for names in &args.names {
-        let names: Vec<String> = names.split(',').map(str::to_string).collect();
+        let names: Vec<String> = names.split(',').map(|name| rondo_text::trim(name).into()).collect();
         let first = &names[0];
         if first.is_empty() || first.contains('/') {
             return Err(Failure::Usage(format!("{first:?} is neither a host name nor an IP address")));

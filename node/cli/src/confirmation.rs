@@ -15,5 +15,5 @@ pub(super) fn agrees(question: &str) -> Result<bool, Failure> {
     let mut line = String::new();
     let read = stdin.lock().read_line(&mut line);
     read.map_err(|e| Failure::Failed(format!("the answer cannot be read: {e}; nothing has changed")))?;
-    Ok(line.trim() == "yes")
+    Ok(rondo_text::is_word(&line, "yes"))
 }

@@ -1,11 +1,10 @@
 //! The access token with which the command line speaks to a cluster.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use rondo_config::{AccessToken, ClusterSecret};
+use rondo_config::{AccessToken, ClusterSecret, typed_path};
 
 use super::client::Endpoint;
 
@@ -31,8 +30,9 @@ impl Token {
 
 /// Parses `--token-file`: from now on, all requests of this process have the access token in the file.
 pub(super) fn token_file(file: &str) -> Result<PathBuf, String> {
-    let text = fs::read_to_string(file).map_err(|error| error.to_string())?;
-    let token = text.trim();
+    let text = rondo_text::read_file(typed_path(file).as_ref(), ClusterSecret::BYTES_MAX)
+        .map_err(|error| error.to_string())?;
+    let token = rondo_text::trim(&text);
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("there is no access token in this file".into());
     }
@@ -54,12 +54,12 @@ pub(super) fn secret_file(file: &str) -> Result<PathBuf, String> {
 pub(super) fn authorization(endpoint: &Endpoint) -> Result<Option<&'static str>, String> {
     static GIVEN: OnceLock<Option<Token>> = OnceLock::new();
     static OF_SECRET: OnceLock<Option<Token>> = OnceLock::new();
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !rondo_text::trim(value).is_empty());
     let is_here = is_this_machine(endpoint.host());
-    let given = GIVEN.get_or_init(|| variable("RONDO_TOKEN").map(|token| Token::new(&token, false)));
+    let given = GIVEN.get_or_init(|| variable("RONDO_TOKEN").map(|token| Token::new(rondo_text::trim(&token), false)));
     let Some(token) = TOKEN.get().or(given.as_ref()) else {
         // The user of the command may have no right to read it.
-        let secret = || ClusterSecret::read(variable("RONDO_CLUSTER_SECRET_FILE")?.as_ref()).ok();
+        let secret = || ClusterSecret::read(typed_path(&variable("RONDO_CLUSTER_SECRET_FILE")?).as_ref()).ok();
         let of_secret = OF_SECRET.get_or_init(|| Some(Token::of_secret(&secret()?))).as_ref().filter(|_| is_here);
         return Ok(of_secret.map(|token| &*token.header));
     };

@@ -82,9 +82,9 @@ mod tests {
     #[test]
     fn the_exit_code_tells_a_script_what_the_status_was() {
         let code = |status| Failure::of_status(status, "why".into()).exit_code();
-        assert_eq!([400, 413, 431, 500, 502].map(code), [1; 5]);
+        assert_eq!([400, 413, 431, 500].map(code), [1; 4]);
         assert_eq!(code(404), 5);
         assert_eq!([409, 412].map(code), [6; 2]);
-        assert_eq!([429, 503, 504, 507].map(code), [7; 4]);
+        assert_eq!([429, 502, 503, 504, 507].map(code), [7; 5]);
     }
 }

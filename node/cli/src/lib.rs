@@ -21,6 +21,7 @@ mod dump;
 mod events;
 mod failure;
 mod hints;
+mod input;
 mod inspect;
 mod load;
 mod log;
@@ -40,6 +41,7 @@ mod tls;
 mod token;
 mod top;
 mod transfers;
+mod typed;
 mod watch;
 
 use std::error::Error;
@@ -55,7 +57,7 @@ pub type RunServer = fn(Settings) -> Result<(), Box<dyn Error>>;
 
 /// Parses the arguments and runs the command. `version` is what `--version` prints after the name.
 pub fn main(version: &'static str, server: RunServer) -> ExitCode {
-    let matches = Arguments::command().version(version).get_matches();
+    let matches = typed::in_any_case(Arguments::command()).version(version).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(arguments.command, server) {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,41 +1,49 @@
-//! `rondo load`: stores the lines of a file: `{"key":…,"value":…}`, or those of a dump.
+//! `rondo load`: stores the records of a file: JSON, a table, a dump, or the export of another store.
 //!
-//! The file is read twice. The first pass checks every line, so that a bad line is found before anything is written.
-//! The second pass sends the records. Only the records in flight are in memory. Stdin can be read only once.
+//! A file is read twice. The first pass checks every record, so that a bad one is found before anything is written.
+//! The second pass sends the records. Only the records in flight are in memory. Stdin and pipes can be read only once.
 
+pub(super) mod arguments;
+mod dynamodb;
+mod exports;
+mod json;
 pub(super) mod lines;
-mod operation;
 mod progress;
+pub(super) mod record;
+mod rows;
 pub(super) mod send;
+mod table;
 
+use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
 
-use self::lines::{DEFAULT_BUCKET, Lines, Totals, is_stdin};
+use self::arguments::LoadArgs;
+use self::lines::{Lines, Totals};
+use self::record::DEFAULT_BUCKET;
 use self::send::{LoadPlan, OnRefusal, Summary};
-use super::arguments::LoadArgs;
 use super::client::{Request, call};
 use super::failure::Failure;
+use super::input;
 use super::output::{Output, bytes, print, print_json};
 
 /// Time limit for a node to answer `/livez`.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(args: &LoadArgs) -> Result<(), Failure> {
-    let open = || Lines::open(&args.file, args.bucket.as_deref(), args.value_bytes_max);
-    let mut lines = open()?;
-    let totals = if is_stdin(&args.file) && !args.check { None } else { Some(lines.check()?) };
-    if let Some(totals) = totals.filter(|_| args.check) {
-        return if lines.is_cut() { Err(incomplete("nothing was written")) } else { show_check(args, totals) };
+    let (mut lines, totals) = open(args)?;
+    if args.check {
+        let totals = lines.check()?;
+        complete(lines.incomplete(), "nothing was written")?;
+        return show_check(args, totals);
     }
-    let lines = if totals.is_some() { open()? } else { lines };
     // Fail before the progress bar appears if no node is reachable.
     call(&args.target.endpoint, Request::get("/livez"), PATIENCE).await?;
     let plan = LoadPlan {
         endpoints: args.target.endpoint.clone(),
-        bucket: args.bucket.clone().unwrap_or_else(|| DEFAULT_BUCKET.into()),
+        bucket: args.read.bucket.clone().unwrap_or_else(|| DEFAULT_BUCKET.into()),
         w: args.write.w.clone(),
         concurrency: args.write.concurrency,
         retry_for: args.write.retry_for,
@@ -43,12 +51,33 @@ pub(super) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     };
     let summary = send::send(lines, totals, plan).await?;
     show(args, &summary)?;
-    if summary.is_cut { Err(incomplete("everything in it is loaded")) } else { Ok(()) }
+    let changed = totals.is_some_and(|checked| checked != summary.totals);
+    if changed {
+        return Err(Failure::Failed("the file has changed since it was checked; load it again".into()));
+    }
+    complete(summary.incomplete, "everything in it is loaded")
 }
 
-/// The end line of a dump is missing.
-fn incomplete(done: &str) -> Failure {
-    Failure::Failed(format!("the dump has no end line, so it is incomplete; {done}"))
+/// Opens the records. If they are to be sent and can be read twice, it checks them first and returns their totals.
+fn open(args: &LoadArgs) -> Result<(Lines, Option<Totals>), Failure> {
+    let name = args.file.display().to_string();
+    let unreadable = |error: io::Error| Failure::Failed(format!("{name}: the file cannot be read: {error}"));
+    let Some(mut file) = input::open(&args.file).map_err(unreadable)? else {
+        return Ok((Lines::open("stdin", io::stdin(), args.read.clone()).map_err(unreadable)?, None));
+    };
+    let lines = |file| Lines::open(&name, file, args.read.clone()).map_err(unreadable);
+    if args.check || !file.metadata().map_err(unreadable)?.is_file() {
+        return Ok((lines(file)?, None));
+    }
+    let start = file.stream_position().map_err(unreadable)?;
+    let totals = lines(file.try_clone().map_err(unreadable)?)?.check()?;
+    file.seek(SeekFrom::Start(start)).map_err(unreadable)?;
+    Ok((lines(file)?, Some(totals)))
+}
+
+/// Fails if there is a reason why records are missing.
+fn complete(why_not: Option<String>, done: &str) -> Result<(), Failure> {
+    why_not.map_or(Ok(()), |why| Err(Failure::Failed(format!("{why}, so it is incomplete; {done}"))))
 }
 
 fn show_check(args: &LoadArgs, Totals { records, bytes: size }: Totals) -> Result<(), Failure> {
@@ -61,10 +90,10 @@ fn show_check(args: &LoadArgs, Totals { records, bytes: size }: Totals) -> Resul
 
 fn show(args: &LoadArgs, summary: &Summary) -> Result<(), Failure> {
     match args.target.output {
-        Output::Table => print(&in_words(summary, &args.file, args.bucket.as_deref())),
+        Output::Table => print(&in_words(summary, &args.file, args.read.bucket.as_deref())),
         Output::Json => print_json(&json!({
             "file": args.file.display().to_string(),
-            "bucket": args.bucket,
+            "bucket": args.read.bucket.as_deref().or((!summary.has_other_buckets).then_some(DEFAULT_BUCKET)),
             "records": summary.totals.records,
             "bytes": summary.totals.bytes,
             "seconds": summary.duration.as_secs_f64(),
@@ -87,14 +116,4 @@ fn in_words(summary: &Summary, file: &Path, bucket: Option<&str>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_summary_counts_records_bytes_time_and_retries() {
-        let totals = Totals { records: 20_000, bytes: 3 << 20 };
-        let summary = Summary { totals, duration: Duration::from_secs(4), retries: 2, ..Summary::default() };
-        let expected = "f.jsonl: 20000 records (3.00 MiB) in bucket b after 4.0 s, 5000 records/s, 2 retries";
-        assert_eq!(in_words(&summary, Path::new("f.jsonl"), Some("b")), expected);
-    }
-}
+mod tests;

@@ -19,7 +19,8 @@ use super::buckets::Buckets;
 use super::client::{Request, call, encoded};
 use super::cluster::PATIENCE;
 use super::failure::Failure;
-use super::load::lines::{DEFAULT_BUCKET, Totals};
+use super::load::lines::Totals;
+use super::load::record::DEFAULT_BUCKET;
 use super::load::send::{LoadPlan, OnRefusal, Refused, Summary, send};
 use super::output::{Output, bytes, print, print_json};
 use super::problem::successful;
@@ -63,8 +64,8 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         retry_for: args.write.retry_for,
         on_refusal: OnRefusal::Continue,
     };
-    let Summary { totals, duration, retries, is_cut, refused } = send(lines, expected, plan).await?;
-    if is_cut {
+    let Summary { totals, duration, retries, incomplete: cut, refused, .. } = send(lines, expected, plan).await?;
+    if cut.is_some() {
         return Err(Failure::Failed(format!("the backup {name} could not be read to its end; run the restore again")));
     }
     let seconds = duration.as_secs_f64();

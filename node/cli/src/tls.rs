@@ -24,7 +24,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + fmt::Debug> Stream for S {}
 /// the system.
 pub(super) fn trust(file: &str) -> Result<PathBuf, String> {
     let mut authorities = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(file).map_err(|error| error.to_string())? {
+    let text = rondo_text::read_pem(rondo_config::typed_path(file).as_ref()).map_err(|error| error.to_string())?;
+    for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
         let added = certificate.map_err(|error| error.to_string())?;
         authorities.add(added).map_err(|error| error.to_string())?;
     }

@@ -35,10 +35,10 @@ pub(super) enum TokenCommand {
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
         requests_per_second: Option<u64>,
         /// How many bytes of values each node reads and writes for it in a second [default: any number]
-        #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, value_name = "BYTES", value_parser = crate::typed::size)]
         bytes_per_second: Option<u64>,
         /// Size of the largest value that it can store [default: as the node and the bucket allow]
-        #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, value_name = "BYTES", value_parser = crate::typed::size)]
         value_bytes: Option<u64>,
         #[command(flatten)]
         target: AdminTarget,

@@ -48,7 +48,7 @@ fn a_bad_line_is_named_and_nothing_of_its_file_is_written() {
         ("no-key", "{\"value\":1}\n".into(), &["key"]),
         ("no-value", "{\"key\":\"k\"}\n".into(), &["value"]),
         ("extra-field", "{\"key\":\"k\",\"value\":1,\"ttl\":5}\n".into(), &["ttl"]),
-        ("key-no-text", "{\"key\":7,\"value\":1}\n".into(), &["key"]),
+        ("key-no-text", "{\"key\":true,\"value\":1}\n".into(), &["key"]),
         ("empty-key", line("", "1"), &["1,024"]),
         ("long-key", line(&"k".repeat(1_025), "1"), &["1,024"]),
         ("large-value", line("k", &big), &["4096"]),

@@ -9,6 +9,8 @@ mod control_characters;
 mod demo;
 mod diagnosis;
 mod dump;
+mod imports;
 mod load;
 mod recipes;
+mod saved_files;
 mod tls;

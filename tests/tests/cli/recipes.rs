@@ -169,7 +169,15 @@ fn a_dump_comes_back() {
     node.object("PUT", "orders", "order 7").body("wrong").send().expect(204);
     node.object("PUT", "orders", "not in the dump").body("wrong").send().expect(204);
     node.object("DELETE", "orders", "order 8").send().expect(204);
-    recipes.run(&format!("./restore.sh orders backups/{}", files[0]));
+    let unpacked = format!("gzip -dc backups/{}", files[0]);
+    for damage in ["sed d", "sed 1d", "sed '$d'", "sed 's/\"Ann\"/0/'", "sed -n '1s/.*/key,value/p'"] {
+        recipes.fails(1, &format!("{unpacked} | {damage} >damaged; ./restore.sh orders damaged"));
+        assert_eq!(node.object("GET", "orders", "order 7").send().expect(200).text(), "wrong", "{damage}");
+    }
+    recipes.run("rondo bucket set small limits.value_bytes=10 && rondo put small/kept 1");
+    recipes.fails(1, &format!("./restore.sh small backups/{}", files[0]));
+    node.object("GET", "small", "kept").send().expect(200);
+    recipes.run(&format!("cat backups/{} | ./restore.sh orders /dev/stdin", files[0]));
     assert_eq!(recipes.rondo(&["ls", "orders"]).lines().count(), 50);
     for number in 0..50 {
         let answer = recipes.cluster[1].object("GET", "orders", &format!("order {number}")).send().expect(200);

@@ -23,7 +23,7 @@ pub(crate) struct BackupArgs {
     pub(crate) keep: Option<u16>,
     /// Copy at most this many MiB per second [default: half of what is possible]. Nodes also slow the backup down while
     /// clients have to wait
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "MIB", value_parser = crate::typed::mebibytes)]
     pub(crate) rate: Option<u32>,
     #[command(flatten)]
     pub(crate) target: Target,

@@ -27,7 +27,7 @@ impl FromStr for Popularity {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, exponent) = text.split_once(':').map_or((text, None), |(name, rest)| (name, Some(rest)));
-        match (name, exponent) {
+        match (&*rondo_text::word(name), exponent) {
             ("uniform", None) => Ok(Self::Uniform),
             ("sequential", None) => Ok(Self::Sequential),
             ("zipf", None) => Ok(Self::Zipf(EXPONENT)),

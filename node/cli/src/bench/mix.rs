@@ -71,7 +71,10 @@ impl FromStr for Mix {
         let mut shares = Operation::ALL.map(|_| None);
         for part in text.split(',') {
             let (name, share) = part.split_once('=').unwrap_or((part, "1"));
-            let place = Operation::ALL.iter().position(|operation| operation.name() == name.trim()).ok_or(ALLOWED)?;
+            let place = Operation::ALL
+                .iter()
+                .position(|operation| rondo_text::is_word(name, operation.name()))
+                .ok_or(ALLOWED)?;
             let share = share.trim().parse::<u16>().map_err(|_| ALLOWED)?;
             if shares[place].replace(u32::from(share)).is_some() {
                 return Err(format!("{} is given twice; {ALLOWED}", name.trim()));

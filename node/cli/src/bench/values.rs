@@ -33,7 +33,7 @@ impl FromStr for Sizes {
         let Some((name, range)) = text.split_once(':') else { return Ok(Self::Fixed(size(text)?)) };
         let (min, max) = range.split_once('-').ok_or(ALLOWED)?;
         let (min, max) = (size(min)?, size(max)?);
-        match name {
+        match &*rondo_text::word(name) {
             _ if min > max => Err(format!("{min} is more than {max}; {ALLOWED}")),
             "uniform" => Ok(Self::Uniform(min, max)),
             "zipf" => Ok(Self::Zipf(min, max)),
@@ -43,14 +43,7 @@ impl FromStr for Sizes {
 }
 
 fn size(text: &str) -> Result<usize, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let unit = match text[digits..].trim_start() {
-        "" | "B" => 1,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        _ => return Err(ALLOWED.into()),
-    };
-    let bytes = text[..digits].parse::<usize>().ok().and_then(|count| count.checked_mul(unit));
+    let bytes = rondo_text::size(text).and_then(|bytes| usize::try_from(bytes).ok());
     bytes.filter(|bytes| *bytes <= BYTES_MAX).ok_or_else(|| ALLOWED.into())
 }
 
@@ -115,7 +108,7 @@ mod tests {
         for (text, bytes) in [("0", 0), ("100", 100), ("100 B", 100), ("1KiB", 1024), ("32MiB", 32 << 20)] {
             assert_eq!(text.parse::<Sizes>().unwrap(), Sizes::Fixed(bytes), "{text}");
         }
-        for bad in ["", "1kb", "-1", "33MiB", "uniform:5", "uniform:9-1", "gauss:1-2", "99999999999999999999", "1.5KiB"]
+        for bad in ["", "1k", "-1", "33MiB", "uniform:5", "uniform:9-1", "gauss:1-2", "99999999999999999999", "1,5KiB"]
         {
             assert!(bad.parse::<Sizes>().unwrap_err().contains("allowed"), "{bad}");
         }

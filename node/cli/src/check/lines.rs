@@ -1,19 +1,21 @@
-//! Reads a history: a line of JSON for each operation. docs/cli.md has the format.
+//! Reads a history: a JSON object for each operation. docs/cli.md has the format.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io;
 use std::path::Path;
 
 use rondo_linearizability::{Action, CasAnswer, Condition, Operation, Time};
+use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::load::lines::is_stdin;
+use crate::input::fields::explain;
+use crate::input::scanner::{Piece, Scanner};
+use crate::input::{self, Broken, Text};
 
 /// Longest line, in bytes.
-const LINE_BYTES_MAX: u64 = 64 << 10;
+const LINE_BYTES_MAX: usize = 64 << 10;
 /// Most operations of a history. All of them are in memory.
 const OPERATIONS_MAX: usize = 10_000_000;
 
@@ -43,6 +45,7 @@ pub(super) struct KeyHistory {
 struct Line {
     client: Value,
     key: Value,
+    #[serde(deserialize_with = "word")]
     op: Op,
     #[serde(default, deserialize_with = "given")]
     value: Option<Value>,
@@ -51,7 +54,7 @@ struct Line {
     amount: Option<i64>,
     begin: f64,
     end: Option<f64>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "word")]
     result: LineResult,
 }
 
@@ -80,6 +83,11 @@ fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D:
     Value::deserialize(deserializer).map(Some)
 }
 
+/// Reads a word in any letter case.
+fn word<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    T::deserialize(rondo_text::word(&String::deserialize(deserializer)?).into_deserializer())
+}
+
 /// An operation whose times are still those of the file.
 struct Parsed {
     line: u64,
@@ -94,24 +102,21 @@ struct Parsed {
 pub(super) fn read(path: &Path) -> Result<Histories, Failure> {
     let name = path.display().to_string();
     let unreadable = |error: io::Error| Failure::Usage(format!("{name}: the file cannot be read: {error}"));
-    let source: Box<dyn Read> =
-        if is_stdin(path) { Box::new(io::stdin()) } else { Box::new(File::open(path).map_err(unreadable)?) };
-    parse(BufReader::new(source)).map_err(|error| Failure::Usage(format!("{name}:{error}")))
+    let text = input::open(path).and_then(|file| file.map_or_else(|| input::text(io::stdin()), input::text));
+    parse(text.map_err(unreadable)?).map_err(|error| Failure::Usage(format!("{name}:{error}")))
 }
 
 /// The error begins with the number of the line.
-fn parse(mut reader: impl BufRead) -> Result<Histories, String> {
-    let (mut operations, mut text) = (Vec::new(), Vec::new());
-    for line in 1.. {
+fn parse(text: Text) -> Result<Histories, String> {
+    let (mut operations, mut scanner) = (Vec::new(), Scanner::new(text, LINE_BYTES_MAX, |_| false));
+    while let Some(Piece { line, text, .. }) =
+        scanner.next().map_err(|Broken { line, what }| format!("{line}: {what}"))?
+    {
         let bad = |what: String| format!("{line}: {what}");
-        text.clear();
-        let length = reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text);
-        match length.map_err(|error| bad(error.to_string()))? as u64 {
-            0 => break,
-            LINE_BYTES_MAX => return Err(bad(format!("the line is too long: {LINE_BYTES_MAX} bytes are allowed"))),
-            _ if text.trim_ascii().is_empty() => continue,
-            _ => operations.extend(operation(line, &text).map_err(bad)?),
+        if text.len() > LINE_BYTES_MAX {
+            return Err(bad(format!("the line is too long: {LINE_BYTES_MAX} bytes are allowed")));
         }
+        operations.extend(operation(line, &text).map_err(bad)?);
         if operations.len() > OPERATIONS_MAX {
             return Err(bad(format!("{OPERATIONS_MAX} operations are allowed")));
         }
@@ -191,11 +196,4 @@ fn by_key(operations: Vec<Parsed>) -> Histories {
         history.lines.push(line);
     }
     histories
-}
-
-/// Returns serde's message without its line number, which is always 1 here.
-fn explain(error: &serde_json::Error) -> String {
-    let message = error.to_string();
-    let at = format!(" at line {} column {}", error.line(), error.column());
-    format!("{} (column {})", message.strip_suffix(&at).unwrap_or(&message), error.column())
 }

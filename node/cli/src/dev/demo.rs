@@ -9,7 +9,8 @@ use self::steps::Demo;
 use super::local::LocalCluster;
 use super::transcript::Curl;
 use crate::failure::Failure;
-use crate::load::lines::{Lines, Record};
+use crate::load::lines::Lines;
+use crate::load::record::Record;
 use crate::output::print;
 
 /// 500 records of the Debian package index, in the format of `rondo load`.

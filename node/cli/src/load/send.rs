@@ -1,7 +1,7 @@
 //! Sends records over all endpoints, several at a time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,8 +13,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::lines::{BadLine, Lines, NAMED_MAX, Record, RecordKind, Totals};
+use super::lines::{BadLine, Lines, NAMED_MAX, Totals};
 use super::progress::Progress;
+use super::record::{Record, RecordKind};
 use crate::client::{Answer, CallError, Connection, Endpoint, Request};
 use crate::failure::Failure;
 use crate::problem::describe;
@@ -63,8 +64,10 @@ pub(crate) struct Summary {
     pub(crate) totals: Totals,
     pub(crate) duration: Duration,
     pub(crate) retries: u64,
-    /// Whether the lines were those of a dump without its last line.
-    pub(crate) is_cut: bool,
+    /// Why records of a dump or an export were missing.
+    pub(crate) incomplete: Option<String>,
+    /// Whether a record went to another bucket than that of the plan.
+    pub(crate) has_other_buckets: bool,
     /// Empty with [`OnRefusal::Stop`].
     pub(crate) refused: Refused,
 }
@@ -76,6 +79,9 @@ struct Run {
     /// Random id of this run. It is part of every `Idempotency-Key`, so that a node recognises a repeated record as the
     /// same write.
     id: u64,
+    /// Number of requests made so far, without retries. A line can have many records, so its number names none.
+    requests: AtomicU64,
+    has_other_buckets: AtomicBool,
     retries: AtomicU64,
     refused: Mutex<Refused>,
 }
@@ -94,8 +100,9 @@ struct Job {
 pub(crate) async fn send(lines: Lines, expected: Option<Totals>, plan: LoadPlan) -> Result<Summary, Failure> {
     let started = Instant::now();
     let id = getrandom::u64().map_err(|e| Failure::Failed(format!("cannot get random numbers: {e}")))?;
-    let (retries, refused) = (AtomicU64::new(0), Mutex::default());
-    let run = Arc::new(Run { plan, progress: Progress::new(expected), id, retries, refused });
+    let (requests, has_other_buckets, retries, refused) = Default::default();
+    let run =
+        Arc::new(Run { plan, progress: Progress::new(expected), id, requests, has_other_buckets, retries, refused });
     let mut workers = JoinSet::new();
     let mut queues = Vec::new();
     for index in 0..run.plan.concurrency.into() {
@@ -107,19 +114,20 @@ pub(crate) async fn send(lines: Lines, expected: Option<Totals>, plan: LoadPlan)
     run.progress.finish();
     let totals = run.progress.totals();
     let stopped = |why| Failure::Failed(format!("{why}\nstopped after {} records were acknowledged", totals.records));
-    let (is_cut, ()) = done.map_err(stopped)?;
+    let (incomplete, ()) = done.map_err(stopped)?;
     let (retries, refused) = (run.retries.load(Ordering::Relaxed), std::mem::take(&mut *run.refused.lock()));
-    Ok(Summary { totals, duration: started.elapsed(), retries, is_cut, refused })
+    let has_other_buckets = run.has_other_buckets.load(Ordering::Relaxed);
+    Ok(Summary { totals, has_other_buckets, duration: started.elapsed(), retries, incomplete, refused })
 }
 
-/// Reads the lines in a thread of its own, because stdin can make it wait. The second value is [`Lines::is_cut`].
-fn read(mut lines: Lines) -> (mpsc::Receiver<Result<Record, BadLine>>, oneshot::Receiver<bool>) {
+/// Reads the lines in a thread of its own, because stdin can make it wait. The second value is [`Lines::incomplete`].
+fn read(mut lines: Lines) -> (mpsc::Receiver<Result<Record, BadLine>>, oneshot::Receiver<Option<String>>) {
     let (records, received) = mpsc::channel(WAITING_MAX);
     let (ended, end) = oneshot::channel();
     std::thread::spawn(move || {
         // An error means that the load has failed.
         if lines.by_ref().all(|record| records.blocking_send(record).is_ok()) {
-            let _ = ended.send(lines.is_cut());
+            let _ = ended.send(lines.incomplete());
         }
     });
     (received, end)
@@ -135,8 +143,8 @@ async fn all(workers: &mut JoinSet<Result<(), String>>) -> Result<(), String> {
 impl Run {
     /// Passes each record to the worker of its key. Stops if a worker has ended: that worker returns the error.
     ///
-    /// Returns [`Lines::is_cut`].
-    async fn deal(&self, lines: Lines, queues: Vec<mpsc::Sender<Job>>) -> Result<bool, String> {
+    /// Returns [`Lines::incomplete`].
+    async fn deal(&self, lines: Lines, queues: Vec<mpsc::Sender<Job>>) -> Result<Option<String>, String> {
         let memory = Arc::new(Semaphore::new(MEMORY_KIB_MAX));
         let (mut records, lines) = read(lines);
         while let Some(record) = records.recv().await {
@@ -148,11 +156,13 @@ impl Run {
                     continue;
                 }
             };
+            let is_elsewhere = record.bucket.as_ref().is_some_and(|bucket| *bucket != self.plan.bucket);
+            self.has_other_buckets.fetch_or(is_elsewhere, Ordering::Relaxed);
             let kib = (record.value.len() / 1_024 + 1).min(MEMORY_KIB_MAX) as u32;
             let permit = Arc::clone(&memory).acquire_many_owned(kib).await.expect("the semaphore is never closed");
             let worker = xxh3_64(record.key.as_bytes()) as usize % queues.len();
             if queues[worker].send(Job { record, _memory: permit }).await.is_err() {
-                return Ok(false);
+                return Ok(None);
             }
         }
         Ok(lines.await.unwrap_or_default())
@@ -224,7 +234,7 @@ impl Run {
                 .header("Content-Type", "application/x-ndjson")
                 .body(with_w(&record.value, self.plan.w.as_deref())),
         };
-        request.header("Idempotency-Key", format!("{:016x}-{}", self.id, record.line))
+        request.header("Idempotency-Key", format!("{:016x}-{}", self.id, self.requests.fetch_add(1, Ordering::Relaxed)))
     }
 }
 

@@ -12,7 +12,7 @@ use super::super::transcript::Curl;
 use super::{BUCKET, packages};
 use crate::client::{Answer, Request};
 use crate::failure::Failure;
-use crate::load::lines::Record;
+use crate::load::record::Record;
 use crate::load::send::{LoadPlan, OnRefusal, send};
 use crate::output::print;
 

@@ -1,0 +1,226 @@
+//! What each format gives, and what is refused. `tests/tests/cli/imports.rs` stores such files in a node.
+
+use std::fs::File;
+use std::io::{Cursor, Read, Write};
+
+use clap::Parser;
+
+use super::arguments::ReadOptions;
+use super::*;
+
+#[derive(Parser)]
+struct Flags {
+    #[command(flatten)]
+    read: ReadOptions,
+}
+
+fn over(source: impl Read + Send + 'static, flags: &str) -> Lines {
+    Lines::open("f", source, Flags::parse_from(format!("load {flags}").split_whitespace()).read).unwrap()
+}
+
+fn lines(text: impl AsRef<[u8]>, flags: &str) -> Lines {
+    over(Cursor::new(text.as_ref().to_vec()), flags)
+}
+
+/// Returns `KEY=JSON` for each value, and `KEY=FIELDS}` for each operation in the default bucket.
+#[track_caller]
+fn read(text: impl AsRef<[u8]>, flags: &str) -> Vec<String> {
+    let shown = |record: record::Record| {
+        let start = format!(r#"{{"op":"put","bucket":"default","key":{},"#, json!(record.key));
+        format!("{}={}", record.key, String::from_utf8_lossy(&record.value).trim_start_matches(&start))
+    };
+    lines(text, flags).map(Result::unwrap).map(shown).collect()
+}
+
+/// There must be one cause, with this part.
+#[track_caller]
+fn refused(text: impl AsRef<[u8]>, flags: &str, part: &str) {
+    let failure = lines(text, flags).check().expect_err(part);
+    let causes: Vec<_> = failure.message().lines().filter(|line| line.starts_with("f:")).collect();
+    assert!(causes.len() == 1 && causes[0].contains(part), "{part:?} is not the cause in {causes:?}");
+}
+
+#[track_caller]
+fn incomplete(text: &str, flags: &str) -> String {
+    let mut lines = lines(text, flags);
+    lines.check().unwrap();
+    lines.incomplete().unwrap_or_default()
+}
+
+#[test]
+fn a_value_is_the_text_that_stands_there() {
+    let [one, other] =
+        [r#"{"key":"a\u00e9/b","value":{"z": 1.0,  "a":"\u00e9"}}"#, "{ \"Value\" : null ,\n \"KEY\" : 17 }"];
+    for text in [format!("{one}\n\n{other}"), format!("\u{feff}{one}\r\n\u{feff}{other}"), format!(" [{one},{other}]")]
+    {
+        assert_eq!(read(&text, ""), [r#"aé/b={"z": 1.0,  "a":"\u00e9"}"#, "17=null"]);
+        assert_eq!(lines(&text, "").check().unwrap(), Totals { records: 2, bytes: 29 });
+    }
+    let order = r#"{"id":1,"Items":[{"n":2}]}"#;
+    assert_eq!(read(order, "--key id"), [format!("1={order}")], "no envelope of DynamoDB");
+    assert_eq!(read(order, "--key id --value items"), [r#"1=[{"n":2}]"#]);
+}
+
+#[test]
+fn a_line_of_a_dump_is_sent_as_it_stands_but_for_its_bucket() {
+    let line = r#"{"op":"put","bucket":"b","key":"k\n","value":{"x": 1.0},"expires":null}"#;
+    assert_eq!(read(line, ""), [format!("k\n={line}")]);
+    assert_eq!(read(line, "--bucket default"), ["k\n=\"value\":{\"x\": 1.0},\"expires\":null}"]);
+    let line = r#"{"op":"put","bucket":"b","key":"k","siblings":[{"text":"a\n"},{"base64":"/w==","meta":{}}]}"#;
+    assert_eq!((read(line, ""), lines(line, "").check().unwrap().bytes), (vec![format!("k={line}")], 3));
+}
+
+#[test]
+fn a_bad_record_is_named_with_what_is_wrong() {
+    for (fields, part) in [
+        (r#""op":"delete""#, "only put"),
+        (r#""op":"put""#, "missing field `value`"),
+        (r#""text":"x","value":1"#, "one of value, text, base64"),
+        (r#""siblings":[{}]"#, "one of value, text, base64"),
+        (r#""text":"12345678901""#, "the value has 11 bytes: at most 10"),
+        (r#""value":12345678901"#, "the value has 11 bytes: at most 10"),
+        (r#""base64":"?""#, "base64: "),
+        (r#""text":"x","expires":"soon""#, "expires: \"soon\""),
+        (r#""text":"x","expires":"9000-01-01T00:00:00Z""#, "expires"),
+        (r#""text":"x","meta":{"flags":0}"#, "meta"),
+        (r#""text":"x","content_type":"a\nb""#, "content_type"),
+        (r#""value":1,"end":true"#, "unknown field `end`"),
+        (r#""value":"dark","flags":0"#, "unknown field `flags`"),
+        (r#""value":1,"Key":"b""#, "duplicate field `Key`"),
+    ] {
+        refused(format!(r#"{{"key":"k",{fields}}}"#), "--value-bytes-max 10", part);
+    }
+    refused(r#"{"value":1}"#, "", "missing field `key`");
+    refused(r#"{"key":1.0,"value":1}"#, "", "a text or a whole number");
+    refused(r#"{"key":"","value":1}"#, "", "the key is empty");
+    refused(r#"{"key":"a","value":1} x"#, "", "not JSON");
+    refused(r#"[{"key":"a","value":1},{"key":"b"}]"#, "", "(record 2)");
+    refused(r#"["ann","bob"]"#, "", "not a record");
+    refused(r#"{"error":{"title":"x"}}"#, "", "the dump failed here");
+    refused(b"{\"key\":\"\xff\"}", "", "f:1: not UTF-8");
+    refused("\u{feff}\r\n", "", "the file is empty");
+}
+
+#[test]
+fn every_bad_line_is_counted_and_the_first_causes_are_named() {
+    let text: String = (0..50).map(|number| format!("{{\"f{}\":1}}\n", number / 2)).collect();
+    let failure = lines(text, "").check().unwrap_err();
+    assert!(failure.message().ends_with("… and 30 more\nnothing was written: 50 bad lines, 0 good ones"));
+    assert!(failure.message().contains("\nf:39: "), "{failure:?}");
+}
+
+#[test]
+fn a_dump_has_as_many_lines_as_its_end_counts() {
+    let (line, end) = (r#"{"op":"put","bucket":"b","key":"k","text":""}"#, r#"{"count":1,"end":true}"#);
+    let plain = r#"{"key":"a","value":1}"#;
+    assert_eq!(incomplete(&[line, plain, end, line, end].join("\n"), ""), "");
+    assert_eq!(incomplete(&[line, end, line].join("\n"), ""), "the dump has no end line");
+    assert_eq!(incomplete(&[end, line, end].join("\n"), ""), "the file has 0 records, but the end line counts 1");
+    assert!(incomplete(r#"{"end":true,"count":0,"next":"x"}"#, "--format dump").contains("next page"));
+    assert!(incomplete("[]", "--format dump").contains("no end line"));
+    refused(plain, "--format dump", "not a line of a dump");
+}
+
+#[test]
+fn no_beginning_of_a_file_with_an_end_passes_the_check() {
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    gzip.write_all(b"key,value\na,1\n").unwrap();
+    for whole in [
+        &b"{\"op\":\"put\",\"bucket\":\"b\",\"key\":\"k\",\"text\":\"\"}\n{\"count\":1,\"end\":true}"[..],
+        br#"[{"key":"a","flags":0,"value":"YQ=="}, {"key":"b","flags":0,"value":""}]"#,
+        br#"{"header":{"revision":1},"kvs":[{"key":"YQ=="}],"count":1}"#,
+        &gzip.finish().unwrap(),
+    ] {
+        for length in 0..=whole.len() {
+            let mut lines = lines(&whole[..length], "");
+            let passes = lines.check().is_ok() && lines.incomplete().is_none();
+            assert_eq!(passes, length == whole.len(), "{}", whole[..length].escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn a_table_is_the_same_however_it_was_saved() {
+    for text in [
+        "key,value\n007,\" a,;\"\"\r\nb\"\nB,",
+        "\u{feff}sep=;\r\nAll keys, sorted;;\r\n;;\r\n Key ;VALUE;\r\n007;\" a,;\"\"\r\nb\";\r\n\r\n;;\r\nB;;\r\n",
+        "\tvalue\tkey\r\t\" a,;\"\"\r\nb\"\t007\r\t\tB\r",
+    ] {
+        assert_eq!(read(text, ""), [r#"007="text":" a,;\"\r\nb"}"#, r#"B="text":""}"#], "{text}");
+    }
+    assert_eq!(read("key, value\na , 1", "--trim"), [r#"a="text":"1"}"#]);
+    let people = "id|zip|name\n1|01|\"A\" B\n";
+    assert_eq!(read(people, "--key id,zip --no-quotes"), [r#"1/01={"id":"1","zip":"01","name":"\"A\" B"}"#]);
+    assert_eq!(read(people, "--key ID --value zip --no-quotes"), [r#"1="text":"01"}"#]);
+    assert_eq!(read("id,a\n1,x\n1,y", "--key id --allow-duplicates").len(), 2);
+}
+
+#[test]
+fn a_table_with_two_meanings_gets_one_message() {
+    for (text, flags, part) in [
+        ("id;name\n1;a\n2;b", "", "this row has [\"id\", \"name\"], and --key"),
+        ("key,value,note\na,1,x", "", "--value value stores that column"),
+        ("key, value\na, 1\nb, 2", "", "--trim"),
+        ("key, value\na, \"1\"", "--trim", "between a delimiter and a quote"),
+        ("# exported today\n{}", "", "f:1: not JSON: remove the text before line 2"),
+        ("key,a,a\n1,2,3", "", "\"a\" occurs twice"),
+        ("Key, and what it holds\nkey,value\na,1", "", "can both be the header"),
+        ("key,value\r\n\r\na,\"1\r\n\"\r\nb,1,5\r\nc,2,5", "", "f:5: the row has more than the header's 2 cells"),
+        ("key,value\na", "", "f:2: the row has only 1"),
+        ("key,value\na,\"open\nb,2\n", "", "f:2: a cell begins with a quote"),
+        ("key\tvalue\na\t\"so\" it is\n", "", "--no-quotes"),
+        ("key,value,\na,1,5", "", "column 3 has no name"),
+        ("key,value\na,1\nkey,value", "", "f:3: the row repeats the header"),
+        ("id,a\n1,x\n1,y\n1,z", "--key id", "f:3: an earlier record has the same key"),
+    ] {
+        refused(text, flags, part);
+    }
+    refused(b"key,value\na,caf\xe9\nb,th\xe9", "", "f:2: not UTF-8");
+}
+
+#[test]
+fn records_come_before_the_end_of_the_file_and_a_row_has_a_limit() {
+    for start in [r#"[{"key":"a","value":1},"#, r#"{"kvs":[{"key":"YQ=="},"#, "key,value\na,1\n"] {
+        let unread = File::open("/").unwrap();
+        let source = start.as_bytes().chain(io::repeat(b'\n').take(1 << 20)).chain(unread);
+        assert_eq!(over(source, "").next().unwrap().unwrap().key, "a", "a directory fails when it is read");
+    }
+    let endless = over(b"key,value\na,\"".chain(io::repeat(b'x')), "--value-bytes-max 1").check().unwrap_err();
+    assert!(endless.message().contains("is a closing quote missing?"), "{endless:?}");
+}
+
+#[test]
+fn etcd_and_consul_keep_bytes_leases_and_flags() {
+    let etcd =
+        r#"{"header":{"revision":"5"},"kvs":[{"key":"L2E=","value":"/w==","lease":"7"},{"key":"Yg=="}],"count":"2"}"#;
+    assert_eq!(read(etcd, ""), [r#"/a="base64":"/w==","meta":{"etcd-lease":"7"}}"#, r#"b="text":""}"#]);
+    assert_eq!([incomplete(etcd, ""), incomplete(r#"{"header":{"revision":1}}"#, "")], ["", ""]);
+    assert!(incomplete(r#"{"kvs":[],"more":true,"count":3}"#, "").contains("more records follow"));
+    refused(r#"{"kvs":[{"key":"/w=="}]}"#, "", r"the key \xff is not UTF-8");
+    let consul = r#"[{"key":"a","flags":42,"value":"ZGIx"},{"LockIndex":0,"Key":"d/","Flags":0,"Value":null}]"#;
+    assert_eq!(read(consul, ""), [r#"a="text":"db1","meta":{"consul-flags":"42"}}"#, r#"d/="text":""}"#]);
+    assert_eq!(read(r#"[{"key":"a","value":"ZGIx"}]"#, ""), [r#"a="ZGIx""#], "without flags it is no export");
+}
+
+#[test]
+fn an_item_of_dynamodb_becomes_plain_json() {
+    let item = r#"{"z":{"S":"u"},"n":{"N":"123456789012345678901"},"m":{"M":{"l":{"L":[{"NULL":true},{"BOOL":false}]}}},
+        "s":{"NS":["1.10","-2E+3"]},"b":{"BS":["/w=="]}}"#;
+    let plain = r#"{"z":"u","n":123456789012345678901,"m":{"l":[null,false]},"s":[1.10,-2E+3],"b":["/w=="]}"#;
+    for text in [format!("{{\"Item\":{item}}}"), format!("{{\n \"Count\": 1,\n \"Items\": [\n{item}]\n}}")] {
+        assert_eq!(read(&text, "--key z,n"), [format!("u/123456789012345678901={plain}")]);
+        refused(text.repeat(2), "", "add --key");
+    }
+    assert!(incomplete(r#"{"Items":[],"LastEvaluatedKey":{}}"#, "--key z").contains("more records follow"));
+    refused(item, "--key z", "--format dynamodb");
+    refused(r#"{"Item":{"z":{"N":"1,2"}}}"#, "--key z", "not a number");
+    refused(format!(r#"{{"Item":{{"z":{}{}}}}}"#, r#"{"L":["#.repeat(500), "]}".repeat(500)), "--key z", "32 levels");
+}
+
+#[test]
+fn the_summary_counts_records_bytes_time_and_retries() {
+    let totals = Totals { records: 20_000, bytes: 3 << 20 };
+    let summary = Summary { totals, duration: Duration::from_secs(4), retries: 2, ..Summary::default() };
+    let expected = "f.jsonl: 20000 records (3.00 MiB) in bucket b after 4.0 s, 5000 records/s, 2 retries";
+    assert_eq!(in_words(&summary, Path::new("f.jsonl"), Some("b")), expected);
+}
