@@ -120,8 +120,12 @@ fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<(String, &[u8]),
         [before @ .., last] if (0xd800..0xdc00).contains(&unit(*last)) => before,
         all => all,
     };
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    Ok((text.map_err(|_| TextError::BrokenUtf16)?, &bytes[2 * pairs.len()..]))
+    // A text that grows would leave its earlier buffers in memory.
+    let mut text = String::with_capacity(3 * pairs.len());
+    for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
+        text.push(decoded.map_err(|_| TextError::BrokenUtf16)?);
+    }
+    Ok((text, &bytes[2 * pairs.len()..]))
 }
 
 #[cfg(test)]

@@ -31,6 +31,9 @@ pub(crate) const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 /// Maximum number of bytes that an announced length counts for. The rest counts as it arrives, so that a client that
 /// announces much and sends little does not keep others out.
 const ANNOUNCED_MAX: usize = 4 << 20;
+/// From this size on, a body of unknown length gets room for its limit. Unused room takes no memory, but each buffer that
+/// is outgrown stays resident for a while.
+const DOUBLING_MAX: usize = 1 << 20;
 
 /// Reads the whole body. A single piece is returned without a copy. Several pieces are joined in one buffer.
 pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &mut Held) -> Result<Bytes, Problem> {
@@ -46,6 +49,9 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
         let bytes = first.len().max(all.len()) + piece.len();
         check_length(bytes, limits.bytes_max)?;
         held.grow_to(bytes)?;
+        if declared == 0 && bytes > DOUBLING_MAX {
+            all.reserve(limits.bytes_max - all.len());
+        }
         match (first.is_empty(), all.is_empty()) {
             (true, true) => first = piece,
             (false, true) => {
@@ -83,7 +89,7 @@ fn cut(error: &impl std::fmt::Display) -> Problem {
 }
 
 /// Returns a 413 if a body is too long.
-fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem> {
+pub(crate) fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem> {
     let detail = || format!("the body has more than {bytes_max} bytes, which is the limit");
     if bytes > bytes_max { Err(Problem::new(Kind::ValueTooLarge, detail())) } else { Ok(()) }
 }
