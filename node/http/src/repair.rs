@@ -11,12 +11,15 @@ use rondo_gossip::NodeInfo;
 use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::json_body;
 use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::siblings::rfc3339;
 use crate::state::HttpState;
+use crate::{body, json_body};
+
+/// Maximum size of the request's body: enough for `{"scrub":true}` and white space.
+const BODY_BYTES_MAX: usize = 1 << 10;
 
 /// The body of a request for a repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -82,6 +85,7 @@ pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request)
 }
 
 fn parse_request(body: &[u8]) -> Result<RepairRequest, Problem> {
+    body::check_length(body.len(), BODY_BYTES_MAX)?;
     json_body::parse_or_empty(body, r#"{} or {"scrub":true}"#)
 }
 

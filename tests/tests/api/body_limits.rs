@@ -125,6 +125,10 @@ fn every_other_body_has_limits_for_counts_depth_and_texts() {
             }
             let mut send = |body: &str| node.send(&method.to_uppercase(), &path.replace("{bucket}", "b"), body);
             send(&format!(r#"{{"a":{}}}"#, text(10 * TEXT_BYTES))).problem(413);
+            if path == "/v1/admin/repair" {
+                send(&format!(r#"{{"scrub":{}}}"#, text(10 << 10))).problem(413);
+                continue;
+            }
             send(&format!("{{{}:0}}", text(60_000))).problem(400);
             for (field, _) in schema["properties"].as_object().into_iter().flatten() {
                 for value in &shapes {
