@@ -54,16 +54,18 @@ pub(super) fn say(line: &str) {
 
 /// Formats a table without borders, so that `awk` can read it as well.
 pub(super) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
-    table_as_named(header.iter().map(|name| name.to_uppercase()).collect(), rows)
+    let rows: Vec<_> = rows.iter().map(|row| row.iter().map(|cell| printable(cell).into_owned()).collect()).collect();
+    table_as_named(header.iter().map(|name| name.to_uppercase()).collect(), &rows)
 }
 
-/// Like [`table`], for a header with names whose case matters.
+/// Like [`table`], for a header with names whose case matters. A cell can have several lines, so the caller escapes the
+/// line ends in texts of users.
 pub(super) fn table_as_named(header: Vec<String>, rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header);
     for row in rows {
-        table.add_row(row.iter().map(|cell| printable(cell)));
+        table.add_row(row.iter().map(|cell| printable_lines(cell)));
     }
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
