@@ -1,6 +1,6 @@
-# `make` lists the targets. `make check` is what CI runs; it changes nothing.
+# `make` lists the targets.
 .DEFAULT_GOAL := help
-.PHONY: help check fmt lint doc deny test fix dev demo figure-8 pbs bench bench-growth bench-memory \
+.PHONY: help check fmt lint doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 
@@ -8,31 +8,36 @@
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node -p rondo-tests --bin rondo --example bare_axum && \
 	cargo run --profile dist --quiet -p rondo-node --example bench_suite --
 
+# Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
+LONG_TEST = RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} cargo test --release --workspace --test system -- --nocapture --test-threads=1
+SYSTEM_TEST = cargo test --workspace --test system -- --include-ignored --nocapture
+
 help: ## lists the targets
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):[^#]*## /\1\t/' | expand -t 16
 
-check: fmt lint doc deny test ## runs all checks of CI; changes nothing
+check: fmt lint doc deny test ## runs the lints and the tests; changes nothing
 
 fmt:
 	cargo fmt --all --check
 
 lint:
-	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy --workspace --all-targets --profile test -- -D warnings
 
 doc:
-	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
+	RUSTDOCFLAGS="-D warnings" cargo doc --profile test --workspace --no-deps --quiet
 
-deny: ## checks dependencies: licences, sources, banned crates, known vulnerabilities (needs cargo-deny)
-	@if ! cargo deny --version >/dev/null 2>&1; then \
-		echo "SKIPPED: cargo-deny is not installed, so the dependencies were not checked (cargo install cargo-deny)"; \
-	else \
-		cargo deny --log-level error check bans licenses sources && \
-		if cargo deny --log-level off fetch db >/dev/null 2>&1; then cargo deny --log-level error check advisories; \
-		else echo "SKIPPED: the list of known vulnerabilities (RustSec) cannot be reached"; fi; \
-	fi
+deny: ## checks dependencies: licences, sources, banned crates (needs cargo-deny)
+	cargo deny --log-level error check bans licenses sources
+
+advisories: ## checks dependencies for known vulnerabilities (needs cargo-deny and the internet)
+	cargo deny --log-level error check advisories
 
 test: ## runs all tests
 	cargo test --workspace
+
+test-long: sim-long gossip-sim kill-9 cluster io-faults ## runs the long searches, for hours; before every release
+	RONDO_SIM_SEEDS=300 RONDO_MODEL_CASES=200 RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} \
+		cargo test --release --workspace -- --test-threads=2
 
 fix: ## formats the code and applies clippy's fixes
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
@@ -42,7 +47,7 @@ dev: ## runs a local cluster of three nodes
 	cargo run --release -- dev
 
 demo: ## runs a local cluster, kills a node and restarts it
-	cargo run --release -- dev --demo --exit
+	cargo run -- dev --demo --exit
 
 figure-8: ## compares load balancing as in the Dynamo paper (SOSP 2007, figure 8)
 	cargo run --release --quiet -p rondo-ring --example figure_8
@@ -78,36 +83,32 @@ bench-join: ## lets a fourth node join three with 2 GiB each: speed, CPU time an
 	$(BENCH_SUITE) join
 
 gossip-scale: ## measures the cost and the speed of gossip with 10, 100 and 1,000 nodes (docs/gossip.md)
-	cargo test --release --quiet -p rondo-gossip --test simulation scale -- --ignored --nocapture
+	cargo test --release --quiet -p rondo-gossip --test gossip manual_scale -- --ignored --nocapture
 
 gossip-sim: ## simulates failure detection with 1,000 seeds, and 24 hours of lost messages (40 and 1 in `make test`)
-	RONDO_GOSSIP_SEEDS=1000 RONDO_GOSSIP_HOURS=24 cargo test --release -p rondo-gossip --test simulation -- --nocapture
+	RONDO_GOSSIP_SEEDS=1000 RONDO_GOSSIP_HOURS=24 cargo test --release -p rondo-gossip --test gossip simulation:: -- --nocapture
 
 kill-9: ## kills the engine and a cluster's nodes under load, 200 times (20 in `make test`)
-	RONDO_KILL_ROUNDS=200 cargo test --release -p rondo-storage --test engine_kill --test engine_copies -- --nocapture
-	RONDO_KILL_ROUNDS=200 cargo test --release -p rondo-tests --test kill -- --nocapture
+	RONDO_KILL_ROUNDS=200 cargo test --release -p rondo-storage --test storage -- --nocapture engine_kill:: engine_copies::
+	RONDO_KILL_ROUNDS=200 $(LONG_TEST) faults::kill::
 
 cluster: ## tests real processes with faults and checks their histories (RONDO_CLUSTER_SECONDS=20; 2 in `make test`)
-	RONDO_CLUSTER_SECONDS=$${RONDO_CLUSTER_SECONDS:-20} cargo test --release -p rondo-tests --test cluster -- \
-		--nocapture --test-threads=1
+	RONDO_CLUSTER_SECONDS=$${RONDO_CLUSTER_SECONDS:-20} $(LONG_TEST) faults::cluster::
 
 io-faults: ## makes any file call fail or be the last one, and checks what is left (MINUTES=30, CASE='…')
 	cargo build --release --quiet -p rondo-node --bin rondo
 	cargo run --quiet -p rondo-iofaults -- --minutes $(or $(MINUTES),30) $(if $(CASE),'$(CASE)')
 
 outage: ## tests a node that is down for ten minutes at full write load (RONDO_OUTAGE_SECONDS=600; 5 in `make test`)
-	RONDO_OUTAGE_SECONDS=$${RONDO_OUTAGE_SECONDS:-600} cargo test --release -p rondo-tests --test handoff outage -- --nocapture
+	RONDO_OUTAGE_SECONDS=$${RONDO_OUTAGE_SECONDS:-600} $(LONG_TEST) outage
 
 sim: ## shows one simulated run (SEED=7; KIND=moving, rushed or resizing: the members or N change; KIND=registers: linearizable buckets)
 	@cargo run --quiet -p rondo-sim -- $(KIND) $(or $(SEED),0)
 
 sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0)
-	cargo run --release --quiet -p rondo-sim -- $(or $(FROM),0)..$(or $(SEEDS),5000)
-	cargo run --release --quiet -p rondo-sim -- moving $(or $(FROM),0)..$(or $(SEEDS),5000)
-	cargo run --release --quiet -p rondo-sim -- rushed $(or $(FROM),0)..$(or $(SEEDS),5000)
-	cargo run --release --quiet -p rondo-sim -- resizing $(or $(FROM),0)..$(or $(SEEDS),5000)
-	cargo run --release --quiet -p rondo-sim -- registers $(or $(FROM),0)..$(or $(SEEDS),5000)
-	cargo run --release --quiet -p rondo-sim -- upgrading $(or $(FROM),0)..$(or $(SEEDS),5000)
+	for kind in "" moving rushed resizing reaping registers upgrading; do \
+		cargo run --release --quiet -p rondo-sim -- $$kind $(or $(FROM),0)..$(or $(SEEDS),5000) || exit 1; \
+	done
 
 # The binaries of the releases. One that is missing is built from its commit.
 RELEASES = target/releases
@@ -123,8 +124,7 @@ upgrade: $(RELEASES)/rondo-167efcc $(RELEASES)/rondo-f0c303f ## tests upgrades a
 		cargo test --workspace --test binary --test system upgrade:: -- --ignored --nocapture --skip record_a_release
 
 idle-connections: ## tests 10,000 idle connections: their cost, and that new clients still connect
-	RONDO_IDLE_CONNECTIONS=10000 cargo test --release -p rondo-tests --test idle_connections -- \
-		--nocapture --test-threads=1
+	RONDO_IDLE_CONNECTIONS=10000 $(LONG_TEST) api::idle_connections::
 
 FUZZ_BUILD = --fuzz-dir tests/fuzz --sanitizer none --target-dir target/fuzz
 FUZZ_OPTIONS = -dict=tests/fuzz/dictionary -max_total_time=$(or $(FUZZ_SECONDS),60) -rss_limit_mb=2048 -timeout=10
@@ -145,11 +145,10 @@ fuzz-keep: target/fuzz-corpus ## keeps the inputs that reach new code, so that t
 	tar -cJf tests/fuzz/grown.tar.xz --sort=name --mtime=@0 --owner=0 --group=0 -C $< .
 
 anti-entropy: ## measures the cost of repairs among a million keys of 1 KiB (RONDO_ANTI_ENTROPY_KEYS)
-	RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} cargo test --release -p rondo-tests \
-		--test anti_entropy the_cost -- --nocapture
+	RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} $(LONG_TEST) faults::anti_entropy::the_cost
 
 load-all: ## loads 20,000 real records into three nodes and kills one half-way (RONDO_DATA=file.jsonl.gz)
-	RONDO_LOAD_ALL=1 cargo test --release -p rondo-tests --test load -- --nocapture
+	$(LONG_TEST) --ignored cli::load::
 
 schemathesis: ## searches for responses that differ from /openapi.json (SEED=7 EXAMPLES=50; needs python3)
 	tests/schemathesis/run.sh
@@ -161,19 +160,19 @@ k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs 
 	tests/k8s/validate.sh
 
 kubernetes: ## runs the commands of docs/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
-	cargo test --workspace --test kubernetes_runbook -- --ignored --nocapture
+	$(SYSTEM_TEST) deploy::kubernetes_runbook::
 
 console: ## tests the console in a real browser, and makes its pictures (needs python3 and Chromium)
 	tests/console/run.sh
 
 helm: ## compares the Helm chart with config/k8s (needs helm and kubectl)
-	cargo test --workspace --test helm -- --ignored --nocapture
+	$(SYSTEM_TEST) deploy::helm::
 
 monitoring: ## tests alerts and the dashboard with a real Prometheus (needs prometheus and promtool)
-	cargo test --workspace --test monitoring -- --ignored --test-threads=1 --nocapture
+	$(SYSTEM_TEST) deploy::monitoring::
 
 soak: ## runs mixed load with joins, kills, upgrades and backups for hours, and draws it (RONDO_SOAK_MINUTES=60)
-	cargo test --release -p rondo-tests --test soak -- --ignored --nocapture
+	$(LONG_TEST) --ignored faults::soak::
 
 containers: ## tests the image, the pods and compose.yaml with node failures under load (needs docker on Linux)
-	cargo test --workspace --test containers -- --ignored --test-threads=1 --nocapture
+	$(SYSTEM_TEST) deploy::containers::
