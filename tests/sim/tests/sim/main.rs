@@ -7,5 +7,6 @@ mod mutants;
 mod reaping;
 mod registers;
 mod restored;
+mod search;
 mod seeds;
 mod upgrading;

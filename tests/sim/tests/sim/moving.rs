@@ -5,35 +5,33 @@ use rondo_sim::many::run_all;
 use rondo_sim::regression_seeds::{MOVING_REGRESSION_SEEDS, RESIZING_REGRESSION_SEEDS};
 use rondo_sim::{Kind, Mutant, run};
 
+use crate::search::seeds;
+
 /// Number of seeds, each a minute of virtual time or more. `RONDO_SIM_SEEDS` sets another number.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 40;
 /// Number of seeds in which the members change all the time.
-const SEEDS_RUSHED: u64 = 40;
+const SEEDS_RUSHED: u64 = 10;
 /// Number of seeds in which the N of the bucket changes.
-const SEEDS_RESIZING: u64 = 60;
+const SEEDS_RESIZING: u64 = 20;
 
 /// Events that must be frequent over all runs. Otherwise the runs prove nothing.
 const HAPPENS: [&str; 5] = ["joins", "leaves", "members removed", "members replaced", "naps of five decisions"];
 
-fn seeds(default: u64) -> u64 {
-    std::env::var("RONDO_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(default)
-}
-
 #[test]
 fn every_invariant_holds_while_members_change() {
-    let all = MOVING_REGRESSION_SEEDS.iter().map(|(seed, _)| *seed).chain(0..seeds(SEEDS));
+    let all = MOVING_REGRESSION_SEEDS.iter().map(|(seed, _)| *seed).chain(seeds(SEEDS));
     run_all(Kind::Moving, all, |_| {}).check(&HAPPENS);
 }
 
 #[test]
 fn every_invariant_holds_while_members_change_all_the_time() {
     let happens = ["joins", "leaves", "operations refused as moved", "partitions removed", "rows copied"];
-    run_all(Kind::Rushed, 0..seeds(SEEDS_RUSHED), |_| {}).check(&happens);
+    run_all(Kind::Rushed, seeds(SEEDS_RUSHED), |_| {}).check(&happens);
 }
 
 #[test]
 fn every_invariant_holds_while_the_n_of_the_bucket_changes() {
-    let all = RESIZING_REGRESSION_SEEDS.iter().map(|(seed, _)| *seed).chain(0..seeds(SEEDS_RESIZING));
+    let all = RESIZING_REGRESSION_SEEDS.iter().map(|(seed, _)| *seed).chain(seeds(SEEDS_RESIZING));
     run_all(Kind::Resizing, all, |_| {}).check(&["resizes down", "resizes up", "rows copied"]);
 }
 

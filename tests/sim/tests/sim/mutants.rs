@@ -4,14 +4,11 @@
 //! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the owners is tested beside
 //! `antientropy/src/stability.rs`.
 
-#![allow(clippy::print_stdout, reason = "shows which seed found a mutant")]
-
 use rondo_sim::invariants::{moves, ownership, planned, read_your_writes, reaping, successors};
 use rondo_sim::run::run_kind;
 use rondo_sim::{Kind, Mutant};
 
-/// Most runs until the checker must have noticed.
-const SEEDS: u64 = 40;
+use crate::search::find;
 
 /// Runs the mutant in clusters whose members stay the same, until a run violates the invariant.
 #[track_caller]
@@ -40,16 +37,7 @@ fn is_found_in(kind: Kind, mutant: Mutant, invariant: &str) {
 /// another seed.
 #[track_caller]
 fn is_found_from(first: u64, kind: Kind, mutant: Mutant, invariant: &str) {
-    let mut others = Vec::new();
-    for seed in first..first + SEEDS {
-        let violations = run_kind(kind, seed, mutant, false).violations;
-        if violations.iter().any(|violation| violation.invariant == invariant) {
-            println!("{mutant:?}: seed {seed}");
-            return;
-        }
-        others.extend(violations.into_iter().map(|violation| violation.invariant));
-    }
-    panic!("{mutant:?} was not found in {SEEDS} runs; other violations: {others:?}");
+    find(first, mutant, invariant, |seed, mutant| run_kind(kind, seed, mutant, false));
 }
 
 #[test]

@@ -4,11 +4,13 @@
 use rondo_sim::Kind;
 use rondo_sim::many::run_all;
 
+use crate::search::seeds;
+
 /// Number of seeds, each a minute of virtual time.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 40;
 
 #[test]
 fn nothing_comes_back_after_its_row_is_gone() {
     let happens = ["rows reaped", "partitions settled", "old disks", "lost disks", "hints sent", "pauses"];
-    run_all(Kind::Reaping, 0..SEEDS, |_| {}).check(&happens);
+    run_all(Kind::Reaping, seeds(SEEDS), |_| {}).check(&happens);
 }

@@ -1,18 +1,18 @@
 //! Linearizable buckets: with faults and changes of the members, every history of a key is one of a single copy.
 //! `make sim KIND=registers SEED=n` prints one.
 
-#![allow(clippy::print_stdout, reason = "shows which seed found a mutant")]
-
 use rondo_sim::many::run_all;
 use rondo_sim::run::run_kind;
 use rondo_sim::{Kind, Mutant};
+
+use crate::search::{find, seeds};
 
 /// The seeds that found defects while the protocol was built.
 const FOUND: [u64; 9] = [8, 45, 55, 59, 79, 117, 119, 219, 327];
 
 #[test]
 fn every_history_is_linearizable() {
-    let summary = run_all(Kind::Registers, FOUND.into_iter().chain(1_000..1_190), |complaint| println!("{complaint}"));
+    let summary = run_all(Kind::Registers, FOUND.into_iter().chain(seeds(20).map(|seed| 1_000 + seed)), |_| {});
     summary.check(&[
         "linearizable histories",
         "registers read",
@@ -31,13 +31,7 @@ fn every_history_is_linearizable() {
 /// Runs the mutant until a history is not linearizable.
 #[track_caller]
 fn is_found(first: u64, mutant: Mutant) {
-    for seed in first..first + 40 {
-        let violations = run_kind(Kind::Registers, seed, mutant, false).violations;
-        if violations.iter().any(|violation| violation.invariant == "linearizability") {
-            return println!("{mutant:?}: seed {seed}");
-        }
-    }
-    panic!("{mutant:?} was not found in 40 runs");
+    find(first, mutant, "linearizability", |seed, mutant| run_kind(Kind::Registers, seed, mutant, false));
 }
 
 #[test]

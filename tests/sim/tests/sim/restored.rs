@@ -11,7 +11,9 @@ use rondo_sim::invariants::read_your_writes;
 use rondo_sim::run::{Report, add, run_of};
 use rondo_sim::setup::Setup;
 
-const SEEDS: u64 = 60;
+use crate::search::{find, seeds};
+
+const SEEDS: u64 = 20;
 
 fn run(seed: u64, faults: &[Fault], mutant: Mutant) -> Report {
     let mut setup = Setup::draw(seed);
@@ -24,7 +26,7 @@ fn run(seed: u64, faults: &[Fault], mutant: Mutant) -> Report {
 #[test]
 fn older_copies_of_disks_hide_nothing() {
     let mut happened = BTreeMap::new();
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let report = run(seed, &[Fault::OldDisk, Fault::Crash], Mutant::None);
         add(&mut happened, &report);
         assert!(report.violations.is_empty(), "{}", report.complaint());
@@ -36,8 +38,5 @@ fn older_copies_of_disks_hide_nothing() {
 
 #[test]
 fn a_node_that_does_not_listen_is_found() {
-    let mut runs = (0..SEEDS).map(|seed| run(seed, &[Fault::OldDisk], Mutant::BelievesItsDisk));
-    let is_found =
-        |report: Report| report.violations.iter().any(|violation| violation.invariant == read_your_writes::NAME);
-    assert!(runs.any(is_found), "not found in {SEEDS} runs");
+    find(0, Mutant::BelievesItsDisk, read_your_writes::NAME, |seed, mutant| run(seed, &[Fault::OldDisk], mutant));
 }

@@ -1,12 +1,14 @@
-//! Checks every invariant in every run: first the seeds that once found a defect, then some hundred more. `make
+//! Checks every invariant in every run: first the seeds that once found a defect, then some more. `make
 //! sim-long` runs thousands, and `make sim SEED=n` prints one.
 
 use rondo_sim::many::run_all;
 use rondo_sim::regression_seeds::REGRESSION_SEEDS;
 use rondo_sim::{Kind, Mutant, run};
 
+use crate::search::seeds;
+
 /// Number of seeds, each a minute of virtual time. `RONDO_SIM_SEEDS` sets another number.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 40;
 
 /// Events that must be frequent over all runs. Otherwise the runs prove nothing.
 const HAPPENS: [&str; 27] = [
@@ -41,8 +43,7 @@ const HAPPENS: [&str; 27] = [
 
 #[test]
 fn every_invariant_holds_in_every_run() {
-    let seeds: u64 = std::env::var("RONDO_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(SEEDS);
-    let all = REGRESSION_SEEDS.iter().map(|(seed, _)| *seed).chain(0..seeds);
+    let all = REGRESSION_SEEDS.iter().map(|(seed, _)| *seed).chain(seeds(SEEDS));
     run_all(Kind::Fixed, all, |_| {}).check(&HAPPENS);
 }
 

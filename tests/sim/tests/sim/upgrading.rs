@@ -8,13 +8,14 @@ use rondo_sim::setup::Setup;
 use rondo_sim::upgrades::KNOWN_BY_ALL;
 use rondo_sim::{Kind, Mutant};
 
+use crate::search::{find, seeds};
+
 /// Number of seeds. `RONDO_SIM_SEEDS` sets another number.
 const SEEDS: u64 = 24;
 
 #[test]
 fn every_invariant_holds_during_an_upgrade() {
-    let seeds = std::env::var("RONDO_SIM_SEEDS").map_or(SEEDS, |seeds| seeds.parse().expect("a number of seeds"));
-    run_all(Kind::Upgrading, 0..seeds, |_| {}).check(&[
+    run_all(Kind::Upgrading, seeds(SEEDS), |_| {}).check(&[
         "upgrades finished",
         "upgrades held",
         "ways back",
@@ -24,10 +25,9 @@ fn every_invariant_holds_during_an_upgrade() {
 
 #[test]
 fn a_pledge_that_is_not_on_disk_is_found() {
-    let is_found = |seed| {
+    find(0, Mutant::PledgesTooEarly, KNOWN_BY_ALL, |seed, mutant| {
         let mut setup = Setup { nodes: 4, n: 3, n_max: 3, plan: FaultPlan::default(), ..Setup::draw_upgrading(seed) };
         setup.members = MemberPlan { slow_files: 300, ..MemberPlan::default() };
-        run_of(setup, Mutant::PledgesTooEarly, false).complaint().contains(KNOWN_BY_ALL)
-    };
-    assert!((0..SEEDS).any(is_found));
+        run_of(setup, mutant, false)
+    });
 }
