@@ -1,6 +1,10 @@
-//! Compiles the shims of `src/disk.rs` and `src/names.rs` on systems that support them.
+//! Compiles the shims of `src/disk.rs` and `src/names.rs` on systems that support them, and tells the tests what this
+//! machine has: `cfg(has = "shims")`, `cfg(has = "curl")` and so on. A test that needs what is missing is ignored.
 
 use std::path::PathBuf;
+
+const PROGRAMS: [&str; 12] =
+    ["bash", "curl", "fish", "gzip", "helm", "jq", "kubectl", "nginx", "rclone", "terraform", "tofu", "zsh"];
 
 fn main() {
     const SHIMS: [(&str, &str); 2] = [("src/disk/shim.c", "shim.so"), ("src/names/shim.c", "names.so")];
@@ -10,6 +14,15 @@ fn main() {
         println!("cargo:rerun-if-changed={source}");
         if is_possible {
             compile(source, library);
+        }
+    }
+    println!("cargo:rerun-if-env-changed=PATH");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_installed = |name: &str| std::env::split_paths(&path).any(|folder| folder.join(name).is_file());
+    for (name, is_here) in PROGRAMS.map(|name| (name, is_installed(name))).into_iter().chain([("shims", is_possible)]) {
+        println!("cargo:rustc-check-cfg=cfg(has, values({name:?}))");
+        if is_here {
+            println!("cargo:rustc-cfg=has={name:?}");
         }
     }
 }

@@ -6,27 +6,6 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::SystemTime;
 
-/// The directories whose sources go into the binary.
-const SOURCES: [&str; 18] = [
-    "ring",
-    "storage",
-    "gossip",
-    "coordinator",
-    "antientropy",
-    "config",
-    "node",
-    "node/api",
-    "node/backup",
-    "node/cli",
-    "node/http",
-    "node/kubernetes",
-    "node/metrics",
-    "node/peers",
-    "node/server",
-    "node/tls",
-    "node/traces",
-    "tests/linearizability",
-];
 /// Environment variable with the path of another binary to test. The tests then build nothing.
 const OVERRIDE: &str = "RONDO_TEST_BINARY";
 
@@ -48,7 +27,7 @@ fn built() -> PathBuf {
     // <target>/<profile>/deps/<test>
     let profile = test.parent().and_then(Path::parent).expect("test binaries are in <profile>/deps");
     let binary = profile.join(format!("rondo{}", std::env::consts::EXE_SUFFIX));
-    if modified(&binary).is_none_or(|built| newest_source() > built) {
+    if is_stale(&binary) {
         build(profile);
     }
     assert!(binary.exists(), "cargo did not build {}", binary.display());
@@ -58,7 +37,7 @@ fn built() -> PathBuf {
 fn build(directory: &Path) {
     let target = directory.parent().expect("the profile directory is inside the target directory");
     let name = directory.file_name().and_then(|name| name.to_str()).expect("profile names are UTF-8");
-    let profile = if name == "debug" { "dev" } else { name };
+    let profile = if name == "debug" { "test" } else { name };
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command.args(["build", "--quiet", "--workspace", "--bin", "rondo", "--profile", profile]);
@@ -71,14 +50,16 @@ fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).and_then(|metadata| metadata.modified()).ok()
 }
 
-fn newest_source() -> SystemTime {
-    let folders = SOURCES.iter().map(|name| workspace().join(name));
-    let manifests = folders.clone().filter_map(|folder| modified(&folder.join("Cargo.toml")));
-    let files = folders.filter_map(|folder| newest_in(&folder.join("src")));
-    manifests.chain(files).chain(modified(&workspace().join("Cargo.lock"))).max().unwrap_or(SystemTime::UNIX_EPOCH)
+fn is_stale(binary: &Path) -> bool {
+    const FOLDERS: [&str; 8] =
+        ["ring", "storage", "gossip", "coordinator", "antientropy", "config", "node", "tests/linearizability"];
+    let sources = FOLDERS.iter().filter_map(|name| newest_in(&workspace().join(name)));
+    sources.chain(modified(&workspace().join("Cargo.lock"))).max() > modified(binary)
 }
 
 fn newest_in(directory: &Path) -> Option<SystemTime> {
+    const NO_SOURCES: [&str; 6] = ["tests", "tests.rs", "examples", "helm", "k8s", "prometheus"];
     let entries = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
-    entries.filter_map(|path| if path.is_dir() { newest_in(&path) } else { modified(&path) }).max()
+    let sources = entries.filter(|path| !NO_SOURCES.iter().any(|name| path.ends_with(name)));
+    sources.filter_map(|path| if path.is_dir() { newest_in(&path) } else { modified(&path) }).max()
 }

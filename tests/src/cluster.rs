@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::{Index, IndexMut};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tempfile::TempDir;
@@ -18,6 +18,8 @@ use crate::wait::{eventually, holds};
 const SETTLED: Duration = Duration::from_secs(30);
 /// The voters wait for further changes for 2 to 10 s. A small cluster then moves its partitions within seconds.
 const MOVED: Duration = Duration::from_secs(120);
+/// A lone survivor gives up on the others after half of the default time.
+const SHORT_TIMERS: [(&str, &str); 1] = [("RONDO_GOSSIP__SUSPICION_MAX_MS", "3000")];
 
 /// Running nodes and their data directory. Dropping the cluster kills the nodes and removes the directory.
 #[derive(Debug)]
@@ -48,6 +50,13 @@ impl Builder {
     #[must_use]
     pub fn env(mut self, name: &str, value: impl ToString) -> Self {
         self.environment.push((name.into(), value.to_string()));
+        self
+    }
+
+    /// Leaves all timers as a user has them.
+    #[must_use]
+    pub fn default_timers(mut self) -> Self {
+        self.environment.retain(|(name, value)| !SHORT_TIMERS.contains(&(name, value)));
         self
     }
 
@@ -125,7 +134,7 @@ impl Builder {
     /// Starts the nodes and waits only until their ports are bound.
     #[track_caller]
     pub fn bind(self) -> Cluster {
-        let directory = tempfile::Builder::new().prefix("rondo-test-").tempdir();
+        let directory = tempfile::Builder::new().prefix("rondo-test-").tempdir_in(crate::scratch_directory());
         let directory = directory.expect("a temporary directory can be created");
         let ip = self.ip.unwrap_or_else(own_ip);
         let names = (1..=self.nodes).map(|number| format!("n{number}"));
@@ -172,7 +181,8 @@ impl Cluster {
 
     /// Returns a builder, to change settings before the start.
     pub fn builder(nodes: usize) -> Builder {
-        Builder { nodes, ..Builder::default() }
+        let environment = SHORT_TIMERS.map(|(name, value)| (name.into(), value.into())).into();
+        Builder { nodes, environment, ..Builder::default() }
     }
 
     /// The nodes, in order.
@@ -315,13 +325,23 @@ impl Drop for Cluster {
 /// Returns a loopback address that no other cluster of these tests uses. Systems other than Linux have only one. Nodes
 /// keep their ports over restarts. On a shared address, an outgoing connection could take such a port meanwhile.
 pub fn own_ip() -> IpAddr {
-    static CLUSTERS: AtomicU32 = AtomicU32::new(0);
+    /// A process claims a block of addresses by listening on this port of the first one.
+    const CLAIM_PORT: u16 = 7699;
+    const BLOCK: u32 = 250;
+    static CLAIMED: Mutex<(Vec<TcpListener>, u32)> = Mutex::new((Vec::new(), 0));
     if !cfg!(target_os = "linux") {
         return Ipv4Addr::LOCALHOST.into();
     }
-    let cluster = CLUSTERS.fetch_add(1, Ordering::Relaxed) % 190;
-    let [_, _, high, low] = std::process::id().to_be_bytes();
-    Ipv4Addr::new(127, 64 + cluster as u8, high, low.max(1)).into()
+    let (claims, next) = &mut *CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
+    if !(1..=BLOCK).contains(&(*next % 256)) {
+        let mut firsts = (0..1 << 15).map(|block| 0x7f40_0001 + ((std::process::id() + block) % (1 << 15)) * 256);
+        let claim = |first| Some((TcpListener::bind((Ipv4Addr::from(first), CLAIM_PORT)).ok()?, first));
+        let (listener, first) = firsts.find_map(claim).expect("a block of loopback addresses is free");
+        claims.push(listener);
+        *next = first;
+    }
+    *next += 1;
+    Ipv4Addr::from(*next - 1).into()
 }
 
 /// Finds a free port. It stays free, because only this process uses the address.

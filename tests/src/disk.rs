@@ -52,14 +52,10 @@ pub struct Counters {
 }
 
 impl Disk {
-    /// Returns whether this system supports such disks. If not, prints to stderr that the test was skipped.
+    /// Returns whether this system supports such disks.
     #[must_use]
     pub fn is_possible() -> bool {
-        let is_possible = cfg!(all(target_os = "linux", target_arch = "x86_64"));
-        if !is_possible {
-            eprintln!("skipped: disks that fail on request need Linux on x86-64");
-        }
-        is_possible
+        cfg!(has = "shims")
     }
 
     /// Creates a disk without faults.

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::http::{Request, TlsClient, request};
-use crate::wait::{eventually, holds};
+use crate::wait::{eventually, holds, turns};
 
 /// Longest wait for the requests of [`Load::wait_for`].
 const PROGRESS: Duration = Duration::from_secs(60);
@@ -114,10 +114,7 @@ impl Drop for Load {
 
 impl Shared {
     fn work(&self, thread: usize, addresses: &[std::net::SocketAddr], bucket: &str) {
-        for number in 0.. {
-            if self.stop.load(Ordering::Relaxed) {
-                return;
-            }
+        for number in turns(&self.stop) {
             let key = format!("{thread}-{number}");
             let path = format!("/v1/kv/{bucket}/{key}");
             let at = |method, offset: usize| match &self.tls {

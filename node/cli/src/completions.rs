@@ -33,8 +33,6 @@ fn script(shell: Shell) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Write;
-    use std::process::{Command, Stdio};
 
     #[test]
     fn every_shell_learns_commands_flags_and_values() {
@@ -43,18 +41,6 @@ mod tests {
             for word in ["completions", "bootstrap-expect", "value-size", "json"] {
                 assert!(script.contains(word), "{shell:?}: {word}");
             }
-        }
-    }
-
-    #[test]
-    fn shells_that_are_here_can_read_their_script() {
-        for (shell, program, flag) in
-            [(Shell::Bash, "bash", "-n"), (Shell::Zsh, "zsh", "-n"), (Shell::Fish, "fish", "--no-execute")]
-        {
-            let reading = Command::new(program).arg(flag).stdin(Stdio::piped()).spawn();
-            let Ok(mut reading) = reading else { continue };
-            reading.stdin.take().unwrap().write_all(&script(shell)).unwrap();
-            assert!(reading.wait().unwrap().success(), "{program} {flag}");
         }
     }
 }

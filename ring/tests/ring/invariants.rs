@@ -3,10 +3,11 @@
 use crate::common::rules::check;
 use crate::common::{any_members, any_partition_count, equal_members, n, partitions};
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence::Direct;
 use rondo_ring::{Layout, Member};
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_failure_persistence(Direct("tests/ring/invariants.proptest-regressions")))]
 
     #[test]
     fn founding_layouts_keep_every_invariant(members in any_members(), partitions in any_partition_count()) {

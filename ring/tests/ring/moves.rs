@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::common::{any_members, any_partition_count, equal_members, member, n, node, partitions, q};
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence::Direct;
 use rondo_ring::{Layout, Member, NodeId};
 
 /// Members of weight 1, all in one zone or each in its own.
@@ -59,7 +60,7 @@ fn replacing_a_node_by_an_equal_one_moves_its_share_only() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_failure_persistence(Direct("tests/ring/moves.proptest-regressions")))]
 
     #[test]
     fn nothing_moves_when_nothing_changes(members in any_members(), partitions in any_partition_count()) {

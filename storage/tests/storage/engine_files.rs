@@ -24,7 +24,7 @@ fn fixture_value(row: u32) -> String {
 
 #[test]
 #[ignore = "writes the fixture for a new format to the directory in RONDO_FIXTURE"]
-fn write_fixture() {
+fn manual_write_fixture() {
     let dir = PathBuf::from(std::env::var("RONDO_FIXTURE").expect("RONDO_FIXTURE names the directory"));
     let engine = DiskEngine::open(&dir, &EngineOptions { memtable_bytes: 4 << 10, ..tiny() }).unwrap();
     for row in 0..FIXTURE_ROWS {
@@ -128,12 +128,9 @@ fn opening_again_and_again_does_not_pile_up_log_files() {
 }
 
 #[test]
-#[allow(clippy::print_stderr, reason = "prints why the test is skipped")]
+#[ignore = "needs root, to mount a small file system"]
 fn e4_a_full_disk_stops_writes_only_and_only_while_it_is_full() {
-    let Some(disk) = SmallDisk::mount("24m") else {
-        eprintln!("SKIPPED: a small file system cannot be mounted here (needs root)");
-        return;
-    };
+    let disk = SmallDisk::mount("24m").expect("root can mount a file system");
     let ballast = disk.0.path().join("ballast");
     fs::write(&ballast, vec![1; 12 << 20]).unwrap();
     let dir = disk.0.path().join("engine");

@@ -74,12 +74,9 @@ fn fill(disk: &SmallDisk) {
 }
 
 #[test]
-#[allow(clippy::print_stderr, reason = "prints why the test is skipped")]
+#[ignore = "needs root, to mount a small file system"]
 fn a_node_starts_on_a_full_disk_and_serves_reads() {
-    let Some(disk) = SmallDisk::mount("4m") else {
-        eprintln!("SKIPPED: a small file system cannot be mounted here (needs root)");
-        return;
-    };
+    let disk = SmallDisk::mount("4m").expect("root can mount a file system");
     let (data, engine) = (disk.0.path().join("data"), Arc::new(MemoryEngine::new()));
     let store = open(&data, &engine, 256 << 10).unwrap();
     write(&store, &key("a"), put("1"));

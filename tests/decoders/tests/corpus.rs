@@ -103,7 +103,7 @@ fn mutated(inputs: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
 /// `cargo test -p rondo-decoders -- --ignored` writes them, for a fuzzer that begins without a corpus.
 #[test]
 #[ignore = "writes files"]
-fn write_the_seeds() {
+fn manual_write_the_seeds() {
     for target in TARGETS {
         let directory = fuzz_directory().join("corpus").join(target.name);
         fs::create_dir_all(&directory).unwrap();

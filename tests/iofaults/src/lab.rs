@@ -48,7 +48,7 @@ impl Lab {
     /// # Errors
     /// Temporary files cannot be written, or the program cannot be read.
     pub fn new(binary: &Path, seed: u64, keep: Option<PathBuf>) -> io::Result<Self> {
-        let work = tempfile::Builder::new().prefix("rondo-iofaults-").tempdir()?;
+        let work = tempfile::Builder::new().prefix("rondo-iofaults-").tempdir_in(rondo_tests::scratch_directory())?;
         let program = work.path().join("rondo");
         // A build may replace the program during the runs. Another process makes the copy: a child that another thread
         // starts meanwhile would inherit the open file, and Linux runs no program that is open for writing.

@@ -56,7 +56,7 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> io::Result<bool> {
     if !Disk::is_possible() {
-        return Ok(true);
+        return Err(io::Error::other("disks that fail on request need Linux on x86-64"));
     }
     if !options.cases.is_empty() {
         let mut lab = Lab::new(&options.bin, options.seed, options.keep.clone())?;

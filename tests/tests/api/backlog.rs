@@ -96,7 +96,13 @@ fn a_client_that_keeps_a_node_busy_with_refusals_is_slowed_down() {
     // Buffered, because the client must be faster than the node.
     let client = TcpStream::connect(cluster[0].client_addr()).unwrap();
     client.set_read_timeout(Some(SOON)).unwrap();
-    let mut responses = BufReader::new(&client).lines().map(Result::unwrap).filter(|line| line.contains("HTTP/1.1 4"));
+    let mut responses = BufReader::with_capacity(1 << 20, &client);
+    let mut is_refused = || {
+        let mut response = Vec::with_capacity(1 << 10);
+        // Each response ends with its problem, a flat object.
+        responses.read_until(b'}', &mut response).unwrap();
+        response.trim_ascii_start().starts_with(b"HTTP/1.1 4")
+    };
     let send = || (&client).write_all(requests.as_bytes()).unwrap();
     // Further requests always wait at the node.
     send();
@@ -104,7 +110,7 @@ fn a_client_that_keeps_a_node_busy_with_refusals_is_slowed_down() {
         let began = Instant::now();
         for _ in 0..6 {
             send();
-            assert_eq!(responses.by_ref().take(AT_ONCE).count(), AT_ONCE);
+            assert!((0..AT_ONCE).all(|_| is_refused()));
         }
         let took = began.elapsed();
         holds(took > Duration::from_secs(2), || format!("3,000 took {took:?}"))

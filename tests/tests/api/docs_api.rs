@@ -54,23 +54,13 @@ fn run_script(document: &str, lines: &str) -> Vec<u16> {
     statuses
 }
 
-fn has_curl() -> bool {
-    let has = Command::new("curl").arg("--version").output().is_ok();
-    if !has {
-        println!("SKIPPED: curl is not installed, so the documentation's examples were not run");
-    }
-    has
-}
-
 fn count(statuses: &[u16], status: u16) -> usize {
     statuses.iter().filter(|&&s| s == status).count()
 }
 
 #[test]
+#[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
 fn the_examples_work_as_they_stand() {
-    if !has_curl() {
-        return;
-    }
     let cluster = Cluster::start(3);
     cluster.settled(&[0, 1, 2], "healthy");
     let api = run("docs/api.md", &cluster);

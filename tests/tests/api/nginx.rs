@@ -106,7 +106,7 @@ impl Proxy {
 }
 
 #[test]
-#[ignore = "needs nginx"]
+#[cfg_attr(not(has = "nginx"), ignore = "needs nginx")]
 fn with_default_settings() {
     let mut proxy = Proxy::start(AT_THE_ROOT, "");
     proxy.check_everything();
@@ -116,7 +116,7 @@ fn with_default_settings() {
 }
 
 #[test]
-#[ignore = "needs nginx"]
+#[cfg_attr(not(has = "nginx"), ignore = "needs nginx")]
 fn under_a_path_with_everything_compressed() {
     let proxy = Proxy::start(&format!("gzip_types *; {UNDER_A_PATH}"), "/rondo");
     proxy.check_everything();
@@ -128,7 +128,7 @@ fn under_a_path_with_everything_compressed() {
 }
 
 #[test]
-#[ignore = "needs nginx"]
+#[cfg_attr(not(has = "nginx"), ignore = "needs nginx")]
 fn the_documented_settings_lift_the_limits_of_nginx() {
     let page = std::fs::read_to_string(workspace().join("docs/proxies.md")).unwrap();
     let proxy = Proxy::start(page.split("```").find_map(|block| block.strip_prefix("nginx")).unwrap(), "/rondo");

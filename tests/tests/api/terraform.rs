@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -267,47 +266,47 @@ impl Person {
     }
 }
 
-fn is_installed(program: &&str) -> bool {
-    let has = Command::new(program).arg("version").output().is_ok_and(|output| output.status.success());
-    if !has {
-        println!("SKIPPED: {program} is not installed, so it was not tested");
-    }
-    has
+#[test]
+#[cfg_attr(not(has = "terraform"), ignore = "needs terraform")]
+fn people_share_a_state_with_terraform() {
+    people_share_a_state_as_documented("terraform");
 }
 
 #[test]
-fn people_share_a_state_as_documented() {
+#[cfg_attr(not(has = "tofu"), ignore = "needs tofu")]
+fn people_share_a_state_with_tofu() {
+    people_share_a_state_as_documented("tofu");
+}
+
+fn people_share_a_state_as_documented(program: &'static str) {
     let page = fs::read_to_string(workspace().join("docs/terraform.md")).unwrap();
     let blocks: Vec<&str> = page.split("```hcl\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert_eq!(blocks.len(), 2, "a block without a test, or a test without a block");
-    for program in ["terraform", "tofu"].into_iter().filter(is_installed) {
-        let cluster = Cluster::start(3);
-        cluster.make_linearizable("infra");
-        // Ann locks with LOCK and UNLOCK, and Bob with POST and DELETE.
-        let person = |name: &str, index: usize| {
-            Person::new(program, cluster.directory().join(name), blocks[index], &cluster[index])
-        };
-        let (ann, bob) = (person("ann", 0), person("bob", 1));
-        ann.succeeds(&["apply", "-auto-approve", "-var", "colour=red"]);
-        let changed = bob.succeeds(&["apply", "-auto-approve", "-var", "colour=green"]);
-        assert!(changed.contains("1 added, 0 changed, 1 destroyed"), "{changed}");
-        ann.succeeds(&["plan", "-detailed-exitcode", "-var", "colour=green"]);
+    let cluster = Cluster::start(3);
+    cluster.make_linearizable("infra");
+    // Ann locks with LOCK and UNLOCK, and Bob with POST and DELETE.
+    let person =
+        |name: &str, index: usize| Person::new(program, cluster.directory().join(name), blocks[index], &cluster[index]);
+    let (ann, bob) = (person("ann", 0), person("bob", 1));
+    ann.succeeds(&["apply", "-auto-approve", "-var", "colour=red"]);
+    let changed = bob.succeeds(&["apply", "-auto-approve", "-var", "colour=green"]);
+    assert!(changed.contains("1 added, 0 changed, 1 destroyed"), "{changed}");
+    ann.succeeds(&["plan", "-detailed-exitcode", "-var", "colour=green"]);
 
-        let (mut apply, id) = ann.begins("blue", &cluster[2]);
-        bob.is_locked_out(&id);
-        ann.open();
-        assert!(apply.wait(PATIENCE).success(), "{}", fs::read_to_string(ann.log()).unwrap());
-        bob.succeeds(&["plan", "-detailed-exitcode", "-var", "colour=blue"]);
+    let (mut apply, id) = ann.begins("blue", &cluster[2]);
+    bob.is_locked_out(&id);
+    ann.open();
+    assert!(apply.wait(PATIENCE).success(), "{}", fs::read_to_string(ann.log()).unwrap());
+    bob.succeeds(&["plan", "-detailed-exitcode", "-var", "colour=blue"]);
 
-        let (mut apply, id) = ann.begins("black", &cluster[2]);
-        apply.kill();
-        ann.open();
-        bob.is_locked_out(&id);
-        bob.succeeds(&["force-unlock", "-force", &id]);
-        bob.succeeds(&["apply", "-auto-approve", "-var", "colour=white"]);
-        ann.succeeds(&["destroy", "-auto-approve"]);
-        let state = send(&cluster[2], "GET", "network", "").expect(200).json();
-        assert_eq!(state["resources"], json!([]), "{state}");
-        send(&cluster[2], "GET", "network.tflock", "").problem(404);
-    }
+    let (mut apply, id) = ann.begins("black", &cluster[2]);
+    apply.kill();
+    ann.open();
+    bob.is_locked_out(&id);
+    bob.succeeds(&["force-unlock", "-force", &id]);
+    bob.succeeds(&["apply", "-auto-approve", "-var", "colour=white"]);
+    ann.succeeds(&["destroy", "-auto-approve"]);
+    let state = send(&cluster[2], "GET", "network", "").expect(200).json();
+    assert_eq!(state["resources"], json!([]), "{state}");
+    send(&cluster[2], "GET", "network.tflock", "").problem(404);
 }

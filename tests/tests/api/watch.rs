@@ -156,7 +156,7 @@ fn deletes_and_conflicts_are_told_apart_and_the_context_resolves_them() {
 
 /// Two of three disks hang during a write. Events from that time do not count, because reads could miss the value.
 #[test]
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn the_last_event_of_a_key_comes_when_every_node_reads_its_value() {
     use rondo_tests::{Disk, Hang, for_a_while};
 

@@ -107,11 +107,8 @@ fn flags_in_the_documentation_are_those_of_the_command() {
 }
 
 #[test]
+#[cfg_attr(not(has = "curl"), ignore = "needs curl")]
 fn the_script_in_the_documentation_records_what_can_be_checked() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        println!("SKIPPED: curl is not installed, so the script in docs/checking.md was not run");
-        return;
-    }
     let cluster = Cluster::start(3);
     let script = cluster.directory().join("client.sh");
     fs::write(&script, block("docs/checking.md", "sh")).unwrap();

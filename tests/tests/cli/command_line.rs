@@ -180,6 +180,7 @@ fn script(cluster: &Cluster, text: &str) -> (String, String) {
 }
 
 #[test]
+#[cfg_attr(not(has = "bash"), ignore = "needs bash")]
 fn a_closed_pipe_ends_a_listing_without_an_error() {
     let cluster = cluster();
     // The keys do not fit into the pipe, so the command is still writing when `head` has ended.
@@ -191,6 +192,7 @@ fn a_closed_pipe_ends_a_listing_without_an_error() {
 }
 
 #[test]
+#[cfg_attr(not(has = "bash"), ignore = "needs bash")]
 fn the_script_in_the_documentation_works() {
     let page = fs::read_to_string(workspace().join("docs/cli.md")).unwrap();
     let (_, block) = page.split_once("```sh\n").unwrap();

@@ -12,7 +12,7 @@ fn every_format_arrives_with_its_bytes_and_its_type() {
     cluster.make_linearizable("piped");
     let (json, text, bytes) = ("application/json", "text/plain", "application/octet-stream");
     let etcd = r#"{"header":{"revision":2},"kvs":[{"key":"Ly8uLi9l","value":"AP8="}],"count":1}"#;
-    let cases: [(&str, &[&str], &str, &[u8], &str); 7] = [
+    let cases: [(_, &[_], _, &[u8], _); 7] = [
         (r#"{"key":17,"value":1.10}"#, &[], "17", b"1.10", json),
         // Two writes of one line must not count as one that is repeated.
         (r#"[{"key":"twice","value":1},{"key":"twice","value":2}]"#, &[], "twice", b"2", json),

@@ -17,17 +17,12 @@ fn a_sample_survives_the_loss_of_a_node() {
 }
 
 #[test]
-fn the_whole_data_set_survives_the_loss_of_a_node() {
-    if std::env::var_os("RONDO_LOAD_ALL").is_none() {
-        println!("SKIPPED: set RONDO_LOAD_ALL=1 to load the whole data set");
-        return;
-    }
+#[ignore = "needs 20,000 records in RONDO_DATA: make load-all"]
+fn manual_the_whole_data_set_survives_the_loss_of_a_node() {
     let named = std::env::var_os("RONDO_DATA").map(PathBuf::from);
     let beside = workspace().join("../shared/data/debian-packages.jsonl.gz");
-    let Some(path) = named.or_else(|| beside.exists().then_some(beside)) else {
-        println!("SKIPPED: there is no data set; name a file of {{\"key\":…,\"value\":…}} lines in RONDO_DATA");
-        return;
-    };
+    let path = named.unwrap_or(beside);
+    assert!(path.exists(), "name a file of records in RONDO_DATA");
     load_while_a_node_dies(&path, 20_000, 32);
 }
 

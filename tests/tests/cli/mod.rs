@@ -5,6 +5,7 @@ mod bad_input;
 mod bench;
 mod check;
 mod command_line;
+mod completions;
 mod control_characters;
 mod demo;
 mod diagnosis;

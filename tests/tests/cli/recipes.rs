@@ -148,6 +148,7 @@ fn files_in(directory: &Path) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn a_dump_comes_back() {
     let recipes = Recipes::new();
     let node = &recipes.cluster[0];
@@ -190,6 +191,7 @@ fn a_dump_comes_back() {
 
 /// The counters of each round remember all additions, since there are never more than 15 others while one is repeated.
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn shells_count_together_while_a_node_dies() {
     const ROUNDS: usize = 15;
     let mut recipes = Recipes::with_buckets();
@@ -220,6 +222,7 @@ fn shells_count_together_while_a_node_dies() {
 }
 
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn a_lock_has_one_owner() {
     let recipes = Recipes::with_buckets();
     let mut owner =
@@ -236,6 +239,7 @@ fn a_lock_has_one_owner() {
 
 /// A machine stops with the lock, and continues when the lock has another owner.
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn a_former_owner_of_a_lock_is_refused() {
     let recipes = Recipes::with_buckets();
     let publish = recipes.printed("lock.sh report").replace("$(date)", "$MACHINE");
@@ -255,6 +259,7 @@ fn a_former_owner_of_a_lock_is_refused() {
 }
 
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn a_dead_leader_is_replaced() {
     let mut recipes = Recipes::with_buckets();
     let line = "lead.sh backend sh -c 'echo $MACHINE $TOKEN >> leaders; exec sleep 600'";
@@ -289,6 +294,7 @@ fn end_lease(recipes: &Recipes, job: &str) {
 }
 
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn workers_share_the_jobs_while_a_node_dies() {
     let mut recipes = Recipes::with_buckets();
     for number in 0..20 {
@@ -313,6 +319,7 @@ fn workers_share_the_jobs_while_a_node_dies() {
 }
 
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn a_job_comes_back_if_it_was_not_done() {
     let recipes = Recipes::with_buckets();
     recipes.run("add.sh again");
@@ -331,6 +338,7 @@ fn a_job_comes_back_if_it_was_not_done() {
 }
 
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn a_changed_configuration_reaches_its_service_while_a_node_dies() {
     let mut recipes = Recipes::with_buckets();
     recipes.run("request.sh PUT settings/shop -d one");
@@ -350,6 +358,7 @@ fn a_changed_configuration_reaches_its_service_while_a_node_dies() {
 
 /// Three clients append to the same value.
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn no_change_is_lost() {
     let recipes = Recipes::with_buckets();
     let line = "set -eu; for time in 1 2 3 4 5; do update.sh settings/list sh -c 'cat; echo $MACHINE'; done";
@@ -369,6 +378,7 @@ fn no_change_is_lost() {
 }
 
 #[test]
+#[cfg_attr(not(all(has = "curl", has = "gzip")), ignore = "needs curl and gzip")]
 fn a_cache_runs_a_command_once() {
     let recipes = Recipes::new();
     let command = "./cached.sh report sh -c 'echo run >> runs; date +%N'";

@@ -82,7 +82,7 @@ fn same(chart: Objects, manifests: &str) {
 }
 
 #[test]
-#[ignore = "needs helm and kubectl: make helm"]
+#[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
 fn the_chart_renders_what_the_manifests_have() {
     output("helm", &["lint", "--strict", CHART]).unwrap();
     same(rendered("rondo", &["tls.enabled=false"]), &output("kubectl", &["kustomize", "config/k8s"]).unwrap());
@@ -99,7 +99,7 @@ fn the_chart_renders_what_the_manifests_have() {
 }
 
 #[test]
-#[ignore = "needs helm and kubectl: make helm"]
+#[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
 fn nodes_and_clients_accept_the_certificate_that_the_chart_makes() {
     let all = rendered("rondo", &["tls.names={kv.example}"]);
     let folder = tempfile::tempdir().unwrap();
@@ -127,7 +127,7 @@ fn nodes_and_clients_accept_the_certificate_that_the_chart_makes() {
 }
 
 #[test]
-#[ignore = "needs helm and kubectl: make helm"]
+#[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
 fn any_number_of_replicas_is_a_cluster_that_says_what_it_can_lose() {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
@@ -168,7 +168,7 @@ fn any_number_of_replicas_is_a_cluster_that_says_what_it_can_lose() {
 }
 
 #[test]
-#[ignore = "needs helm and kubectl: make helm"]
+#[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
 fn values_do_what_their_names_say() {
     let settings = ["config.disk.hint_bytes=1073741824", "config.gossip.suspect_phi=9", "config.n=5", "replicaCount=5"];
     let monitored =
@@ -196,7 +196,7 @@ fn values_do_what_their_names_say() {
 }
 
 #[test]
-#[ignore = "needs helm and kubectl: make helm"]
+#[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
 fn a_cluster_with_fewer_pods_than_owners_spares_fewer() {
     for (replicas, n, spare) in [(2, 3, 0), (1, 3, 0), (4, 5, 1), (3, 5, 0), (4, 2, 0)] {
         let all = rendered("rondo", &[&format!("replicaCount={replicas}"), &format!("config.n={n}")]);
@@ -205,7 +205,7 @@ fn a_cluster_with_fewer_pods_than_owners_spares_fewer() {
 }
 
 #[test]
-#[ignore = "needs helm and kubectl: make helm"]
+#[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
 fn each_value_reaches_its_object() {
     let (pod, claim) = ("/spec/template/spec", "/spec/volumeClaimTemplates/0/spec");
     let values = [

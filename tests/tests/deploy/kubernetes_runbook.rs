@@ -125,7 +125,7 @@ fn run(command: &mut Command) -> String {
 
 #[test]
 #[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
-fn the_commands_of_the_page_run_and_no_client_notices() {
+fn manual_the_commands_of_the_page_run_and_no_client_notices() {
     let kubernetes = Kubernetes::start();
     let installed = kubernetes.section("Installing");
     assert!(installed.contains("256 with all owners") && !installed.contains("insecure"), "{installed}");

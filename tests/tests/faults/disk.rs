@@ -46,10 +46,8 @@ fn child_reads_through_a_map() {
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn the_planned_calls_fail_and_no_others() {
-    if !Disk::is_possible() {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::with_plan("eio 2 * write f*\nshort 2 * write file");
     let output = run("child_writes", &disk, directory.path()).output().unwrap();
@@ -59,10 +57,8 @@ fn the_planned_calls_fail_and_no_others() {
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_disk_that_hangs_holds_its_process_until_it_goes_on() {
-    if !Disk::is_possible() {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new();
     let hung = disk.hang(Hang::All);
@@ -75,11 +71,9 @@ fn a_disk_that_hangs_holds_its_process_until_it_goes_on() {
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_process_that_reads_a_failed_map_ends() {
     use std::os::unix::process::ExitStatusExt;
-    if !Disk::is_possible() {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("file"), b"a").unwrap();
     let output = run("child_reads_through_a_map", &Disk::new(), directory.path()).output().unwrap();

@@ -69,10 +69,8 @@ fn loaded(disk: &Disk) -> Cluster {
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_hung_disk_delays_no_other_node() {
-    if !Disk::is_possible() {
-        return;
-    }
     let disk = Disk::new();
     let cluster = loaded(&disk);
     let slow = &cluster[2];
@@ -140,10 +138,8 @@ fn a_hung_disk_delays_no_other_node() {
 
 /// The control thread accepts connections and answers other nodes. A disk that hangs must not block it.
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn the_control_thread_touches_no_file() {
-    if !Disk::is_possible() {
-        return;
-    }
     let disk = Disk::with_plan("");
     let mut cluster = Cluster::builder(3).disk(2, &disk).start();
     let at_start = std::fs::metadata(disk.log()).unwrap().len() as usize;

@@ -11,9 +11,6 @@ const JOINED: Duration = Duration::from_secs(120);
 
 /// `plan`: the faults of the fourth node's disk.
 fn joins_with(plan: &str) {
-    if !Disk::is_possible() {
-        return;
-    }
     let mut cluster = Cluster::builder(3)
         .env("RONDO_STORAGE__MEMTABLE_BYTES", 128 << 10)
         .env("RONDO_STORAGE__TABLE_BYTES", 128 << 10)
@@ -42,21 +39,25 @@ fn joins_with(plan: &str) {
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_node_is_killed_during_a_flush_of_copies() {
     joins_with("kill-after 9 engine-flush write *");
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn the_sync_of_a_table_fails_during_a_flush_of_copies() {
     joins_with("eio 9 engine-flush fsync *tables/*");
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn the_disk_is_full_for_a_while() {
     joins_with("enospc-2s 9 engine-flush write *");
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_node_is_killed_while_tables_of_copies_move_to_the_next_level() {
     joins_with("kill-after 2 engine-compact write *manifest*");
 }

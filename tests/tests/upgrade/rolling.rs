@@ -38,7 +38,7 @@ fn replace_binary(cluster: &mut Cluster, index: usize, binary: Option<&Path>) ->
 
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
-fn a_rolling_upgrade_and_the_way_back_fail_no_request() {
+fn manual_a_rolling_upgrade_and_the_way_back_fail_no_request() {
     let mut cluster = Cluster::builder(3).binary(&previous()).start();
     for binary in [None, Some(previous())] {
         let written: Vec<_> = (0..3).flat_map(|index| replace_binary(&mut cluster, index, binary.as_deref())).collect();
@@ -52,7 +52,7 @@ fn a_rolling_upgrade_and_the_way_back_fail_no_request() {
 /// Each release copies from the other one. Anti-entropy is delayed, because it would make up for a copy that fails.
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
-fn partitions_move_between_the_releases() {
+fn manual_partitions_move_between_the_releases() {
     let mut cluster = Cluster::builder(3)
         .binary(&previous())
         .env("RONDO_STORAGE__MEMTABLE_BYTES", 128 << 10)
@@ -81,7 +81,7 @@ fn wait_for_log(node: &Node, text: &str) {
 
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
-fn the_way_back_is_held_open_and_then_closed() {
+fn manual_the_way_back_is_held_open_and_then_closed() {
     let mut cluster = Cluster::builder(3).binary(&previous()).start();
     run(&cluster[0], "upgrade hold").expect(1).says(&["earlier release"]);
     let mut written = replace_binary(&mut cluster, 0, None);
@@ -129,7 +129,7 @@ fn the_way_back_is_held_open_and_then_closed() {
 
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
-fn two_releases_found_a_cluster_let_a_member_leave_and_recover() {
+fn manual_two_releases_found_a_cluster_let_a_member_leave_and_recover() {
     let mut cluster = Cluster::builder(2).expect(5).binary(&previous()).env("RONDO_PARTITIONS", 16).bind();
     (0..3).for_each(|_| _ = cluster.add(&["--bootstrap-expect", "5"]));
     cluster.start_missing();
@@ -150,7 +150,7 @@ fn two_releases_found_a_cluster_let_a_member_leave_and_recover() {
 
 #[test]
 #[ignore = "needs the binary of the first release: make upgrade"]
-fn the_first_release_is_upgraded_with_all_nodes_stopped() {
+fn manual_the_first_release_is_upgraded_with_all_nodes_stopped() {
     let first = PathBuf::from(std::env::var_os("RONDO_FIRST_BINARY").unwrap());
     let mut cluster = Cluster::builder(3).binary(&first).start();
     let load = Load::start(&[cluster[0].client_addr()], "upgrade", 4);

@@ -12,7 +12,7 @@ const ROUND_MS: u128 = 100;
 
 #[test]
 #[ignore = "takes minutes: make gossip-scale"]
-fn scale() {
+fn manual_scale() {
     let kills = setting("RONDO_GOSSIP_KILLS", 30) as usize;
     println!(
         "| nodes | new member known to all | bytes per node and second, idle | messages | down everywhere, p50 | p99 |"

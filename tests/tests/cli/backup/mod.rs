@@ -251,10 +251,8 @@ fn damage_and_wrong_folders_are_named() {
 }
 
 #[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_full_disk_says_what_to_do_and_the_next_run_goes_on() {
-    if !Disk::is_possible() {
-        return;
-    }
     let cluster = Cluster::start(1);
     let folder = cluster.directory().join("backups");
     fill(&cluster[0], "b", 500, 1_000);

@@ -40,7 +40,7 @@ impl S3 {
 }
 
 #[test]
-#[ignore = "needs rclone"]
+#[cfg_attr(not(has = "rclone"), ignore = "needs rclone")]
 fn backups_in_an_s3_bucket_are_like_those_in_a_folder() {
     let (s3, cluster, other) = (S3::start(), Cluster::start(3), Cluster::start(1));
     let place = "s3://backups/of/rondo";

@@ -34,6 +34,7 @@ impl Project {
         for port in ["RONDO_PORT_N1", "RONDO_PORT_N2", "RONDO_PORT_N3"] {
             command.env(port, "0");
         }
+        let _turn = super::engine::choosing_a_subnet();
         output_of(command.output().unwrap())
     }
 
@@ -80,10 +81,7 @@ impl Drop for Project {
 #[test]
 #[ignore = "needs a container engine: make containers"]
 fn three_nodes_come_up_and_their_data_survives_down_and_up() {
-    let Some(program) = program() else {
-        println!("SKIPPED: neither docker compose nor docker-compose is installed, so compose.yaml was not brought up");
-        return;
-    };
+    let program = program().expect("docker compose or docker-compose is installed");
     let project = Project { program, name: fresh_name() };
     project.up();
     let before = project.cluster();

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 
@@ -45,6 +46,12 @@ pub(crate) fn fresh_name() -> String {
     format!("rondo-test-{}-{}", std::process::id(), NAMES.fetch_add(1, Ordering::Relaxed))
 }
 
+/// Keeps other tests from creating a network. They could get a subnet that is free only for a moment.
+pub(crate) fn choosing_a_subnet() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// A container, volume or network that is removed at the end (K4).
 #[derive(Debug)]
 pub(crate) struct Owned {
@@ -75,6 +82,7 @@ impl Owned {
     /// choose addresses.
     #[track_caller]
     pub(crate) fn network(name: String) -> (Self, String) {
+        let _turn = choosing_a_subnet();
         docker(&["network", "create", &name]);
         let format = "{{(index .IPAM.Config 0).Subnet}}";
         let subnet = docker(&["network", "inspect", "--format", format, &name]);

@@ -1,6 +1,6 @@
 //! Tests with real containers. The image from the `Dockerfile` runs as the pods of the StatefulSet in `config/k8s`, and
-//! as the services of `compose.yaml`. Each test has its own network and names. `make containers` runs the tests one
-//! after the other. They need Linux and a container engine with a `docker` command.
+//! as the services of `compose.yaml`. Each test has its own network and names. `make containers` runs the tests.
+//! They need Linux and a container engine with a `docker` command.
 //!
 //! - **K1** No quorum request through a live node fails while another is killed, paused, cut off, moved or stopped.
 //! - **K2** Acknowledged writes are there afterwards, whatever addresses the nodes have by then.

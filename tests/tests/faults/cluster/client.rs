@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,7 +42,7 @@ impl Client {
 
     /// Sends requests until the test ends.
     pub(crate) fn run(mut self) {
-        while !self.stage.stop.load(Ordering::Relaxed) {
+        for _ in rondo_tests::turns(&self.stage.clone().stop) {
             let key = self.stage.keys[self.random.index(self.stage.keys.len())].clone();
             match self.random.below(100) {
                 0..45 => self.writes(key),

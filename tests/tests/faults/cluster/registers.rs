@@ -61,7 +61,7 @@ struct Client {
 
 impl Client {
     fn run(mut self) -> Histories {
-        while !self.stage.stop.load(Ordering::Relaxed) {
+        for _ in rondo_tests::turns(&self.stage.clone().stop) {
             let (round, number) = (self.stage.round.load(Ordering::Relaxed), self.random.index(KEYS));
             // Every other key is a counter.
             let key = format!("{}-{round}-{number}", if number % 2 == 0 { "value" } else { "count" });

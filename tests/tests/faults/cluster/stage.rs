@@ -112,6 +112,12 @@ impl Stage {
         dots::coordinated(history, key, Coordinated { label: label.clone(), dot, replaces, deletes }, self.now());
     }
 
+    /// Returns true if the write's client had seen one of these versions.
+    pub(crate) fn replaces_any(&self, label: &Label, dots: &[Dot]) -> bool {
+        let all = self.replaces.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(label).is_some_and(|seen| dots.iter().any(|&dot| seen.contains(dot)))
+    }
+
     /// Records the dots of an object's values. Each value carries the label of its write. This is the only source for a
     /// write that got no answer, and for the second dot of a write that two owners carried out.
     pub(crate) fn learn(&self, history: &mut History, key: &Key, object: &Object) {

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rondo_ring::NodeId;
-use rondo_sim::history::{History, Label, Violation};
+use rondo_sim::history::{History, Violation};
 use rondo_sim::invariants::{self, answers, hints};
 use rondo_storage::Key;
 use rondo_storage::store::Stored;
@@ -238,16 +238,19 @@ impl World {
     }
 
     /// Finds the labels of tombstones, which are stored without them. An unknown dot belongs to a delete that has no
-    /// known dot. If there is none, it is the second dot of a delete whose first dot is not in this object.
+    /// known dot. If there is none, it is the second dot of a delete whose first dot is not in this object. Deletes that
+    /// would have replaced a version of the object come last: guessing one of them would invent a resurrection.
     fn name_tombstones(&self, history: &mut History, key: &Key, object: &mut Object) {
         let there: Vec<Dot> = object.siblings.iter().map(|sibling| sibling.dot).collect();
         for tombstone in object.siblings.iter_mut().filter(|sibling| sibling.value.is_none()) {
             let of_key = history.key(key);
-            let deletes = || of_key.writes.values().filter(|asked| asked.deletes).map(|asked| &asked.label);
-            let known = |label: &Label, dot: &Dot| of_key.dots.get(dot) == Some(label);
-            let unknown = || deletes().find(|label| !of_key.dots.values().any(|other| other == *label));
-            let elsewhere = || deletes().find(|label| !there.iter().any(|dot| known(label, dot)));
-            let label = of_key.dots.get(&tombstone.dot).or_else(unknown).or_else(elsewhere).cloned();
+            let deletes = of_key.writes.values().filter(|asked| asked.deletes).map(|asked| &asked.label);
+            let elsewhere = deletes.filter(|&label| !there.iter().any(|dot| of_key.dots.get(dot) == Some(label)));
+            let guess = elsewhere.min_by_key(|&label| {
+                let has_dot = of_key.dots.values().any(|other| other == label);
+                (self.stage.replaces_any(label, &there), of_key.not_applied.contains(label), has_dot)
+            });
+            let label = of_key.dots.get(&tombstone.dot).or(guess).cloned();
             if let Some(label) = label {
                 self.stage.has_dot(history, key, (&label, true), tombstone.dot);
                 tombstone.metadata.content_type = label;

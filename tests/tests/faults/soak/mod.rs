@@ -58,7 +58,7 @@ fn setting(name: &str, default: u64) -> u64 {
 
 #[test]
 #[ignore = "takes hours: make soak"]
-fn nothing_grows_and_nothing_is_lost() {
+fn manual_nothing_grows_and_nothing_is_lost() {
     let minutes = setting("RONDO_SOAK_MINUTES", 60);
     let seed = setting("RONDO_SOAK_SEED", u64::from(std::process::id()));
     println!("RONDO_SOAK_SEED={seed} RONDO_SOAK_MINUTES={minutes}");

@@ -76,10 +76,7 @@ impl Samples {
     #[track_caller]
     pub(super) fn check(&self) {
         let samples = read(&self.file);
-        if samples.len() < CHECKED {
-            eprintln!("too short to see what grows");
-            return;
-        }
+        assert!(samples.len() >= CHECKED, "nothing was lost, but the run was too short to see what grows");
         let quarter = samples.len() / 4;
         for (column, (name, allowed)) in COLUMNS.into_iter().enumerate() {
             let before = median(&samples[quarter..2 * quarter], column);

@@ -135,7 +135,7 @@ fn a_copy_that_does_not_read_back_never_replaces_the_old_engine() {
 }
 
 #[test]
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_kill_or_a_failed_file_call_loses_nothing() {
     let fixture = Fixture::unpack(FIRST, "killed");
     let whole = migrated_rows(&fresh(&fixture));

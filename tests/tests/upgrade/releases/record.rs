@@ -15,7 +15,7 @@ use super::{interface, sample};
 
 #[test]
 #[ignore = "writes the fixtures of the commit RONDO_RELEASE, whose binary is RONDO_RELEASE_BINARY"]
-fn record_a_release() {
+fn manual_record_a_release() {
     let given = |name| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
     let (release, binary) = (given("RONDO_RELEASE"), workspace().join(given("RONDO_RELEASE_BINARY")));
     assert!(!folder(&release).exists(), "{release} is recorded, and what a release wrote never changes");

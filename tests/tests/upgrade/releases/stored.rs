@@ -80,7 +80,7 @@ fn dumps_are_loaded() {
 
 #[test]
 #[ignore = "needs the binary of 167efcc in RONDO_FIRST_BINARY: make upgrade"]
-fn a_cluster_of_the_first_release_is_migrated_and_that_release_then_refuses_it() {
+fn manual_a_cluster_of_the_first_release_is_migrated_and_that_release_then_refuses_it() {
     let first = PathBuf::from(std::env::var_os("RONDO_FIRST_BINARY").expect("RONDO_FIRST_BINARY names the binary"));
     for ending in ["clean", "killed"] {
         let dir = tempfile::tempdir().unwrap();

@@ -133,31 +133,21 @@ fn read_without_waiting(_: &File, _: &mut [u8], _: u64) -> io::Result<()> {
 pub(in crate::engine::disk) mod tests {
     use super::*;
 
-    /// Makes the kernel drop the cached pages of a file. Returns false if it kept them.
-    #[allow(clippy::print_stderr, reason = "a test that runs only in part says so")]
-    pub(in crate::engine::disk) fn forget(path: &Path) -> bool {
+    /// Makes the kernel drop the cached pages of a file.
+    pub(in crate::engine::disk) fn forget(path: &Path) {
         // Opened before, because the kernel would load a page that is read to see whether it is gone.
         let table = TableFile::open(path).unwrap();
         table.file.sync_all().unwrap();
         rustix::fs::fadvise(&table.file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
-        let gone = table.map.is_some() && !table.is_in_memory(0, 1);
-        if !gone {
-            eprintln!("this file system keeps its pages cached: the test ran only in part");
-        }
-        gone
+        assert!(table.map.is_some() && !table.is_in_memory(0, 1), "this file system keeps its pages cached");
     }
 
-    /// Creates a file of `bytes` bytes. Returns `None` if the file system cannot report which pages are cached.
-    #[allow(clippy::print_stderr, reason = "a test that is skipped says so")]
-    fn file(bytes: usize) -> Option<(tempfile::NamedTempFile, TableFile)> {
+    /// Creates a file of `bytes` bytes.
+    fn file(bytes: usize) -> (tempfile::NamedTempFile, TableFile) {
         let named = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(named.path(), vec![7; bytes]).unwrap();
         let file = TableFile::open(named.path()).unwrap();
-        if file.map.is_none() {
-            eprintln!("skipped: this file system cannot report which pages are cached");
-            return None;
-        }
-        Some((named, file))
+        (named, file)
     }
 
     fn read(file: &TableFile, offset: usize, len: usize) -> Result<(), ReadError> {
@@ -167,26 +157,27 @@ pub(in crate::engine::disk) mod tests {
     }
 
     #[test]
+    #[ignore = "needs a TMPDIR on a disk, whose cached pages can be seen and dropped"]
     fn what_was_written_can_be_read_until_the_kernel_forgets_it() {
         let page = rustix::param::page_size();
         let bytes = 5 * page + 100;
-        let Some((named, file)) = file(bytes) else { return };
+        let (named, file) = file(bytes);
         assert_eq!(read(&file, 0, bytes), Ok(()));
         assert_eq!(read(&file, page - 10, 20), Ok(()));
-        if forget(named.path()) {
-            let each_page = || (0..6).map(|number| read(&file, number * page + 50, 20));
-            assert!(each_page().all(|read| read == Err(ReadError::NeedsDisk)));
-            assert!(each_page().all(|read| read == Err(ReadError::NeedsDisk)), "a failed read does not load the pages");
-            assert_eq!(file.read(0, bytes, IoMode::Blocking).unwrap(), vec![7; bytes]);
-            assert!(each_page().all(|read| read == Ok(())));
-        }
+        forget(named.path());
+        let each_page = || (0..6).map(|number| read(&file, number * page + 50, 20));
+        assert!(each_page().all(|read| read == Err(ReadError::NeedsDisk)));
+        assert!(each_page().all(|read| read == Err(ReadError::NeedsDisk)), "a failed read does not load the pages");
+        assert_eq!(file.read(0, bytes, IoMode::Blocking).unwrap(), vec![7; bytes]);
+        assert!(each_page().all(|read| read == Ok(())));
     }
 
     #[test]
+    #[ignore = "needs a TMPDIR on a disk, whose cached pages can be seen and dropped"]
     fn what_the_file_did_not_have_and_too_much_at_once_needs_the_disk() {
         let page = rustix::param::page_size();
         let bytes = (PAGES_MAX + 1) * page;
-        let Some((_named, file)) = file(bytes) else { return };
+        let (_named, file) = file(bytes);
         assert_eq!(read(&file, page, PAGES_MAX * page), Ok(()));
         for (offset, len) in [(0, 0), (0, bytes), (1, PAGES_MAX * page), (bytes, 1), (usize::MAX, 1)] {
             assert_eq!(read(&file, offset, len), Err(ReadError::NeedsDisk), "{len} bytes from {offset}");
@@ -195,7 +186,7 @@ pub(in crate::engine::disk) mod tests {
 
     #[test]
     fn a_file_that_was_cut_is_damaged_and_not_a_disk_that_refuses() {
-        let Some((named, file)) = file(10_000) else { return };
+        let (named, file) = file(10_000);
         File::options().write(true).open(named.path()).unwrap().set_len(5_000).unwrap();
         assert!(matches!(file.read(4_000, 2_000, IoMode::Blocking), Err(ReadError::Damaged(_))));
     }

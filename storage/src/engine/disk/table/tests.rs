@@ -68,15 +68,14 @@ fn a_table_says_what_was_written() {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = "needs a TMPDIR on a disk, whose cached pages can be seen and dropped"]
 fn what_is_not_in_memory_is_not_waited_for() {
     let dir = tempfile::tempdir().unwrap();
     let model = model(1_000);
     let info = write(dir.path(), Keyspace::Objects, Codec::Plain, &model);
     let table = open(dir.path(), Keyspace::Objects, &info);
     let key = model.keys().next().unwrap();
-    if !file::tests::forget(&path(dir.path(), ID)) {
-        return;
-    }
+    file::tests::forget(&path(dir.path(), ID));
     assert_eq!(get(&table, key, IoMode::NonBlocking), Err(ReadError::NeedsDisk));
     assert_eq!(get(&table, b"00001", IoMode::NonBlocking), Ok(None), "the filter is in memory");
     assert_eq!(get(&table, key, IoMode::Blocking), Ok(Some(model[key].clone())));
