@@ -67,6 +67,7 @@ mod partition_set;
 mod preference;
 mod random;
 mod share;
+pub mod simulation;
 mod table;
 pub mod topology;
 pub mod view;
