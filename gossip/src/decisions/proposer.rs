@@ -211,5 +211,6 @@ impl<T: Decided> Proposer<T> {
 }
 
 pub(super) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[NodeId]) -> bool {
-    2 * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
+    let weight = if rondo_ring::simulation::mutant("counts votes twice") { 4 } else { 2 };
+    weight * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
 }

@@ -142,7 +142,7 @@ impl Network {
     }
 
     pub(super) fn random(&self) -> u32 {
-        getrandom::u32().expect("invariant: the system has a source of randomness")
+        rondo_host::random() as u32
     }
 }
 
@@ -165,7 +165,7 @@ impl Peers {
     pub fn new(network: &Arc<Network>) -> Arc<Self> {
         let this =
             Arc::new(Self { network: Arc::clone(network), runtime: Handle::current(), peers: ArcSwap::default() });
-        tokio::spawn(Self::drop_forgotten(Arc::downgrade(&this), network.forgotten.subscribe()));
+        rondo_host::spawn(Self::drop_forgotten(Arc::downgrade(&this), network.forgotten.subscribe()));
         this
     }
 
@@ -200,7 +200,7 @@ impl Peers {
         if let Err(reply) = channel.queue.push(request, planned, trace, deadline, Reply::new(reply)) {
             // The reply runs in a task of its own, not inside this call (P1).
             let channel = Arc::clone(channel);
-            self.runtime.spawn(async move { channel.queue.fail([reply], ReplicaError::NotSent) });
+            self.runtime.spawn(rondo_host::task(async move { channel.queue.fail([reply], ReplicaError::NotSent) }));
         }
     }
 
@@ -228,7 +228,7 @@ impl Peers {
         let channel = Arc::new(Channel { network, node, class, stats, queue });
         let mut tasks = peer.tasks.lock();
         for _ in 0..options.connections.max(1) {
-            tasks.spawn_on(connection_worker::run(Arc::clone(&channel)), &self.runtime);
+            tasks.spawn_on(rondo_host::task(connection_worker::run(Arc::clone(&channel))), &self.runtime);
         }
         channel
     }

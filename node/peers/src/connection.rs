@@ -12,6 +12,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use rondo_host::simulated::{self, Link};
 use rondo_ring::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -32,13 +33,22 @@ const HEAD_START: Duration = Duration::from_millis(100);
 
 /// A connection with a completed handshake. It carries one request at a time.
 pub(super) struct Connection {
-    sender: SendRequest<Full<Bytes>>,
-    driver: AbortHandle,
-    host: HeaderValue,
+    transport: Transport,
     /// The node at the other end.
     pub(super) node: NodeId,
     /// The version of the batches on this connection.
     pub(super) wire: u8,
+}
+
+enum Transport {
+    Http(Http),
+    Simulated(Box<dyn Link>),
+}
+
+struct Http {
+    sender: SendRequest<Full<Bytes>>,
+    driver: AbortHandle,
+    host: HeaderValue,
 }
 
 impl Connection {
@@ -53,6 +63,10 @@ impl Connection {
         let limit = network.options().connect_timeout;
         let attempt = Attempt { network, address, purpose, expects, deadline: Instant::now() + limit };
         let opened = timeout(limit, async {
+            if let Some(host) = simulated::host() {
+                let link = host.connect(address).await.map_err(|error| attempt.failed(error))?;
+                return attempt.shake_hands(Transport::Simulated(link), None).await;
+            }
             let named = async { attempt.connect(&network.resolver().look_up(address).await?).await };
             let Some(socket) = network.resolver().socket(address) else { return named.await };
             first(attempt.connect(&[socket]), named).await
@@ -70,11 +84,30 @@ impl Connection {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+        match &self.transport {
+            Transport::Http(http) => http.sender.is_closed(),
+            Transport::Simulated(link) => link.is_closed(),
+        }
     }
 
     /// Sends one request. `NotSent` means that nothing of it was sent (P2). Any other error makes it unusable.
     pub(super) async fn post(&mut self, route: &'static str, body: Bytes, max: usize) -> Result<Bytes, PeerError> {
+        match &mut self.transport {
+            Transport::Http(http) => http.post(route, body, max).await,
+            Transport::Simulated(link) => match link.post(route, body).await.ok_or(PeerError::TimedOut)? {
+                (200, body) => Ok(body),
+                (status, body) => Err(denial(status, Some(body))),
+            },
+        }
+    }
+}
+
+fn denial(status: u16, body: Option<Bytes>) -> PeerError {
+    body.and_then(handshake::decode_refusal).map_or(PeerError::Status(status), PeerError::from)
+}
+
+impl Http {
+    async fn post(&mut self, route: &'static str, body: Bytes, max: usize) -> Result<Bytes, PeerError> {
         self.sender.ready().await.map_err(|_| PeerError::NotSent)?;
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
@@ -89,15 +122,11 @@ impl Connection {
         if status == StatusCode::OK {
             return body::read(response.into_body(), max).await;
         }
-        let refusal = body::read(response.into_body(), MESSAGE_BYTES_MAX).await.ok();
-        match refusal.and_then(handshake::decode_refusal) {
-            Some(refused) => Err(refused.into()),
-            None => Err(PeerError::Status(status.as_u16())),
-        }
+        Err(denial(status.as_u16(), body::read(response.into_body(), MESSAGE_BYTES_MAX).await.ok()))
     }
 }
 
-impl Drop for Connection {
+impl Drop for Http {
     fn drop(&mut self) {
         // With a request in flight, the connection would otherwise stay open until the peer answers.
         self.driver.abort();
@@ -172,7 +201,11 @@ impl Attempt<'_> {
             let _ = http.await;
         });
         let host = HeaderValue::from_str(self.address).unwrap_or(HeaderValue::from_static("peer"));
-        let mut connection = Connection { sender, driver: driver.abort_handle(), host, node: NodeId(0), wire: 0 };
+        self.shake_hands(Transport::Http(Http { sender, driver: driver.abort_handle(), host }), exporter).await
+    }
+
+    async fn shake_hands(&self, transport: Transport, exporter: Option<Exporter>) -> Result<Connection, PeerError> {
+        let mut connection = Connection { transport, node: NodeId(0), wire: 0 };
         (connection.node, connection.wire) = self.prove(&mut connection, exporter).await?;
         Ok(connection)
     }

@@ -62,7 +62,7 @@ pub struct PeerServer {
     pub(super) network: Arc<Network>,
     pub(super) handler: Arc<dyn PeerHandler>,
     connections: Arc<Semaphore>,
-    handshakes: Arc<Semaphore>,
+    pub(super) handshakes: Arc<Semaphore>,
     turned_away: AtomicU64,
 }
 

@@ -61,7 +61,7 @@ struct ProvedPeer {
 }
 
 /// Why a request was not carried out.
-enum Denied {
+pub(super) enum Denied {
     Refused(Refused),
     Status(StatusCode),
 }
@@ -141,28 +141,39 @@ impl Session {
     }
 
     pub(super) async fn answer(&self, request: Request<Incoming>) -> HttpAnswer {
-        self.busy.store(true, Ordering::Relaxed);
-        let answer = self.route(request).await;
-        self.note_answered();
-        self.busy.store(false, Ordering::Relaxed);
-        answer.map_or_else(|denied| self.deny(denied), |body| Response::new(Full::new(body)))
+        let (head, body) = request.into_parts();
+        self.respond(&head.method, head.uri.path(), |max| self.read(body, max)).await.map(Full::new)
     }
 
-    async fn route(&self, request: Request<Incoming>) -> Result<Bytes, Denied> {
-        let (head, body) = request.into_parts();
-        if head.method != Method::POST {
+    /// `read` reads a body of at most that many bytes.
+    pub(super) async fn respond<F>(&self, method: &Method, path: &str, read: impl FnOnce(usize) -> F) -> Response<Bytes>
+    where
+        F: Future<Output = Result<Bytes, Denied>>,
+    {
+        self.busy.store(true, Ordering::Relaxed);
+        let answer = self.route(method, path, read).await;
+        self.note_answered();
+        self.busy.store(false, Ordering::Relaxed);
+        answer.map_or_else(|denied| self.deny(denied), Response::new)
+    }
+
+    async fn route<F>(&self, method: &Method, path: &str, read: impl FnOnce(usize) -> F) -> Result<Bytes, Denied>
+    where
+        F: Future<Output = Result<Bytes, Denied>>,
+    {
+        if method != Method::POST {
             return Err(Denied::Status(StatusCode::METHOD_NOT_ALLOWED));
         }
-        match head.uri.path() {
-            ROUTE_HELLO => self.hello(self.read(body, MESSAGE_BYTES_MAX).await?),
-            ROUTE_PROOF => self.proof(&self.read(body, MESSAGE_BYTES_MAX).await?),
+        match path {
+            ROUTE_HELLO => self.hello(read(MESSAGE_BYTES_MAX).await?),
+            ROUTE_PROOF => self.proof(&read(MESSAGE_BYTES_MAX).await?),
             ROUTE_OPS => {
                 let peer = self.peer(Purpose::Operations)?;
-                self.operations(peer, self.read(body, self.server.options().batch_bytes_max).await?).await
+                self.operations(peer, read(self.server.options().batch_bytes_max).await?).await
             }
             ROUTE_CONTROL => {
                 let peer = self.peer(Purpose::Control)?;
-                let body = self.read(body, CONTROL_BYTES_MAX).await?;
+                let body = read(CONTROL_BYTES_MAX).await?;
                 Ok(self.server.handler.control(peer.node, self.from_addr, body).await)
             }
             _ => Err(Denied::Status(StatusCode::NOT_FOUND)),
@@ -270,7 +281,7 @@ impl Session {
     }
 
     /// Answers a request that was denied, and closes the connection.
-    fn deny(&self, denied: Denied) -> HttpAnswer {
+    fn deny(&self, denied: Denied) -> Response<Bytes> {
         let network = &self.server.network;
         let (status, body) = match denied {
             Denied::Refused(refused) => {
@@ -279,7 +290,7 @@ impl Session {
             }
             Denied::Status(status) => (status, Bytes::new()),
         };
-        let mut answer = Response::new(Full::new(body));
+        let mut answer = Response::new(body);
         *answer.status_mut() = status;
         answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         answer

@@ -197,7 +197,7 @@ impl PeerStats {
 
     /// The time now, on the clock that [`Self::latencies`] uses.
     pub fn now(&self) -> Now {
-        self.origin.elapsed()
+        tokio::time::Instant::from_std(self.origin).elapsed()
     }
 }
 

@@ -1,7 +1,7 @@
 //! What an operator can ask of the cluster: changes of its members, and what they move.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
@@ -9,6 +9,7 @@ use rondo_gossip::upgrade::Status;
 use rondo_ring::topology::{Change, ChangeRefused, NodePlan, Recovery, Role};
 use rondo_ring::{Liveness, NodeId, View};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::events::Event;
 use crate::service::SharedServices;
@@ -125,7 +126,7 @@ impl Service {
         for node in others {
             let peers = self.shared.peers.clone();
             let asking = async move { peers.transfers(node).await.map(|progress| MemberTransfers { node, progress }) };
-            asked.spawn_on(asking, &self.shared.control);
+            asked.spawn_on(rondo_host::task(asking), &self.shared.control);
         }
         let answers = asked.join_all().await;
         let mut all: Vec<_> = answers.into_iter().flatten().chain([this]).collect();

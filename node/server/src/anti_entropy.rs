@@ -15,12 +15,13 @@ use rondo_antientropy::answer::{Reply, reply_installed};
 use rondo_antientropy::round::{Action, Event};
 use rondo_antientropy::schedule::PeerSyncStatus as PairStanding;
 use rondo_antientropy::{Answer, AntiEntropyOptions, Pair, PairState, Question, Refill, Round, RoundOutcome, Schedule};
+use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
+use rondo_ring::simulation::{mutant, reached};
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, ReplicationFactor, View};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{PartitionSyncStatus, Store};
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 
 use crate::buckets::Buckets;
 use crate::control::PeerControl;
@@ -181,7 +182,7 @@ impl AntiEntropy {
         let mut schedule = self.schedule.lock();
         while let Some((peer, memory)) = schedule.next(now) {
             let (exchange, view) = (self.clone(), view.clone());
-            tokio::spawn(async move {
+            rondo_host::spawn(async move {
                 let options = exchange.options.clone();
                 let outcome = exchange.round(&view, peer, move |pair| Round::new(pair, memory, &options)).await;
                 exchange.on_round_ended(peer, outcome);
@@ -227,6 +228,7 @@ impl AntiEntropy {
     fn on_round_ended(&self, peer: NodeId, outcome: RoundOutcome) {
         self.totals.exchanges.fetch_add(1, Ordering::Relaxed);
         if outcome.keys_differing > 0 {
+            reached("exchanges that found differences");
             let (keys, leaves) = (outcome.keys_differing, outcome.leaves);
             tracing::info!(%peer, keys, leaves, succeeded = outcome.succeeded, "keys differed and were exchanged");
         }
@@ -395,9 +397,11 @@ impl AntiEntropy {
             _ => None,
         };
         let answer = match self.on_disk(view, from, move |pair| reply_installed(pair, installed, question)).await {
+            Reply::Answer(Answer::StableContexts(_)) if mutant("tells nothing") => Answer::Refused,
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => merged(self.merge_offered(rows).await.is_some()),
             Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
+            Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,
             Reply::CompleteRound(peer, partitions) => merged(self.complete_round(peer, partitions).await),
             Reply::JoinStable(contexts, replication) => merged(self.join_stable(contexts, replication).await),
             Reply::StartExchange => {
@@ -429,7 +433,7 @@ impl AntiEntropy {
         self.sooner.notify_one();
         for peer in others {
             let exchange = self.clone();
-            tokio::spawn(async move { exchange.ask(peer, &Question::StartExchange).await });
+            rondo_host::spawn(async move { exchange.ask(peer, &Question::StartExchange).await });
         }
         all
     }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_api::backup::{FinishedBackup, PageRequest, decode, encode};
 use rondo_api::reports::BackupShare;
+use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_storage::store::{DataDirectory, Store};
@@ -19,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 use crate::Service;
 use crate::anti_entropy::AntiEntropy;
@@ -228,7 +229,7 @@ impl Backups {
         let Some(question) = decode(question) else { return Vec::new() };
         let backups = self.clone();
         // A page may need the connections of the control thread.
-        let answering = self.control.spawn(async move {
+        let answering = self.control.spawn(rondo_host::task(async move {
             match question {
                 Question::Page(partition, request) => encode(&backups.own_page(partition, request).await),
                 Question::Hints(partition, from) => encode(&backups.own_hints(partition, from).await),
@@ -237,7 +238,7 @@ impl Backups {
                     encode(&*backups.last.lock())
                 }
             }
-        });
+        }));
         answering.await.unwrap_or_default()
     }
 
@@ -268,7 +269,9 @@ impl Backups {
         let mut asked = JoinSet::new();
         for node in others(&view) {
             let (backups, question) = (self.clone(), Question::Last(own.clone()));
-            asked.spawn(async move { backups.ask::<Option<Noted>>(node, &question, ANSWER_LIMIT).await });
+            asked.spawn(rondo_host::task(
+                async move { backups.ask::<Option<Noted>>(node, &question, ANSWER_LIMIT).await },
+            ));
         }
         for noted in asked.join_all().await {
             self.keep(noted.flatten()).await;
@@ -295,7 +298,7 @@ impl Service {
     /// Returns a page of a partition for a backup, encoded. Every write that a majority of the owners acknowledged
     /// before the first request for the partition is in one of its pages.
     pub async fn backup_page(&self, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
-        let page = self.shared.control.spawn(self.shared.backups.clone().page(partition, request));
+        let page = self.shared.control.spawn(rondo_host::task(self.shared.backups.clone().page(partition, request)));
         page.await.expect("invariant: a page is neither cancelled nor does it panic")
     }
 
@@ -307,7 +310,7 @@ impl Service {
 
     /// The last complete backup that any member knows of.
     pub async fn last_backup(&self) -> Option<FinishedBackup> {
-        let last = self.shared.control.spawn(self.shared.backups.clone().last());
+        let last = self.shared.control.spawn(rondo_host::task(self.shared.backups.clone().last()));
         last.await.expect("invariant: the question is neither cancelled nor does it panic")
     }
 }

@@ -6,16 +6,17 @@ mod releases;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::{Message, MessageError, NodeInfo};
+use rondo_host::spawn_blocking;
 use rondo_peers::{Cause, Control, PeerError};
 use rondo_ring::{NodeId, Token, Topology};
 use rondo_storage::store::{DiskRecord, DiskReport};
-use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use crate::events::Event;
 use crate::events::inherit::PAGE_EVENTS;
@@ -223,7 +224,7 @@ impl Network for PeerControl {
     fn call(&self, address: String, expected: Option<NodeId>, message: Message, reply: OnReply) {
         let (control, network, acceptance) = (self.control.clone(), self.network.clone(), self.acceptance.clone());
         let round_trips = self.round_trips.clone();
-        tokio::spawn(async move {
+        rondo_host::spawn(async move {
             let body = encode_with_report(&network, expected, &message);
             let (this, addresses) = (network.identity().node(), network.addresses());
             let known = expected.filter(|&node| addresses.get(node).as_deref() == Some(address.as_str()));

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rondo_config::{AccessToken, ClusterSecret, Settings};
-use rondo_peers::{Identity, PeerTls, Secret};
+use rondo_peers::{Identity, PeerTls, Secret, WireVersions};
 use rondo_ring::NodeId;
 use rondo_storage::versions::ContextTokens;
 use rondo_tls::Followed;
@@ -41,7 +41,8 @@ impl Credentials {
 
     /// The identity with which the node connects to others.
     pub(crate) fn identity(&self, node: NodeId) -> Identity {
-        Identity::new(node, self.derived(Secret::new)).with_tls(self.tls.clone())
+        let wire = WireVersions { highest: rondo_host::highest_version().0, ..WireVersions::KNOWN };
+        Identity::new(node, self.derived(Secret::new)).with_wire(wire).with_tls(self.tls.clone())
     }
 
     /// The access tokens that the cluster's secrets stand for, and those of the operator's file. Without a secret there are
@@ -66,15 +67,15 @@ impl Credentials {
     /// Follows changes of the files for as long as the process lives.
     pub(crate) fn follow(self: &Arc<Self>, identity: &Arc<Identity>, shared: &Arc<SharedServices>) {
         if let Some(tls) = &self.tls {
-            tokio::spawn(tls.certificates.clone().follow(|| ()));
+            rondo_host::spawn(tls.certificates.clone().follow(|| ()));
         }
         if let Some(file) = &self.admin_token {
             let (this, shared) = (self.clone(), shared.clone());
-            tokio::spawn(file.clone().follow(move || shared.access.follow_files(&this.access_tokens())));
+            rondo_host::spawn(file.clone().follow(move || shared.access.follow_files(&this.access_tokens())));
         }
         if let Some(file) = &self.secret {
             let (this, identity, shared) = (self.clone(), identity.clone(), shared.clone());
-            tokio::spawn(file.clone().follow(move || {
+            rondo_host::spawn(file.clone().follow(move || {
                 identity.set_secrets(this.derived(Secret::new));
                 shared.access.follow_files(&this.access_tokens());
                 if let Some(cluster) = identity.cluster() {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use rondo_coordinator::Now;
+use rondo_ring::simulation;
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{Store, StoreError};
 use tokio::runtime::Handle;
@@ -91,6 +92,9 @@ impl Disk {
             refused_total: AtomicU64::new(0),
         });
         let disk = Arc::new(Self { shared: shared.clone(), watcher });
+        if simulation::is_running() {
+            return Ok(disk);
+        }
         for index in 0..threads {
             let shared = shared.clone();
             std::thread::Builder::new().name(format!("disk-{index}")).spawn(move || shared.work(index))?;
@@ -107,6 +111,10 @@ impl Disk {
         match self.shared.push(job) {
             Ok(()) => self.watch(),
             Err((job, why)) => self.shared.refuse(&*job, why),
+        }
+        if simulation::is_running() {
+            let shared = self.shared.clone();
+            rondo_host::spawn_blocking(move || shared.work_once());
         }
     }
 
@@ -126,7 +134,7 @@ impl Disk {
             return;
         }
         let shared = shared.clone();
-        self.watcher.spawn(async move {
+        self.watcher.spawn(rondo_host::task(async move {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 if shared.refuse_late() {
@@ -138,7 +146,7 @@ impl Disk {
                     return;
                 }
             }
-        });
+        }));
     }
 }
 
@@ -176,6 +184,12 @@ impl Shared {
             job.run(&self.store);
             *self.running[index].lock() = None;
         }
+    }
+
+    /// Takes the place of the threads in a simulation.
+    fn work_once(&self) {
+        let next = self.queue.lock().waiting.pop_front();
+        next.into_iter().for_each(|entry| entry.job.run(&self.store));
     }
 
     fn next(&self, index: usize) -> Option<Arc<dyn Job>> {

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_host::spawn_blocking;
+use rondo_ring::simulation::reached;
 use rondo_ring::{NodeId, Token};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{DiskRecord, DiskReport, Store};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::control::PeerControl;
@@ -43,7 +45,8 @@ impl DiskRecords {
         let (began, mut answers) = (Instant::now(), BTreeMap::new());
         loop {
             let silent = self.others(|node| !answers.contains_key(&node));
-            let mut asked: JoinSet<_> = silent.into_iter().map(|node| self.clone().ask_one(node)).collect();
+            let mut asked: JoinSet<_> =
+                silent.into_iter().map(|node| rondo_host::task(self.clone().ask_one(node))).collect();
             while let Ok(Some(answer)) = timeout_at(began + patience(&answers), asked.join_next()).await {
                 answers.extend(answer.ok().flatten());
             }
@@ -62,7 +65,7 @@ impl DiskRecords {
     /// Merges the writes that this disk may lack according to these answers.
     pub(super) async fn merge_missing(&self, remembered: BTreeMap<NodeId, DiskRecord>) {
         let taking = remembered.into_iter().map(|(node, first)| self.clone().fetch_all(node, first));
-        let all = taking.collect::<JoinSet<_>>().join_all();
+        let all = taking.map(rondo_host::task).collect::<JoinSet<_>>().join_all();
         if timeout(FETCH_MAX, all).await.is_err() {
             tracing::warn!("some of the last writes before this start have not been fetched from the other nodes yet");
         }
@@ -73,6 +76,7 @@ impl DiskRecords {
     async fn fetch_all(self, node: NodeId, first: DiskRecord) -> Option<()> {
         let mut page = first;
         loop {
+            page.rows.iter().for_each(|_| reached("last writes fetched again"));
             merge::merge_rows(&self.store, page.rows, Sender::Any, Durability::Fsync).await?;
             match page.next {
                 Some(next) => page = self.peers.disk_record(node, next).await?,

@@ -15,6 +15,7 @@ use rondo_coordinator::{
     WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
+use rondo_ring::simulation::{reached, tell};
 use rondo_ring::{Epoch, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::store::{KeyHints, StoreError};
@@ -96,6 +97,10 @@ impl Machine for Write {
     fn answer(action: Action) -> Result<Result<WriteAnswer, Failure>, Action> {
         match action {
             Action::AnswerWrite(answer) => Ok(answer),
+            Action::MergeHere { ref key, ref object, .. } => {
+                tell(|| (key.clone(), object.clone()));
+                Err(action)
+            }
             other => Err(other),
         }
     }
@@ -122,6 +127,10 @@ impl Machine for Read {
     fn answer(action: Action) -> Result<Result<ReadAnswer, Failure>, Action> {
         match action {
             Action::AnswerRead(answer) => Ok(answer),
+            Action::MergeHere { .. } => {
+                reached("repairs");
+                Err(action)
+            }
             other => Err(other),
         }
     }
@@ -218,6 +227,7 @@ impl Driver {
     /// Whether a read may ask an additional owner. If the late owner currently answers nothing, this costs no credit,
     /// because it adds no load to the other owners.
     fn may_hedge(&self, late: NodeId) -> bool {
+        reached("hedges");
         let may = self.replicas.is_silent(late) || self.hedges.spend();
         self.hedged_total.fetch_add(u64::from(may), Ordering::Relaxed);
         may
@@ -273,7 +283,7 @@ impl<M: Machine> Drop for PendingAnswer<M> {
             if !running.has_answered {
                 running.machine.abandon();
             }
-            tokio::spawn(running.finish());
+            rondo_host::spawn(running.finish());
         }
     }
 }
@@ -380,7 +390,7 @@ impl<M: Machine> RunningMachine<M> {
                 let actions = read.begin(began);
                 let reading = self.driver.run(*read, actions, self.trace.clone(), began);
                 let caught_up = self.deliver(|read| Event::CaughtUp(Box::new(read)));
-                tokio::spawn(async move { caught_up(reading.await.result) });
+                rondo_host::spawn(async move { caught_up(reading.await.result) });
             }
             Action::Send { to, request, deadline } => {
                 let reply = Box::new(self.deliver(move |result| Event::Reply { from: to, result }));

@@ -8,6 +8,11 @@ mod tests;
 
 pub(crate) mod inherit;
 
+use parking_lot::Mutex;
+use rondo_ring::Topology;
+use rondo_ring::topology::{Role, TopologyMember};
+use rondo_storage::store::WallClock;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
@@ -16,13 +21,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
-
-use parking_lot::Mutex;
-use rondo_ring::Topology;
-use rondo_ring::topology::{Role, TopologyMember};
-use rondo_storage::store::WallClock;
-use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
 use crate::time::SystemClock;
 
@@ -110,7 +109,7 @@ pub(crate) struct EventLog {
     /// Whether events were added that are older than those in the file.
     has_older: Arc<AtomicBool>,
     /// Wakes the thread that writes the file.
-    wake: SyncSender<()>,
+    wake: mpsc::Sender<()>,
 }
 
 impl EventLog {
@@ -119,15 +118,15 @@ impl EventLog {
     pub(crate) fn open(directory: &Path, node_name: &str) -> Self {
         let history = Arc::new(Mutex::new(read(&directory.join(FILE))));
         let mut writer = Writer { directory: directory.into(), history: history.clone(), open: None };
-        let ((wake, woken), has_older) = (sync_channel(1), Arc::new(AtomicBool::new(false)));
+        let ((wake, mut woken), has_older) = (mpsc::channel(1), Arc::new(AtomicBool::new(false)));
         let is_outdated = has_older.clone();
-        let write = move || {
-            for () in woken {
+        let write = async move {
+            while woken.recv().await.is_some() {
                 writer.open.take_if(|_| is_outdated.swap(false, Ordering::AcqRel));
                 writer.write();
             }
         };
-        if let Err(error) = std::thread::Builder::new().name("events".into()).spawn(write) {
+        if let Err(error) = rondo_host::Thread::new().and_then(|thread| thread.run("events", write)) {
             tracing::error!(%error, "the event history will not outlive this process");
         }
         Self { node: node_name.into(), history, has_older, wake }

@@ -1,13 +1,14 @@
 //! What the node must remember of its cluster, in small files of the data directory.
 
 use std::io;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 
 use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::AcceptorState;
 use rondo_gossip::{Entry, Founding, FoundingState, NodeInfo};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
+use tokio::sync::mpsc;
 
 const FOUNDING: &str = "cluster.json";
 const TOPOLOGY: &str = "topology.json";
@@ -149,6 +150,7 @@ impl Files {
             self.raise_format(state.version_needed())?;
             self.directory.put_record(TOPOLOGY, state)?;
             self.topology = Some(state.clone());
+            rondo_ring::simulation::tell(|| state.clone());
         }
         self.lower_format()
     }
@@ -204,7 +206,7 @@ impl Files {
 
 /// Accesses the files on a thread of its own, so that a disk that hangs blocks only that thread.
 pub(crate) struct FileWriter {
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::UnboundedSender<Job>,
 }
 
 type Job = Box<dyn FnOnce(&mut Files) + Send>;
@@ -212,17 +214,20 @@ type Job = Box<dyn FnOnce(&mut Files) + Send>;
 impl FileWriter {
     /// Starts the thread. It ends after the writer is dropped and the submitted jobs are done.
     pub(crate) fn start(mut files: Files) -> io::Result<Self> {
-        let (jobs, given) = mpsc::channel::<Job>();
-        let work = move || given.into_iter().for_each(|job| job(&mut files));
-        std::thread::Builder::new().name("files".into()).spawn(work)?;
+        let (jobs, mut given) = mpsc::unbounded_channel::<Job>();
+        rondo_host::Thread::new()?.run("files", async move {
+            while let Some(job) = given.recv().await {
+                rondo_host::before_file().await;
+                job(&mut files);
+            }
+        })?;
         Ok(Self { jobs })
     }
 
     /// Runs a job after the ones submitted before. Does not wait.
     pub(crate) fn run(&self, job: impl FnOnce(&mut Files) + Send + 'static) {
-        self.jobs
-            .send(Box::new(job))
-            .expect("invariant: the thread lives as long as its writer, because no job panics");
+        // Sending fails only when the process ends.
+        let _ = self.jobs.send(Box::new(job));
     }
 }
 

@@ -10,14 +10,15 @@ use rondo_antientropy::handoff::{
 };
 use rondo_antientropy::{OldestHint, OldestHintAge};
 use rondo_coordinator::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, Replicas};
+use rondo_host::spawn_blocking;
 use rondo_peers::{Network, Peers};
+use rondo_ring::simulation::mutant;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{Hint, IoMode, Store, WallClock};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 
 use crate::buckets::Buckets;
 use crate::membership::Membership;
@@ -80,7 +81,7 @@ impl HintDelivery {
     }
 
     fn check_targets(&self, handoff: &mut Handoff) -> Vec<Action> {
-        let counts = self.store.hint_counts();
+        let counts = if mutant("keeps hints") { Vec::new() } else { self.store.hint_counts() };
         let published = self.membership.now();
         let Some(view) = &published.view else { return Vec::new() };
         let oldest_wanted_us = SystemClock.now_us().saturating_sub(self.age_max.as_micros() as u64);

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_gossip::{Founding, NodeInfo};
+use rondo_host::spawn_blocking;
 use rondo_peers::Network;
 use rondo_storage::store::{StartVerdict, Store, judge_start};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 use crate::buckets::follow_replication;
 use crate::control::{Acceptance, PeerControl};
@@ -68,7 +68,7 @@ impl Joining {
         let this = self.shared.node;
         if founding.layout.members().iter().all(|founder| founder.id != this) {
             let others = self.shared.membership.now().members.iter().map(|m| m.id).filter(|&id| id != this).collect();
-            tokio::spawn(self.shared.history.clone().inherit(self.peers.clone(), others));
+            rondo_host::spawn(self.shared.history.clone().inherit(self.peers.clone(), others));
         }
     }
 
@@ -97,7 +97,7 @@ impl Joining {
         // This comes from memory, because the directory's own record may still be waiting for the disk.
         let start = self.store.starts().last().expect("invariant: a store that has begun has counted its start");
         self.shared.membership.serve(start, starts);
-        tokio::spawn(disk_records.ask_absent_members());
+        rondo_host::spawn(disk_records.ask_absent_members());
         Ok(())
     }
 
@@ -121,6 +121,7 @@ impl Joining {
             let names: Vec<_> = silent.iter().map(|member| &member.name[..]).collect();
             waiting(ready, &format!("a connection from {}: a majority must reach this node", names.join(", ")));
             tokio::select! {
+                biased;
                 _ = changes.changed() => {}
                 () = &mut patience, if !patience.is_elapsed() => {}
             }

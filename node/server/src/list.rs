@@ -88,7 +88,7 @@ impl Driver {
             drop(events.send(moved.map_or(page, |view| ListEvent::Moved { stream, view })));
         };
         if from == this {
-            tokio::spawn(async move {
+            rondo_host::spawn(async move {
                 let page = driver.pages.read(driver.local.store(), query.clone(), planned).await;
                 deliver(page.ok().map(Box::new), driver.view_after_move(&query, planned));
             });

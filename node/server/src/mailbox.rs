@@ -60,7 +60,7 @@ impl Acknowledgements {
     /// Starts to deliver acknowledgements on the current runtime, for as long as that lives.
     pub(crate) fn start() -> Arc<Self> {
         let acks = Arc::new(Self::default());
-        tokio::spawn(acks.clone().deliver());
+        rondo_host::spawn(acks.clone().deliver());
         acks
     }
 

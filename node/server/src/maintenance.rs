@@ -1,9 +1,11 @@
 //! Periodic maintenance, once a second.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use rondo_host::spawn_blocking;
 use rondo_storage::store::{Rebuild, Store};
+use tokio::time::Instant;
 
 use crate::membership::Membership;
 
@@ -19,14 +21,11 @@ pub(super) async fn run(store: Arc<Store>, membership: Membership) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let store = store.clone();
         // A slow disk must not block the control thread.
-        let checked = tokio::task::spawn_blocking(move || {
-            store.tick();
-            rebuild_digests(&store);
-            store.status()
-        });
-        if let Ok(status) = checked.await {
+        let (ticking, checking) = (store.clone(), store.clone());
+        let _ = spawn_blocking(move || ticking.tick()).await;
+        rebuild_digests(&store).await;
+        if let Ok(status) = spawn_blocking(move || checking.status()).await {
             membership.disk(status.disk_used_bytes, status.disk_available_bytes);
         }
     }
@@ -34,13 +33,19 @@ pub(super) async fn run(store: Arc<Store>, membership: Membership) {
 
 /// Builds Merkle trees for one turn. Under load a page always has to wait for writes in progress. If it waited until
 /// the next turn, there would be one page a second: a quarter of an hour for a million keys.
-fn rebuild_digests(store: &Store) {
+async fn rebuild_digests(store: &Arc<Store>) {
     let began = Instant::now();
     while began.elapsed() < REBUILD_TURN {
-        match store.rebuild_digests() {
-            Rebuild::Advanced => {}
-            Rebuild::Waiting => std::thread::sleep(REBUILD_PAUSE),
-            Rebuild::Finished => return,
+        let store = store.clone();
+        let steps = move || loop {
+            let step = store.rebuild_digests();
+            if step != Rebuild::Advanced || began.elapsed() >= REBUILD_TURN {
+                return step;
+            }
+        };
+        match spawn_blocking(steps).await {
+            Ok(Rebuild::Waiting) => tokio::time::sleep(REBUILD_PAUSE).await,
+            _ => return,
         }
     }
 }

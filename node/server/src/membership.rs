@@ -25,7 +25,7 @@ use rondo_gossip::decisions::{RecoverRefused, RequestedChange};
 use rondo_gossip::upgrade::{Status, UpgradeOptions};
 use rondo_gossip::{Bootstrap, Founding, FoundingState, GossipOptions, Message, NodeInfo, Registry};
 use rondo_ring::topology::Recovery;
-use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, Topology, View};
+use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -313,7 +313,7 @@ pub(crate) fn start(
     let founding = config.founding.filter(|_| former_cluster.is_empty());
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();
     let bootstrap = Bootstrap::new(config.this.clone(), founding, seeds, state.clone());
-    let bootstrap = bootstrap.with_versions(ClusterVersion::HIGHEST, config.upgrade.founding_version());
+    let bootstrap = bootstrap.with_versions(rondo_host::highest_version(), config.upgrade.founding_version());
     let upgrade = upgrade::UpgradeDriver::new(config.this.id, config.upgrade, config.files.held()?);
     let (events, received) = mpsc::unbounded_channel();
     let (changed, changes) = watch::channel(());
@@ -358,6 +358,6 @@ pub(crate) fn start(
         task.on_formed(founding);
     }
     task.publish();
-    tokio::spawn(task.run(received));
+    rondo_host::spawn(task.run(received));
     Ok(Membership { events, published, changes })
 }

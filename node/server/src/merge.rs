@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rondo_host::spawn_blocking;
 use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{IoMode, MergeOutcome, Store, StoreError};
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 
 /// Maximum number of these merges in the writer's queue, which client requests use too.
 const MERGES_MAX: usize = 64;

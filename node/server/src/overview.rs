@@ -16,13 +16,14 @@ use rondo_api::backup::{decode, encode};
 use rondo_api::nodes::Nodes;
 use rondo_api::reports::{Drain, KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen};
 use rondo_coordinator::Now;
+use rondo_host::spawn_blocking;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 use crate::anti_entropy::AntiEntropy;
 use crate::backup::Backups;
@@ -253,7 +254,7 @@ impl Service {
         for node in nodes.filter(|node| view.liveness(*node) != Liveness::Down) {
             let (peers, question) = (self.shared.peers.clone(), encode(question));
             let asking = async move { Some((node, decode(&peers.overview(node, &question).await?)?)) };
-            asked.spawn_on(asking, &self.shared.control);
+            asked.spawn_on(rondo_host::task(asking), &self.shared.control);
         }
         asked.join_all().await.into_iter().flatten().collect()
     }

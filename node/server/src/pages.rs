@@ -7,10 +7,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_coordinator::ListQuery;
 use rondo_coordinator::message::Refusal;
+use rondo_host::spawn_blocking;
 use rondo_ring::Epoch;
 use rondo_storage::store::{ListPage, Store};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of queued pages. Further ones are refused at once, and another owner is asked.

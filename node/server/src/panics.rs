@@ -117,7 +117,7 @@ mod tests {
             vital(tokio::task::yield_now()).await;
             match case {
                 "vital" => vital(fail()).await,
-                "spawned" => drop(tokio::spawn(fail()).await),
+                "spawned" => drop(rondo_host::spawn(fail()).await),
                 _ => fail().await,
             }
         };

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_antientropy::refill::NextStep;
+use rondo_host::spawn_blocking;
+use rondo_ring::simulation::{mutant, reached};
 use rondo_ring::{Epoch, PartitionId};
 use rondo_storage::store::{DirectoryError, PartitionSyncStatus, Store};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 use crate::anti_entropy::AntiEntropy;
 use crate::time::Clock;
@@ -22,7 +24,7 @@ pub(crate) async fn run(
     clock: Clock,
 ) -> Result<usize, DirectoryError> {
     let partitions = store.untrusted().len();
-    if partitions == 0 {
+    if partitions == 0 || mutant("never refills") {
         return Ok(0);
     }
     tracing::warn!(partitions, "this disk may lack writes it acknowledged: refilling from the other owners");
@@ -30,6 +32,7 @@ pub(crate) async fn run(
         pass(store, anti_entropy, clock).await?;
         if store.untrusted().is_empty() {
             tracing::info!(partitions, "refilled");
+            reached("refills");
             return Ok(partitions);
         }
         tokio::time::sleep(RETRY_AFTER).await;
@@ -45,10 +48,10 @@ async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock)
         match refill.next(clock.now()) {
             NextStep::Round(source, partitions) => {
                 let anti_entropy = anti_entropy.clone();
-                rounds.spawn(async move {
+                rounds.spawn(rondo_host::task(async move {
                     let reported = anti_entropy.refill_from(source, partitions.clone()).await;
                     (source, partitions, reported)
-                });
+                }));
             }
             NextStep::Trust(partitions, others) => {
                 trust(store, anti_entropy.begin_rounds(&partitions).await, others).await?;

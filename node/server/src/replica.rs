@@ -203,7 +203,7 @@ fn merge(driver: &Arc<Driver>, key: Key, object: Bytes, durability: Durability, 
 }
 
 fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
-    tokio::spawn(async move {
+    rondo_host::spawn(async move {
         let page = driver.pages.read(driver.local.store(), query.clone(), planned).await;
         let page = page.map_or_else(ReplicaReply::Refused, |page| ReplicaReply::Listed(Box::new(page)));
         let owners = driver.view_after_move(&query, planned).map(|view| MovedOwners::new(&view, Token(0), planned));
@@ -223,7 +223,7 @@ fn forwarded(
         Err(refusal) => reply(Ok(ReplicaReply::Refused(refusal))),
         Ok(request) => {
             let writing = driver.write(request, view, trace);
-            tokio::spawn(async { reply(Ok(ReplicaReply::Forwarded(writing.await.result))) });
+            rondo_host::spawn(async { reply(Ok(ReplicaReply::Forwarded(writing.await.result))) });
         }
     }
 }

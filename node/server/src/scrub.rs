@@ -7,10 +7,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_antientropy::Scrub;
 use rondo_antientropy::scrub::STEP_BYTES;
+use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
 use rondo_storage::store::{Store, WallClock};
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 
 use crate::pace::Pace;
 use crate::time::{Clock, SystemClock};

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rondo_antientropy::stability::{self, Delay, StabilityOutcome, Standing, Step};
 use rondo_antientropy::{Answer, Question, Stability};
 use rondo_metrics::Metrics;
+use rondo_ring::simulation::{mutant, reached};
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_storage::Key;
 use rondo_storage::store::{PartitionSyncStatus, StableContext, WallClock};
@@ -99,13 +100,13 @@ impl StabilityDriver {
 
     /// Returns `None` if this node leads no partition that rests.
     async fn attempt(self: &Arc<Self>, began: Duration) -> Option<StabilityOutcome> {
-        let view = self.anti_entropy.view()?;
+        let view = self.anti_entropy.view().filter(|_| !mutant("never settles"))?;
         let mut attempt = Stability::new(&view, self.anti_entropy.n_max(), self.anti_entropy.replication())?;
         let mut step = attempt.begin();
         loop {
             step = match step {
                 Step::Ask(questions) => {
-                    let ask = |(member, question)| tokio::spawn(self.clone().ask(view.this(), member, question));
+                    let ask = |(member, question)| rondo_host::spawn(self.clone().ask(view.this(), member, question));
                     let asking: Vec<_> = questions.into_iter().map(ask).collect();
                     let mut answers = Vec::with_capacity(asking.len());
                     for answer in asking {
@@ -146,7 +147,8 @@ impl AntiEntropy {
     /// node gives up, the round goes on, and the next one has less to do.
     pub(crate) async fn complete_round(self: &Arc<Self>, peer: NodeId, partitions: Vec<PartitionId>) -> bool {
         let anti_entropy = self.clone();
-        let round = self.control.spawn(async move { anti_entropy.round_about(peer, partitions).await });
+        let round =
+            self.control.spawn(rondo_host::task(async move { anti_entropy.round_about(peer, partitions).await }));
         let outcome = round.await.ok().flatten();
         outcome.is_some_and(|outcome| outcome.succeeded && outcome.sync_status == PartitionSyncStatus::Complete)
     }
@@ -158,6 +160,7 @@ impl AntiEntropy {
         if self.replication() != replication {
             return false;
         }
+        reached("partitions settled");
         let (sender, joined) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.store().join_stable(contexts, since, done).is_ok() && matches!(joined.await, Ok(Ok(())))
@@ -167,7 +170,8 @@ impl AntiEntropy {
     /// answers. Only the owners know it, and the rows that had it may be gone.
     pub(crate) async fn unsettled(self: &Arc<Self>, key: Key, context: CausalContext) -> Option<CausalContext> {
         let anti_entropy = self.clone();
-        let asking = self.control.spawn(async move { anti_entropy.ask_what_is_settled(&key, &context).await });
+        let asking =
+            self.control.spawn(rondo_host::task(async move { anti_entropy.ask_what_is_settled(&key, &context).await }));
         asking.await.ok()?
     }
 

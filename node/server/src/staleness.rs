@@ -99,7 +99,7 @@ impl Estimator {
         let own = ReplicaLatencies { node: this, writes: own, reads: Latencies::none() };
         let others: Vec<_> = others.iter().map(|&node| self.replica(node, now)).collect();
         let window = LatencyWindow::window(now);
-        let making = tokio::task::spawn_blocking(move || report(own, others, n, window));
+        let making = rondo_host::spawn_blocking(move || report(own, others, n, window));
         let report = Arc::new(making.await.expect("invariant: the model does not panic"));
         last.insert(n, (now, report.clone()));
         report

@@ -135,6 +135,14 @@ pub struct Premises {
     peer: TcpListener,
 }
 
+/// What a node has once its store is open.
+struct Opened {
+    credentials: Arc<Credentials>,
+    store: Arc<Store>,
+    bound: (SocketAddr, SocketAddr),
+    clock: Clock,
+}
+
 impl Premises {
     /// Locks the directory and binds the ports. No connection is accepted yet.
     pub fn take(settings: &Settings) -> Result<Self, ServerError> {
@@ -169,9 +177,31 @@ impl Server {
     ) -> Result<(Self, Ports), ServerError> {
         let clock = Clock::start();
         let Premises { credentials, directory, client, peer } = premises;
-        let access = Arc::new(AccessTokens::new(&credentials.access_tokens()));
         let bound = (client.local_addr()?, peer.local_addr()?);
         let store = open_store(&directory, &settings)?;
+        let server =
+            Self::assemble(Opened { credentials, store, bound, clock }, settings, registry, latencies, requests)?;
+        let (client, peer) = (tokio::net::TcpListener::from_std(client)?, tokio::net::TcpListener::from_std(peer)?);
+        Ok((server, Ports { client, peer }))
+    }
+
+    /// Like [`start`](Self::start), on a simulated host: with a store that is open, and without ports.
+    pub fn simulated(store: Arc<Store>, settings: Settings) -> Result<Self, ServerError> {
+        let (credentials, bound) =
+            (Arc::new(Credentials::load(&settings)?), (settings.client_addr, settings.peer_addr));
+        let opened = Opened { credentials, store, bound, clock: Clock::start() };
+        Self::assemble(opened, settings, &Metrics::new(), Box::new(Default::default), Box::new(Default::default))
+    }
+
+    fn assemble(
+        Opened { credentials, store, bound, clock }: Opened,
+        settings: Settings,
+        registry: &Metrics,
+        latencies: ClientLatencies,
+        requests: ClientRequests,
+    ) -> Result<Self, ServerError> {
+        let directory = store.directory().expect("invariant: a server's store has a directory").clone();
+        let access = Arc::new(AccessTokens::new(&credentials.access_tokens()));
         let identity = Arc::new(credentials.identity(directory.node()));
         let options = PeerOptions::default().with_queues_of(settings.engine.queue_bytes as usize);
         let network = Network::new(identity, Arc::new(AddressBook::new()), options, clock.origin());
@@ -279,14 +309,13 @@ impl Server {
         let server =
             Self { settings, credentials, clock, local, shared, ready, network, peers, hedged_total, elections, bound };
         server.shared.anti_entropy.set_registers(server.drivers()());
-        let (client, peer) = (tokio::net::TcpListener::from_std(client)?, tokio::net::TcpListener::from_std(peer)?);
         if !server.shared.given_up.is_empty() {
             let without = server.shared.given_up.join(", ");
             tracing::warn!("insecure: other machines reach this node without {without}");
         }
         tracing::info!(name = server.settings.name, node = %server.shared.node, client = %bound.0, peer = %bound.1,
             data = %server.settings.data_dir.display(), "listening");
-        Ok((server, Ports { client, peer }))
+        Ok(server)
     }
 
     /// Returns the function with which each worker thread creates its service for clients and its server for peers.
@@ -342,7 +371,7 @@ impl Server {
     /// ever has to.
     pub fn join(&self) -> impl Future<Output = Result<MembershipEnd, ServerError>> + use<> {
         let (store, membership) = (self.local.store().clone(), self.shared.membership.clone());
-        tokio::spawn(maintenance::run(store.clone(), membership.clone()));
+        rondo_host::spawn(maintenance::run(store.clone(), membership.clone()));
         let delivering = HintDelivery {
             store: store.clone(),
             membership: membership.clone(),
@@ -350,18 +379,18 @@ impl Server {
             clock: self.clock,
             age_max: Duration::from_secs(self.settings.store.hint_age_s.into()),
         };
-        tokio::spawn(handoff::deliver(delivering, self.network.clone()));
-        tokio::spawn(self.shared.anti_entropy.clone().run());
-        tokio::spawn(self.shared.stability.clone().run());
-        tokio::spawn(self.shared.scrubber.clone().run());
-        tokio::spawn(self.shared.reporter.clone().run());
+        rondo_host::spawn(handoff::deliver(delivering, self.network.clone()));
+        rondo_host::spawn(self.shared.anti_entropy.clone().run());
+        rondo_host::spawn(self.shared.stability.clone().run());
+        rondo_host::spawn(self.shared.scrubber.clone().run());
+        rondo_host::spawn(self.shared.reporter.clone().run());
         let moving = TransferDriver {
             table: self.shared.transfers.clone(),
             anti_entropy: self.shared.anti_entropy.clone(),
             membership: membership.clone(),
             buckets: self.shared.buckets.clone(),
         };
-        tokio::spawn(moving.run());
+        rondo_host::spawn(moving.run());
         self.credentials.follow(self.network.identity(), &self.shared);
         let joining = Joining {
             credentials: self.credentials.clone(),
@@ -371,9 +400,10 @@ impl Server {
             network: self.network.clone(),
             peers: self.peers.clone(),
         };
-        let joined = tokio::spawn(joining.run(self.ready.clone()));
+        let joined = rondo_host::spawn(joining.run(self.ready.clone()));
         async move {
             let end = tokio::select! {
+                biased;
                 error = failed(joined) => return Err(error),
                 end = membership.ended() => end,
             };

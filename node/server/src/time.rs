@@ -1,9 +1,10 @@
 //! The monotonic clock and the wall clock of the process.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rondo_coordinator::Now;
 use rondo_storage::store::WallClock;
+use tokio::time::Instant;
 
 /// Monotonic time since the process started. The state machines get their time from it.
 #[derive(Clone, Copy, Debug)]
@@ -23,13 +24,13 @@ impl Clock {
     }
 
     /// The zero of [`Now`].
-    pub(crate) fn origin(self) -> Instant {
-        self.origin
+    pub(crate) fn origin(self) -> std::time::Instant {
+        self.origin.into_std()
     }
 
     /// Converts a time for the runtime's timers.
-    pub(crate) fn instant(self, at: Now) -> tokio::time::Instant {
-        (self.origin + at).into()
+    pub(crate) fn instant(self, at: Now) -> Instant {
+        self.origin + at
     }
 }
 
@@ -39,6 +40,7 @@ pub(crate) struct SystemClock;
 
 impl WallClock for SystemClock {
     fn now_us(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_micros() as u64
+        let of_system = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_micros() as u64;
+        rondo_host::simulated::host().map_or_else(of_system, |host| host.wall_us())
     }
 }

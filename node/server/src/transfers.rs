@@ -7,12 +7,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::{Action, Event, Exchange, Progress, Step};
 use rondo_antientropy::{Answer, Question, Transfers};
+use rondo_host::spawn_blocking;
+use rondo_ring::simulation::{mutant, reached, tell};
 use rondo_ring::topology::{Copied, ForeignBuckets};
 use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor, Topology};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BucketFilter, PartitionRemoval, Rebuild, Store, StoreError};
 use tokio::sync::{Notify, oneshot};
-use tokio::task::spawn_blocking;
 
 use crate::anti_entropy::AntiEntropy;
 use crate::buckets::Buckets;
@@ -119,11 +120,11 @@ impl TransferDriver {
             loop {
                 let step = self.table.machine.lock().next(now);
                 match step {
-                    Some(Step::Remove(partition)) => drop(tokio::spawn(self.clone().remove(partition, None))),
+                    Some(Step::Remove(partition)) => drop(rondo_host::spawn(self.clone().remove(partition, None))),
                     Some(Step::Shed(partition, buckets)) => {
-                        drop(tokio::spawn(self.clone().remove(partition, Some(buckets))))
+                        drop(rondo_host::spawn(self.clone().remove(partition, Some(buckets))))
                     }
-                    Some(Step::Run(exchange)) => drop(tokio::spawn(self.clone().exchange(exchange))),
+                    Some(Step::Run(exchange)) => drop(rondo_host::spawn(self.clone().exchange(exchange))),
                     None => break,
                 }
             }
@@ -137,10 +138,8 @@ impl TransferDriver {
         let buckets = buckets.map(|foreign| -> BucketFilter {
             Arc::new(move |bucket| foreign.contains(bucket, properties.get(bucket).first_n()))
         });
-        loop {
-            let (driver, removal) = (self.clone(), self.table.store.remove_rows(partition, buckets.clone()));
-            let removed = spawn_blocking(move || driver.remove_rows(partition, removal)).await;
-            match removed.expect("invariant: the store does not panic and is not cancelled") {
+        while !mutant(if buckets.is_some() { "never sheds" } else { "never removes" }) {
+            match self.remove_rows(partition, self.table.store.remove_rows(partition, buckets.clone())).await {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%error, partition = partition.0, "a partition could not be removed"),
             }
@@ -148,19 +147,23 @@ impl TransferDriver {
         }
         self.table.machine.lock().on_removed(partition);
         self.table.removed.notify_one();
+        reached("partitions removed");
         self.table.wake();
     }
 
     /// Removes the rows page by page. Waits for the disk, and pauses for the clients.
-    fn remove_rows(&self, partition: PartitionId, mut removal: PartitionRemoval) -> Result<(), StoreError> {
+    async fn remove_rows(&self, partition: PartitionId, mut removal: PartitionRemoval) -> Result<(), StoreError> {
         loop {
-            match removal.advance()? {
+            let advanced = spawn_blocking(move || removal.advance().map(|step| (step, removal))).await;
+            let step;
+            (step, removal) = advanced.expect("invariant: the store does not panic and is not cancelled")?;
+            match step {
                 Rebuild::Finished => return Ok(()),
-                Rebuild::Waiting => std::thread::sleep(REMOVAL_PAUSE),
+                Rebuild::Waiting => tokio::time::sleep(REMOVAL_PAUSE).await,
                 Rebuild::Advanced if self.table.machine.lock().holds_up_installation(partition) => {}
                 Rebuild::Advanced => {
                     self.anti_entropy.pace.note_transfer();
-                    std::thread::sleep(self.anti_entropy.pace.pause());
+                    tokio::time::sleep(self.anti_entropy.pace.pause()).await;
                 }
             }
         }
@@ -217,9 +220,10 @@ impl TransferDriver {
     }
 
     async fn merge(&self, partition: PartitionId, since: Epoch, rows: Vec<(Bytes, Bytes)>) -> bool {
-        if rows.is_empty() {
+        if rows.is_empty() || mutant("copies nothing") {
             return true;
         }
+        tell(|| rows.clone());
         self.table.until(|it| it.has_turn(partition) || !it.receives(partition, since)).await;
         let is_due = self.table.machine.lock().receives(partition, since);
         is_due && merge::merge_rows(&self.table.store, rows, Sender::Source, Durability::Interval).await.is_some()

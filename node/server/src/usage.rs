@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_coordinator::Now;
+use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, View};
 use rondo_storage::store::{Store, WallClock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::buckets::Buckets;
@@ -140,7 +141,7 @@ impl Service {
         let mut asked = JoinSet::new();
         for node in view.topology().members().iter().map(|member| member.id).filter(is_asked) {
             let peers = self.shared.peers.clone();
-            asked.spawn_on(async move { peers.usage(node).await }, &self.shared.control);
+            asked.spawn_on(rondo_host::task(async move { peers.usage(node).await }), &self.shared.control);
         }
         let own = self.shared.usage.usage().await;
         let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();

@@ -10,7 +10,7 @@ mod keys;
 mod log;
 mod missed;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ pub(crate) struct Watches {
     /// The runtime that talks to other nodes.
     control: Handle,
     own: Handle,
-    watched: Mutex<HashMap<String, Arc<WatchedBucket>>>,
+    watched: Mutex<BTreeMap<String, Arc<WatchedBucket>>>,
     /// Changes when a bucket is added.
     added: watch::Sender<()>,
     roster: Mutex<Roster>,
@@ -151,12 +151,11 @@ impl Watches {
         membership: Membership,
         buckets: Arc<Buckets>,
     ) -> std::io::Result<Arc<Self>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (control, own) = (Handle::current(), runtime.handle().clone());
+        let thread = rondo_host::Thread::new()?;
+        let (control, own) = (Handle::current(), thread.handle());
         let (watched, added, roster) = (Mutex::default(), watch::Sender::new(()), Mutex::default());
         let this = Arc::new(Self { log, peers, membership, buckets, control, own, watched, added, roster });
-        let running = this.clone();
-        std::thread::Builder::new().name("watch".into()).spawn(move || runtime.block_on(running.run()))?;
+        thread.run("watch", this.clone().run())?;
         Ok(this)
     }
 
@@ -167,7 +166,7 @@ impl Watches {
 
     /// Asks the members for their changes, for as long as the process lives.
     async fn run(self: Arc<Self>) {
-        let mut feeds: HashMap<NodeId, AbortHandle> = HashMap::new();
+        let mut feeds: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
         let mut added = self.added.subscribe();
         loop {
             self.log.forget_unused();
@@ -186,7 +185,7 @@ impl Watches {
                 stays
             });
             for node in members.iter().filter(|_| !is_idle) {
-                feeds.entry(*node).or_insert_with(|| tokio::spawn(self.clone().follow(*node)).abort_handle());
+                feeds.entry(*node).or_insert_with(|| rondo_host::spawn(self.clone().follow(*node)).abort_handle());
             }
             // The sender lives as long as this.
             let _ =
@@ -210,6 +209,7 @@ impl Watches {
             let questions = names.zip(positions.iter().map(|position| position.upto)).collect();
             let waits = positions.iter().all(|position| position.since.is_some());
             let pages = tokio::select! {
+                biased;
                 pages = self.ask(node, questions, waits) => pages.unwrap_or_default(),
                 _ = added.changed() => continue,
             };
@@ -237,7 +237,7 @@ impl Watches {
             true => Some(self.log.pages(&questions)),
             false => {
                 let (peers, question) = (self.peers.clone(), WatchQuestion { questions, waits });
-                let answer = self.control.spawn(async move { peers.watch(node, &question).await });
+                let answer = self.control.spawn(rondo_host::task(async move { peers.watch(node, &question).await }));
                 // An error means that the process is ending.
                 answer.await.ok().flatten()
             }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, Token, Topology};
 
 use super::in_flight::EarlierWrites;
@@ -103,7 +104,7 @@ impl Fences {
     }
 
     fn accept_read(&self, token: Token, planned: Epoch) -> bool {
-        self.of(token).load().from <= planned
+        self.of(token).load().from <= planned || mutant("serves old readers")
     }
 
     fn accept_write(&self, token: Token, planned: Epoch) -> bool {

@@ -39,7 +39,9 @@ pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), DirectoryError>
 
 /// Reserves space in the directory for replacing its files.
 pub(super) fn reserve(directory: &Path) {
-    keep_reserve(&directory.join(RESERVE_FILE));
+    if !rondo_ring::simulation::is_running() {
+        keep_reserve(&directory.join(RESERVE_FILE));
+    }
 }
 
 /// Fills the reserve. An error is only logged: the file system may be full or may not support reservations.

@@ -20,6 +20,7 @@ mod store;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rondo_ring::simulation::tell;
 use rondo_ring::{Epoch, NodeId, PartitionId};
 use smallvec::SmallVec;
 
@@ -167,8 +168,10 @@ impl Inner {
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let mut held = Object::default();
         kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
+        tell(|| held.clone());
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         let (mut updated, _) = self.change(key, standing_in, held, change, self.clock.now_us())?;
+        tell(|| (key.clone(), change.clone(), updated.clone()));
         let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
         for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {
             match self.hint(target, key, &updated.object, None, hint) {

@@ -1,6 +1,7 @@
 //! The content of `node.json`: the identity of this node, and which of its data can be trusted.
 
 use rondo_ring::NodeId;
+use rondo_ring::simulation::mutant;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::DirectoryError;
@@ -29,10 +30,8 @@ pub(super) struct Identity {
 impl Identity {
     /// The identity of a new node.
     pub(super) fn new() -> Result<Self, DirectoryError> {
-        let mut id = [0; 16];
-        getrandom::fill(&mut id).map_err(|error| DirectoryError::Random(error.to_string()))?;
         Ok(Self {
-            node: NodeId(u128::from_le_bytes(id)),
+            node: NodeId(u128::from(random()?) << 64 | u128::from(random()?)),
             cluster: None,
             starts: StartHistory::default(),
             distrust: UntrustedPartitions::Nothing,
@@ -56,7 +55,13 @@ impl Identity {
 
 /// Creates an instance id of 64 random bits.
 pub(super) fn new_instance() -> Result<ActorId, DirectoryError> {
-    getrandom::u64().map(ActorId).map_err(|error| DirectoryError::Random(error.to_string()))
+    if mutant("reuses instances") { Ok(ActorId(7)) } else { random().map(ActorId) }
+}
+
+fn random() -> Result<u64, DirectoryError> {
+    rondo_ring::simulation::random()
+        .map_or_else(getrandom::u64, Ok)
+        .map_err(|error| DirectoryError::Random(error.to_string()))
 }
 
 fn cluster_to_hex<S: Serializer>(cluster: &Option<u128>, serializer: S) -> Result<S::Ok, S::Error> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, ReplicationFactor};
 use smallvec::SmallVec;
 
@@ -92,7 +93,9 @@ impl Inner {
         let mut is_changed = object.drop_expired(inner.dropped_until_us());
         inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
         let access = inner.access(key, planned, mode)?;
-        if let Sender::Leader { n, round } = sender {
+        if let Sender::Leader { n, round } = sender
+            && !mutant("accepts from any leader")
+        {
             inner.check_promise(key, n, round)?;
         }
         let mut state = inner.stored_state(&access, key, mode)?;
@@ -102,7 +105,7 @@ impl Inner {
             return Err(StoreError::Late);
         }
         let stable = contexts.of(key);
-        is_changed |= state.drop_replaced(&stable, sender, &mut object);
+        is_changed |= !mutant("takes what was replaced") && state.drop_replaced(&stable, sender, &mut object);
         if matches!(state, StoredState::Nothing) && object.dots().next().is_none() {
             // Every version that arrived was replaced, and the row is gone.
             claim(None).ok_or(StoreError::GivenUp)?(Ok(()));

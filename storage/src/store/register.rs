@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, ReplicationFactor};
 use smallvec::SmallVec;
 
@@ -159,7 +160,7 @@ impl Store {
             // A write has failed since. It may have been the latest version of this key.
             return Err(StoreError::NotLeader(round));
         }
-        if held.round() == Some(round) {
+        if held.round() == Some(round) || mutant("judges alone") {
             return inner.decide(access, proposal, round, held, None, claim);
         }
         let digest = held.envelope.as_ref().and_then(|envelope| Object::digest(envelope));

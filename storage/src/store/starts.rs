@@ -5,6 +5,7 @@
 //! directory that does not reach these numbers did not make those writes. `docs/decisions/0004-storage-instances.md`
 //! explains the reasons.
 
+use rondo_ring::simulation::{mutant, reached};
 use serde::{Deserialize, Serialize};
 
 use crate::versions::ActorId;
@@ -161,10 +162,11 @@ impl StartHistory {
 /// Judges a start by what each reachable peer remembers of this node (`None`: nothing). Ask a peer before this node
 /// reports anything about this start to it.
 pub fn judge_start(ours: &StartHistory, seen: impl IntoIterator<Item = Option<ReportedDisk>>) -> StartVerdict {
-    let seen: Vec<ReportedDisk> = seen.into_iter().flatten().collect();
+    let seen: Vec<ReportedDisk> = seen.into_iter().flatten().filter(|_| !mutant("believes its disk")).collect();
     let highest_seen = seen.iter().map(|seen| seen.start.counter).max().unwrap_or(0);
     let of_another = |start: Start| !ours.knows(start) && !ours.forgot(start.counter);
     if highest_seen >= ours.counter() || seen.iter().any(|seen| of_another(seen.start) || ours.lacks(seen)) {
+        reached("old disks detected");
         return StartVerdict::Stale { highest_seen };
     }
     // If no peer saw this node and none of its starts served, it cannot have lost anything and is confirmed.

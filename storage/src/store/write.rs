@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rondo_ring::simulation::{mutant, tell};
 use rondo_ring::{Epoch, NodeId};
 use smallvec::{SmallVec, smallvec};
 
@@ -157,6 +158,7 @@ impl Inner {
         let (object, durability) = (updated.object.clone(), change.durability);
         self.commit(access, key, QueuedRow { replaced, object, durability, hints, index, cause: Cause::Write }, done)?;
         add_one(&self.counters.updates);
+        tell(|| (key.clone(), change.clone(), updated.clone()));
         Ok(updated)
     }
 
@@ -379,7 +381,7 @@ impl Inner {
         });
         self.finish_hints(queueing.token, &queueing.hints, result);
         self.in_flight.leave(queueing.turn);
-        done(result.clone());
+        done(if mutant("acknowledges failed writes") { Ok(()) } else { result.clone() });
         notify(waiters, result);
     }
 }

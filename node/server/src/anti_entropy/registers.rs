@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;
+use rondo_ring::simulation::reached;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 
@@ -24,7 +25,7 @@ impl AntiEntropy {
         self.totals.keys_repaired.fetch_add(merged.changed, Ordering::Relaxed);
         if !merged.undecided.is_empty() {
             let exchange = self.clone();
-            tokio::spawn(async move { exchange.settle(merged.undecided).await });
+            rondo_host::spawn(async move { exchange.settle(merged.undecided).await });
         }
         Some(())
     }
@@ -33,9 +34,11 @@ impl AntiEntropy {
     pub(in super::super) async fn settle(&self, keys: Vec<Key>) -> Option<()> {
         let registers = self.registers.get()?;
         for some in keys.chunks(SETTLING_MAX) {
-            let settling: Vec<_> = some.iter().map(|key| tokio::spawn(registers.clone().settle(key.clone()))).collect();
+            let settling: Vec<_> =
+                some.iter().map(|key| rondo_host::spawn(registers.clone().settle(key.clone()))).collect();
             for settled in settling {
                 settled.await.ok()?.ok()?;
+                reached("registers settled");
             }
         }
         Some(())

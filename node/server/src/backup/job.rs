@@ -9,9 +9,9 @@ use jiff::Timestamp;
 use rondo_api::backup::{BackupList, FinishedBackup, ListedBackup, Page, PageRequest, decode};
 use rondo_backup::{BackupBucket, BackupName, BackupWriter, Catalogue, Plan, State, Target};
 use rondo_coordinator::Bucket;
+use rondo_host::spawn_blocking;
 use rondo_ring::PartitionId;
 use serde_json::{Map, Value};
-use tokio::task::spawn_blocking;
 
 use super::progress::AskedPartitions;
 use super::{BackupError, Backups, Noted};
@@ -101,7 +101,7 @@ impl Backups {
         let backup = FinishedBackup { name, target: target.into(), started, keys: live.keys, bytes: live.bytes };
         self.keep(Some(Noted { backup, by })).await;
         // The backup is complete, even if this node stops before the others know it.
-        drop(self.control.spawn(self.clone().last()).await);
+        drop(self.control.spawn(rondo_host::task(self.clone().last())).await);
         Ok(())
     }
 
@@ -129,7 +129,7 @@ impl Backups {
         let mut wanted = Some(PageRequest::default());
         while let Some(request) = wanted {
             let began = Instant::now();
-            let asked = self.control.spawn(self.clone().page(PartitionId(partition), request)).await;
+            let asked = self.control.spawn(rondo_host::task(self.clone().page(PartitionId(partition), request))).await;
             let page = asked.ok().transpose()?.and_then(|bytes| decode::<Page>(&bytes));
             let page = page.ok_or(BackupJobError::NoPage(partition))?;
             let next = |after| PageRequest { source: Some(page.source), after, ..PageRequest::default() };

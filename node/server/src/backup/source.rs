@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_antientropy::RoundOutcome;
 use rondo_api::backup::{LiveCount, Page, PageRequest, PageRow, encode};
+use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{PartitionSyncStatus, Store, StoreError, WallClock};
 use rondo_storage::versions::Object;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 
 use super::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
 use crate::buckets::Buckets;

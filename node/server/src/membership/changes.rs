@@ -8,6 +8,7 @@ use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::{Report, RequestedChange};
 use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
+use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, Topology};
 use rondo_storage::store::WallClock;
@@ -120,6 +121,7 @@ impl Task {
                 chain.reports.take(self.this.id, report, now);
             }
             facts = chain.reports.facts(chain.decisions.known(), facts.down, now);
+            facts.complete.retain(|_| !mutant("waits for everybody") || facts.down.is_empty());
             if chain.knows_buckets(now) {
                 facts.factors = self.buckets.wanted(chain.decisions.known(), self.properties.newest());
             }

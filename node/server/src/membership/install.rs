@@ -58,7 +58,7 @@ impl Task {
     fn prepare(&self, topology: Arc<Topology>) {
         let (transfers, events) = (self.transfers.clone(), self.events.clone());
         let n_min = self.buckets.never_resized().pop_first().unwrap_or(topology.n());
-        tokio::spawn(async move {
+        rondo_host::spawn(async move {
             transfers.prepare(&topology, n_min).await;
             // Sending fails only when the process ends.
             let _ = events.send(MembershipEvent::Written(Box::new(move |task| task.on_prepared(topology))));

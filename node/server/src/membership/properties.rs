@@ -79,7 +79,7 @@ impl Task {
     /// Creates or revokes an access token. Answers false, and changes nothing, if there is such a token already, or none to
     /// revoke.
     pub(super) fn change_token(&mut self, change: TokenChange, reply: TokenReply) {
-        let random = getrandom::u64().unwrap_or_else(|_| SystemClock.now_us());
+        let random = rondo_host::random();
         let set = change.entries(&self.properties.newest, random).and_then(|entries| {
             let set = entries.into_iter().map(|(name, value)| self.set_entry(&name, value).map(|()| name));
             set.collect::<Result<Vec<_>, _>>()

@@ -1,6 +1,6 @@
 //! The task that owns the state machines of the membership.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use rondo_gossip::bootstrap::{Candidates, Request};
 use rondo_gossip::decisions::AcceptorState;
 use rondo_gossip::{Bootstrap, Founding, FoundingState, Gossip, GossipOptions, Message, NodeInfo};
+use rondo_ring::simulation::reached;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store, WallClock};
@@ -290,7 +291,7 @@ impl Task {
             return;
         }
         let chain = TopologyChain::new(self.this.id, founding, self.stored_topology.take());
-        let mut known: HashMap<_, NodeInfo> = HashMap::new();
+        let mut known: BTreeMap<_, NodeInfo> = BTreeMap::new();
         // Remembered records come last, so they count if they are not older than the founding (G4).
         for info in founding.members.iter().cloned().chain(self.remembered.drain(..)) {
             let is_newer = known.get(&info.id).is_none_or(|held| info.incarnation >= held.incarnation);
@@ -376,6 +377,7 @@ fn note_liveness(history: &EventLog, info: &NodeInfo, was: Option<Liveness>, is:
     match (was == Some(Liveness::Down), is == Some(Liveness::Down)) {
         (false, true) => {
             tracing::warn!(name, address, node = %info.id, "a member is down");
+            reached("members declared down");
             history.note(EventKind::Down, name, address, "");
         }
         (true, false) => {
@@ -394,7 +396,5 @@ fn is_of_founding(message: &Message) -> bool {
 
 /// Returns 128 random bits.
 pub(super) fn random_id() -> u128 {
-    let mut id = [0; 16];
-    getrandom::fill(&mut id).expect("invariant: the system has a source of randomness");
-    u128::from_le_bytes(id)
+    u128::from(rondo_host::random()) << 64 | u128::from(rondo_host::random())
 }

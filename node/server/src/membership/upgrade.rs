@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rondo_gossip::Message;
 use rondo_gossip::upgrade::{Question, Stage, Status, Upgrade, UpgradeOptions};
+use rondo_ring::simulation::mutant;
 use rondo_ring::{ClusterVersion, NodeId};
 use tokio::sync::oneshot;
 
@@ -53,7 +54,7 @@ pub(super) struct UpgradeDriver {
 
 impl UpgradeDriver {
     pub(super) fn new(this: NodeId, options: UpgradeOptions, held: Option<ClusterVersion>) -> Self {
-        let machine = Upgrade::new(this, ClusterVersion::HIGHEST, options, held);
+        let machine = Upgrade::new(this, rondo_host::highest_version(), options, held);
         Self { machine, held, next_write: Duration::ZERO, commands: Vec::new() }
     }
 }
@@ -101,6 +102,9 @@ impl Task {
             return then(self, Message::Declined("not a member of a formed cluster".into()));
         };
         let answer = Message::Version(self.upgrade.machine.handle(question, &mut chain.decisions));
+        if mutant("pledges too early") {
+            return then(self, answer);
+        }
         self.once_topology_is_durable(|task, written| then(task, written.map_or_else(Message::Declined, |()| answer)));
     }
 

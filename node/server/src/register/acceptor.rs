@@ -25,7 +25,7 @@ pub(crate) fn serve(
 ) {
     let driver = driver.clone();
     match message {
-        RegisterMessage::Promise { group, round, .. } => drop(tokio::spawn(async move {
+        RegisterMessage::Promise { group, round, .. } => drop(rondo_host::spawn(async move {
             let promised = driver.promise(group, round, message.candidacy(), planned).await;
             let (token, _) = view.partitions().tokens(group.partition);
             let promised = promised.map(|()| ReplicaReply::Register(RegisterReply::Promised));
@@ -37,7 +37,7 @@ pub(crate) fn serve(
             let (token, _) = view.partitions().tokens(group.partition);
             reply(Ok(driver.reply_about_register(granted, token, planned)));
         }
-        RegisterMessage::Consult { key, n, round, digest } => drop(tokio::spawn(async move {
+        RegisterMessage::Consult { key, n, round, digest } => drop(rondo_host::spawn(async move {
             let copy = driver.copy_for_leader(&key, n, round, planned).await;
             let copy = copy.map(|stored| ReplicaReply::Value(unless_same(stored, digest)));
             reply(Ok(driver.reply_about_register(copy, key.token(), planned)));
@@ -51,7 +51,7 @@ pub(crate) fn serve(
                     return reply(Ok(driver.reply_about_register(accepted, token, planned)));
                 }
                 // Called on this thread: only a write that was queued reports from another one.
-                tokio::spawn(async move {
+                rondo_host::spawn(async move {
                     let promised = driver.promise_to_leader(token, n, round, planned).await;
                     if promised.is_err() {
                         let refused = promised.map(|()| ReplicaReply::Merged);
@@ -74,7 +74,7 @@ pub(crate) fn serve(
         }
         RegisterMessage::Propose(proposal) => match proposal.into_request(age, driver.clock.now()) {
             Err(refusal) => reply(Ok(ReplicaReply::Refused(refusal))),
-            Ok(request) => drop(tokio::spawn(async move {
+            Ok(request) => drop(rondo_host::spawn(async move {
                 let answer = driver.register(request, view, trace).await.result;
                 reply(Ok(ReplicaReply::Register(RegisterReply::Answered(answer))));
             })),

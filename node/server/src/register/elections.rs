@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rondo_coordinator::Failure;
 use rondo_coordinator::register::{Election, ElectionAction, ElectionActions, ElectionEvent};
+use rondo_ring::simulation::{mutant, reached};
 use rondo_ring::{Epoch, PartitionId, ReplicationFactor, Token, View};
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{Candidacy, Group, PROMISE_PAUSE, StoreError};
@@ -53,7 +54,7 @@ impl Driver {
         under_way.insert(group, vec![Box::new(elected)]);
         drop(under_way);
         let driver = self.clone();
-        tokio::spawn(async move {
+        rondo_host::spawn(async move {
             let result = driver.hold_election(group, above, Election::start).await;
             let waiting = driver.elections.waiting.lock().remove(&group).unwrap_or_default();
             waiting.into_iter().for_each(|elected| elected(result.clone()));
@@ -65,7 +66,7 @@ impl Driver {
     pub(crate) async fn elect_after_refill(self: &Arc<Self>, partitions: &[PartitionId]) -> Vec<PartitionId> {
         let electing = partitions.iter().map(|&partition| {
             let driver = self.clone();
-            tokio::spawn(async move { driver.begin_rounds(partition).await.is_ok().then_some(partition) })
+            rondo_host::spawn(async move { driver.begin_rounds(partition).await.is_ok().then_some(partition) })
         });
         let mut begun = Vec::new();
         for electing in electing.collect::<Vec<_>>() {
@@ -99,7 +100,7 @@ impl Driver {
             for action in actions {
                 let (driver, events) = (self.clone(), events.clone());
                 match action {
-                    ElectionAction::PromiseHere(round) => drop(tokio::spawn(async move {
+                    ElectionAction::PromiseHere(round) => drop(rondo_host::spawn(async move {
                         let promised = driver.promise(group, round, candidacy, planned).await;
                         drop(events.send(ElectionEvent::Promised(promised)));
                     })),
@@ -111,6 +112,7 @@ impl Driver {
                     ElectionAction::Finish(result) => {
                         let round = result?;
                         store.lead(group, round, planned);
+                        reached("leaders");
                         tracing::debug!(partition = group.partition.0, n = group.n.get(), round = round.0, "leads");
                         return Ok(());
                     }
@@ -141,9 +143,11 @@ impl Driver {
                 promised => break (promised?, written),
             }
         };
-        written.await.map_err(|_| EngineError::Closed)??;
-        while !store.are_done(earlier) {
-            tokio::time::sleep(PROMISE_PAUSE).await;
+        if !mutant("promises at once") {
+            written.await.map_err(|_| EngineError::Closed)??;
+            while !store.are_done(earlier) {
+                tokio::time::sleep(PROMISE_PAUSE).await;
+            }
         }
         store.note_promise(group, round);
         Ok(())

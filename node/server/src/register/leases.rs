@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rondo_coordinator::register::{LeaseVotes, is_first};
 use rondo_coordinator::{ReadAnswer, RegisterAnswer, RegisterRequest};
 use rondo_ring::View;
+use rondo_ring::simulation::{mutant, reached};
 use rondo_storage::store::{Group, LEASE, Operation};
 use rondo_storage::versions::Round;
 use tokio::sync::mpsc::unbounded_channel;
@@ -36,6 +37,7 @@ impl Driver {
             self.renew_lease(group, round, view);
         }
         let object = store.read_leased(&request.key, n, planned)?;
+        reached("reads with a lease");
         Some(RegisterAnswer::Read(ReadAnswer { object, acks: 1, n: n.get(), sloppy: false, store: None }))
     }
 
@@ -46,7 +48,7 @@ impl Driver {
             return;
         }
         let (driver, view) = (self.clone(), view.clone());
-        tokio::spawn(async move {
+        rondo_host::spawn(async move {
             driver.ask_for_lease(group, round, &view).await;
             driver.elections.leases.lock().remove(&group);
         });
@@ -68,7 +70,7 @@ impl Driver {
             votes.on_reply(owner, &result);
         }
         if votes.decision() == Some(true) {
-            store.begin_lease(group, round, asked_at);
+            store.begin_lease(group, round, asked_at + LEASE * if mutant("stretches leases") { 10 } else { 0 });
         }
     }
 }

@@ -111,6 +111,7 @@ impl ChangeLog {
                 return pages;
             }
             tokio::select! {
+                biased;
                 () = grown => sleep(GATHERED).await,
                 () = sleep_until(until) => {}
             }
@@ -281,7 +282,7 @@ mod tests {
     async fn a_question_waits_for_a_change() {
         let log = Arc::new(ChangeLog::default());
         let begun = page(&log, 0);
-        let asking = tokio::spawn({
+        let asking = rondo_host::spawn({
             let log = log.clone();
             async move { log.answer(&[("b".into(), begun.upto)]).await }
         });

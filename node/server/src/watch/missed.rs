@@ -47,10 +47,10 @@ impl Watches {
     pub(crate) fn missed(self: &Arc<Self>, name: &str, after: u64) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
         let (this, name) = (self.clone(), name.to_owned());
-        self.own.spawn(async move {
+        self.own.spawn(rondo_host::task(async move {
             // An error means that the client is gone.
             let _ = this.read_missed(name, after, parts).await;
-        });
+        }));
         received
     }
 
@@ -68,7 +68,7 @@ impl Watches {
             let mut asked = JoinSet::new();
             for (node, position) in reading.next() {
                 let (this, questions) = (self.clone(), vec![(name.clone(), position)]);
-                asked.spawn(async move { (node, this.ask(node, questions, false).await) });
+                asked.spawn(rondo_host::task(async move { (node, this.ask(node, questions, false).await) }));
             }
             for (node, pages) in asked.join_all().await {
                 reading.take(node, pages.and_then(|mut pages| pages.pop().flatten()));

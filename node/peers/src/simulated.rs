@@ -1,0 +1,33 @@
+//! The accepting end of a simulated connection ([`rondo_host::simulated::Link`]).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::session::Session;
+use crate::{PeerHandler, PeerServer};
+
+/// A connection that a simulated peer port has accepted.
+pub struct SimulatedSession(Session);
+
+impl PeerServer {
+    /// Accepts a simulated connection, unless too many handshakes are under way.
+    pub fn accept_simulated(self: &Arc<Self>, from: SocketAddr) -> Option<SimulatedSession> {
+        let permit = self.handshakes.clone().try_acquire_owned().ok()?;
+        Some(SimulatedSession(Session::new(self.clone(), from, permit)))
+    }
+
+    /// Returns a server whose requests go through another handler first, with which a simulation observes them.
+    pub fn behind(&self, outer: impl FnOnce(Arc<dyn PeerHandler>) -> Arc<dyn PeerHandler>) -> Arc<Self> {
+        Self::new(&self.network, outer(self.handler.clone()))
+    }
+}
+
+impl SimulatedSession {
+    /// Returns the status and the body of the response to a request.
+    pub async fn answer(&self, route: &str, body: Bytes) -> (u16, Bytes) {
+        let response = self.0.respond(&hyper::Method::POST, route, |_| std::future::ready(Ok(body))).await;
+        (response.status().as_u16(), response.into_body())
+    }
+}
