@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::task::spawn_blocking;
 
 use crate::error::Error;
@@ -129,7 +129,11 @@ impl Target {
         let pieces = (0..size).step_by(PIECE_BYTES).map(move |begin| begin..size.min(begin + PIECE_BYTES as u64));
         let read = move |piece| {
             let (store, at, file) = (store.clone(), at.clone(), file.clone());
-            async move { store.get_range(&at, piece).await.map_err(|error| Error::storage(file, error)) }
+            // Some servers answer a range that is the whole file with 200, which the library refuses.
+            let options =
+                GetOptions { range: (piece != (0..size)).then(|| GetRange::Bounded(piece)), ..GetOptions::default() };
+            async move { store.get_opts(&at, options).await?.bytes().await }
+                .map_err(|error| Error::storage(file, error))
         };
         Ok(stream::iter(pieces).then(read).boxed())
     }
