@@ -21,6 +21,7 @@ mod names;
 mod node;
 mod raw;
 mod records;
+mod share;
 mod shared;
 mod wait;
 
@@ -36,5 +37,6 @@ pub use names::Names;
 pub use node::{Node, metric_in};
 pub use raw::{RawAnswer, RawClient};
 pub use records::{Record, records};
+pub use share::heavy;
 pub use shared::Shared;
 pub use wait::{eventually, for_a_while, holds, ticks, turns};

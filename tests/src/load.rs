@@ -72,6 +72,7 @@ impl Load {
     }
 
     fn start_with(shared: Shared, addresses: &[std::net::SocketAddr], bucket: &str, threads: usize) -> Self {
+        crate::heavy();
         let shared = Arc::new(shared);
         let start = |thread: usize| {
             let (shared, addresses, bucket) = (shared.clone(), addresses.to_vec(), bucket.to_string());

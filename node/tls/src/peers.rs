@@ -178,6 +178,6 @@ mod tests {
         let no_authority = why(&certificate, &key, &key);
         assert!(no_authority.contains("n1-key.pem: there is no certificate"), "{no_authority}");
         let missing = why(&folder.path().join("n3.pem"), &key, &authority);
-        assert!(missing.contains("n3.pem: not a certificate"), "{missing}");
+        assert!(missing.contains("n3.pem: the file cannot be read"), "{missing}");
     }
 }

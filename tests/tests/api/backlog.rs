@@ -29,8 +29,8 @@ fn is_refused_behind(waiting: usize, method: &str, target: &str) {
     request("PUT", &cluster[0].url("/v1/buckets/counters")).body(r#"{"mode":"linearizable"}"#).send().expect(200);
     let ask = |timeout| request(method, &cluster[0].url(&format!("{target}timeout={timeout}"))).send();
     let head = format!("{method} {target}timeout=60s HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n");
-    cluster.nodes()[1..].iter().for_each(|node| node.pause());
     let mut clients: Vec<_> = (0..waiting).map(|_| RawClient::connect(cluster[0].client_addr())).collect();
+    cluster.nodes()[1..].iter().for_each(|node| node.pause());
     for client in &mut clients {
         client.send(&head);
     }

@@ -114,7 +114,7 @@ async fn a_response_that_nothing_reads_is_cut() {
     assert_eq!(put.status(), StatusCode::NO_CONTENT);
 
     let mut narrow = Builder::new(TokioExecutor::new());
-    narrow.initial_stream_window_size(100);
+    narrow.initial_stream_window_size(16 << 10);
     let (slow, _connection) = secure.connect(&narrow).await;
     let response = slow.clone().send_request(secure.request(Method::GET, "large", "")).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);

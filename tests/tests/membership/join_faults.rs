@@ -11,6 +11,7 @@ const JOINED: Duration = Duration::from_secs(120);
 
 /// `plan`: the faults of the fourth node's disk.
 fn joins_with(plan: &str) {
+    rondo_tests::heavy();
     let mut cluster = Cluster::builder(3)
         .env("RONDO_STORAGE__MEMTABLE_BYTES", 128 << 10)
         .env("RONDO_STORAGE__TABLE_BYTES", 128 << 10)

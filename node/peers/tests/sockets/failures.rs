@@ -120,7 +120,9 @@ async fn a_node_that_has_answered_anything_is_asked_again_at_once() {
 /// The same holds for a node that has restarted and connects before anything was sent to it.
 #[tokio::test]
 async fn a_node_that_connects_is_asked_again_at_once() {
-    let (mut one, mut two, peers) = pair_with(|options| (options.backoff_min, options.backoff_max) = (FAR, FAR)).await;
+    let (mut one, mut two, peers) =
+        pair_with(|options| (options.backoff_min, options.backoff_max, options.reconnect_patience) = (FAR, FAR, FAR))
+            .await;
     two.stop().await;
     for _ in 0..2 {
         let refused = one.ask(&peers, two.id(), read(0), FAR).await.unwrap();

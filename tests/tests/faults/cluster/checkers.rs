@@ -36,7 +36,11 @@ fn a_cluster_set_back_to_an_older_copy_is_seen_to_have_lost_writes() {
 #[test]
 fn one_vote_that_is_said_to_be_a_quorum_is_seen() {
     let mut world = World::with_clients(3, Misreport::Quorums);
-    world.under_load(A_WHILE * 2);
+    // Alone, each node acknowledges writes that the others cannot know.
+    world.network.cut((0..3).flat_map(|node| world.others(node).into_iter().map(move |other| (node, other))));
+    world.under_load(A_WHILE);
+    world.network.heal();
+    world.under_load(A_WHILE);
     world.judge(&[]).shows("R + W > N means read-your-writes");
 }
 

@@ -42,6 +42,7 @@ pub(crate) struct Network {
 /// Starts a cluster whose nodes reach each other through proxies, and waits until it is healthy. `zones` may be empty. Also
 /// returns the number of each node by its id.
 pub(crate) fn start_cluster(nodes: usize, zones: &[&str]) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
+    rondo_tests::heavy();
     let network = Network::new(nodes);
     let mut cluster = Cluster::builder(nodes).zones(zones).advertise(&network.addresses).bind();
     network.change(|state| state.targets = cluster.nodes().iter().map(Node::peer_addr).collect());
