@@ -77,11 +77,10 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
         Question::Standing(partitions) => return Reply::Standing(partitions),
         Question::CompleteRound { peer, partitions } => return Reply::CompleteRound(peer, partitions),
         Question::StableContexts { partitions, replication } => {
-            let context = |partition: &PartitionId| match replication == pair.replication {
-                true => stable_context(pair, *partition),
-                false => StableContext::default(),
-            };
-            Answer::StableContexts(partitions.iter().map(context).collect())
+            let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();
+            // The other node must know which buckets this one owns. It must not go on without the contexts either.
+            let is_usable = replication == pair.replication || contexts.iter().all(|context| context.seen.is_empty());
+            if is_usable { Answer::StableContexts(contexts) } else { Answer::NotInstalled }
         }
         Question::JoinStable { contexts, configuration, instance } if configuration == pair.configuration() => {
             let (instances, _) = pair.store.counters_used();

@@ -72,10 +72,10 @@ impl Pair<'_> {
         self.placement(row).is_some_and(|owners| owners.takes_writes(self.peer) && owners.takes_writes(this))
     }
 
-    /// Whether the other node copies this row from this one in a move: it becomes an owner, or the bucket is resized.
+    /// Whether the other node copies this row from this one in a move: it becomes an owner, or the number of owners changes.
     pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
         self.placement(row).is_some_and(|owners| {
-            let is_needed = owners.is_resized() || !owners.read_set().contains(&self.peer);
+            let is_needed = owners.may_fill_old_owners() || !owners.read_set().contains(&self.peer);
             is_needed && owners.takes_writes(self.peer) && owners.takes_writes(self.view.this())
         })
     }

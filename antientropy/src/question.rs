@@ -147,7 +147,7 @@ pub enum Answer {
     Starting,
     /// The answering node cannot answer now, or did not understand the question. Nothing was changed.
     Refused,
-    /// The answering node has not installed the topology in the question.
+    /// The answering node has not installed the topology in the question, or knows another N of a bucket.
     NotInstalled,
     /// The answering node may lack rows of the partition until it has been refilled. Then the copy must begin again.
     Recovering,

@@ -4,7 +4,7 @@
 //! The rounds are those of [`crate::round`] and only move what differs. A round that fails keeps what it has merged,
 //! and the next one continues from there. This state machine decides which round is due and which partitions are done.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_ring::topology::Role;
@@ -38,14 +38,38 @@ struct UntrustedPartition {
     partition: PartitionId,
     /// The nodes with which a round is still needed.
     sources: Vec<NodeId>,
-    /// The nodes with which there was a round.
-    done: Vec<NodeId>,
+    /// The nodes with which there was a round, each with what it reported about its own data.
+    done: BTreeMap<NodeId, PartitionSyncStatus>,
     /// The worst that any source reported about its own data.
     sync_status: PartitionSyncStatus,
-    running: bool,
     /// A source has not read all of its own disk yet. It may be another partition that is affected, so the next round
     /// is about this partition alone.
     needs_own_round: bool,
+}
+
+impl UntrustedPartition {
+    fn new(partition: PartitionId, sources: Vec<NodeId>) -> Self {
+        Self {
+            partition,
+            sources,
+            done: BTreeMap::new(),
+            sync_status: PartitionSyncStatus::Complete,
+            needs_own_round: false,
+        }
+    }
+
+    /// Notes a round that has succeeded. A source that lacks writes may have brought values that were deleted long ago. Only
+    /// a source with all its data knows that, so those are asked again.
+    fn note_round(&mut self, source: NodeId, reported: PartitionSyncStatus) {
+        if reported != PartitionSyncStatus::Complete {
+            let complete = self.done.iter().filter(|(_, status)| **status == PartitionSyncStatus::Complete);
+            self.sources.extend(complete.map(|(node, _)| *node));
+            self.done.retain(|_, status| *status != PartitionSyncStatus::Complete);
+        }
+        self.sync_status = self.sync_status.max(reported);
+        self.sources.retain(|&node| node != source);
+        self.done.insert(source, reported);
+    }
 }
 
 /// The state machine of a refill.
@@ -56,6 +80,8 @@ pub struct Refill {
     /// Maximum number of partitions in one round.
     partitions_per_round: usize,
     running: usize,
+    /// The partitions of the running rounds.
+    in_rounds: BTreeSet<PartitionId>,
     /// Sources whose last round failed, and when to ask them again. Only one round at a time does so.
     paused: BTreeMap<NodeId, Duration>,
 }
@@ -65,10 +91,18 @@ impl Refill {
     /// in which this node owns no keys needs no round. A node that is becoming an owner needs one with each old owner.
     /// Members that were declared lost have nothing to give.
     pub fn new(store: &Store, view: &View, n_max: ReplicationFactor) -> Self {
-        let partitions = store.untrusted().into_iter().map(|partition| (partition, Vec::new()));
-        let mut refill = Self::of(partitions, LEAVES_MAX / store.leaf_count().unwrap_or(LEAVES_MAX));
-        refill.follow(view, n_max);
+        let mut refill = Self::of([], LEAVES_MAX / store.leaf_count().unwrap_or(LEAVES_MAX));
+        refill.take_up(store.untrusted(), view, n_max);
         refill
+    }
+
+    /// Adds the `untrusted` partitions that this refill lacks: those that have lost rows since, and those that could not be
+    /// trusted yet. Call it about once a second, so that they do not wait for the sources of other partitions.
+    pub fn take_up(&mut self, untrusted: Vec<PartitionId>, view: &View, n_max: ReplicationFactor) {
+        let known: BTreeSet<PartitionId> = self.untrusted.iter().map(|entry| entry.partition).collect();
+        let new = untrusted.into_iter().filter(|p| !known.contains(p) && !self.in_rounds.contains(p));
+        self.untrusted.extend(new.map(|partition| UntrustedPartition::new(partition, Vec::new())));
+        self.follow(view, n_max);
     }
 
     /// Takes the present owners of the partitions. Call it whenever the topology has changed: a partition can change hands
@@ -82,24 +116,19 @@ impl Refill {
             if owners == [view.this()] {
                 entry.sync_status = PartitionSyncStatus::Recovered;
             }
-            let is_missing = |node: &NodeId| *node != view.this() && !entry.done.contains(node);
+            let is_missing = |node: &NodeId| *node != view.this() && !entry.done.contains_key(node);
             let takes_writes = placement.takes_writes(view.this());
             entry.sources = owners.into_iter().filter(|node| takes_writes && is_missing(node)).collect();
         }
     }
 
     fn of(partitions: impl IntoIterator<Item = (PartitionId, Vec<NodeId>)>, partitions_per_round: usize) -> Self {
-        let untrusted = |(partition, sources)| UntrustedPartition {
-            partition,
-            sources,
-            done: Vec::new(),
-            sync_status: PartitionSyncStatus::Complete,
-            running: false,
-            needs_own_round: false,
-        };
-        let entry = partitions.into_iter().map(untrusted).collect();
         Self {
-            untrusted: entry,
+            untrusted: partitions
+                .into_iter()
+                .map(|(partition, from)| UntrustedPartition::new(partition, from))
+                .collect(),
+            in_rounds: BTreeSet::new(),
             partitions_per_round: partitions_per_round.max(1),
             running: 0,
             paused: BTreeMap::new(),
@@ -133,20 +162,18 @@ impl Refill {
     /// The first partition that waits for a source that may be asked now, with that source.
     fn due(&self, now: Duration) -> Option<(usize, NodeId)> {
         let may_be_asked = |node: &&NodeId| self.paused.get(node).is_none_or(|&until| until <= now);
-        let waiting = self.untrusted.iter().enumerate().filter(|(_, entry)| !entry.running);
+        let waiting = self.untrusted.iter().enumerate().filter(|(_, entry)| !self.in_rounds.contains(&entry.partition));
         let mut due = waiting.filter_map(|(at, entry)| Some((at, *entry.sources.iter().find(may_be_asked)?)));
         due.next()
     }
 
     fn begin(&mut self, first: usize, source: NodeId) -> NextStep {
         let partitions_max = if self.untrusted[first].needs_own_round { 1 } else { self.partitions_per_round };
-        let fits = |entry: &&mut UntrustedPartition| !entry.running && entry.sources.contains(&source);
-        let alike = self.untrusted[first..].iter_mut().filter(fits).take(partitions_max);
-        let partitions = alike.map(|entry| {
-            entry.running = true;
-            entry.partition
-        });
-        let partitions = partitions.collect();
+        let fits =
+            |entry: &&UntrustedPartition| !self.in_rounds.contains(&entry.partition) && entry.sources.contains(&source);
+        let alike = self.untrusted[first..].iter().filter(fits).take(partitions_max);
+        let partitions: Vec<PartitionId> = alike.map(|entry| entry.partition).collect();
+        self.in_rounds.extend(&partitions);
         self.running += 1;
         if let Some(until) = self.paused.get_mut(&source) {
             *until = Duration::MAX;
@@ -164,15 +191,14 @@ impl Refill {
         now: Duration,
     ) {
         self.running -= 1;
+        self.in_rounds.retain(|partition| !partitions.contains(partition));
         let passed = reported.filter(|&sync_status| sync_status != PartitionSyncStatus::Recovering);
         let (mut in_round, mut others): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.untrusted).into_iter().partition(|entry| partitions.contains(&entry.partition));
         for entry in &mut in_round {
-            (entry.running, entry.needs_own_round) = (false, reported == Some(PartitionSyncStatus::Recovering));
+            entry.needs_own_round = reported == Some(PartitionSyncStatus::Recovering);
             if let Some(sync_status) = passed {
-                entry.sync_status = entry.sync_status.max(sync_status);
-                entry.sources.retain(|&node| node != source);
-                entry.done.push(source);
+                entry.note_round(source, sync_status);
             }
         }
         match passed {
@@ -263,6 +289,28 @@ mod tests {
         refill.on_round_ended(A, &of(0..1), Some(PartitionSyncStatus::Complete), later);
         assert_eq!(refill.next(later), NextStep::Trust(of(0..1), PartitionSyncStatus::Complete));
         assert_eq!(rounds(&mut refill, later).len(), 3);
+    }
+
+    #[test]
+    fn a_source_with_all_its_data_is_asked_after_one_with_an_old_disk() {
+        let mut refill = refill(1, 1);
+        let (complete, old) = (PartitionSyncStatus::Complete, PartitionSyncStatus::Recovered);
+        for (source, status) in [(A, complete), (B, old), (A, complete)] {
+            assert_eq!(refill.next(MS), NextStep::Round(source, of(0..1)));
+            refill.on_round_ended(source, &of(0..1), Some(status), MS);
+        }
+        assert_eq!(refill.next(MS), NextStep::Trust(of(0..1), old));
+    }
+
+    #[test]
+    fn a_partition_that_loses_rows_later_does_not_wait_for_an_earlier_one() {
+        let (partitions, n) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(2).unwrap());
+        let members = [A, B].map(|id| Member { id, zone: "z".into(), weight: 1 }).to_vec();
+        let view = View::of_layout(A, Arc::new(Layout::found(members, partitions, n).unwrap()), |_| Liveness::Up);
+        let mut refill = Refill::of([(PartitionId(0), vec![B])], 2);
+        assert_eq!(rounds(&mut refill, MS), [(B, of(0..1))]);
+        refill.take_up(of(0..2), &view, n);
+        assert_eq!((refill.remaining(), rounds(&mut refill, MS)), (2, vec![(B, of(1..2))]));
     }
 
     struct FixedClock;

@@ -48,14 +48,15 @@
 //! - **T4** `Filling` ends when every receiver is complete, and `Filled` when every source has installed it. A move
 //!   waits for no other node.
 //! - **T5** At most 128 partitions with the same receiver are in `Filling`. A node copies only buckets in which it was no
-//!   owner, and those that are resized.
+//!   owner, and those whose number of owners changes.
 //! - **T6** Moves end if the nodes that they need are up. Then there is one layout, with R1 to R8, and every member is
 //!   normal.
 //! - **T7** The next topology depends only on the present one and the facts.
 //! - **T8** A change that leaves fewer than N members with data is refused. Only a dead member may go while a resize lowers N.
-//! - **T9** A resize changes the N of a bucket through the same phases. Every new owner copies from every old one. The
-//!   next resize begins after the former owners have removed their rows. A resize can be taken back until a partition is
-//!   `Filled`.
+//!   Only a recovery gives up a majority of the owners of a partition.
+//! - **T9** A resize changes the N of a bucket through the same phases. Whenever the number of owners changes, every
+//!   receiver copies from every old owner. The next resize begins after the former owners have removed their rows. A resize
+//!   can be taken back until a partition is `Filled`.
 
 mod assign;
 mod balance;

@@ -260,7 +260,7 @@ impl Store {
         let trusting = store.inner.eligibility.remove(partitions, distrusted, |_| Ok::<_, Infallible>(()));
         trusting.unwrap_or_else(|never| match never {});
         let serving = store.inner.serving.get().expect("invariant: the store serves");
-        distrusted.iter().for_each(|partition| serving.stable.forget(*partition));
+        distrusted.iter().for_each(|partition| serving.stable.suspend(*partition));
         store
     }
 

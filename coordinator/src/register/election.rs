@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use rondo_ring::simulation::mutant;
+use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId, View};
 use rondo_storage::store::{Group, StoreError};
 use rondo_storage::versions::Round;
@@ -54,6 +56,8 @@ pub enum ElectionEvent {
         /// Its reply, or the reason why there is none.
         result: Result<ReplicaReply, ReplicaError>,
     },
+    /// No event has come for [`Election::LATE_AFTER`].
+    Late,
     /// The time for the election is over.
     TimedOut,
 }
@@ -77,6 +81,8 @@ pub struct Election {
 impl Election {
     /// The time that an election may take.
     pub const PATIENCE: Now = Now::from_secs(1);
+    /// How long a silent owner is awaited if another one would promise a higher round.
+    pub const LATE_AFTER: Now = Now::from_millis(50);
 
     /// Begins an election. `above`: the highest round that this node knows of.
     pub fn start(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
@@ -84,7 +90,8 @@ impl Election {
     }
 
     /// Begins an election in which all owners must promise. A node that was refilled needs it before its votes count again:
-    /// it may have forgotten a promise, and at least one of the others has made the same.
+    /// it may have forgotten a promise, and at least one of the others has made the same. Lost members are left out. They
+    /// stay owners until the partition has moved, and that move may wait for this node.
     pub fn after_refill(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
         Self::among(ConsistencyLevel::All, group, above, view)
     }
@@ -117,6 +124,10 @@ impl Election {
         (self.round, self.rounds) = (round, self.rounds + 1);
         self.plan.quorum = self.plan.anew(self.plan.scope.purpose).quorum;
         self.plan.quorum.ask(self.plan.this);
+        if self.is_after_refill() && !mutant("awaits lost members") {
+            let members = self.plan.scope.view.topology().members().iter();
+            members.filter(|member| member.role == Role::Lost).for_each(|lost| self.plan.quorum.ack(lost.id));
+        }
         self.plan.down_in_write_set().into_iter().for_each(|owner| self.plan.quorum.fail(owner));
         if self.plan.quorum.decision() == Decision::Impossible {
             return self.fail(actions);
@@ -146,6 +157,12 @@ impl Election {
             ElectionEvent::Promised(Err(error)) => {
                 self.has_moved = error == StoreError::Moved;
                 self.fail(&mut actions);
+                return actions;
+            }
+            ElectionEvent::Late => {
+                if self.outvoted_by >= self.round && self.rounds < ROUNDS_MAX {
+                    self.ask(&mut actions);
+                }
                 return actions;
             }
             ElectionEvent::TimedOut => {

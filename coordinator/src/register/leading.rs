@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rondo_ring::simulation::mutant;
 use rondo_ring::{NodeId, View};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Consulted, Judgement, Operation, Proposal, Proposed, StoreError};
@@ -88,8 +89,10 @@ impl Register {
         now: Now,
         actions: &mut RegisterActions,
     ) {
+        let is_overtaken = self.is_overtaken();
         let Step::Leading(leading) = &mut self.step else { return };
         match (leading, event) {
+            (_, RegisterEvent::Wake) if is_overtaken => self.elect(now, actions),
             (Leading::Proposing { durable }, RegisterEvent::Durable(is_durable)) => *durable = Some(is_durable),
             (Leading::Proposing { .. }, RegisterEvent::Proposed(Ok(proposed))) => {
                 self.on_proposed(proposed, now, actions)
@@ -127,6 +130,20 @@ impl Register {
             }
             _ => {}
         }
+        if self.is_overtaken() {
+            actions.push(RegisterAction::WakeAt((now + self.options.hedge_after()).min(self.request.deadline)));
+        }
+    }
+
+    /// Whether the leader waits for votes, and an owner has refused that would vote in a later round or topology. The
+    /// others may still make a majority. But they may also be cut off from this node, so they are not awaited for long.
+    fn is_overtaken(&self) -> bool {
+        let round = match &self.step {
+            Step::Leading(Leading::Consulting(consultation)) => consultation.round,
+            Step::Leading(Leading::Accepting { proposed, .. }) => proposed.round,
+            _ => return false,
+        };
+        (self.outvoted_by > round || self.has_moved) && !mutant("awaits silent owners when outvoted")
     }
 
     /// Handles a refusal of this node's own store.

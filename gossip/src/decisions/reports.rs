@@ -119,8 +119,12 @@ impl Reports {
         if self.requested.len() >= REQUESTS_MAX {
             return Err(ChangeRefused::TooMany(REQUESTS_MAX));
         }
-        let earlier = self.requested.iter().map(|open| &open.requested.change);
-        topology.check_after(earlier.filter(|earlier| !change.supersedes(earlier)), change)
+        topology.check_after(self.changes().filter(|earlier| !change.supersedes(earlier)), change)
+    }
+
+    /// The changes that were requested at this node, and are not carried out yet.
+    pub fn changes(&self) -> impl Iterator<Item = &Change> {
+        self.requested.iter().map(|open| &open.requested.change)
     }
 
     /// Notes that a change was requested at this node, in place of earlier requests that it supersedes.
@@ -196,7 +200,7 @@ impl Reports {
             installed: self.received.iter().map(|(node, (report, _))| (*node, report.installed)).collect(),
             complete: self.received.values().flat_map(|(report, _)| &report.complete).copied().collect(),
             shed: self.received.iter().filter_map(|(node, (report, _))| Some((*node, report.shed?))).collect(),
-            factors: BTreeMap::new(),
+            ..Facts::default()
         }
     }
 

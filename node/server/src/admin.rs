@@ -7,7 +7,7 @@ use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
 use rondo_gossip::upgrade::Status;
 use rondo_ring::topology::{Change, ChangeRefused, NodePlan, Recovery, Role};
-use rondo_ring::{Liveness, NodeId, View};
+use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -77,8 +77,15 @@ impl Service {
         let view = self.view().ok_or(ChangeError::NotServing)?;
         let nodes = view.topology().plan(changes)?.nodes;
         changes.iter().try_for_each(|change| check_liveness(&view, change))?;
+        let factors = self.factors_in_force();
+        changes.iter().try_for_each(|change| view.topology().check_majorities(changes, change, &factors))?;
         let received: usize = nodes.iter().map(|node| node.receives).sum();
         Ok(MovePlan { nodes, bytes: (self.replica_bytes(&view) * received as f64) as u64 })
+    }
+
+    /// Every N that a bucket has.
+    pub fn factors_in_force(&self) -> BTreeSet<ReplicationFactor> {
+        self.shared.buckets.in_force()
     }
 
     /// The average size of one copy of a partition, from what the members' disks use.

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::anti_entropy::AntiEntropy;
 use crate::time::Clock;
 
-/// Pause before the next pass. Another pass is needed if a partition has lost something meanwhile, or if an engine that
+/// Pause before a partition is refilled again. That is needed if it has lost something meanwhile, or if an engine that
 /// was moved aside has yet to be read.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -39,11 +39,16 @@ pub(crate) async fn run(
     }
 }
 
-/// Refills what is untrusted now. Dropping it ends its rounds; the rows they have merged stay.
+/// Refills what is untrusted. Dropping it ends its rounds; the rows they have merged stay.
 async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock) -> Result<(), DirectoryError> {
     let Some(mut refill) = anti_entropy.pending_refill() else { return Ok(()) };
     let (mut rounds, mut known) = (JoinSet::new(), Epoch(0));
+    let mut taken_up = clock.now();
     loop {
+        if let Some(view) = anti_entropy.view().filter(|_| clock.now() >= taken_up + RETRY_AFTER) {
+            taken_up = clock.now();
+            refill.take_up(store.untrusted(), &view, anti_entropy.n_max());
+        }
         anti_entropy.follow(&mut refill, &mut known);
         match refill.next(clock.now()) {
             NextStep::Round(source, partitions) => {

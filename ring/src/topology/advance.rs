@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::changes::Change;
 use super::plan::in_order;
 use super::{Handover, Phase, Replication, Role, Topology, TopologyMember, choose_voters};
-use crate::ids::{Epoch, NodeId, PartitionId};
+use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 
 /// What the driver knows when it computes the next topology. Outdated facts delay a move, but never break it.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +25,8 @@ pub struct Facts {
     pub complete: BTreeSet<Copied>,
     /// The buckets that may need a resize: the N with which each began, and the N that it is to have.
     pub factors: BTreeMap<String, Replication>,
+    /// Every N that a bucket has. No change may give up most of its owners.
+    pub factors_in_force: BTreeSet<ReplicationFactor>,
     /// For each member the [resize](Topology::shedding) whose rows it has removed.
     pub shed: BTreeMap<NodeId, Epoch>,
 }
@@ -103,7 +105,7 @@ impl Topology {
         };
         for change in in_order(&facts.changes).into_iter().filter(due) {
             // A refused change changes nothing.
-            _ = self.apply(change);
+            _ = self.check_majorities([], change, &facts.factors_in_force).and_then(|()| self.apply(change));
         }
         if self.members != before {
             self.voters = choose_voters(&self.members, &self.voters, &facts.down);

@@ -1,10 +1,13 @@
 //! Changes of the members that operators and nodes request, and when they are refused.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Role, Topology, TopologyMember};
 use crate::ids::{NodeId, ReplicationFactor};
 use crate::layout::{LayoutError, check_members};
+use crate::simulation::mutant;
 
 /// A requested change. A request can be repeated: once it is carried out, it changes nothing more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,11 @@ impl Change {
             Self::Replace { lost, .. } => Some(*lost),
             Self::Owners(_) => None,
         }
+    }
+
+    /// The member that is given up with its data.
+    fn lost(&self) -> Option<NodeId> {
+        self.member().filter(|_| matches!(self, Self::Remove(_) | Self::Replace { .. }))
     }
 
     /// Whether this request takes back an earlier one, or repeats it: both are about the same property of a member.
@@ -84,6 +92,20 @@ pub enum ChangeRefused {
         /// N of the table.
         n: u8,
     },
+    /// Most owners of a partition would be lost. They may have writes that no other owner has. If they are only cut off, they
+    /// go on with a quorum of their own.
+    #[error(
+        "buckets with n={n} would lose most copies of {partitions} partitions: start {name} with its data, or make sure that \
+         all lost nodes are off and confirm the loss with `rondo recover --lost {name}`"
+    )]
+    Majority {
+        /// The name of the member to give up.
+        name: String,
+        /// The smallest N that is affected.
+        n: u8,
+        /// The number of affected partitions.
+        partitions: usize,
+    },
     /// Too many requests wait.
     #[error("{0} changes wait at this node already: request this one once they are carried out")]
     TooMany(usize),
@@ -112,6 +134,29 @@ impl Topology {
         // A refused request changes nothing.
         earlier.into_iter().for_each(|earlier| _ = later.apply(earlier));
         later.check(change)
+    }
+
+    /// Refuses to give up a member if most owners of one of its partitions are lost then, in a bucket with one of these
+    /// `factors`. The members that `earlier` requests give up count as lost.
+    pub fn check_majorities<'a>(
+        &self,
+        earlier: impl IntoIterator<Item = &'a Change>,
+        change: &Change,
+        factors: &BTreeSet<ReplicationFactor>,
+    ) -> Result<(), ChangeRefused> {
+        let member = change.lost().and_then(|id| self.member(id)).filter(|member| member.role != Role::Lost);
+        let Some(member) = member.filter(|_| !mutant("gives up majorities")) else { return Ok(()) };
+        let given_up: BTreeSet<NodeId> = earlier.into_iter().filter_map(Change::lost).chain([member.id]).collect();
+        let is_lost = |owner: &&NodeId| given_up.contains(owner) || self.has_role(**owner, Role::Lost);
+        let loses = |owners: &&[NodeId]| {
+            owners.contains(&member.id) && owners.iter().filter(is_lost).count() > owners.len() / 2
+        };
+        factors.iter().try_for_each(|&n| {
+            match self.partitions().map(|partition| self.placement(partition, n).read_set()).filter(loses).count() {
+                0 => Ok(()),
+                partitions => Err(ChangeRefused::Majority { name: member.name.clone(), n: n.get(), partitions }),
+            }
+        })
     }
 
     /// Returns whether a change is carried out, or has become pointless because its member is gone.

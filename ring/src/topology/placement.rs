@@ -3,7 +3,9 @@
 use std::fmt;
 
 use super::{Phase, Replication, Role, Topology};
+use crate::ClusterVersion;
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
+use crate::simulation::mutant;
 use crate::view::NodeList;
 
 /// A node that becomes an owner, and the nodes whose data it needs.
@@ -11,7 +13,8 @@ use crate::view::NodeList;
 pub struct Handover {
     /// The node that becomes an owner. It copies what its sources hold.
     pub receiver: NodeId,
-    /// The node that stops being an owner, or if that is lost, all other old owners. Empty if all of them are lost.
+    /// The node whose place the receiver takes. If that is lost, or the number of owners changes, all other old owners that
+    /// are not lost.
     pub sources: NodeList,
 }
 
@@ -103,8 +106,12 @@ impl<'a> Placement<'a> {
         layout.preference_list(self.partition)
     }
 
-    /// Whether the bucket has more or fewer owners after the move, because it gets another N.
-    pub fn is_resized(&self) -> bool {
+    /// Whether an owner that stays may ask for rows in this move: the bucket gets fewer owners, or another N.
+    pub fn may_fill_old_owners(&self) -> bool {
+        self.new.len() < self.old.len() || self.is_resized()
+    }
+
+    fn is_resized(&self) -> bool {
         self.n.changes() && self.old.len() != self.new.len()
     }
 
@@ -129,15 +136,21 @@ impl<'a> Placement<'a> {
     /// Returns who copies the data of this bucket from whom in this move, whatever its phase. Each new owner takes over
     /// from one node that stops being an owner. An owner whose place in the order changes copies nothing.
     ///
-    /// A small cluster gets more owners as it grows. Such a new owner takes over from none, and copies the first one.
-    ///
-    /// In a resize, no owner takes over from one other. So each one copies from all old owners.
+    /// If the number of owners changes, a quorum after the move need not meet one before it. So the receivers copy from all
+    /// old owners (T9). In a larger set they are the new owners: no more owners lack a write than before. In a smaller set
+    /// they are all owners.
     pub fn sources_and_receivers(&self) -> impl Iterator<Item = Handover> + use<'a> {
-        let (topology, old, is_resized) = (self.topology, self.old, self.is_resized());
-        let leave = without(old, self.new);
-        let join = without(self.new, if is_resized && old.len() > 1 { &[] } else { old });
+        let (topology, old) = (self.topology, self.old);
+        let takes_over =
+            old.len() == self.new.len() || (mutant("copies one owner for a wider set") && !self.is_resized());
+        // The voters wait for each receiver, so all releases in the cluster must name the same ones.
+        let all_receive = match topology.cluster_version() >= ClusterVersion::UPGRADES {
+            true => self.new.len() < old.len(),
+            false => self.is_resized() && old.len() > 1,
+        };
+        let (leave, join) = (without(old, self.new), without(self.new, if all_receive { &[] } else { old }));
         join.into_iter().enumerate().map(move |(index, receiver)| {
-            let source = leave.get(index).or(old.first()).copied().filter(|_| !is_resized);
+            let source = leave.get(index).or(old.first()).copied().filter(|_| takes_over);
             let can_send = |owner: &NodeId| *owner != receiver && !topology.has_role(*owner, Role::Lost);
             let sources = match source.filter(|source| !topology.has_role(*source, Role::Lost)) {
                 Some(source) => NodeList::from_slice(&[source]),

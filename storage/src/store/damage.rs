@@ -60,8 +60,7 @@ impl Inner {
     pub(super) fn record_loss(&self, serving: &ServingState, partitions: &[PartitionId]) -> Result<(), DirectoryError> {
         self.eligibility.remove(serving.trees.partitions(), partitions, |untrusted| self.save_untrusted(untrusted))?;
         self.forget_instance(serving, partitions);
-        // What is lost was not replaced.
-        partitions.iter().for_each(|partition| serving.stable.forget(*partition));
+        partitions.iter().for_each(|partition| serving.stable.suspend(*partition));
         Ok(())
     }
 }

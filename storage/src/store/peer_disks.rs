@@ -201,7 +201,7 @@ impl Store {
         if let (Some(verdict), Some(serving)) = (verdict, self.inner.serving.get()) {
             tracing::error!(%from, ?verdict, "this disk is an older copy: its reads count again after a refill");
             self.inner.eligibility.distrust_all(serving.trees.partitions());
-            serving.stable.forget_all();
+            serving.stable.suspend_all();
         }
         verdict.is_none()
     }

@@ -82,7 +82,7 @@ impl Inner {
             self.record_loss(&serving, &forgotten)?;
         }
         self.handle_damage(&serving)?;
-        self.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.forget(partition));
+        self.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.suspend(partition));
         // Of two concurrent calls the first one wins. Both used the same directory.
         let _ = self.serving.set(serving);
         Ok(())

@@ -7,7 +7,8 @@
 //! value that was deleted, and [`StableContext::drop_replaced`] recognises it. After "causal stability" (Wuu and
 //! Bernstein, PODC 1984; Gonçalves et al., "DottedDB", SRDS 2017). `antientropy/src/stability.rs` finds the contexts.
 //!
-//! An empty context is always right. So whenever this node may lack something, it forgets the context.
+//! A context only grows while this node owns the partition: it may be all that is left of a delete. While this node may lack
+//! rows, the context is suspended.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,17 +16,18 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use rondo_ring::simulation::mutant;
 use rondo_ring::{PartitionCount, PartitionId, Token};
 use serde::{Deserialize, Serialize};
 
 use super::{EarlierWrites, Inner, ServingState, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
-use crate::versions::{ActorId, CausalContext, Object};
+use crate::versions::{ActorId, CausalContext, Dot, Object};
 
 /// The beginning of the rows in [`Keyspace::Meta`] that hold a partition's stable context. The partition follows.
 const ROW: &[u8] = b"stable/";
-/// The row with the N of each bucket for which the contexts hold.
+/// The row with the N of each bucket.
 const REPLICATION_ROW: &[u8] = b"store/replication";
 /// The place of a node that is no owner.
 const NO_PLACE: u8 = u8::MAX;
@@ -99,10 +101,16 @@ mod context_bytes {
 #[derive(Debug, Default)]
 struct Partition {
     context: Arc<StableContext>,
-    /// What the sources of a copy have seen, while the copy is under way ([`Store::expect_copy`]).
+    /// The context that will hold after the copy or refill that is under way ([`Store::expect_copy`]).
     expected: Option<Arc<StableContext>>,
-    /// The number of the last time at which the context was forgotten.
+    /// The number of the last time at which the context was suspended or forgotten.
     forgotten: u64,
+}
+
+impl Partition {
+    fn expect(&mut self, context: &StableContext) {
+        Arc::make_mut(self.expected.get_or_insert_default()).join(context);
+    }
 }
 
 /// A moment. Contexts that were forgotten after it cannot be joined any more.
@@ -192,15 +200,23 @@ impl StableContexts {
             && !held.is_some_and(|held| incoming.dots().all(|dot| held.context.contains(dot)))
     }
 
-    /// Forgets the context of a partition that this node may lack some of, or that it owns no longer.
-    pub(super) fn forget(&self, partition: PartitionId) {
+    /// Takes the context of a partition out of force until it is refilled: what this node has lost was not replaced.
+    pub(super) fn suspend(&self, partition: PartitionId) {
+        let mut partition = self.partitions[usize::from(partition.0)].write();
+        partition.forgotten = self.forgets.fetch_add(1, Ordering::SeqCst) + 1;
+        let context = std::mem::take(&mut partition.context);
+        partition.expect(&context);
+    }
+
+    /// Forgets the context of a partition that this node owns no longer.
+    fn forget(&self, partition: PartitionId) {
         let mut partition = self.partitions[usize::from(partition.0)].write();
         let forgotten = self.forgets.fetch_add(1, Ordering::SeqCst) + 1;
         *partition = Partition { forgotten, ..Partition::default() };
     }
 
-    pub(super) fn forget_all(&self) {
-        (0..self.count.get()).for_each(|partition| self.forget(PartitionId(partition)));
+    pub(super) fn suspend_all(&self) {
+        (0..self.count.get()).for_each(|partition| self.suspend(PartitionId(partition)));
     }
 
     /// Puts contexts into force, unless they were forgotten since this moment. Returns whether all are.
@@ -209,7 +225,8 @@ impl StableContexts {
             let mut partition = self.partitions[usize::from(id.0)].write();
             let is_valid = partition.forgotten <= since.0;
             if is_valid {
-                partition.context = Arc::new(context);
+                Arc::make_mut(&mut partition.context).join(&context);
+                partition.expected.take_if(|expected| context.seen.covers(&expected.seen));
                 self.due[usize::from(id.0)].store(true, Ordering::Release);
             }
             is_valid
@@ -280,10 +297,7 @@ impl Store {
     /// have been replaced, and this node cannot tell yet.
     pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
         if let Some(serving) = self.inner.serving.get() {
-            let expected = &mut serving.stable.partitions[usize::from(partition.0)].write().expected;
-            let mut joined = expected.as_deref().cloned().unwrap_or_default();
-            joined.join(context);
-            *expected = Some(Arc::new(joined));
+            serving.stable.partitions[usize::from(partition.0)].write().expect(context);
         }
     }
 
@@ -303,8 +317,8 @@ impl Store {
     }
 
     /// Sets the N of each bucket with properties, and under the empty name that of the others. Call it before a change
-    /// takes effect. Where this node becomes an owner of keys that it never had, it forgets the stable context: their writes
-    /// would be taken for replaced ones.
+    /// takes effect. The stable contexts also hold for a bucket that this node begins to own: it has copied the bucket in a
+    /// resize, or the bucket is empty.
     pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
         self.inner.follow_replication(replication)
     }
@@ -316,9 +330,17 @@ impl Store {
         self.inner.serving.get().is_some_and(take)
     }
 
-    /// The highest counter of each storage instance in the objects of a partition. `None` until its Merkle tree is built.
+    /// The highest counter of each storage instance in the objects of a partition, including those that were reaped. So each
+    /// agreement tells every owner all that one of them knows. `None` until the Merkle tree is built.
     pub fn counters_seen(&self, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
-        self.inner.serving.get()?.trees.counters_seen(partition)
+        let mut seen = self.stable_context(partition).seen.clone();
+        if mutant("forgets deletes when n grows") {
+            seen = CausalContext::default();
+        }
+        for (actor, counter) in self.inner.serving.get()?.trees.counters_seen(partition)? {
+            seen.insert(Dot { actor, counter });
+        }
+        Some(seen.actors().collect())
     }
 
     /// The storage instances under which this node writes, and a counter that none of their dots has exceeded so far.
@@ -373,8 +395,9 @@ impl Inner {
     pub(super) fn accept_copies(self: &Arc<Self>, partitions: &[PartitionId]) {
         let Some(serving) = self.serving.get() else { return };
         let since = StableMoment(serving.stable.forgets.load(Ordering::SeqCst));
-        let expected = partitions.iter().filter_map(|&partition| {
-            let expected = serving.stable.partitions[usize::from(partition.0)].write().expected.take()?;
+        let is_whole = |partition: &&PartitionId| self.eligibility.covers(serving.stable.count.tokens(**partition).0);
+        let expected = partitions.iter().filter(is_whole).filter_map(|&partition| {
+            let expected = serving.stable.partitions[usize::from(partition.0)].read().expected.clone()?;
             Some((partition, (*expected).clone()))
         });
         let expected: Vec<_> = expected.collect();
@@ -391,24 +414,19 @@ impl Inner {
         if *known == *replication {
             return Ok(());
         }
-        let buckets = || known.keys().chain(replication.keys());
-        let begins_to_own =
-            |place: u8| buckets().any(|bucket| n_of(&known, bucket) <= place && place < n_of(replication, bucket));
-        let all = (0..stable.count.get()).map(PartitionId);
-        let place = |partition: &PartitionId| stable.places[usize::from(partition.0)].load(Ordering::Acquire);
-        all.clone().filter(|partition| begins_to_own(place(partition))).for_each(|partition| stable.forget(partition));
-        // An earlier removal may not have reached the disk.
-        let forgotten = all.filter(|partition| stable.get(*partition).seen.is_empty());
-        let removal = |partition| Write { keyspace: Keyspace::Meta, key: row_of(partition), value: None };
-        let mut batch: Batch = forgotten.map(removal).collect();
+        if mutant("forgets deletes when n grows") && known.iter().any(|(bucket, n)| *n < n_of(replication, bucket)) {
+            let is_later = |partition: &u16| stable.places[usize::from(*partition)].load(Ordering::Acquire) > 0;
+            (0..stable.count.get()).filter(is_later).for_each(|partition| stable.forget(PartitionId(partition)));
+        }
         let value = serde_json::to_vec(replication).expect("names and numbers have a JSON form");
-        batch.push(Write {
-            keyspace: Keyspace::Meta,
-            key: Bytes::from_static(REPLICATION_ROW),
-            value: Some(value.into()),
-        });
-        // If this does not reach the disk, the next start finds the old N and forgets the contexts again.
-        self.engine.submit(self.engine.generation(), batch, Durability::Interval, Box::new(|_| ()))?;
+        let row =
+            Write { keyspace: Keyspace::Meta, key: Bytes::from_static(REPLICATION_ROW), value: Some(value.into()) };
+        self.engine.submit(
+            self.engine.generation(),
+            Batch::from_iter([row]),
+            Durability::Interval,
+            Box::new(|_| ()),
+        )?;
         stable.smallest_n.store(smallest(replication), Ordering::Release);
         known.clone_from(replication);
         Ok(())

@@ -11,7 +11,10 @@ use rondo_ring::PartitionId;
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, Engine, Keyspace, MemoryEngine};
-use rondo_storage::store::{Change, IoMode, MergeOutcome, StableContext, StartVerdict, Store, StoreError, Stored, Ttl};
+use rondo_storage::store::{
+    Change, IoMode, MergeOutcome, PartitionSyncStatus, StableContext, StartHistory, StartVerdict, Store, StoreError,
+    Stored, Ttl,
+};
 use rondo_storage::versions::ActorId;
 
 fn partition_of(key: &Key) -> PartitionId {
@@ -167,21 +170,34 @@ fn a_stable_context_is_durable_and_ends_with_the_ownership() {
     let with_another = BTreeMap::from([(String::new(), 3), ("fruit".into(), 2), ("new".into(), 1)]);
     store.follow_replication(&with_another).unwrap();
     assert!(is_refused(&old));
-    // Only the first owner keeps the bucket. When this node becomes an owner again, it lacks what was written meanwhile.
-    let since = store.stable_moment();
     store.follow_replication(&factors(1)).unwrap();
     store.follow_replication(&factors(3)).unwrap();
+    assert!(is_refused(&old), "a greater N takes nothing away");
+    seconds(&store, 3);
+    let reaped: Vec<_> = store.stable_context(partition_of(&key)).seen.actors().collect();
+    assert_eq!(store.counters_seen(partition_of(&key)), Some(reaped), "the next agreement tells the other owners");
+
+    let since = store.stable_moment();
+    remove(&store, partition_of(&key));
     let late = vec![(partition_of(&key), StableContext::default())];
     assert!(store.join_stable(late, since, Box::new(|_| ())).is_err(), "the owners agreed on it before");
-    assert!(!is_refused(&old));
-
-    write(&store, &key, delete());
-    settle(&store, &key, 0, &[]);
-    seconds(&store, 3);
-    assert!(is_refused(&old));
-    remove(&store, partition_of(&key));
     assert_eq!(*store.stable_context(partition_of(&key)), StableContext::default());
     assert!(!is_refused(&old));
+}
+
+#[test]
+fn a_stable_context_returns_after_a_refill_from_owners_that_have_none() {
+    let (engine, key) = (Arc::new(MemoryEngine::new()), key("a"));
+    let (store, partition) = (store_over(&engine, 1), partition_of(&key));
+    write(&store, &key, delete());
+    settle(&store, &key, 0, &[]);
+    let (known, mut starts) = (store.stable_context(partition), StartHistory::default());
+    starts.count(ActorId(2));
+    let store = Store::over_distrusting(engine, TestClock::at(NOW_US), starts, q(8), &[partition]);
+    store.accept_copies(&[partition]);
+    assert_eq!(*store.stable_context(partition), StableContext::default(), "rows may be missing");
+    store.trust(&[partition], PartitionSyncStatus::Recovered).unwrap();
+    assert_eq!(store.stable_context(partition), known);
 }
 
 #[test]

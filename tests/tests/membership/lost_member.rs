@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use rondo_tests::{Cluster, Load, Node, copy_directory, eventually, holds, request, rondo};
+use rondo_tests::{Answer, Cluster, Load, Node, copy_directory, eventually, holds, request, rondo};
 use serde_json::Value;
 
 const KEYS: usize = 200;
@@ -248,4 +248,60 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
     assert_eq!(ended.code(), Some(1), "{}", cluster[0].log_tail());
     ready(twin);
     whole(twin, &written);
+}
+
+/// Five members with locks in all their partitions.
+fn five_with_locks() -> Cluster {
+    let cluster = Cluster::builder(5).env("RONDO_PARTITIONS", 16).start();
+    cluster.settled(&[0, 1, 2, 3, 4], "healthy");
+    cluster.make_linearizable("locks");
+    take_locks(&cluster[0], 204);
+    cluster
+}
+
+#[track_caller]
+fn take_locks(node: &Node, status: u16) {
+    for key in 0..40 {
+        node.object("PUT", "locks", &key.to_string()).header("If-None-Match", "*").body("held").send().expect(status);
+    }
+}
+
+/// Asks to remove a member, once it is down.
+fn remove(node: &Node, name: &str) -> Answer {
+    eventually(SOON, "a member that is down", || {
+        let answer = request("POST", &node.url("/v1/admin/remove")).body(format!(r#"{{"node":"{name}"}}"#)).send();
+        holds(!answer.text().contains("is not down"), || answer.text()).map(|()| answer)
+    })
+}
+
+#[test]
+fn a_refill_and_the_removal_of_a_dead_member_do_not_wait_for_each_other() {
+    let mut cluster = five_with_locks();
+    cluster[4].kill();
+    cluster[3].kill();
+    fs::remove_dir_all(cluster[3].data_dir().join("engine")).unwrap();
+    cluster[3].start();
+    remove(&cluster[0], "n5").expect(202);
+    cluster[3].wait_ready();
+    eventually(SOON, "four members", || holds(ids(&cluster[0]).len() == 4, || "five".into()));
+    cluster.still();
+    take_locks(&cluster[3], 412);
+}
+
+#[test]
+fn only_a_recovery_gives_up_most_owners_of_a_partition() {
+    let mut cluster = five_with_locks();
+    let owners: Vec<usize> = (0..5).filter(|node| cluster[*node].local("locks", "0")["owner"] == true).collect();
+    owners[1..].iter().for_each(|owner| cluster[*owner].kill());
+    let [survivor, first, second] = [0, 1, 2].map(|place| &cluster[owners[place]]);
+    remove(survivor, first.name()).expect(202);
+    let refused = remove(survivor, second.name()).expect(409).text();
+    let lost = refused.split("`rondo recover --lost ").nth(1).and_then(|rest| rest.split('`').next()).expect(&refused);
+    // The first removal may overtake the recovery.
+    eventually(SOON, "a recovery", || {
+        let ended = rondo(["recover", "--lost", lost, "--yes", "--endpoint", &survivor.url("")]).run();
+        holds(ended.text().contains("the cluster continues"), || ended.text())
+    });
+    cluster.still();
+    take_locks(survivor, 412);
 }

@@ -1,4 +1,4 @@
-//! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters for good.
+//! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the owners of a partition.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -65,8 +65,7 @@ pub(crate) async fn recover(State(state): State<Arc<HttpState>>, request: Reques
         false => service.plan_recovery(&lost),
     };
     let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
-    // No bucket has an empty name, so this is the N of a bucket that has no properties of its own.
-    let losses = losses(&recovery, &lost, view.topology(), service.bucket("").n);
+    let losses = losses(&recovery, &lost, view.topology(), &service.factors_in_force());
     Ok(match is_confirmed {
         true => accepted(&RecoveryLosses { recovered: true, ..losses }),
         false => json(&losses),
@@ -88,13 +87,22 @@ fn lost_members(body: &Recover, members: &Members<'_>) -> Result<BTreeSet<NodeId
     body.lost.iter().map(|given| members.named("lost", given).map(|member| member.id)).collect()
 }
 
-/// `before` is the topology that the recovery replaces.
-fn losses(recovery: &Recovery, lost: &BTreeSet<NodeId>, before: &Topology, n: ReplicationFactor) -> RecoveryLosses {
-    let has_lost_quorum = |partition: &PartitionId| {
-        let owners = before.placement(*partition, n).read_set();
-        owners.iter().filter(|owner| lost.contains(owner)).count() > owners.len() / 2
-    };
+/// `before` is the topology that the recovery replaces. A partition counts if it is affected in a bucket with any of these N.
+fn losses(
+    recovery: &Recovery,
+    lost: &BTreeSet<NodeId>,
+    before: &Topology,
+    factors: &BTreeSet<ReplicationFactor>,
+) -> RecoveryLosses {
+    let survives = |owner: &&NodeId| recovery.topology.member(**owner).is_some_and(|member| member.role != Role::Lost);
     let total = before.current().partitions().get();
+    let affected = |is_too_few: fn(usize, usize) -> bool| {
+        let is_affected = |partition: &PartitionId| {
+            let mut sets = factors.iter().map(|n| recovery.topology.placement(*partition, *n).read_set());
+            sets.any(|owners| is_too_few(owners.iter().filter(survives).count(), owners.len()))
+        };
+        (0..total).map(PartitionId).filter(is_affected).count()
+    };
     let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
     RecoveryLosses {
         change: "recover",
@@ -103,8 +111,8 @@ fn losses(recovery: &Recovery, lost: &BTreeSet<NodeId>, before: &Topology, n: Re
         survivors: survivors.map(|member| member.name.clone()).collect(),
         partitions: LostPartitions {
             total,
-            without_survivor: recovery.lost.len(),
-            without_quorum: (0..total).map(PartitionId).filter(has_lost_quorum).count(),
+            without_survivor: affected(|left, _| left == 0),
+            without_quorum: affected(|left, owners| 2 * left < owners),
         },
     }
 }
@@ -140,11 +148,20 @@ mod tests {
         let body: Recover = parse(br#"{"lost":["n1","n2","n3"]}"#, "").unwrap();
         let lost = lost_members(&body, &Members(&view)).unwrap();
         let recovery = view.topology().recover(&BTreeSet::from([NodeId(4)]), 7).unwrap();
-        let losses = losses(&recovery, &lost, view.topology(), view.topology().n());
+        let losses = losses(&recovery, &lost, view.topology(), &[view.topology().n()].into());
         // n4 owns 12 of the 16 partitions, each with two of the lost members.
         let expected = json!({"change": "recover", "recovered": false, "lost": ["n1", "n2", "n3"], "survivors": ["n4"],
             "partitions": {"total": 16, "without_survivor": 4, "without_quorum": 16}});
         assert_eq!(serde_json::to_value(losses).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_bucket_with_one_owner_loses_its_data_with_one_member() {
+        let view = view(4);
+        let recovery = view.topology().recover(&[2, 3, 4].map(NodeId).into(), 7).unwrap();
+        let factors = [1, 3].map(|n| ReplicationFactor::new(n).unwrap()).into();
+        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &factors).partitions;
+        assert_eq!(lost, LostPartitions { total: 16, without_survivor: 4, without_quorum: 4 });
     }
 
     #[test]

@@ -10,7 +10,7 @@ use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
-use rondo_ring::{ClusterVersion, Liveness, NodeId, Topology};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
 use rondo_storage::store::WallClock;
 
 use super::task::Task;
@@ -29,6 +29,7 @@ impl Task {
         let (Some(chain), Some(view)) = (&mut self.chain, view) else { return Err(ChangeError::NotServing) };
         chain.reports.check(view.topology(), &requested.change)?;
         check_liveness(&view, &requested.change)?;
+        view.topology().check_majorities(chain.reports.changes(), &requested.change, &self.buckets.in_force())?;
         tracing::info!(change = ?requested.change, by = requested.by, "a change of the members was requested");
         chain.reports.request(requested, now);
         chain.next_step = now;
@@ -53,7 +54,8 @@ impl Task {
             return Message::Admitted(Box::new(Admission { founding, topology, members }));
         }
         let is_down = |node| self.liveness(node) == Liveness::Down;
-        match topology.admission(info.topology_member(), is_down) {
+        let is_safe = |change| topology.check_majorities([], &change, &self.buckets.in_force()).map(|()| change);
+        match topology.admission(info.topology_member(), is_down).and_then(is_safe) {
             Ok(change) => {
                 let why = obstacle(topology, is_down);
                 self.request_once(change, format!("{} at {}", info.name, info.peer_addr));
@@ -112,7 +114,7 @@ impl Task {
         let (mut report, late) = chain.reports.report(&topology, installed, complete, now);
         (report.abstains, report.shed) = (!chain.decisions.votes(), self.transfers.shed());
         for requested in late {
-            note_dropped(&self.history, &topology, &requested);
+            note_dropped(&self.history, &topology, &requested, &self.buckets.in_force());
         }
         let driver = chain.decisions.driver(&down);
         let mut facts = Facts { down, ..Facts::default() };
@@ -122,6 +124,7 @@ impl Task {
             }
             facts = chain.reports.facts(chain.decisions.known(), facts.down, now);
             facts.complete.retain(|_| !mutant("waits for everybody") || facts.down.is_empty());
+            facts.factors_in_force = self.buckets.in_force();
             if chain.knows_buckets(now) {
                 facts.factors = self.buckets.wanted(chain.decisions.known(), self.properties.newest());
             }
@@ -207,9 +210,14 @@ impl Task {
 }
 
 /// Records that a requested change was given up, with the reason.
-fn note_dropped(history: &EventLog, topology: &Topology, requested: &RequestedChange) {
+fn note_dropped(
+    history: &EventLog,
+    topology: &Topology,
+    requested: &RequestedChange,
+    factors: &BTreeSet<ReplicationFactor>,
+) {
     let RequestedChange { change, by } = requested;
-    let why = topology.check(change).err();
+    let why = topology.check(change).and_then(|()| topology.check_majorities([], change, factors)).err();
     let why = why.map_or_else(|| "the voters have not decided on it in time".into(), |refused| refused.to_string());
     tracing::warn!(?change, by, why, "a requested change is dropped");
     let member = change.member().and_then(|id| topology.member(id)).map_or("", |member| &member.name);

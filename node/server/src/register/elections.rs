@@ -118,9 +118,12 @@ impl Driver {
                     }
                 }
             }
-            let event = timeout_at(self.clock.instant(deadline), received.recv()).await;
-            let event = event
-                .map_or(ElectionEvent::TimedOut, |event| event.expect("invariant: `events` keeps the channel open"));
+            let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
+            let event = match timeout_at(self.clock.instant(until), received.recv()).await {
+                Ok(event) => event.expect("invariant: `events` keeps the channel open"),
+                Err(_) if until < deadline => ElectionEvent::Late,
+                Err(_) => ElectionEvent::TimedOut,
+            };
             actions = election.on_event(event);
         }
     }

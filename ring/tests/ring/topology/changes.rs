@@ -96,6 +96,23 @@ fn t8_too_few_members_never_remain() {
 }
 
 #[test]
+fn t8_no_change_gives_up_most_owners_of_a_partition() {
+    let start = settle(after(&cluster(7, 64), &[Change::Owners(n(5))], &[])).pop().unwrap();
+    let owners = start.current().owners(rondo_ring::PartitionId(0));
+    let replace = |place: usize| Change::Replace { lost: owners[place], by: member(10 + place, "here") };
+    let changes = [replace(0), Change::Remove(owners[1]), replace(2)];
+    for (smallest, allowed) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
+        let factors_in_force = BTreeSet::from([n(smallest), n(5)]);
+        let is_allowed = |at: &usize| start.check_majorities(&changes[..*at], &changes[*at], &factors_in_force).is_ok();
+        assert_eq!((0..3).take_while(is_allowed).count(), allowed, "one node is asked, n={smallest}");
+        let (changes, down) = (changes[..=allowed].to_vec(), owners[..3].iter().copied().collect());
+        let next = start.advance(&Facts { changes, down, factors_in_force, ..all_done(&start) });
+        let lost = next.iter().flat_map(Topology::members).filter(|member| member.role == Role::Lost);
+        assert_eq!(lost.count(), allowed, "several nodes are asked, n={smallest}");
+    }
+}
+
+#[test]
 fn a_table_with_fewer_owners_keeps_the_first_ones() {
     let wide = settle(after(&cluster(6, 64), &[Change::Owners(n(5))], &[])).pop().unwrap();
     let narrow = settle(after(&wide, &[Change::Owners(n(3))], &[])).pop().unwrap();

@@ -61,7 +61,7 @@ fn topology(old: &[usize], new: &[usize], lost: Nodes, phase: &str) -> Topology 
         json!({"id": id(number), "name": number.to_string(), "zone": "z", "weight": 1, "role": role})
     };
     let value = json!({
-        "epoch": 4, "recovery_id": 0, "voters": [id(NODES - 1)], "n": width, "since": [4], "phases": [phase],
+        "version": 7, "epoch": 4, "recovery_id": 0, "voters": [id(NODES - 1)], "n": width, "since": [4], "phases": [phase],
         "members": (0..NODES).map(in_topology).collect::<Vec<_>>(), "current": layout(1, old), "next": layout(2, new),
     });
     serde_json::from_value(value).unwrap()
@@ -178,5 +178,24 @@ fn t2_a_read_sees_every_acknowledged_write_in_all_phases() {
 fn t2_needs_every_promise_of_the_nodes() {
     for mutant in [Mutant::OldOwnersAcknowledge, Mutant::ReceiverIsIncomplete, Mutant::SourcesAreNotFenced] {
         assert!(moves(3).any(|bucket| bucket.try_all(Some(mutant)).1 > 0), "{mutant:?} breaks nothing");
+    }
+}
+
+/// `quorum` is a majority of the owners that there are. So it is another number before and after such a move.
+#[test]
+fn t9_majorities_meet_when_the_number_of_owners_changes() {
+    let majorities = |of: Nodes| subsets(of).filter(move |some| some.count_ones() == of.count_ones() / 2 + 1);
+    for (old, new) in (1..=5).flat_map(successors).flat_map(|new| (1..=5).map(move |old| (old, new.clone()))) {
+        if old == new.len() {
+            continue;
+        }
+        let bucket = Bucket::new(&Vec::from_iter(0..old), &new, 0, 5);
+        for write in majorities(bucket.rules[0].0) {
+            let holders = bucket.holders(write, 0, 3, None);
+            assert!(
+                majorities(bucket.rules[3].0).all(|read| read & holders != 0),
+                "{write:b} of {old} owners, then {new:?}"
+            );
+        }
     }
 }
