@@ -75,6 +75,11 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
         }
         Question::StartExchange => return Reply::StartExchange,
         Question::Standing(partitions) => return Reply::Standing(partitions),
+        Question::Seal(counters) => {
+            let sealed =
+                counters.into_iter().try_for_each(|(partition, upto)| pair.store.seal_registers(partition, upto));
+            sealed.map_or(Answer::Refused, |()| Answer::Merged)
+        }
         Question::CompleteRound { peer, partitions } => return Reply::CompleteRound(peer, partitions),
         Question::StableContexts { partitions, replication } => {
             let contexts: Vec<_> = partitions.iter().map(|partition| stable_context(pair, *partition)).collect();

@@ -108,6 +108,9 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
+    /// Asks an owner to [seal](rondo_storage::store::Store::seal_registers) the registers of each partition up to a counter. From
+    /// cluster version 7 on.
+    Seal(Vec<(PartitionId, u64)>),
 }
 
 /// The answers.
@@ -234,6 +237,7 @@ impl Question {
             | Self::CompleteRound { partitions, .. }
             | Self::StableContexts { partitions, .. } => partitions.clone(),
             Self::JoinStable { contexts, .. } => contexts.iter().map(|(partition, _)| *partition).collect(),
+            Self::Seal(counters) => counters.iter().map(|(partition, _)| *partition).collect(),
             Self::Compare { .. } | Self::StartExchange => Vec::new(),
             // Each group and each row is answered by itself.
             Self::Digests(_) | Self::Values(_) | Self::Merge(_) | Self::Offer(_) | Self::Keep(_) => Vec::new(),
@@ -249,7 +253,7 @@ impl Question {
     pub fn is_bulk(&self) -> bool {
         match self {
             Self::Compare { .. } | Self::Digests(_) | Self::StartExchange | Self::Leaves { .. } => false,
-            Self::Rounds { .. } => false,
+            Self::Rounds { .. } | Self::Seal(_) => false,
             Self::Standing(_) | Self::CompleteRound { .. } | Self::StableContexts { .. } | Self::JoinStable { .. } => {
                 false
             }

@@ -4,7 +4,8 @@
 //! The first owner of a partition leads the attempts for it, together with all others that it leads:
 //! 1. It asks **every member** which storage instances it writes under, for the highest counter it has used, for its
 //!    clock, and in which of the partitions it keeps a hint. Owners add the counters that they have seen. A member
-//!    answers once all writes that it had begun are done.
+//!    answers once all writes that it had begun are done. If they have seen deleted registers, the owners then
+//!    [seal](rondo_storage::store::Store::seal_registers) the highest counter of those.
 //! 2. After [`AntiEntropyOptions::reap_interval_ms`](crate::AntiEntropyOptions), no request from before step 1 is under
 //!    way any more. The leader asks again, and goes on if no member has begun a new instance or keeps a hint.
 //! 3. Every two owners complete a [`Round`](crate::Round) that covers the partition, one in each direction.
@@ -17,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_ring::topology::Role;
-use rondo_ring::{NodeId, PartitionId, Phase, ReplicationFactor, View};
+use rondo_ring::{ClusterVersion, NodeId, PartitionId, Phase, ReplicationFactor, View};
 use rondo_storage::store::{PartitionSyncStatus, StableContext};
 use rondo_storage::versions::{ActorId, Dot};
 use serde::{Deserialize, Serialize};
@@ -52,7 +53,10 @@ pub fn standing(
 ) -> Standing {
     let hinted = partitions.iter().copied().filter(|partition| pair.store.oldest_hint(Some(*partition)).is_some());
     let seen = partitions.iter().filter(|partition| pair.owns(**partition)).filter_map(|&partition| {
-        let seen = pair.store.counters_seen(partition)?;
+        let mut seen = pair.store.counters_seen(partition)?;
+        seen.retain(|(actor, _)| {
+            *actor != ActorId::REGISTER || pair.view.cluster_version() >= ClusterVersion::UPGRADES
+        });
         // Check this last, so that data lost meanwhile is taken into account.
         (pair.store.sync_status(partition) == PartitionSyncStatus::Complete).then_some((partition, seen))
     });
@@ -106,6 +110,7 @@ type Answers = Vec<((NodeId, Question), Option<Answer>)>;
 #[derive(Debug)]
 enum Stage {
     Asking,
+    Sealing,
     AskingAgain,
     Comparing,
     Joining,
@@ -187,6 +192,7 @@ impl Stability {
         let answers: Answers = std::mem::take(&mut self.asked).into_iter().zip(answers).collect();
         match self.stage {
             Stage::Asking => self.on_standings(answers),
+            Stage::Sealing => self.on_sealed(answers),
             Stage::AskingAgain => self.on_standings_again(answers),
             Stage::Comparing => self.on_compared(answers),
             Stage::Joining => self.on_joined(answers),
@@ -224,6 +230,21 @@ impl Stability {
             if let Some(standing) = self.check(member, answer) {
                 self.standings.insert(member, standing);
             }
+        }
+        let mut counters: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+        for (&partition, owners) in &self.owners {
+            let counter = self.context_of(partition, owners).seen.highest(ActorId::REGISTER);
+            for owner in owners.iter().filter(|_| counter > 0) {
+                counters.entry(*owner).or_default().push((partition, counter));
+            }
+        }
+        let questions: Vec<_> = counters.into_iter().map(|(owner, upto)| (owner, Question::Seal(upto))).collect();
+        if questions.is_empty() { self.on_sealed(Vec::new()) } else { self.ask(Stage::Sealing, questions) }
+    }
+
+    fn on_sealed(&mut self, answers: Answers) -> Step {
+        for ((member, _), _) in answers.into_iter().filter(|(_, answer)| *answer != Some(Answer::Merged)) {
+            self.delay(member, Delay::NoAnswer, |_, owners| owners.contains(&member));
         }
         if self.owners.is_empty() { self.finish() } else { Step::WaitForInterval }
     }
@@ -290,7 +311,7 @@ impl Stability {
         for &(actor, counter) in seen.filter(|(seen_in, _)| *seen_in == partition).flat_map(|(_, seen)| seen) {
             let counter = writing.get(&actor).map_or(counter, |used| counter.min(*used));
             stable.seen.insert_range(0, Dot { actor, counter });
-            if !writing.contains_key(&actor) && !stable.gone.contains(&actor) {
+            if actor != ActorId::REGISTER && !writing.contains_key(&actor) && !stable.gone.contains(&actor) {
                 stable.gone.push(actor);
             }
         }
@@ -381,6 +402,17 @@ mod tests {
         }
         let outcome = StabilityOutcome { settled: led.len(), delays: BTreeMap::new() };
         assert_eq!(attempt.on_answers(vec![Some(Answer::Merged); 3]), Step::Finish(outcome));
+    }
+
+    #[test]
+    fn every_owner_must_seal_the_registers_that_one_has_seen_deleted() {
+        let (mut attempt, of, led) = attempt();
+        attempt.begin();
+        let deleted = |id, standing: &mut Standing| standing.seen[0].1.push((ActorId::REGISTER, id));
+        let seals = (1..=3).map(|id| (NodeId(id), Question::Seal(vec![(led[0], 3)])));
+        assert_eq!(attempt.on_answers(answers(deleted, of, &led)), Step::Ask(seals.collect()));
+        let outcome = StabilityOutcome { settled: 0, delays: BTreeMap::from([(NodeId(2), Delay::NoAnswer)]) };
+        assert_eq!(attempt.on_answers(vec![Some(Answer::Merged), None, Some(Answer::Merged)]), Step::Finish(outcome));
     }
 
     #[test]

@@ -10,7 +10,8 @@ use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, Wr
 use rondo_server::Answered;
 use rondo_storage::Key;
 use rondo_storage::store::{BlindPut, Change, Operation};
-use rondo_storage::versions::{Conflict, ETag, Metadata};
+use rondo_storage::versions::register::NO_VALUE;
+use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata};
 
 use crate::access::Client;
 use crate::conditions::Preconditions;
@@ -32,7 +33,16 @@ pub(crate) async fn read(
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
     match carry_out(state, asked, Operation::Read, timing).await? {
-        RegisterAnswer::Read(read) => Ok(read),
+        RegisterAnswer::Read(mut read) => {
+            if let Some(version) = read.object.register() {
+                // Without the lower counters, which other versions may get after a restore.
+                let no_value = (!version.is_live(state.service().wall_us())).then_some(NO_VALUE);
+                read.object.context = [version.name(), version.dot].into_iter().chain(no_value).collect();
+            } else {
+                read.object.context = CausalContext::default();
+            }
+            Ok(read)
+        }
         // No node answers a read like this.
         RegisterAnswer::Written { .. } => Err(Failure::Busy),
     }
@@ -45,8 +55,13 @@ pub(crate) async fn write(
     writing: WriteContent,
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
+    let is_delete = writing.value.is_none();
     let change = Box::new(change(state, asked, writing));
-    written(carry_out(state, asked, Operation::Write(change), timing).await?).map(|(write, _)| write)
+    let (mut write, _) = written(carry_out(state, asked, Operation::Write(change), timing).await?)?;
+    if is_delete {
+        write.context.insert(NO_VALUE);
+    }
+    Ok(write)
 }
 
 /// `POST /v1/kv/{bucket}/{key...}?add=N`: adds to the number that the register holds, and returns the new one.
@@ -124,8 +139,11 @@ async fn carry_out(
         origin: Origin::Client { write_id: state.ids().write_id() },
     };
     let before = asked.elapsed(state);
-    let Answered { result: answer, steps } = state.service().register(request, timing.trace.clone()).await;
+    let Answered { result: mut answer, steps } = state.service().register(request, timing.trace.clone()).await;
     timing.add_steps(steps);
     timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
+    if let Err(Failure::ConditionFailed { etag: None, context }) = &mut answer {
+        context.insert(NO_VALUE);
+    }
     answer
 }

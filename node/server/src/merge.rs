@@ -10,6 +10,7 @@ use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{IoMode, MergeOutcome, Store, StoreError};
+use rondo_storage::versions::{ActorId, Object};
 use tokio::sync::oneshot;
 
 /// Maximum number of these merges in the writer's queue, which client requests use too.
@@ -29,8 +30,9 @@ pub(super) enum Sender {
 pub(super) struct MergedRows {
     /// How many brought something new.
     pub(super) changed: u64,
-    /// Keys of linearizable buckets that differ. Their leader decides what all owners are to have.
-    pub(super) undecided: Vec<Key>,
+    /// Keys of linearizable buckets that differ, with the counters that have arrived. Their leader decides what all owners are
+    /// to have.
+    pub(super) undecided: Vec<(Key, u64)>,
 }
 
 /// Merges the rows. `None` if a merge failed; others may have succeeded.
@@ -77,7 +79,7 @@ async fn merge_together(
 struct Countdown {
     left: AtomicUsize,
     changed: AtomicU64,
-    undecided: Mutex<Vec<Key>>,
+    undecided: Mutex<Vec<(Key, u64)>>,
     all: Mutex<Option<oneshot::Sender<Option<MergedRows>>>>,
 }
 
@@ -98,7 +100,8 @@ impl Countdown {
             // If the object was not replaced, the copy that is under way brings it.
             Err(StoreError::Late) => self.count(true),
             Err(StoreError::Undecided) => {
-                self.undecided.lock().push(key);
+                let counter = Object::decode(object).map_or(0, |object| object.context.highest(ActorId::REGISTER));
+                self.undecided.lock().push((key, counter));
                 self.count(true);
             }
             Err(_) => self.count(false),

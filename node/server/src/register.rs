@@ -14,7 +14,9 @@ use rondo_coordinator::{Failure, Now, Register, RegisterAnswer, RegisterRequest,
 use rondo_ring::{Epoch, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Operation, StoreError};
+use rondo_storage::versions::ActorId;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use crate::drive::Driver;
@@ -111,12 +113,13 @@ impl Driver {
         }
     }
 
-    /// Lets all owners of a key have the same version.
-    pub(crate) async fn settle(self: Arc<Self>, key: Key) -> Result<(), Failure> {
+    /// Lets all owners of a key have the same version. After a success, this node has one with at least this counter. Reaping
+    /// relies on that.
+    pub(crate) async fn settle(self: Arc<Self>, key: Key, counter: u64) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
         let request = RegisterRequest {
             n: self.buckets.get(key.bucket()).n,
-            key,
+            key: key.clone(),
             operation: Operation::Settle,
             reached: 0,
             was_attempted: false,
@@ -124,7 +127,15 @@ impl Driver {
             deadline: self.clock.now() + SETTLING_TIMEOUT,
             origin: Origin::Client { write_id: NonZeroU64::MIN },
         };
-        self.register(request, view, None).await.result.map(drop)
+        let planned = view.placement(key.token(), request.n).since;
+        let object = match self.register(request, view, None).await.result? {
+            RegisterAnswer::Read(read) if read.object.context.highest(ActorId::REGISTER) >= counter => read.object,
+            // The owner with that version has answered the leader too late.
+            _ => return Err(Failure::Busy),
+        };
+        let (sender, learnt) = oneshot::channel();
+        self.local.learn(key, object.encode(), planned, move |result| drop(sender.send(result)));
+        learnt.await.ok().and_then(Result::ok).ok_or(Failure::Busy)
     }
 
     fn carry_out_on_register(self: &Arc<Self>, action: RegisterAction, context: &Context<'_>) {

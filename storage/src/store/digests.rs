@@ -13,7 +13,8 @@ use super::merkle::{SavedTree, Trees};
 use super::{DirectoryError, files};
 use crate::versions::ActorId;
 
-const MAGIC: &[u8; 8] = b"RONDODG2";
+/// Format 3 has the counters of deleted registers. Earlier releases must not take them for those of a storage instance.
+const MAGIC: &[u8; 8] = b"RONDODG3";
 const HEADER_BYTES: usize = 8 + 8 + 8 + 4 + 4;
 
 /// Saves the trees. Format: magic, the mark's published number and counter, Q, leaves per partition; for each partition

@@ -18,6 +18,12 @@ const DEAD: &[u8] = b"dead/";
 /// The highest counter of each storage instance in an object's context.
 pub(super) type Counters = SmallVec<[(ActorId, u64); 2]>;
 
+/// The counters of an object that the owners are to agree on. That of a register counts only once it has no value: an agreement
+/// on it can cost an election.
+pub(super) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
+    object.context.actors().filter(|(actor, _)| *actor != ActorId::REGISTER || !object.has_value())
+}
+
 /// What a row holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum RowKind {
@@ -28,8 +34,6 @@ enum RowKind {
     Valued,
     /// All versions are deleted or have dropped their expired values. Such rows are reaped later.
     Dead,
-    /// The row of a register without a value. It stays.
-    Register,
 }
 
 /// The entries of one object.
@@ -46,13 +50,11 @@ impl IndexEntries {
         Self {
             kind: match object.has_value() {
                 true => RowKind::Valued,
-                // No stable context covers it, so it would be looked at in vain.
-                false if object.context.highest(ActorId::REGISTER) > 0 => RowKind::Register,
                 false if object.context.is_empty() => RowKind::Absent,
                 false => RowKind::Dead,
             },
             expiries_us: object.expiries_us().collect(),
-            counters: object.context.actors().collect(),
+            counters: counters_of(object).collect(),
         }
     }
 }

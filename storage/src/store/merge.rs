@@ -101,7 +101,9 @@ impl Inner {
         let mut state = inner.stored_state(&access, key, mode)?;
         let is_register = object.context.highest(ActorId::REGISTER) > 0;
         let contexts = &inner.serving.get().ok_or(StoreError::NotBegun)?.stable;
-        if sender == Sender::Any && contexts.may_be_replaced(key.token(), &object, state.object()) {
+        if matches!(sender, Sender::Any | Sender::Witness)
+            && contexts.may_be_replaced(key.token(), &object, state.object())
+        {
             return Err(StoreError::Late);
         }
         let stable = contexts.of(key);
@@ -205,11 +207,16 @@ impl StoredState {
                 *is_outdated = stable.forget_actors(object, incoming);
                 match sender {
                     Sender::Any => stable.drop_replaced(incoming, object),
+                    Sender::Leader { .. } | Sender::Witness if object.register().is_none() => {
+                        stable.drop_replaced(incoming, object)
+                    }
                     Sender::Source | Sender::Leader { .. } | Sender::Witness => stable.forget_actors(incoming, object),
                 }
             }
-            (Self::Nothing, Sender::Any) => stable.drop_replaced(incoming, &Object::default()),
-            (Self::Nothing, _) | (Self::Unreadable, _) => stable.forget_actors(incoming, &Object::default()),
+            (Self::Nothing, Sender::Source) | (Self::Unreadable, _) => {
+                stable.forget_actors(incoming, &Object::default())
+            }
+            (Self::Nothing, _) => stable.drop_replaced(incoming, &Object::default()),
         }
     }
 }

@@ -285,8 +285,7 @@ impl Tree {
     }
 
     fn note(&mut self, counters: &[(ActorId, u64)]) {
-        // Rounds are no storage instances, and no stable context may cover a register.
-        for &(actor, counter) in counters.iter().filter(|(actor, _)| *actor != ActorId::REGISTER) {
+        for &(actor, counter) in counters {
             match self.counters.binary_search_by_key(&actor, |(actor, _)| *actor) {
                 Ok(at) => self.counters[at].1 = self.counters[at].1.max(counter),
                 Err(at) => self.counters.insert(at, (actor, counter)),

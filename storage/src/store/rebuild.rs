@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::in_flight::EarlierWrites;
+use super::index::counters_of;
 use super::merkle::ScannedPage;
 use super::{Inner, scan};
 use crate::engine::Keyspace;
@@ -91,11 +92,11 @@ impl Inner {
         let mut counters: BTreeMap<ActorId, u64> = BTreeMap::new();
         let digest = |(row, envelope): (_, _)| match Object::decode(&envelope) {
             Ok(object) => {
-                for (actor, counter) in object.context.actors() {
+                for (actor, counter) in counters_of(&object) {
                     let highest = counters.entry(actor).or_default();
                     *highest = counter.max(*highest);
                 }
-                if !object.has_value() && object.context.highest(ActorId::REGISTER) == 0 {
+                if !object.has_value() {
                     self.add_dead_row(&row);
                 }
                 Object::digest(&envelope).map(|digest| (row, digest))

@@ -22,7 +22,7 @@ use super::{Change, Inner, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::register::number_text;
-use crate::versions::{CausalContext, Conflict, Dot, ETag, Metadata, Object, PastWrite, Round, Sibling};
+use crate::versions::{ActorId, CausalContext, Conflict, Dot, ETag, Metadata, Object, PastWrite, Round, Sibling};
 
 /// What a client wants from a register.
 #[derive(Clone, Debug)]
@@ -263,7 +263,8 @@ impl Inner {
         done: WriteCallback,
     ) -> Result<Proposed, StoreError> {
         let (key, serving) = (&proposal.key, self.serving.get().ok_or(StoreError::NotBegun)?);
-        version.dot = round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round)?);
+        let stable = serving.stable.of(key).seen.highest(ActorId::REGISTER);
+        version.dot = round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round, stable)?);
         if let (None, Some(last)) = (&judgement, version.metadata.past_writes.last_mut()) {
             last.counter = version.dot.counter;
         }
@@ -362,7 +363,7 @@ fn judge(proposal: &Proposal, current: &Object, now_us: u64) -> Result<Verdict, 
     if proposal.attempted_after.is_some_and(|after| PastWrite::may_be_forgotten(past_writes, after)) {
         return Err(StoreError::OutcomeForgotten);
     }
-    let is_current = |seen: &CausalContext| version.is_none_or(|version| seen.contains(version.name()));
+    let is_current = |seen: &CausalContext| current.is_register_as_seen(seen);
     let holds = change.condition.as_ref().is_none_or(|one| one.holds(current, now_us, Conflict::Siblings))
         && change.context.as_ref().is_none_or(is_current);
     if !holds {

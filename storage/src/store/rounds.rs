@@ -12,13 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, PartitionCount, PartitionId, ReplicationFactor, Token};
 use smallvec::smallvec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{EarlierWrites, Inner, ServingState, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
-use crate::versions::Round;
+use crate::versions::{ActorId, Dot, Round};
 use leases::Granted;
 
 pub(super) use latest::LatestVersions;
@@ -60,6 +62,8 @@ struct GroupRounds {
     promised: Round,
     /// The highest round for which all earlier versions are on disk.
     settled: Round,
+    /// No new version gets a counter up to this one ([`Store::seal_registers`]).
+    sealed: u64,
     leading: Option<Leading>,
     granted: Granted,
 }
@@ -158,16 +162,22 @@ impl Rounds {
     }
 
     /// The number of the next version in this round. Call it with the key locked, so that a later version of the key has a
-    /// higher number.
-    pub(super) fn next(&self, group: Group, round: Round) -> Result<u32, StoreError> {
-        let mut groups = self.of(group.partition);
-        let leading = groups[place(group)].leading.as_mut().filter(|leading| leading.round == round);
-        let next = leading.and_then(|leading| {
-            leading.sequence = leading.sequence.checked_add(1)?;
+    /// higher number. `stable`: the highest counter of a register that the stable context covers.
+    pub(super) fn next(&self, group: Group, round: Round, stable: u64) -> Result<u32, StoreError> {
+        let rounds = &mut self.of(group.partition)[place(group)];
+        let sealed = if mutant("writes below reaped registers") { 0 } else { rounds.sealed.max(stable) };
+        let sealed_in_round = u32::try_from(sealed.saturating_sub(round.dot(0).counter));
+        let sealed_in_round = sealed_in_round.map_err(|_| StoreError::Outvoted(round_of(sealed)))?;
+        let next = rounds.leading.as_mut().filter(|leading| leading.round == round).and_then(|leading| {
+            leading.sequence = leading.sequence.max(sealed_in_round).checked_add(1)?;
             Some(leading.sequence)
         });
         next.ok_or(StoreError::NotLeader(round))
     }
+}
+
+fn round_of(counter: u64) -> Round {
+    Round::of(Dot { actor: ActorId::REGISTER, counter })
 }
 
 fn place(group: Group) -> usize {
@@ -252,6 +262,19 @@ impl Store {
         Ok(engine.submit_copy(engine.generation(), promises_row(partition, &groups), Box::new(|_| {}))?)
     }
 
+    /// Lets no new version in the partition get a counter up to this one, so that a stable context may cover it. A leader of
+    /// its round goes on above it, and those of lower rounds are outvoted. That is durable once the
+    /// [earlier writes](Self::earlier_writes) are done, if this node still has the same storage instance.
+    pub fn seal_registers(&self, partition: PartitionId, counter: u64) -> Result<(), StoreError> {
+        let mut groups = self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.of(partition);
+        for group in groups.iter_mut() {
+            (group.promised, group.sealed) = (group.promised.max(round_of(counter)), group.sealed.max(counter));
+        }
+        let (turn, inner) = (self.inner.in_flight.begin(), self.inner.clone());
+        let written = self.inner.write_promises(partition, &groups, Box::new(move |_| inner.in_flight.leave(turn)));
+        written.inspect_err(|_| self.inner.in_flight.leave(turn))
+    }
+
     /// Notes that a promise has been made: everything from lower rounds is on disk.
     pub fn note_promise(&self, group: Group, round: Round) {
         if let Some(serving) = self.inner.serving.get() {
@@ -273,13 +296,18 @@ impl Store {
     }
 
     /// Makes this node the leader of a round that a majority has promised it. `planned`: the epoch of these owners.
+    ///
+    /// Its versions begin at a random number below 2³¹. Rounds repeat in a cluster that was restored from a backup or from
+    /// snapshots, and an ETag from before must not match there.
     pub fn lead(&self, group: Group, round: Round, planned: Epoch) {
         let Some(serving) = self.inner.serving.get() else { return };
-        let generation = self.inner.session().generation;
+        let (session, now_us) = (self.inner.session(), self.inner.clock.now_us());
+        let (generation, sequence) =
+            (session.generation, (xxh3_64_with_seed(&now_us.to_le_bytes(), session.actor.0) >> 33) as u32);
         let rounds = &mut serving.rounds.of(group.partition)[place(group)];
         if rounds.promised == round {
             let leased_until = Duration::ZERO;
-            rounds.leading = Some(Leading { round, planned, generation, sequence: 0, leased_until });
+            rounds.leading = Some(Leading { round, planned, generation, sequence, leased_until });
         }
     }
 }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ActorId, Dot, Object, Sibling};
+use super::{ActorId, CausalContext, Dot, Object, Sibling};
 
 /// The number of a leader's time in office. No two leaders of the same keys have the same round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -24,6 +24,10 @@ impl Round {
         Self((dot.counter >> 32) as u32)
     }
 }
+
+/// In a client's context: the register had no value. After its row is reaped, nothing else tells the context of a delete from that
+/// of the deleted value.
+pub const NO_VALUE: Dot = Dot { actor: ActorId(u64::MAX), counter: 1 };
 
 /// A write that a register remembers, so that a repetition of the request gets the first outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +93,15 @@ impl Object {
         self
     }
 
+    /// Whether the register is as a client with this context has seen it. A context above the version is from before a restore.
+    pub fn is_register_as_seen(&self, seen: &CausalContext) -> bool {
+        let highest = seen.highest(ActorId::REGISTER);
+        match self.register() {
+            Some(version) => seen.contains(version.name()) && highest <= version.dot.counter,
+            None => highest == 0 || seen.contains(NO_VALUE),
+        }
+    }
+
     /// The number that the register holds as decimal text. A register without a value holds 0. `None` if it holds anything
     /// else.
     pub fn number(&self, now_us: u64) -> Option<i64> {
@@ -136,6 +149,16 @@ mod tests {
         let again = written(4, 1, "a", past);
         assert_eq!(again.etag(0, crate::versions::Conflict::Siblings), ETag::of([first]));
         assert_eq!(Object::decode(&again.encode()), Ok(again));
+    }
+
+    #[test]
+    fn a_context_matches_only_what_its_client_has_seen() {
+        let (value, reaped) = (written(2, 7, "a", vec![]), Object::default());
+        let matches = |seen: &CausalContext| (value.is_register_as_seen(seen), reaped.is_register_as_seen(seen));
+        assert_eq!(matches(&value.context), (true, false));
+        assert_eq!(matches(&written(3, 1, "before a restore", vec![]).context), (false, false));
+        assert_eq!(matches(&[Round(2).dot(6), NO_VALUE].into_iter().collect()), (false, true));
+        assert_eq!(matches(&CausalContext::default()), (false, true));
     }
 
     #[test]

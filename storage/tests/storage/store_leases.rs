@@ -87,7 +87,7 @@ fn a_leader_reads_only_what_a_majority_has() {
     assert_eq!(read(&store), None, "it has not asked a majority");
     write(&store, &key("pear"), "a");
     assert_eq!(read(&store).as_deref(), Some("a"));
-    store.note_version(&key("pear"), Round(1).dot(9), Round(1));
+    store.note_version(&key("pear"), Round(1).dot(u32::MAX), Round(1));
     assert_eq!(read(&store), None, "a later version is on its way");
 }
 

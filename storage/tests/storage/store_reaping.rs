@@ -22,7 +22,7 @@ fn partition_of(key: &Key) -> PartitionId {
 }
 
 /// Lets the store know that every owner has seen what it has of the key's partition.
-fn settle(store: &Store, key: &Key, expired_us: u64, gone: &[u64]) {
+pub(crate) fn settle(store: &Store, key: &Key, expired_us: u64, gone: &[u64]) {
     let mut stable =
         StableContext { expired_us, gone: gone.iter().copied().map(ActorId).collect(), ..Default::default() };
     for (actor, counter) in store.counters_seen(partition_of(key)).unwrap() {

@@ -4,7 +4,10 @@
 
 use std::sync::Arc;
 
-use crate::store_support::{ANY, Machine, WriteResults, delete, key, put, store_over, values};
+use crate::store_reaping::settle;
+use crate::store_support::{
+    ANY, Machine, NOW_US, TestClock, WriteResults, delete, key, put, seconds, store_at, store_over, values,
+};
 use bytes::Bytes;
 use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
@@ -12,7 +15,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{
     Candidacy, Change, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict, Store,
-    StoreError,
+    StoreError, Stored,
 };
 use rondo_storage::versions::{Metadata, Round};
 
@@ -151,4 +154,54 @@ fn a_repeated_request_gets_its_first_outcome() {
     (10..90).for_each(|id| drop(propose(&store, &add(id), None).unwrap()));
     let again = Proposal { attempted_after: Some(0), ..add(4) };
     assert!(matches!(propose(&store, &again, None), Err(StoreError::OutcomeForgotten)));
+}
+
+fn counter(proposed: &Proposed) -> u64 {
+    let Judgement::Written { dot, .. } = proposed.judgement else { panic!("{proposed:?}") };
+    dot.counter
+}
+
+#[test]
+fn no_late_message_brings_a_reaped_register_back() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    lead(&store, &pear, 4);
+    let old = decide(&store, &proposal(&pear, write("old")), 4, None).object.unwrap();
+    decide(&store, &proposal(&pear, Operation::Write(named(101, delete()))), 4, None);
+    settle(&store, &pear, 0, &[]);
+    seconds(&store, 3);
+    accept(&store, &pear, 4, &old).unwrap();
+    store.merge_decided(&pear, &old, ANY, IoMode::Blocking, || Some(WriteResults::default().done())).unwrap();
+    assert_eq!(store.stored(&pear), Stored::Missing);
+
+    // The leader of a bucket with another N has rounds of its own.
+    let n = ReplicationFactor::new(1).unwrap();
+    let other = Group { n, ..group(&store, &pear) };
+    store.promise(other, Round(1), Candidacy::New, ANY, WriteResults::default().done()).unwrap();
+    store.lead(other, Round(1), ANY);
+    let consulted = Consulted { round: Round(1), greatest: None, agree_with: None };
+    let low = propose(&store, &Proposal { n, ..proposal(&pear, write("low")) }, Some(&consulted));
+    assert_eq!(low.unwrap_err(), StoreError::Outvoted(Round(4)));
+}
+
+#[test]
+fn no_version_is_written_below_a_seal() {
+    let (machine, pear) = (Machine::new(), key("pear"));
+    let store = machine.start(StartVerdict::Confirmed);
+    let (partition, sealed) = (group(&store, &pear).partition, Round(4).dot(u32::MAX - 9).counter);
+    lead(&store, &pear, 4);
+    store.seal_registers(partition, sealed).unwrap();
+    assert_eq!(counter(&decide(&store, &proposal(&pear, write("a")), 4, None)), sealed + 1, "the leader stays");
+    machine.crash(store, CrashLoss::Power);
+    assert_eq!(machine.start(StartVerdict::Confirmed).promises(partition), [Round(4); 7]);
+}
+
+#[test]
+fn a_round_that_repeats_after_a_restore_has_other_versions() {
+    let first = |instance, now_us| {
+        let (store, pear) = (store_at(&Arc::default(), &TestClock::at(now_us), instance), key("pear"));
+        lead(&store, &pear, 1);
+        counter(&decide(&store, &proposal(&pear, write("a")), 1, None))
+    };
+    assert!(first(1, NOW_US).abs_diff(first(2, NOW_US)) > 100_000, "in a new cluster");
+    assert!(first(1, NOW_US).abs_diff(first(1, NOW_US + 1)) > 100_000, "on a snapshot of the disk");
 }

@@ -143,6 +143,36 @@ fn an_old_copy_of_a_disk_brings_nothing_back() {
 }
 
 #[test]
+fn a_deleted_register_leaves_all_disks_and_its_conditions_hold() {
+    let builder = Cluster::builder(3).env("RONDO_PARTITIONS", 4);
+    let mut cluster = builder.env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 1_000).start();
+    cluster.make_linearizable("r");
+    let written = cluster[0].object("PUT", "r", "k").body("old").send().expect(204);
+    let read = cluster[1].object("GET", "r", "k").send().expect(200);
+    eventually(SOON, "a value on all disks", || holds(is_here(&cluster[2], "k"), || "not yet".into()));
+    let copy = cluster.directory().join("copy");
+    cluster[2].terminate();
+    copy_directory(cluster[2].data_dir(), &copy);
+    let [_, deleted] = ["k", "other"].map(|key| cluster[0].object("DELETE", "r", key).send().expect(204));
+    let missed = cluster[1].object("GET", "r", "k").send().expect(404);
+    cluster[2].start();
+    cluster[2].wait_ready();
+    ["k", "other"].iter().for_each(|key| leaves_all_disks(&cluster, key));
+    cluster[2].kill();
+    fs::remove_dir_all(cluster[2].data_dir()).unwrap();
+    fs::rename(&copy, cluster[2].data_dir()).unwrap();
+    cluster[2].start();
+    cluster[2].wait_ready();
+    cluster[2].object("GET", "r", "k").send().expect(404);
+    leaves_all_disks(&cluster, "k");
+    for (key, seen, status) in [("k", &written, 412), ("k", &read, 412), ("k", &missed, 204), ("other", &deleted, 204)]
+    {
+        cluster[2].object("PUT", "r", key).context(&seen.context()).body("new").send().expect(status);
+    }
+    assert_ne!(cluster[0].object("GET", "r", "k").send().expect(200).etag(), written.etag());
+}
+
+#[test]
 fn a_member_that_stays_away_delays_it_and_is_named() {
     let mut cluster = start(3);
     put(&cluster[0], "k", "old");

@@ -30,12 +30,14 @@ impl AntiEntropy {
         Some(())
     }
 
-    /// Lets all owners of these registers have the same version. `None` if a majority could not be reached for one.
-    pub(in super::super) async fn settle(&self, keys: Vec<Key>) -> Option<()> {
+    /// Lets all owners of these registers have the same version. `None` if this node has not reached one of the counters.
+    pub(in super::super) async fn settle(&self, keys: Vec<(Key, u64)>) -> Option<()> {
         let registers = self.registers.get()?;
         for some in keys.chunks(SETTLING_MAX) {
-            let settling: Vec<_> =
-                some.iter().map(|key| rondo_host::spawn(registers.clone().settle(key.clone()))).collect();
+            let settling: Vec<_> = some
+                .iter()
+                .map(|(key, counter)| rondo_host::spawn(registers.clone().settle(key.clone(), *counter)))
+                .collect();
             for settled in settling {
                 settled.await.ok()?.ok()?;
                 reached("registers settled");
