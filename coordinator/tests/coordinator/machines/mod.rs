@@ -6,6 +6,7 @@ mod forwards;
 mod moves;
 mod moving_partition;
 mod reads;
+mod registers;
 mod retry;
 mod writes;
 

@@ -243,19 +243,3 @@ fn registers_stay_linearizable_through_every_fault() {
     }
     world.judge();
 }
-
-/// Two of three nodes take the lead from each other. Each learns of it from the third, and hears nothing from its rival.
-#[test]
-fn conditional_writes_go_on_while_two_owners_cannot_reach_each_other() {
-    let (cluster, network, _) = start_cluster(3, &[]);
-    cluster.make_linearizable("locks");
-    let put = |node: usize| cluster[node].object("PUT", "locks", "door").header("Rondo-Timeout", "10s").body("v");
-    let mut etag = put(0).send().expect(204).etag();
-    for (one, other) in [(0, 1), (1, 2), (2, 0)] {
-        network.cut([(one, other), (other, one)]);
-        for node in [one, other, one, other] {
-            etag = put(node).header("If-Match", format!("\"{etag}\"")).send().expect(204).etag();
-        }
-        network.heal();
-    }
-}
