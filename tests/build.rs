@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 const PROGRAMS: [&str; 12] =
-    ["bash", "curl", "fish", "gzip", "helm", "jq", "kubectl", "nginx", "rclone", "terraform", "tofu", "zsh"];
+    ["bash", "curl", "fish", "gzip", "helm", "jq", "kubectl", "nginx", "terraform", "tofu", "weed", "zsh"];
 
 fn main() {
     const SHIMS: [(&str, &str); 2] = [("src/disk/shim.c", "shim.so"), ("src/names/shim.c", "names.so")];

@@ -1,10 +1,10 @@
-//! An S3 server that keeps its files in a folder, and backups in it.
+//! Backups in SeaweedFS, an S3 server.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use rondo_tests::{Child, Cluster, Output, Run, command, eventually, own_ip, rondo};
+use rondo_tests::{Child, Cluster, Output, Run, command, eventually, own_ip, request, rondo};
 use tempfile::TempDir;
 
 use super::{args, dump, fill};
@@ -14,22 +14,28 @@ const KEYS: (&str, &str) = ("the-access-key", "the-secret-key");
 /// A running server with the bucket `backups`. It checks signatures.
 struct S3 {
     address: SocketAddr,
+    /// The URL of the bucket in the file interface of the server.
+    bucket: String,
     _process: Child,
-    folder: TempDir,
+    _folder: TempDir,
 }
 
 impl S3 {
     fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("backups")).unwrap();
-        let address = TcpListener::bind((own_ip(), 0)).unwrap().local_addr().unwrap();
-        let mut server = command(Path::new("rclone"));
-        server.args(["serve", "s3", "--config=", "--addr", &address.to_string()]);
-        server.arg(format!("--auth-key={},{}", KEYS.0, KEYS.1)).arg(folder.path());
+        let ip = own_ip();
+        let (address, bucket) = (SocketAddr::new(ip, 8333), format!("http://{ip}:8888/buckets/backups/"));
+        let mut server = command(Path::new("weed"));
+        server.args(["server", "-s3", "-dir=.", "-master.peers=none", "-master.telemetry=false"]);
+        server.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0"]);
+        server.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]).arg(format!("-ip={ip}"));
+        server.env("AWS_ACCESS_KEY_ID", KEYS.0).env("AWS_SECRET_ACCESS_KEY", KEYS.1).current_dir(&folder);
+        server.env("NO_PROXY", "*");
         let process = Child::spawn(server, &folder.path().join("log"));
-        let connect = || TcpStream::connect(address).map_err(|error| error.to_string());
-        eventually(Duration::from_secs(60), "the S3 server", connect);
-        Self { address, _process: process, folder }
+        let answers = || request("GET", &format!("http://{address}/")).try_send();
+        eventually(Duration::from_secs(120), "the S3 server", answers);
+        request("POST", &bucket).send().expect(201);
+        Self { address, bucket, _process: process, _folder: folder }
     }
 
     /// Runs a command that finds this server as it would find Amazon's.
@@ -40,7 +46,7 @@ impl S3 {
 }
 
 #[test]
-#[cfg_attr(not(has = "rclone"), ignore = "needs rclone")]
+#[cfg_attr(not(has = "weed"), ignore = "needs SeaweedFS")]
 fn backups_in_an_s3_bucket_are_like_those_in_a_folder() {
     let (s3, cluster, other) = (S3::start(), Cluster::start(3), Cluster::start(1));
     let place = "s3://backups/of/rondo";
@@ -55,7 +61,7 @@ fn backups_in_an_s3_bucket_are_like_those_in_a_folder() {
     run(&args(&["backup", place], &endpoints)).expect(0);
     cluster[0].object("DELETE", "b", "k00001").send().expect(204);
     run(&args(&["backup", place, "--since", "latest"], &endpoints)).expect(0);
-    assert!(Path::new(s3.folder.path()).join("backups/of/rondo").is_dir());
+    request("GET", &format!("{}of/rondo/", s3.bucket)).send().expect(200);
     run(&["backup", "verify", place]).expect(0);
     run(&args(&["restore", place], &other.endpoints())).expect(0);
     assert_eq!(dump(&other[0], "b"), dump(&cluster[0], "b"));
