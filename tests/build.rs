@@ -1,13 +1,14 @@
-//! Compiles the shims of `src/disk.rs` and `src/names.rs` on systems that support them, and tells the tests what this
+//! Compiles the shims for clocks, disks and names on systems that support them, and tells the tests what this
 //! machine has: `cfg(has = "shims")`, `cfg(has = "curl")` and so on. A test that needs what is missing is ignored.
 
 use std::path::PathBuf;
 
-const PROGRAMS: [&str; 12] =
-    ["bash", "curl", "fish", "gzip", "helm", "jq", "kubectl", "nginx", "terraform", "tofu", "weed", "zsh"];
+const PROGRAMS: [&str; 13] =
+    ["bash", "curl", "fish", "gzip", "helm", "jq", "kubectl", "nginx", "openssl", "terraform", "tofu", "weed", "zsh"];
 
 fn main() {
-    const SHIMS: [(&str, &str); 2] = [("src/disk/shim.c", "shim.so"), ("src/names/shim.c", "names.so")];
+    const SHIMS: [(&str, &str); 3] =
+        [("src/clock/shim.c", "clock.so"), ("src/disk/shim.c", "shim.so"), ("src/names/shim.c", "names.so")];
     let of_target = |name: &str| std::env::var(format!("CARGO_CFG_TARGET_{name}")).unwrap_or_default();
     let is_possible = of_target("OS") == "linux" && of_target("ARCH") == "x86_64";
     for (source, library) in SHIMS {

@@ -118,12 +118,101 @@ groups:
           summary: "Deleted objects stay on the disks, because of {{ $value }} members"
           description: "Rows of deleted and expired objects can only go once all members have answered."
           runbook: docs/alerts.md#rondoreapingdelayed
+      - alert: RondoBucketUnavailable
+        expr: 'max by (namespace, job) (rondo_check_failing{check="quorum"} unless on (namespace, job, instance) rondo_partitions{owners="below_quorum"} > 0) == 1'
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Requests for some keys of a bucket fail"
+          description: "Most owners are there, but too few for the N, R or W of a bucket, or they still wait for their data."
+          runbook: docs/alerts.md#rondobucketunavailable
+      - alert: RondoTooFewMembers
+        expr: 'min by (namespace, job) (rondo_check_failing{check="owners"}) == 1'
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Keys have fewer copies than their N"
+          description: "The cluster has fewer members than the N of a bucket."
+          runbook: docs/alerts.md#rondotoofewmembers
+      - alert: RondoDiskAlmostFull
+        expr: 'min by (namespace, job) (rondo_check_failing{check="space"}) == 1'
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of a member is almost full"
+          description: "Less than a tenth of the room for data is left."
+          runbook: docs/alerts.md#rondodiskalmostfull
+      - alert: RondoNameUnknown
+        expr: 'rondo_check_failing{check="names"} == 1'
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot resolve the name of another node"
+          description: "The name server has no address for a member or a seed."
+          runbook: docs/alerts.md#rondonameunknown
+      - alert: RondoMoveStuck
+        expr: 'max by (namespace, job) (rondo_check_failing{check="move"}) == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A move of partitions is stuck"
+          description: "A join, a leave or a change of N makes no progress."
+          runbook: docs/alerts.md#rondomovestuck
+      - alert: RondoHintsStuck
+        expr: 'rondo_check_failing{check="hints"} == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot deliver its hints"
+          description: "A member is up, but does not take the writes that it has missed."
+          runbook: docs/alerts.md#rondohintsstuck
+      - alert: RondoBackupFails
+        expr: 'max by (namespace, job) (rondo_check_failing{check="backup"}) == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup has succeeded, or the last one has failed"
+          description: "The cluster has no complete backup, or a node could not write the last one."
+          runbook: docs/alerts.md#rondobackupfails
+      - alert: RondoClockWrong
+        expr: 'rondo_check_failing{check="clock"} == 1'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is wrong"
+          description: "It differs from the clocks of most members. Lifetimes follow those, so a second wrong clock can end them early."
+          runbook: docs/alerts.md#rondoclockwrong
+      - alert: RondoCertificateExpires
+        expr: 'rondo_check_failing{check="certificate"} == 1'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires soon, or has expired"
+          description: "After its end, clients and other nodes refuse new connections."
+          runbook: docs/alerts.md#rondocertificateexpires
+      - alert: RondoMemoryScarce
+        expr: 'rondo_check_failing{check="memory"} == 1'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests for lack of memory"
+          description: "The process has used three quarters of its memory limit."
+          runbook: docs/alerts.md#rondomemoryscarce
+      - alert: RondoExportFails
+        expr: 'rondo_check_failing{check="export"} == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} loses traces or lines of its log"
+          description: "The collector of traces refuses them, or the reader of stderr has stalled. Requests are not affected."
+          runbook: docs/alerts.md#rondoexportfails
       - alert: RondoBackupOld
-        expr: time() - max by (namespace, job) (rondo_last_backup_timestamp_seconds > 0) > 26 * 3600
+        expr: 'time() - max by (namespace, job) (rondo_last_backup_timestamp_seconds > 0) and max by (namespace, job) (rondo_check_failing{check="backup_age"}) == 1'
+        for: 2m
         labels: {severity: warning}
         annotations:
           summary: "The last backup is {{ $value | humanizeDuration }} old"
-          description: "There are backups, but no complete one since yesterday."
+          description: "There are backups, but no complete one within `backup_age_hours`."
           runbook: docs/alerts.md#rondobackupold
       - alert: RondoVersionsDiffer
         expr: count by (namespace, job) (count by (namespace, job, version) (rondo_build_info)) > 1

@@ -9,6 +9,8 @@ const MIB: u64 = 1 << 20;
 const FULL: u64 = 1 << 30;
 /// The least memory with which a node withstands any load.
 pub const MEMORY_MIN: u64 = 256 * MIB;
+/// By default, a node has no more workers than it has this much memory for. Each has its own buffers and connections.
+const WORKER_BYTES: u64 = 32 * MIB;
 
 /// Returns the memory limit of this process's container or service, or the machine's memory if that is less.
 pub fn memory_bytes() -> u64 {
@@ -34,7 +36,10 @@ fn group_limit(group: &str, root: &Path) -> Option<u64> {
     };
     let own: PathBuf = root.join(path.trim_start_matches('/'));
     let around = own.ancestors().take_while(|directory| directory.starts_with(&root));
-    around.filter_map(|directory| std::fs::read_to_string(directory.join(file)).ok()?.trim().parse().ok()).min()
+    let read = |file: PathBuf| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    // Above `memory.high` the system only slows a process down, so a low one is no reason to refuse the start.
+    let high = |group: &Path| read(group.join("memory.high")).map(|bytes| bytes.max(MEMORY_MIN));
+    around.flat_map(|group| [read(group.join(file)), high(group)]).flatten().min()
 }
 
 /// A node cannot work with this much memory. Says what is needed, or which settings are too high.
@@ -80,6 +85,7 @@ impl Settings {
             let part = u128::from(full) * u128::from(memory_bytes.min(FULL)) / u128::from(FULL);
             (part as u64).max(least)
         };
+        settings.worker_threads = (memory_bytes / WORKER_BYTES).clamp(1, settings.worker_threads.into()) as u16;
         let Self { limits, engine, store, .. } = &mut settings;
         limits.value_bytes = part(limits.value_bytes, MIB);
         limits.connections = part(limits.connections, 100);
@@ -118,17 +124,22 @@ mod tests {
         assert_eq!(limit("4:memory:/docker/0123"), Some(700), "the inner groups are not visible in a container");
         assert_eq!(limit("3:cpu,cpuacct:/"), None);
         assert_eq!(limit("nonsense"), None);
+        write("c.slice/memory.high", "400000000\n");
+        write("c.slice/d/memory.max", "500000000\n");
+        write("e/memory.high", "1000\n");
+        assert_eq!((limit("0::/c.slice/d"), limit("0::/e")), (Some(400_000_000), Some(MEMORY_MIN)));
     }
 
     #[test]
     fn every_size_gives_valid_settings_and_enough_memory_the_defaults() {
-        assert_eq!(Settings::sized_for(4 * FULL), Settings::default());
+        assert_eq!(Settings::sized_for(8 * FULL), Settings::default());
         assert_eq!(Settings::sized_for(u64::MAX), Settings::default());
         for memory in [0, MEMORY_MIN, 300 * MIB, FULL - 1] {
             assert_eq!(Settings::sized_for(memory).validate(), []);
             assert_eq!(Settings::sized_for(memory).check_memory(memory.max(MEMORY_MIN)), Ok(()), "{memory}");
         }
         assert_eq!(Settings::sized_for(256 * MIB).engine.memtable_bytes, 16 * MIB);
+        assert_eq!(Settings::sized_for(WORKER_BYTES).worker_threads, 1);
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl LogOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TraceOptions {
-    /// `http://` or `https://` address of a collector that takes OTLP over HTTP, without a path.
+    /// `http://` or `https://` address of a collector that takes OTLP over HTTP. It may have a path.
     pub endpoint: Option<String>,
     /// Percentage of the requests without `traceparent` to trace.
     pub percent: u8,
@@ -69,8 +69,13 @@ pub struct TraceOptions {
 impl TraceOptions {
     fn check(&self, invalid: &mut Vec<InvalidSetting>) {
         let endpoint = self.endpoint.as_deref().unwrap_or("http://collector");
-        if !is_origin(endpoint) || endpoint == "*" {
-            add_invalid(invalid, "traces.endpoint", "http://HOST:PORT or https://HOST:PORT is allowed");
+        let (origin, path) = endpoint.split_at(endpoint.match_indices('/').nth(2).map_or(endpoint.len(), |(at, _)| at));
+        if !is_origin(origin) || origin == "*" || !path.bytes().all(|b| b.is_ascii_graphic() && !b"?#".contains(&b)) {
+            add_invalid(
+                invalid,
+                "traces.endpoint",
+                "http://HOST:PORT or https://HOST:PORT is allowed, also with a path",
+            );
         }
         if self.percent > 100 {
             add_invalid(invalid, "traces.percent", "0 to 100 is allowed");
@@ -126,12 +131,16 @@ pub struct Settings {
     pub peer_key_file: Option<PathBuf>,
     /// Allows connections with nodes that do not speak TLS yet.
     pub peer_tls_optional: bool,
+    /// Days before the end of a certificate from which `rondo status` and an alert say so.
+    pub certificate_warning_days: u16,
     /// Whether clients need access tokens. Default: if other machines reach this node, unless it is `insecure`.
     pub require_tokens: Option<bool>,
     /// Whether `/metrics` needs no access token.
     pub public_metrics: bool,
     /// Folder or `s3://BUCKET/PREFIX` for the backups that this node writes when it is asked to.
     pub backup_target: Option<String>,
+    /// Hours without a complete backup after which `rondo status` and an alert say so. 0: the cluster needs no backups.
+    pub backup_age_hours: u32,
     /// Allows listening beyond loopback without TLS, and without access tokens.
     pub insecure: bool,
     /// Origins whose web pages may use this node from a browser, such as `https://shop.example`, 64 at most. `*` allows
@@ -191,9 +200,11 @@ impl Default for Settings {
             peer_cert_file: None,
             peer_key_file: None,
             peer_tls_optional: false,
+            certificate_warning_days: 14,
             require_tokens: None,
             public_metrics: false,
             backup_target: None,
+            backup_age_hours: 26,
             insecure: false,
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),

@@ -1,8 +1,10 @@
 //! The node's log on stderr. Its last lines stay in memory, where `rondo log` finds them.
 
+mod queue;
+
 use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use rondo_config::{LogFormat, LogOptions};
@@ -19,13 +21,17 @@ use tracing_subscriber::{Layer as _, fmt, reload};
 const LINES_MAX: usize = 1_000;
 const LINE_BYTES_MAX: usize = 1_024;
 
-/// Starts the log. The level was validated with the settings, and can change later. A second call has no effect.
-pub(crate) fn begin(options: &LogOptions) -> Log {
+/// The lines that wait for stderr.
+pub(crate) static STDERR: LazyLock<queue::LineQueue> = LazyLock::new(Default::default);
+
+/// Starts the log. The level was validated with the settings, and can change later.
+pub(crate) fn begin(options: &LogOptions) -> io::Result<Log> {
+    std::thread::Builder::new().name("log".into()).spawn(|| STDERR.write_to(io::stderr()))?;
     let recent = RecentLines::default();
     // A line of the level `trace` is of use only with the place that wrote it.
     let has_places = options.level.ends_with("trace") || options.level.contains("trace,");
     let (format, kept) = (options.format, recent.clone());
-    let writer = move || Escaping { format, to: Tee::new(io::stderr(), kept.clone()) };
+    let writer = move || Escaping { format, to: Tee::new(&*STDERR, kept.clone()) };
     let lines = fmt::layer().with_writer(writer).with_target(false).with_file(has_places);
     let lines = match options.format {
         LogFormat::Text => lines.with_ansi(false).boxed(),
@@ -35,7 +41,7 @@ pub(crate) fn begin(options: &LogOptions) -> Log {
     drop(tracing_subscriber::registry().with(lines.with_filter(targets)).try_init());
     // Reloading fails only if the log was started before.
     let apply = move |level: &str| drop(handle.reload(targets_of(level)));
-    Log::new(&options.level, apply, move || recent.0.lock().iter().cloned().collect())
+    Ok(Log::new(&options.level, apply, move || recent.0.lock().iter().cloned().collect()))
 }
 
 fn targets_of(level: &str) -> Targets {

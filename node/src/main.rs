@@ -1,5 +1,6 @@
 //! The `rondo` binary: the command line, and `rondo server`, which this crate assembles.
 
+mod checks;
 mod log;
 mod migration;
 mod node;
@@ -8,8 +9,8 @@ mod workers;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use rondo_config::memory_bytes;
 use rondo_server::{memory, panics};
 
 /// A request makes a few dozen small allocations on one thread, and another thread frees some of them. glibc's
@@ -20,13 +21,32 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 static IS_NODE: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
+    limit_panic_reports();
     panics::end_unless_contained(end_after_panic);
     rondo_cli::main(env!("VERSION_WITH_COMMIT"), |settings| {
         IS_NODE.store(true, Ordering::Relaxed);
-        let watch = || memory::watch(memory_bytes(), give_back_memory);
-        std::thread::Builder::new().name("memory".into()).spawn(watch)?;
-        node::run(settings)
+        memory::fit_pages_to_workers(settings.worker_threads);
+        std::thread::Builder::new().name("memory".into()).spawn(|| memory::watch(give_back_memory))?;
+        let ended = node::run(settings);
+        if !log::STDERR.finish() && ended.is_err() {
+            // The message of the error would wait for the reader too.
+            std::process::exit(1);
+        }
+        ended
     })
+}
+
+/// Ends the process even if the report of a panic waits for a reader of stderr that has stalled.
+fn limit_panic_reports() {
+    const REPORT_MAX: Duration = Duration::from_secs(10);
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        drop(std::thread::Builder::new().spawn(|| {
+            std::thread::sleep(REPORT_MAX);
+            end_after_panic()
+        }));
+        report(panic);
+    }));
 }
 
 /// A node whose state is unknown is restarted, not repaired. Any other command has failed, and says so with its exit code.

@@ -9,20 +9,20 @@ use rondo_config::Settings;
 use rondo_http::{Http, Log, SharedHttpState};
 use rondo_kubernetes::{Pod, ScaleDown, scale_down};
 use rondo_metrics::Metrics;
-use rondo_server::{ChangeError, MembershipEnd, Ports, Premises, Server, ServerError};
+use rondo_server::{ChangeError, MembershipEnd, Ports, Premises, Server, ServerError, descriptors};
 use rondo_tls::TlsIdentity;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::checks;
 use crate::stop::{Drain, OpenConnections, StopSignals, drain_node};
 use crate::workers::{Socket, Worker, Workers};
 
 /// Runs a node until it receives a signal to stop or has left its cluster. Returns `Ok` after the drain.
-pub(crate) fn run(settings: Settings) -> Result<(), Box<dyn Error>> {
-    let log = crate::log::begin(&settings.log);
-    if let Some(endpoint) = &settings.traces.endpoint {
-        rondo_traces::start(endpoint, &settings.name, settings.traces.percent)?;
-    }
+pub(crate) fn run(mut settings: Settings) -> Result<(), Box<dyn Error>> {
+    let log = crate::log::begin(&settings.log)?;
+    descriptors::provide(&mut settings);
+    rondo_traces::start(settings.traces.endpoint.as_deref(), &settings.name, settings.traces.percent);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     // While partitions move, dozens of threads read the disk. Each keeps memory of its own until it ends.
     let runtime = runtime.enable_all().thread_keep_alive(Duration::from_secs(1)).build()?;
@@ -61,7 +61,10 @@ impl Node {
         let (latencies, requests) = (Box::new(move || measured.latencies()), Box::new(move || counted.requests()));
         let premises = Premises::take(&settings)?;
         crate::migration::run(&premises, &settings, &http, tls.as_deref()).await?;
+        let (name, warning_days) = (settings.name.clone(), settings.certificate_warning_days);
         let (server, ports) = Server::start(premises, settings, &metrics, latencies, requests)?;
+        checks::add_exports(&server, &metrics, &name);
+        checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
         let drain = Drain::default();
         let workers = Workers::start(threads, worker(&server, &http, &tls, &drain))?;
         Ok(Self { server, ports, http, tls, workers, drain })

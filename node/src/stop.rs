@@ -23,8 +23,16 @@ pub(crate) struct StopSignals {
 }
 
 impl StopSignals {
-    /// A signal that arrives from now on is not lost, even if `wait` is called later.
+    /// A signal that arrives from now on is not lost, even if `wait` is called later. SIGHUP is only logged.
     pub(crate) fn listen() -> std::io::Result<Self> {
+        let mut hangup = signal(SignalKind::hangup())?;
+        tokio::spawn(async move {
+            while hangup.recv().await.is_some() {
+                tracing::info!(
+                    "SIGHUP changes nothing: new certificates and secrets are read anyway, settings need a restart"
+                );
+            }
+        });
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 

@@ -82,7 +82,7 @@ use rondo_ring::{Epoch, PartitionCount, PartitionId, Token};
 use smallvec::smallvec;
 
 pub use change::{BlindPut, Change, MergeOutcome, Updated};
-pub use clock::WallClock;
+pub use clock::{ClusterClock, WallClock};
 pub use condition::Condition;
 pub use directory::{DataDirectory, FORMAT, SEEDS_FILE};
 pub use disk_report::{DiskProgress, DiskReport};
@@ -154,7 +154,7 @@ impl ServingState {
 
 struct Inner {
     engine: Arc<dyn Engine>,
-    clock: Arc<dyn WallClock>,
+    clock: ClusterClock,
     serving: OnceLock<ServingState>,
     session: Mutex<Session>,
     dots: clock::DotClock,
@@ -280,7 +280,7 @@ impl Store {
             session: Mutex::new(Session::new(engine.generation(), actor)),
             dots: clock::DotClock::new(counter),
             engine,
-            clock,
+            clock: ClusterClock::new(clock),
             serving: OnceLock::new(),
             stripes: stripes::Stripes::new(counter),
             value_cache,

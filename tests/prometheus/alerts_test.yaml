@@ -32,13 +32,19 @@ tests:
       - expr: count(ALERTS{alertname="RondoDiskFillsUp", alertstate="firing"})
         eval_time: 9h
         exp_samples: [{value: 1}]
-  - name: a backup fails, and a cluster that has none never alerts
+  - name: a backup gets old, and in another cluster none ever succeeds
     interval: 10m
     input_series:
       - {series: 'rondo_last_backup_timestamp_seconds{job="a", instance="n1"}', values: "3600x200"}
       - {series: 'rondo_last_backup_timestamp_seconds{job="a", instance="n2"}', values: "0x200"}
       - {series: 'rondo_last_backup_timestamp_seconds{job="b", instance="n1"}', values: "0x200"}
+      - {series: 'rondo_check_failing{job="a", instance="n1", check="backup_age"}', values: "0x162 1x38"}
+      - {series: 'rondo_check_failing{job="a", instance="n2", check="backup_age"}', values: "0x200"}
+      - {series: 'rondo_check_failing{job="b", instance="n1", check="backup"}', values: "0x156 1x44"}
     promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RondoBackupFails"})
+        eval_time: 28h
+        exp_samples: [{labels: '{job="b"}', value: 1}]
       - {expr: 'count(ALERTS{alertname="RondoBackupOld"})', eval_time: 26h, exp_samples: []}
       - expr: count by (job) (ALERTS{alertname="RondoBackupOld"})
         eval_time: 28h

@@ -20,12 +20,12 @@ const GONE: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct Child(std::process::Child);
 
-/// Creates a command without the `RONDO_…` variables of this process (H4). Those variables configure the tests, not the
+/// Creates a command without the `RONDO_…` and `OTEL_…` variables of this process (H4). Those variables configure the tests, not the
 /// program.
 pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"RONDO_") {
+        if ["RONDO_", "OTEL_"].iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
             command.env_remove(name);
         }
     }

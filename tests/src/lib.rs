@@ -10,6 +10,7 @@
 
 mod binary;
 mod children;
+mod clock;
 mod cluster;
 mod command;
 mod disk;

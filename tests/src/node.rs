@@ -173,6 +173,11 @@ impl Node {
         self.running().signal(Signal::STOP);
     }
 
+    /// Sends SIGHUP.
+    pub fn hang_up(&self) {
+        self.running().signal(Signal::HUP);
+    }
+
     /// Sends SIGCONT.
     pub fn resume(&self) {
         self.running().signal(Signal::CONT);

@@ -6,6 +6,7 @@
 
 pub mod backup;
 pub mod batch;
+mod checks;
 mod dump_line;
 pub mod json;
 pub mod metadata;
@@ -16,6 +17,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use checks::{Advice, Check};
 pub use dump_line::{DEFAULT_TYPE, content_type, dump_line, is_json, push, rfc3339, timestamp};
 
 /// `GET /v1/cluster`.
@@ -77,15 +79,6 @@ pub struct Upgrade {
     pub waiting_for: Vec<String>,
     /// Seconds until the upgrade finishes by itself, while it is `settling`.
     pub finishes_in_s: Option<u64>,
-}
-
-/// A problem of the cluster, and what to do about it. Both are sentences without a full stop.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Advice {
-    /// What is wrong.
-    pub problem: String,
-    /// What an operator can do.
-    pub remedy: String,
 }
 
 /// `GET /v1/tokens`.

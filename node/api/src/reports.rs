@@ -25,6 +25,17 @@ pub enum Question {
     Copy(Bytes),
     /// Drains a member, or ends that. Every receiver notes it in its history. The answer is `true`.
     Drain(Drain),
+    /// Asks what is wrong with the member. The answer is its [`Findings`]. From cluster version 7 on.
+    Checks,
+}
+
+/// What a member finds wrong with itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Findings {
+    /// Its problems.
+    pub advice: Vec<crate::Advice>,
+    /// The partitions in which its reads do not count, sorted.
+    pub untrusted: Vec<u16>,
 }
 
 /// A member is drained, or takes clients again.

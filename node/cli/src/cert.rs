@@ -38,35 +38,12 @@ struct Authority {
 }
 
 pub(super) fn run(args: &CertArgs) -> Result<(), Failure> {
-    let failed = |path: &Path| {
-        let path = path.display().to_string();
-        move |error: io::Error| Failure::Failed(format!("{path}: {error}"))
-    };
+    let nodes = args.names.iter().map(|names| names_of(names)).collect::<Result<Vec<_>, _>>()?;
     let dir = &args.dir;
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed(dir))?;
-    let (ca_file, ca_key_file) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
-    let authority = match rondo_text::read_pem(&ca_key_file) {
-        Ok(key) => Authority::of(KeyPair::from_pem(&key).map_err(refused(&ca_key_file))?)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let authority = Authority::of(KeyPair::generate().map_err(refused(&ca_key_file))?)?;
-            write(&ca_key_file, &authority.key.serialize_pem(), 0o600).map_err(failed(&ca_key_file))?;
-            write(&ca_file, &authority.certificate.pem(), 0o644).map_err(failed(&ca_file))?;
-            let (ca, key) = (ca_file.display(), ca_key_file.display());
-            print(&format!(
-                "{ca}: the authority. Clients trust the nodes with --ca-file or RONDO_CA_FILE, and nodes each other with \
-                 --tls-ca-file"
-            ))?;
-            print(&format!("{key}: its key. Keep it away from the nodes"))?;
-            authority
-        }
-        Err(error) => return Err(failed(&ca_key_file)(error)),
-    };
-    for names in &args.names {
-        let names: Vec<String> = names.split(',').map(|name| rondo_text::trim(name).into()).collect();
+    let authority = Authority::in_folder(dir)?;
+    for names in nodes {
         let first = &names[0];
-        if first.is_empty() || first.contains('/') {
-            return Err(Failure::Usage(format!("{first:?} is neither a host name nor an IP address")));
-        }
         let (certificate, key) = authority.sign(&names, args.days)?;
         let (file, key_file) = (dir.join(format!("{first}.pem")), dir.join(format!("{first}-key.pem")));
         write(&key_file, &key, 0o600).map_err(failed(&key_file))?;
@@ -77,8 +54,51 @@ pub(super) fn run(args: &CertArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+fn names_of(node: &str) -> Result<Vec<String>, Failure> {
+    let names: Vec<String> = node.split(',').map(|name| rondo_text::trim(name).into()).collect();
+    let first = &names[0];
+    if first.is_empty() || first.contains('/') {
+        return Err(Failure::Usage(format!("{first:?} is neither a host name nor an IP address")));
+    }
+    if ["ca", "ca-key"].contains(&&*first.to_lowercase()) {
+        return Err(Failure::Usage(format!("{first}.pem belongs to the authority: put another name first")));
+    }
+    Ok(names)
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::Failed(format!("{}: {error}", path.display()))
+}
+
 impl Authority {
-    /// Its certificate is made anew each time. Only the name and the key matter to those that it has signed.
+    /// Reads the authority of a folder, or makes one. No file of an existing one is replaced.
+    fn in_folder(dir: &Path) -> Result<Self, Failure> {
+        let (file, key_file) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
+        let (shown, key_shown) = (file.display(), key_file.display());
+        // A link counts too, although its target may be on a disk that is not mounted.
+        let [has_certificate, has_key] = [&file, &key_file].map(|path| path.symlink_metadata().is_ok());
+        if has_certificate && !has_key {
+            let advice = "put it back, or make a new authority in another --dir";
+            return Err(Failure::Failed(format!("the authority {shown} lacks its key {key_shown}: {advice}")));
+        }
+        if !has_key {
+            let key = KeyPair::generate().map_err(refused(&key_file))?;
+            write(&key_file, &key.serialize_pem(), 0o600).map_err(failed(&key_file))?;
+        }
+        if !has_certificate {
+            let key = rondo_text::read_pem(&key_file).map_err(failed(&key_file))?;
+            let new = Self::of(KeyPair::from_pem(&key).map_err(refused(&key_file))?)?;
+            write(&file, &new.certificate.pem(), 0o644).map_err(failed(&file))?;
+            print(&format!(
+                "{shown}: the authority. Clients trust the nodes with --ca-file or RONDO_CA_FILE, and nodes each other \
+                 with --tls-ca-file\n{key_shown}: its key. Keep it away from the nodes"
+            ))?;
+        }
+        let read = rondo_tls::read_authority(&file, &key_file).map_err(|error| Failure::Failed(error.to_string()));
+        read.map(|(certificate, key)| Self { key, certificate })
+    }
+
+    /// Makes the certificate of an authority with this key.
     fn of(key: KeyPair) -> Result<Self, Failure> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "Rondo private authority");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use jiff::Timestamp;
-use rondo_api::{Cluster, KeyPlacement, Member, Node, Partitions, Readiness};
+use rondo_api::{Advice, Cluster, KeyPlacement, Member, Node, Partitions, Readiness};
 use serde_json::{Value, json};
 
 use super::arguments::{RingArgs, Target};
@@ -43,7 +43,11 @@ pub(super) async fn status(target: &Target) -> Result<(), Failure> {
             print_json(&shown)?;
         }
     }
-    if cluster.health == "healthy" { Ok(()) } else { Err(Failure::Degraded) }
+    if cluster.health == "healthy" && !cluster.advice.iter().any(Advice::is_critical) {
+        Ok(())
+    } else {
+        Err(Failure::Degraded)
+    }
 }
 
 /// Returns what moves between the members. `None` if nothing does, or if the node cannot say: the rest of the status

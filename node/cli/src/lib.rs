@@ -51,6 +51,8 @@ use arguments::{Arguments, Command};
 use clap::{CommandFactory, FromArgMatches};
 use failure::Failure;
 use rondo_config::Settings;
+use rustix::fs::Mode;
+use rustix::process::umask;
 
 /// Runs a node until it is stopped. The binary provides it, so that this crate does not depend on the server.
 pub type RunServer = fn(Settings) -> Result<(), Box<dyn Error>>;
@@ -66,6 +68,10 @@ pub fn main(version: &'static str, server: RunServer) -> ExitCode {
 }
 
 fn run(command: Command, server: RunServer) -> Result<(), Failure> {
+    if !matches!(command, Command::Cert(_) | Command::Man(_)) {
+        // Files with values are not for other users. The mask also covers those that libraries create.
+        umask(umask(Mode::RWXO) | Mode::RWXO);
+    }
     match command {
         Command::Server(args) => serve::run(&args, server),
         Command::Config(command) => config::run(&command),

@@ -1,37 +1,31 @@
-//! Is the cluster all right, and if not, what to do: for `rondo status` and the console.
+//! The checks of what every node sees, and the verdict: for `rondo status`, the console and the alerts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use rondo_api::{Advice, Cluster, Member};
+use rondo_api::{Advice, Check, Cluster, Member};
 
 /// A disk with less than this share of free space needs attention.
 const FREE_MIN: f64 = 0.1;
 
-/// What this node knows about itself.
-#[derive(Debug, Default)]
-pub(crate) struct OwnTroubles {
-    /// What is wrong with its disk.
-    pub(crate) disk: Option<String>,
-    /// Names of other nodes that do not resolve, each with the reason.
-    pub(crate) names: BTreeMap<String, String>,
-}
-
-/// Adds the verdict to what is known about the cluster, and what to do about each problem.
-pub(crate) fn add_advice(cluster: &mut Cluster, own: &OwnTroubles) {
-    cluster.advice = problems(cluster, own);
-    let is_fine = cluster.advice.is_empty();
+/// Adds the verdict to what is known about the cluster, and what to do about each problem. `found` has the findings of
+/// other checks.
+pub(crate) fn add_advice(cluster: &mut Cluster, found: impl IntoIterator<Item = Advice>) {
+    let mut told = BTreeSet::new();
+    let all = problems(cluster).into_iter().chain(found);
+    cluster.advice = all.filter(|advice| told.insert(advice.problem.clone())).collect();
+    let do_requests_fail = cluster.health == "unavailable" || cluster.advice.iter().any(Advice::is_critical);
     let verdict = match &*cluster.health {
-        "unavailable" => "Requests for some keys fail.",
-        "healthy" if is_fine => "Everything is all right.",
-        "healthy" => "Every request works, and every key has all its owners. But:",
+        _ if do_requests_fail => "Requests for some keys fail.",
+        "healthy" if cluster.advice.is_empty() => "Everything is all right.",
+        "healthy" => "Every key has all its owners. But:",
         _ => "Some keys lack an owner. Requests with the default N, R and W work.",
     };
     cluster.verdict = verdict.into();
 }
 
-fn problems(cluster: &Cluster, own: &OwnTroubles) -> Vec<Advice> {
+fn problems(cluster: &Cluster) -> Vec<Advice> {
     let mut found = Vec::new();
-    let mut add = |problem: String, remedy: String| found.push(Advice { problem, remedy });
+    let mut add = |check: Check, problem: String, remedy: String| found.push(check.advice(problem, remedy));
     let down: Vec<&str> = names(cluster, |member| member.state == "down");
     let (is_unavailable, left) = (cluster.health == "unavailable", cluster.members.len() - down.len());
     let lost = down.join(",");
@@ -43,40 +37,36 @@ fn problems(cluster: &Cluster, own: &OwnTroubles) -> Vec<Advice> {
         } else {
             "If its disk is lost, start an empty node with the same name".into()
         };
-        add(format!("{name} is down"), format!("Start it again: it gets what it missed. {otherwise}"));
+        add(Check::Member, format!("{name} is down"), format!("Start it again: it gets what it missed. {otherwise}"));
     }
     for reason in cluster.reasons.iter().filter(|reason| !reason.ends_with("is down")) {
-        let remedy = match reason.contains("n=") || reason.starts_with("n is") {
-            true => format!("Add nodes, or lower n: rondo bucket set BUCKET n={}", cluster.members.len()),
-            false => "This usually ends by itself. rondo events shows what has happened".into(),
+        let (check, remedy) = match reason.contains("n=") || reason.starts_with("n is") {
+            true => {
+                (Check::Owners, format!("Add nodes, or lower n: rondo bucket set BUCKET n={}", cluster.members.len()))
+            }
+            false => (Check::Member, "This usually ends by itself. rondo events shows what has happened".into()),
         };
-        add(reason.clone(), remedy);
+        add(check, reason.clone(), remedy);
     }
     for member in &cluster.members {
         let (used, free) = (member.disk.used_bytes as f64, member.disk.available_bytes as f64);
         if used > 0.0 && free < FREE_MIN * (used + free) {
             let problem = format!("the disk of {} is almost full", member.name);
-            add(problem, "Add a node, make the volume larger, or delete data".into());
+            add(Check::Space, problem, "Add a node, make the volume larger, or delete data".into());
         }
-    }
-    if let Some(trouble) = &own.disk {
-        add(format!("the disk of this node has a problem: {trouble}"), "Its log has more: rondo log".into());
-    }
-    for (name, why) in &own.names {
-        add(format!("{name} does not resolve: {why}"), "Look at the name server".into());
     }
     for delay in &cluster.reaping_delays {
         let remedy = match delay.ends_with("does not answer") || delay.ends_with("was down") {
             true => "They go once that member answers, or is removed",
             false => "This usually ends by itself within minutes",
         };
-        add(format!("deleted objects stay on disk: {delay}"), remedy.into());
+        add(Check::Reaping, format!("deleted objects stay on disk: {delay}"), remedy.into());
     }
     let running = cluster.members.iter().filter(|member| member.state == "up" && !member.version.is_empty());
     let versions = Vec::from_iter(BTreeSet::from_iter(running.map(|member| &*member.version)));
     if versions.len() > 1 {
         let problem = format!("the nodes run different releases: {}", versions.join(", "));
-        add(problem, "Upgrade the other nodes: new features wait for all nodes".into());
+        add(Check::Releases, problem, "Upgrade the other nodes: new features wait for all nodes".into());
     }
     found
 }
@@ -123,22 +113,22 @@ mod tests {
         }
     }
 
-    fn advised(mut cluster: Cluster, own: &OwnTroubles) -> String {
-        add_advice(&mut cluster, own);
+    fn advised(mut cluster: Cluster, found: &[Advice]) -> String {
+        add_advice(&mut cluster, found.to_vec());
         let lines = cluster.advice.iter().map(|advice| format!("\n{}: {}", advice.problem, advice.remedy));
         lines.fold(cluster.verdict.clone(), |text, line| text + &line)
     }
 
     #[test]
     fn a_healthy_cluster_needs_nothing() {
-        assert_eq!(advised(cluster("healthy", "up"), &OwnTroubles::default()), "Everything is all right.");
+        assert_eq!(advised(cluster("healthy", "up"), &[]), "Everything is all right.");
     }
 
     #[test]
     fn half_an_upgrade_is_not_all_right() {
         let mut mixed = cluster("healthy", "up");
         mixed.members.push(Member { version: "0.2.0".into(), ..mixed.members[0].clone() });
-        let text = advised(mixed, &OwnTroubles::default());
+        let text = advised(mixed, &[]);
         assert!(text.contains("different releases: 0.1.0, 0.2.0"), "{text}");
     }
 
@@ -147,15 +137,15 @@ mod tests {
         let mut troubled = cluster("degraded", "down");
         troubled.reaping_delays.push("n3 does not answer".into());
         troubled.members[0].disk = Disk { used_bytes: 95, available_bytes: 5 };
-        let own = OwnTroubles { disk: Some("a write failed".into()), ..OwnTroubles::default() };
+        let own = [Check::Disk.advice("a write failed", "Look")];
         let text = advised(troubled, &own);
         let same_name = "start an empty node with the same name";
         for part in ["n1 is down: Start it again", same_name, "almost full", "n3 does not answer", "a write failed"] {
             assert!(text.contains(part), "{part}: {text}");
         }
         let enough = Cluster { n: 0, ..cluster("degraded", "down") };
-        assert!(advised(enough, &OwnTroubles::default()).contains("rondo remove n1"));
-        let text = advised(cluster("unavailable", "down"), &OwnTroubles::default());
+        assert!(advised(enough, &[]).contains("rondo remove n1"));
+        let text = advised(cluster("unavailable", "down"), &[]);
         assert!(text.starts_with("Requests for some keys fail.") && text.contains("recover --lost n1"), "{text}");
     }
 }

@@ -1,10 +1,11 @@
 //! `/v1/cluster`: the members, and how many owners the partitions have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use rondo_api::reports::Findings;
 use rondo_api::{Cluster, Disk, Member, Partitions};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_gossip::NodeInfo;
@@ -12,13 +13,13 @@ use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, TopologyMember, View};
 use rondo_server::{Delay, ReapingStatus, Sender, Service};
 
-use crate::absence;
 use crate::admin::upgrade;
-use crate::advice::{OwnTroubles, add_advice};
+use crate::advice::add_advice;
 use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::state::HttpState;
+use crate::{absence, quorum_check};
 
 /// The number of members that are named for what deleted objects wait for.
 const DELAYS_MAX: usize = 10;
@@ -46,6 +47,18 @@ impl Health {
 /// `GET /v1/cluster`
 pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    let sender = request.extensions().get::<Arc<Sender>>().cloned();
+    let findings = state.service().findings(&*state.view()?).await;
+    let is_shown = |bucket: &str| sender.as_ref().is_none_or(|sender| sender.grant.has_bucket(bucket));
+    Ok(json(&checked(&state, findings, is_shown)?))
+}
+
+/// The cluster as this node sees it, with the results of all checks. `is_shown` selects the buckets that may be named.
+pub(crate) fn checked(
+    state: &HttpState,
+    findings: BTreeMap<NodeId, Findings>,
+    is_shown: impl Fn(&str) -> bool,
+) -> Result<Cluster, Problem> {
     let view = state.view()?;
     let service = state.service();
     // No bucket has an empty name, so these are the properties of a bucket that has none of its own.
@@ -54,8 +67,7 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
     let partitions = partitions(&view, n, is_failing);
     let set = service.buckets();
     let buckets = || set.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
-    let sender = request.extensions().get::<Arc<Sender>>();
-    let named = || buckets().filter(|(name, _)| sender.is_none_or(|sender| sender.grant.has_bucket(name)));
+    let named = || buckets().filter(|(name, _)| is_shown(name));
     let health = health(partitions, &view, buckets().map(|(_, bucket)| bucket));
     let mut cluster = Cluster {
         cluster_id: format!("{:032x}", service.cluster_id().ok_or_else(|| state.not_ready())?),
@@ -77,8 +89,9 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
         partitions,
         members: members(&service.members(), &view, is_failing),
     };
-    add_advice(&mut cluster, &OwnTroubles { disk: service.disk_trouble(), names: service.unresolved_names() });
-    Ok(json(&cluster))
+    let of_buckets = quorum_check::check(service, &view, &findings, &is_shown);
+    add_advice(&mut cluster, of_buckets.into_iter().chain(findings.into_values().flat_map(|found| found.advice)));
+    Ok(cluster)
 }
 
 /// The members, and how many owners the partitions have.
@@ -98,16 +111,26 @@ pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeI
     others.into_iter().map(counted).fold(counted(owners_needed(&service.default_bucket())), worse)
 }
 
-/// The N of a bucket, and how many of these owners its reads and writes need. `each-quorum` counts as all, which
-/// it is unless a zone has three owners. `local-quorum` counts as a majority.
+/// The N of a bucket, and how many of these owners its reads and writes need.
 fn owners_needed(bucket: &Bucket) -> (ReplicationFactor, usize) {
-    let needed = |level| match level {
-        ConsistencyLevel::Count(count) => count,
+    let owners = bucket.n.get().into();
+    (bucket.n, needed(bucket.r, owners).max(needed(bucket.w, owners)))
+}
+
+/// How many owners a level needs. `each-quorum` counts as all, which it is unless a zone has three owners.
+/// `local-quorum` counts as a majority.
+pub(crate) fn needed(level: ConsistencyLevel, owners: usize) -> usize {
+    match level {
+        ConsistencyLevel::Count(count) => count.into(),
         ConsistencyLevel::One => 1,
-        ConsistencyLevel::All | ConsistencyLevel::EachQuorum => bucket.n.get(),
-        ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => bucket.n.get() / 2 + 1,
-    };
-    (bucket.n, needed(bucket.r).max(needed(bucket.w)).into())
+        ConsistencyLevel::All | ConsistencyLevel::EachQuorum => owners,
+        ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => owners / 2 + 1,
+    }
+}
+
+/// Whether a member is neither down nor declared lost.
+pub(crate) fn is_serving(view: &View, node: NodeId) -> bool {
+    view.liveness(node) != Liveness::Down && present(view, node).is_some()
 }
 
 /// What deleted and expired objects have to wait for, by member.
@@ -153,9 +176,7 @@ fn partitions_needing(
     is_failing: impl Fn(NodeId) -> bool,
     quorum: impl Fn(usize) -> usize,
 ) -> Partitions {
-    let is_there = |owner: &&NodeId| {
-        view.liveness(**owner) != Liveness::Down && !is_failing(**owner) && present(view, **owner).is_some()
-    };
+    let is_there = |owner: &&NodeId| is_serving(view, **owner) && !is_failing(**owner);
     let mut counted = Partitions::default();
     for partition in (0..view.partitions().get()).map(PartitionId) {
         let owners = view.placement_of(partition, n).read_set();

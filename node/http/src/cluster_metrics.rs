@@ -4,7 +4,7 @@ use std::fmt;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use rondo_api::{Member, Partitions, Upgrade};
+use rondo_api::{Advice, Check, Member, Partitions, Upgrade};
 use rondo_metrics::{gauge, gauges};
 use rondo_server::{Progress, Readiness};
 
@@ -22,6 +22,8 @@ pub(crate) struct ClusterMetrics {
     /// The members, and how many owners the partitions have. `None` until this node knows its cluster: zeros would hide what
     /// other nodes see.
     cluster: Option<(Vec<Member>, Partitions)>,
+    /// What this node finds wrong with the cluster and with itself.
+    advice: Vec<Advice>,
     upgrade: Option<Upgrade>,
     transfers: Progress,
 }
@@ -29,10 +31,11 @@ pub(crate) struct ClusterMetrics {
 impl ClusterMetrics {
     pub(crate) fn of(state: &HttpState) -> Self {
         let service = state.service();
-        let cluster = service.view().map(|view| cluster::summary(service, &view));
+        let checked = cluster::checked(state, service.own_findings(), |_| true).ok();
+        let (cluster, advice) = checked.map(|seen| ((seen.members, seen.partitions), seen.advice)).unzip();
         let is_ready = service.readiness() == Readiness::Ready;
         let upgrade = service.view().map(|view| upgrade::status(service, &view));
-        Self { is_ready, cluster, upgrade, transfers: service.own_transfers() }
+        Self { is_ready, cluster, advice: advice.unwrap_or_default(), upgrade, transfers: service.own_transfers() }
     }
 }
 
@@ -49,6 +52,9 @@ impl Collector for ClusterMetrics {
             let by_owners = [("all", all_owners), ("quorum", quorum), ("below_quorum", below_quorum)];
             let by_owners = by_owners.map(|(owners, count)| ([("owners", owners)], f64::from(*count)));
             gauges(encoder, "partitions", "Partitions of the cluster, by how many owners are there", None, by_owners)?;
+            let fails = |name| f64::from(self.advice.iter().any(|advice| advice.check == name));
+            let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], fails(name)));
+            gauges(encoder, "check_failing", "1 while a check of rondo status finds a problem", None, checks)?;
         }
         if let Some(Upgrade { cluster_version, highest_version, held, .. }) = self.upgrade {
             let mut number = |name, help, value: u8| gauge(encoder, name, help, None, f64::from(value));
@@ -70,7 +76,13 @@ mod tests {
     #[test]
     fn a_cluster_has_every_state_and_no_cluster_has_none() {
         let of = |cluster| {
-            let snapshot = ClusterMetrics { is_ready: false, cluster, upgrade: None, transfers: Progress::default() };
+            let snapshot = ClusterMetrics {
+                is_ready: false,
+                cluster,
+                advice: Vec::new(),
+                upgrade: None,
+                transfers: Progress::default(),
+            };
             rondo_metrics::Metrics::new().render(snapshot, rondo_metrics::Format::OpenMetrics)
         };
         let text = of(None);

@@ -82,7 +82,7 @@ async fn accept_tls(stream: TcpStream, identity: &TlsIdentity, http: &Http) -> i
         stream.try_write(&problem.raw(&http.state().ids().request_id()))?;
         return Err(io::Error::other("the client speaks no TLS"));
     }
-    TlsAcceptor::from(identity.current()).accept(stream).await
+    TlsAcceptor::from(identity.current().server.clone()).accept(stream).await
 }
 
 async fn serve(

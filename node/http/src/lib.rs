@@ -69,6 +69,7 @@ mod path;
 mod problem;
 mod proxies;
 mod query;
+mod quorum_check;
 mod range;
 mod refusal_pace;
 mod registers;

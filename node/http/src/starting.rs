@@ -46,7 +46,7 @@ pub async fn serve_starting(
 }
 
 fn only_http1(identity: &TlsIdentity) -> TlsAcceptor {
-    let mut config = Arc::unwrap_or_clone(identity.current());
+    let mut config = Arc::unwrap_or_clone(identity.current().server.clone());
     config.alpn_protocols.clear();
     Arc::new(config).into()
 }

@@ -55,7 +55,8 @@ export async function home(page) {
 }
 
 function verdict({ verdict, advice, health, members, partitions, n }) {
-  const tone = { healthy: advice.length ? "warn" : "good", degraded: "warn" }[health] ?? "bad";
+  const fails = health === "unavailable" || advice.some(({ severity }) => severity === "critical");
+  const tone = fails ? "bad" : advice.length ? "warn" : "good";
   const up = members.filter(({ state }) => state !== "down").length;
   const facts =
     `${up} of ${count(members.length, "member")} up. ` +

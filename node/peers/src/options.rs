@@ -24,7 +24,7 @@ pub struct ClassOptions {
     pub batch_bytes_max: usize,
     /// Maximum number of queued operations. Further ones fail with `NotSent` at once.
     pub queue_ops_max: usize,
-    /// Number of queued bytes from which on further operations fail with `NotSent` at once.
+    /// Number of bytes in the queues of all workers from which on further operations fail with `NotSent` at once.
     pub queue_bytes_max: usize,
     /// A batch that is unanswered for this long ends its connection.
     pub batch_timeout: Duration,

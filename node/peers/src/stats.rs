@@ -83,6 +83,8 @@ pub struct PeerStats {
     /// When the peer last connected to this node. A connection to it is worth an attempt then, but may still fail.
     last_greeting: AtomicU64,
     classes: [ClassStats; TrafficClass::ALL.len()],
+    /// The bytes that all workers have queued, for each traffic class.
+    pub(super) queued_bytes: [AtomicU64; TrafficClass::ALL.len()],
 }
 
 impl PeerStats {
@@ -93,6 +95,7 @@ impl PeerStats {
             last_failure: AtomicU64::new(0),
             last_greeting: AtomicU64::new(0),
             classes: std::array::from_fn(|_| ClassStats::default()),
+            queued_bytes: Default::default(),
         }
     }
 

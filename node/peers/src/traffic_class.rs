@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use rondo_coordinator::register::RegisterMessage;
@@ -100,6 +101,8 @@ struct State {
     batches: VecDeque<Batch>,
     ops: usize,
     bytes: usize,
+    /// The part of `bytes` that the other workers know of.
+    shared_bytes: usize,
     gate: QueueGate,
     /// Slots with a connection.
     connections: usize,
@@ -124,6 +127,7 @@ impl ClassQueue {
             batches: VecDeque::new(),
             ops: 0,
             bytes: 0,
+            shared_bytes: 0,
             gate: QueueGate::Open,
             connections: 0,
             failures: 0,
@@ -146,15 +150,27 @@ impl ClassQueue {
         reply: Reply,
     ) -> Result<(), Reply> {
         let mut state = self.state.lock();
-        let full = state.ops >= self.options.queue_ops_max || state.bytes >= self.options.queue_bytes_max;
+        let others = self.stats.queued_bytes[self.class as usize].load(Relaxed) as usize - state.shared_bytes;
+        let full = state.ops >= self.options.queue_ops_max || state.bytes + others >= self.options.queue_bytes_max;
         if full || state.gate.refuses(&self.stats) {
             return Err(reply);
         }
         state.add(&self.options, request, planned, trace, deadline, reply)?;
+        self.share_bytes(&mut state);
         drop(state);
         // The worker that began to wait last most likely has a connection.
         self.arrivals.notify_last();
         Ok(())
+    }
+
+    /// Tells the other workers what is queued here. It does so in steps, so that short queues write to no shared memory.
+    fn share_bytes(&self, state: &mut State) {
+        const STEP_BYTES: usize = 64 << 10;
+        let bytes = state.bytes - state.bytes % STEP_BYTES;
+        let before = std::mem::replace(&mut state.shared_bytes, bytes);
+        if bytes != before {
+            self.stats.queued_bytes[self.class as usize].fetch_add((bytes as u64).wrapping_sub(before as u64), Relaxed);
+        }
     }
 
     /// Returns once an operation is queued.
@@ -175,6 +191,7 @@ impl ClassQueue {
         let batch = state.batches.pop_front()?;
         state.ops -= batch.ops.len();
         state.bytes -= batch.frames_bytes();
+        self.share_bytes(&mut state);
         state.capacity = batch.frames_bytes().min(self.options.batch_bytes_max);
         if !state.batches.is_empty() {
             self.arrivals.notify_one();
@@ -187,6 +204,7 @@ impl ClassQueue {
         let mut state = self.state.lock();
         state.ops += batch.ops.len();
         state.bytes += batch.frames_bytes();
+        self.share_bytes(&mut state);
         state.batches.push_front(batch);
         drop(state);
         self.arrivals.notify_one();
@@ -239,6 +257,7 @@ impl ClassQueue {
             let mut state = self.state.lock();
             state.gate = QueueGate::Broken { since: self.stats.now(), retry_at };
             (state.ops, state.bytes) = (0, 0);
+            self.share_bytes(&mut state);
             std::mem::take(&mut state.batches)
         };
         self.fail(batches.into_iter().flat_map(|batch| batch.ops).filter_map(|op| op.reply), ReplicaError::NotSent);
@@ -255,6 +274,12 @@ impl ClassQueue {
             self.stats.op_failed(self.class, error);
             reply.send(Err(error));
         }
+    }
+}
+
+impl Drop for ClassQueue {
+    fn drop(&mut self) {
+        self.stats.queued_bytes[self.class as usize].fetch_sub(self.state.get_mut().shared_bytes as u64, Relaxed);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Backups (docs/decisions/0037-backups.md): any node passes a request for a page on to an owner of the partition,
 //! which sends its rows. Every node notes the last complete backup.
 
+mod check;
 mod job;
 mod progress;
 pub(crate) mod source;
@@ -140,6 +141,8 @@ pub(crate) struct BackupParts {
     pub(crate) clock: Clock,
     /// Where this node writes backups itself.
     pub(crate) target: Option<String>,
+    /// The longest time without a backup. Zero if none is needed.
+    pub(crate) age_max: Duration,
 }
 
 impl Backups {
@@ -253,6 +256,7 @@ impl Backups {
             *last = Some(noted.clone());
         }
         *self.asked.lock() = AskedPartitions::default();
+        self.job.lock().forget_failure();
         let FinishedBackup { name, target, keys, .. } = &noted.backup;
         let detail = format!("{name} with {keys} keys in {target}");
         self.parts.history.note(EventKind::Backup, "", &detail, &noted.by);
@@ -286,7 +290,7 @@ fn others(view: &View) -> Vec<NodeId> {
     members.filter(|&node| node != view.this() && view.liveness(node) != Liveness::Down).collect()
 }
 
-fn name_of(view: &View, node: NodeId) -> String {
+pub(crate) fn name_of(view: &View, node: NodeId) -> String {
     view.topology().member(node).map_or_else(|| node.to_string(), |member| member.name.clone())
 }
 

@@ -21,6 +21,13 @@ pub(crate) struct Credentials {
     tls: Option<PeerTls>,
 }
 
+impl crate::Server {
+    /// The certificates for other nodes, if this node has some.
+    pub fn peer_certificates(&self) -> Option<Arc<Followed<rondo_tls::PeerCertificates>>> {
+        self.credentials.tls.as_ref().map(|tls| tls.certificates.clone())
+    }
+}
+
 impl Credentials {
     /// Reads the files that the settings name.
     pub(crate) fn load(settings: &Settings) -> Result<Self, ServerError> {

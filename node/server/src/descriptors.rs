@@ -1,31 +1,35 @@
 //! Raises the soft limit on file descriptors. Shells and service managers mostly set it far below what a node needs.
 
+use rondo_config::Settings;
+use rondo_peers::PeerOptions;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// For the engine's tables, which all stay open: 256 GiB in tables of 64 MiB.
 const TABLES: u64 = 4_096;
 /// For listeners, the commit log, small files and the runtime.
 const OTHERS: u64 = 256;
+/// For the runtime of each worker.
+const PER_WORKER: u64 = 4;
 
-/// Raises the soft limit so that `connections` of clients, `peers` connections of other nodes and the engine's tables
-/// fit. Logs a warning if the hard limit is too low.
-pub(super) fn provide(connections: u64, peers: u64) {
-    let needed = connections.saturating_add(peers).saturating_add(TABLES).saturating_add(OTHERS);
-    let given = raised(getrlimit(Resource::Nofile), needed);
+/// Raises the soft limit so that the connections of clients and other nodes, and the engine's tables fit. If the hard limit
+/// is too low, it lowers `limits.connections` with a warning. Must be called before the engine opens its tables.
+pub fn provide(settings: &mut Settings) {
+    let (connections, workers) = (settings.limits.connections, PER_WORKER * u64::from(settings.worker_threads));
+    let reserved = PeerOptions::default().server.connections_max as u64 + TABLES + OTHERS;
+    let needed = connections.saturating_add(reserved + workers);
     // A sandbox may refuse the change. The limit then stays as it was.
-    let allowed = match setrlimit(Resource::Nofile, given) {
-        Ok(()) => given.current,
-        Err(_) => getrlimit(Resource::Nofile).current,
-    };
-    if let Some(allowed) = allowed.filter(|&allowed| allowed < needed) {
-        let fit = allowed.saturating_sub(needed - connections);
+    let _ = setrlimit(Resource::Nofile, raised(getrlimit(Resource::Nofile), needed));
+    let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let shared = allowed.saturating_sub(workers);
+    // Few nodes need the whole reserve, so clients keep half of a low limit.
+    let fit = (shared - reserved.min(shared / 2)).max(1).min(connections);
+    settings.limits.connections = fit;
+    if allowed < needed {
         tracing::warn!(
             allowed,
             needed,
-            connections,
-            fit,
-            "the limit on file descriptors is too low for limits.connections: raise the hard limit (ulimit -Hn, \
-             LimitNOFILE=) or lower limits.connections"
+            "the limit on file descriptors is low, and clients get {fit} connections: raise the hard limit (ulimit -Hn, \
+             LimitNOFILE=)"
         );
     }
 }

@@ -231,6 +231,17 @@ impl FileWriter {
     }
 }
 
+/// Takes the rights of other users from a directory that an operator or an earlier release has made.
+pub(crate) fn close_to_others(directory: &DataDirectory) {
+    use rustix::fs::{Mode, chmod, stat};
+    let close = |path: &std::path::Path| chmod(path, Mode::from_raw_mode(stat(path)?.st_mode) - Mode::RWXO);
+    if close(directory.path()).is_err() {
+        // The top of a volume may belong to root. What this node has put there is its own.
+        let entries = std::fs::read_dir(directory.path()).into_iter().flatten().flatten();
+        entries.for_each(|entry| _ = close(&entry.path()));
+    }
+}
+
 /// Writes the addresses on which this process listens: plain JSON, for scripts.
 pub(crate) fn publish_addresses(
     directory: &DataDirectory,

@@ -17,12 +17,12 @@ use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::{Hint, IoMode, Store, WallClock};
+use rondo_storage::store::{Hint, IoMode, Store};
 use tokio::sync::mpsc;
 
 use crate::buckets::Buckets;
 use crate::membership::Membership;
-use crate::time::{Clock, SystemClock};
+use crate::time::Clock;
 
 /// How often the state machine checks the targets. A change of the membership triggers a check at once.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -84,7 +84,7 @@ impl HintDelivery {
         let counts = if mutant("keeps hints") { Vec::new() } else { self.store.hint_counts() };
         let published = self.membership.now();
         let Some(view) = &published.view else { return Vec::new() };
-        let oldest_wanted_us = SystemClock.now_us().saturating_sub(self.age_max.as_micros() as u64);
+        let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
         let route = |target, oldest_us| match view.liveness(target) {
             Liveness::Up => DeliveryRoute::Target,
             _ if oldest_us < oldest_wanted_us || !is_member(view, target) || leaves(view) => DeliveryRoute::OtherOwners,
@@ -133,7 +133,7 @@ impl HintDelivery {
         let n = view.replication(hint.key.bucket(), self.buckets.get(hint.key.bucket()).first_n());
         let owners = view.lasting_owners(hint.key.token(), n);
         let is_owner = owners.contains(&target);
-        let oldest_wanted_us = SystemClock.now_us().saturating_sub(self.age_max.as_micros() as u64);
+        let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
         let to = match view.liveness(target) {
             Liveness::Up if is_owner => target,
             _ if is_owner && hint.since_us >= oldest_wanted_us && !leaves(view) => return None,
@@ -213,6 +213,6 @@ fn outcome(result: &Result<ReplicaReply, ReplicaError>) -> SendResult {
 
 /// The age of the oldest hint, for a node that wants to remove a tombstone.
 pub(super) fn oldest(store: &Store, asked: OldestHint) -> OldestHintAge {
-    let age_ms = |oldest_us| SystemClock.now_us().saturating_sub(oldest_us) / 1_000 + 1;
+    let age_ms = |oldest_us| store.clock().now_us().saturating_sub(oldest_us) / 1_000 + 1;
     OldestHintAge { age_ms: store.oldest_hint(asked.partition).map(age_ms) }
 }

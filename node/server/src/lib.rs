@@ -9,7 +9,7 @@ mod backup;
 mod buckets;
 mod control;
 mod credentials;
-mod descriptors;
+pub mod descriptors;
 mod disk;
 mod disk_records;
 mod drive;

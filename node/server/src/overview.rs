@@ -1,6 +1,7 @@
 //! What all members do, for the console and `rondo top` (docs/decisions/0044-the-console.md). Each node keeps samples of
 //! its counters. The node that a client asks collects a report from every member.
 
+mod checks;
 mod hot_buckets;
 mod round_trips;
 mod samples;
@@ -35,6 +36,7 @@ use crate::panics::vital;
 use crate::service::Service;
 use crate::stability::StabilityDriver;
 use crate::time::Clock;
+use crate::transfers::TransferTable;
 pub(crate) use hot_buckets::BucketTally;
 pub(crate) use round_trips::RoundTrips;
 use samples::{Sample, Samples};
@@ -63,6 +65,8 @@ pub(crate) struct ReporterParts {
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     /// Knows the round of reaping.
     pub(crate) stability: Arc<StabilityDriver>,
+    /// Knows what this node copies and removes.
+    pub(crate) transfers: Arc<TransferTable>,
     /// Knows of a running backup.
     pub(crate) backups: Arc<Backups>,
     /// Knows the round trips to the other nodes.
@@ -83,6 +87,7 @@ pub(crate) struct Reporter {
     /// The last reports of all members, and when they were complete. Locked while new ones are collected.
     collected: tokio::sync::Mutex<Option<(Now, Arc<Reports>)>>,
     inspections: Semaphore,
+    checks: checks::Checks,
 }
 
 /// The reports of the members that have answered.
@@ -98,6 +103,7 @@ impl Reporter {
             is_drained: AtomicBool::new(false),
             collected: tokio::sync::Mutex::default(),
             inspections: Semaphore::new(INSPECTIONS_MAX),
+            checks: checks::Checks::default(),
         })
     }
 
@@ -124,6 +130,7 @@ impl Reporter {
     }
 
     fn sample(&self) -> Sample {
+        self.findings();
         let (store, repair) = (self.parts.store.status(), self.parts.anti_entropy.status());
         Sample {
             at: self.parts.clock.now(),
@@ -185,6 +192,7 @@ impl Reporter {
     pub(crate) async fn answer(&self, local: &LocalStore, question: &[u8]) -> Vec<u8> {
         match decode(question) {
             Some(Question::Report) => encode(&self.report()),
+            Some(Question::Checks) => encode(&self.findings()),
             Some(Question::Copy(row)) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),

@@ -1,7 +1,8 @@
 //! Restart as another node: the same program with the same arguments replaces this process.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -12,8 +13,15 @@ const PEER_ADDR: &str = "--peer-addr";
 /// old one remains. Returns only if that fails.
 pub(super) fn reexec(client: SocketAddr, peer: SocketAddr) -> std::io::Error {
     let arguments = arguments(std::env::args_os().skip(1), client, peer);
-    let exec = |program| Command::new(program).args(arguments).exec();
-    std::env::current_exe().map_or_else(|error| error, exec)
+    let name = std::env::args_os().next().unwrap_or_default();
+    let exec = |program: &OsStr| Command::new(program).arg0(&name).args(&arguments).exec();
+    if let Ok(path) = std::env::current_exe() {
+        // Linux marks the path of a binary that an upgrade has replaced.
+        let path = path.as_os_str().as_bytes();
+        drop(exec(OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path))));
+    }
+    // The running binary, even if no folder has it any more.
+    exec("/proc/self/exe".as_ref())
 }
 
 /// Replaces the addresses by those that are bound. With port 0 the system would choose another port.

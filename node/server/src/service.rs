@@ -11,7 +11,7 @@ use rondo_gossip::NodeInfo;
 use rondo_peers::Resolver;
 use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, Replication, ReplicationFactor, View};
-use rondo_storage::store::{HintCount, WallClock};
+use rondo_storage::store::HintCount;
 use rondo_storage::versions::ContextTokens;
 use serde_json::{Map, Value};
 use tokio::sync::{mpsc, watch};
@@ -30,7 +30,7 @@ use crate::rate_limit::RateLimits;
 use crate::scrub::{ScrubStatus, Scrubber};
 use crate::stability::{ReapingStatus, StabilityDriver};
 use crate::staleness::{Estimator, Report};
-use crate::time::{Clock, SystemClock};
+use crate::time::Clock;
 use crate::transfers::TransferTable;
 use crate::usage::UsageCounter;
 use crate::watch::{Missed, Subscription, WatchRefused, Watches};
@@ -155,9 +155,9 @@ impl Service {
         self.shared.clock.now()
     }
 
-    /// Wall-clock time, µs since 1970.
+    /// The time of most members, in µs since 1970.
     pub fn wall_us(&self) -> u64 {
-        SystemClock.now_us()
+        self.driver.local.store().clock().now_us()
     }
 
     /// The current view. `None` until this node serves requests.

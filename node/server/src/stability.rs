@@ -21,6 +21,8 @@ use crate::time::{Clock, SystemClock};
 
 /// Pause while a member waits for the writes that had begun.
 const WRITES_PAUSE: Duration = Duration::from_millis(2);
+/// A member that is up counts as a delay after this many attempts in a row. Every restart spoils one or two.
+const SPOILED_MIN: u32 = 3;
 
 /// How the reaping of dead rows stands, in the partitions of which this node is the first owner.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +31,23 @@ pub struct ReapingStatus {
     pub settled: Option<Duration>,
     /// The members that dead rows have to wait for.
     pub delays: BTreeMap<NodeId, Delay>,
+    /// The attempts in a row that were delayed although all members were up.
+    spoiled: u32,
+}
+
+impl ReapingStatus {
+    fn note(&mut self, delays: BTreeMap<NodeId, Delay>, is_away: impl Fn(NodeId) -> bool) {
+        let is_spoiled = !delays.is_empty() && !delays.keys().copied().any(is_away);
+        self.spoiled = if is_spoiled { self.spoiled.saturating_add(1) } else { 0 };
+        self.delays = delays;
+    }
+
+    /// Leaves out members that are back, because the last attempt may be minutes old.
+    fn lasting(&self, is_away: impl Fn(NodeId) -> bool) -> Self {
+        let mut status = self.clone();
+        status.delays.retain(|node, _| self.spoiled >= SPOILED_MIN || is_away(*node));
+        status
+    }
 }
 
 /// The attempts of this node.
@@ -50,8 +69,7 @@ impl StabilityDriver {
     pub(crate) fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
         let driver = self.clone();
         let help = "Members for which the removal of deleted and expired objects has to wait";
-        metrics
-            .register_gauge("reaping_delayed_by_members", help, None, move || driver.status.lock().delays.len() as f64);
+        metrics.register_gauge("reaping_delayed_by_members", help, None, move || driver.status().delays.len() as f64);
         let driver = self.clone();
         let help = "Time since the owners last agreed on what can be removed, in the partitions that this node leads";
         let unit = Some(prometheus_client::registry::Unit::Seconds);
@@ -63,7 +81,11 @@ impl StabilityDriver {
 
     /// The status that the API shows.
     pub(crate) fn status(&self) -> ReapingStatus {
-        self.status.lock().clone()
+        self.status.lock().lasting(|node| self.is_away(node))
+    }
+
+    fn is_away(&self, node: NodeId) -> bool {
+        self.anti_entropy.view().is_some_and(|view| view.liveness(node) != Liveness::Up)
     }
 
     /// The time since the last attempt began, and the time between two attempts.
@@ -91,7 +113,7 @@ impl StabilityDriver {
         if outcome.delays.is_empty() {
             status.settled = Some(self.clock.now());
         }
-        status.delays = outcome.delays;
+        status.note(outcome.delays, |node| self.is_away(node));
     }
 
     async fn wait_for_interval(&self, began: Duration) {
@@ -192,5 +214,22 @@ impl AntiEntropy {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delay_ends_when_its_member_is_back_unless_it_recurs() {
+        let (mut status, delays) = (ReapingStatus::default(), BTreeMap::from([(NodeId(3), Delay::NoAnswer)]));
+        (0..10).for_each(|_| status.note(delays.clone(), |_| true));
+        assert_eq!(status.lasting(|_| true).delays, delays);
+        for _ in 0..SPOILED_MIN {
+            assert!(status.lasting(|_| false).delays.is_empty());
+            status.note(delays.clone(), |_| false);
+        }
+        assert_eq!(status.lasting(|_| false).delays, delays);
     }
 }

@@ -47,7 +47,7 @@ use crate::time::{Clock, SystemClock};
 use crate::transfers::{TransferDriver, TransferTable};
 use crate::usage::UsageCounter;
 use crate::watch::{ChangeLog, Watches};
-use crate::{descriptors, maintenance, metrics};
+use crate::{maintenance, metrics};
 
 /// Why a node could not start, or had to end.
 #[derive(Debug, thiserror::Error)]
@@ -97,10 +97,10 @@ pub enum ServerError {
 /// A node without its HTTP server: what the control thread owns.
 pub struct Server {
     settings: Settings,
-    credentials: Arc<Credentials>,
+    pub(crate) credentials: Arc<Credentials>,
     clock: Clock,
     local: LocalStore,
-    shared: Arc<SharedServices>,
+    pub(crate) shared: Arc<SharedServices>,
     ready: Arc<watch::Sender<Readiness>>,
     network: Arc<Network>,
     peers: Arc<PeerControl>,
@@ -150,8 +150,7 @@ impl Premises {
         let directory = Arc::new(DataDirectory::open(&settings.data_dir)?);
         let (client, peer) = (listen("clients", settings.client_addr)?, listen("peers", settings.peer_addr)?);
         files::publish_addresses(&directory, client.local_addr()?, peer.local_addr()?)?;
-        // The engine opens all of its tables at once.
-        descriptors::provide(settings.limits.connections, PeerOptions::default().server.connections_max as u64);
+        files::close_to_others(&directory);
         Ok(Self { credentials, directory, client, peer })
     }
 
@@ -259,6 +258,7 @@ impl Server {
             history: history.clone(),
             clock,
             target: settings.backup_target.clone(),
+            age_max: Duration::from_secs(3_600 * u64::from(settings.backup_age_hours)),
         };
         let backups = Backups::new(parts, registry);
         let reporter = Reporter::new(ReporterParts {
@@ -268,6 +268,7 @@ impl Server {
             membership: membership.clone(),
             anti_entropy: anti_entropy.clone(),
             stability: stability.clone(),
+            transfers: transfers.clone(),
             backups: backups.clone(),
             peers: peers.clone(),
             history: history.clone(),
@@ -384,6 +385,7 @@ impl Server {
         rondo_host::spawn(self.shared.stability.clone().run());
         rondo_host::spawn(self.shared.scrubber.clone().run());
         rondo_host::spawn(self.shared.reporter.clone().run());
+        rondo_host::spawn(self.shared.backups.clone().learn_missed());
         let moving = TransferDriver {
             table: self.shared.transfers.clone(),
             anti_entropy: self.shared.anti_entropy.clone(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rondo_coordinator::Now;
 use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, View};
-use rondo_storage::store::{Store, WallClock};
+use rondo_storage::store::Store;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::buckets::Buckets;
 use crate::membership::Membership;
 use crate::service::Service;
-use crate::time::{Clock, SystemClock};
+use crate::time::Clock;
 
 pub use count::BucketUsage;
 use count::{BUCKETS_MAX, Count, CountLimits};
@@ -113,7 +113,7 @@ impl UsageCounter {
     fn count_from(&self, next: &mut PartitionId) -> Option<NodeUsage> {
         let view = self.membership.now().view.clone()?;
         let partitions = led(&view, &self.store.untrusted());
-        let count = Count::new(&self.store, &self.properties, SystemClock.now_us(), &partitions);
+        let count = Count::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
         let buckets = count.run(next, CountLimits::default())?;
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })
     }

@@ -1,6 +1,8 @@
 //! The certificates of a node, for clients ([`for_clients`]) and for other nodes ([`for_peers`]). They are read again
 //! when their files change ([`Followed`]). Open connections keep the one with which they began.
 
+mod authority;
+mod fields;
 mod followed;
 mod peers;
 mod pem;
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
+pub use authority::read_authority;
 pub use followed::Followed;
 pub use peers::{PeerCertificates, for_peers};
 
@@ -34,20 +37,30 @@ impl TlsError {
 }
 
 /// The certificate of the client port, with its key.
-pub type TlsIdentity = Followed<ServerConfig>;
+pub type TlsIdentity = Followed<ClientPort>;
+
+/// What a node needs for TLS with clients.
+#[derive(Debug)]
+pub struct ClientPort {
+    /// For connections that it accepts.
+    pub server: Arc<ServerConfig>,
+    /// When the certificate chain expires, in seconds since 1970.
+    pub expires_s: i64,
+}
 
 /// Reads the certificate chain and the key of the client port, both in PEM format.
 pub fn for_clients(certificate: &Path, key: &Path) -> Result<Arc<TlsIdentity>, TlsError> {
     Followed::load("TLS certificate", [certificate, key], |[certificate, key]| client_port(certificate, key))
 }
 
-fn client_port(certificate: &Path, key: &Path) -> Result<ServerConfig, TlsError> {
+fn client_port(certificate: &Path, key: &Path) -> Result<ClientPort, TlsError> {
+    let (chain, fields) = pem::own_chain(certificate)?;
     let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| TlsError::new(certificate, error))?.with_no_client_auth();
-    let config = builder.with_single_cert(pem::chain(certificate)?, pem::key(key)?);
+    let config = builder.with_single_cert(chain, pem::key(key)?);
     let mut config = config.map_err(|error| pem::unfit(certificate, error))?;
     config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
-    Ok(config)
+    Ok(ClientPort { server: Arc::new(config), expires_s: fields::end_of(&fields) })
 }
 
 /// Whether the first byte of a connection can begin a TLS handshake.

@@ -17,6 +17,7 @@ use tokio_rustls::rustls::{
     ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme, SupportedProtocolVersion,
 };
 
+use crate::fields::{Fields, end_of, end_of_issuers};
 use crate::{Followed, TlsError, pem, provider};
 
 /// Both ends are of this release or a later one. In TLS 1.2, keying material may be the same on two connections.
@@ -29,6 +30,10 @@ pub struct PeerCertificates {
     pub server: Arc<ServerConfig>,
     /// For connections that it opens.
     pub client: Arc<ClientConfig>,
+    /// When the certificate chain expires, in seconds since 1970.
+    pub expires_s: i64,
+    /// The same for its authority.
+    pub authority_expires_s: i64,
 }
 
 /// Reads a certificate chain, its key, and the certificates of the authorities that this node trusts, in PEM format.
@@ -43,7 +48,7 @@ pub fn for_peers(
 impl PeerCertificates {
     fn read([certificate, key, authorities]: [&Path; 3]) -> Result<Self, TlsError> {
         let (provider, roots) = (provider(), Arc::new(pem::authorities(authorities)?));
-        let (chain, key) = (pem::chain(certificate)?, pem::key(key)?);
+        let ((chain, fields), key) = (pem::own_chain(certificate)?, pem::key(key)?);
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = clients.map_err(|error| TlsError::new(authorities, error))?;
         let servers = Arc::new(AnyName { roots, algorithms: provider.signature_verification_algorithms });
@@ -51,10 +56,20 @@ impl PeerCertificates {
         let (own, others, now) = (&chain[0], &chain[1..], UnixTime::now());
         let accepted = servers.verify(own, others, now).and_then(|()| clients.verify_client_cert(own, others, now));
         accepted.map_err(|error| {
+            // rustls has several variants for this, which list algorithms as bytes.
+            let error = match error.to_string() {
+                text if text.contains("UnsupportedSignatureAlgorithm") => {
+                    format!("its kind of signature is not supported: {}", pem::SUPPORTED)
+                }
+                text => text,
+            };
             TlsError::new(certificate, format!("not valid for the authority in {}: {error}", authorities.display()))
         })?;
         let unfit = |error| pem::unfit(certificate, error);
+        let trusted = Fields::of(authorities, &pem::chain(authorities)?).unwrap_or_default();
         Ok(Self {
+            expires_s: end_of(&fields),
+            authority_expires_s: end_of_issuers(&fields, &trusted).unwrap_or(i64::MAX),
             server: Arc::new(server(&provider, clients, &chain, key.clone_key()).map_err(unfit)?),
             client: Arc::new(client(&provider, servers, &chain, key).map_err(unfit)?),
         })

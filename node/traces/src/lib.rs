@@ -3,6 +3,9 @@
 //! A request is traced if its client records a trace (`traceparent` with the flag 01), or by chance, if it sends no
 //! `traceparent`. Spans wait in a queue with a limit. A collector that is slow or down costs spans, and no request.
 
+mod connection;
+mod exporter;
+
 use std::sync::OnceLock;
 
 use opentelemetry::trace::{
@@ -10,36 +13,34 @@ use opentelemetry::trace::{
     TracerProvider as _,
 };
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
+
+use connection::variable;
+use exporter::Exporter;
+pub use exporter::{is_failing, lost_total};
 
 /// The tracer belongs to the whole process, as its log does.
 static TRACER: OnceLock<(SdkTracerProvider, SdkTracer)> = OnceLock::new();
 
-/// Why traces cannot be sent.
-#[derive(Debug, thiserror::Error)]
-#[error("traces.endpoint: {0}")]
-pub struct TracesError(#[from] ExporterBuildError);
-
-/// Begins to send traces to the collector at `endpoint`, such as `http://collector:4318`. `percent` of the requests
-/// without a parent are traced too. Must not be called in an asynchronous task. A second call has no effect.
-#[allow(deprecated, reason = "as in `rondo-tls`: `ring` has far less C code to compile")]
-pub fn start(endpoint: &str, node: &str, percent: u8) -> Result<(), TracesError> {
-    // An error means that there is one already.
-    drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
-    let address = format!("{}/v1/traces", endpoint.trim_end_matches('/'));
-    let exporter = SpanExporter::builder().with_http().with_endpoint(address).build()?;
-    let instance = KeyValue::new("service.instance.id", node.to_owned());
-    let by_chance = Sampler::TraceIdRatioBased(f64::from(percent) / 100.0);
-    let provider = SdkTracerProvider::builder()
-        .with_batch_exporter(exporter)
-        .with_resource(Resource::builder().with_service_name("rondo").with_attribute(instance).build())
-        .with_sampler(Sampler::ParentBased(Box::new(by_chance)))
-        .build();
+/// Begins to send traces to the collector at `endpoint`, or to that of the `OTEL_*` variables, if there is one. `percent`
+/// of the requests without a parent are traced too. Must not be called in an asynchronous task.
+pub fn start(endpoint: Option<&str>, node: &str, percent: u8) {
+    let Some(exporter) = Exporter::new(endpoint) else { return };
+    let own = [KeyValue::new("service.name", "rondo"), KeyValue::new("service.instance.id", node.to_owned())];
+    let named = variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name));
+    // Later attributes replace earlier ones.
+    let resource = Resource::builder().with_attributes(own).with_detector(Box::new(EnvResourceDetector::new()));
+    let resource = resource.with_attributes(named).build();
+    let mut provider = SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource);
+    if percent > 0 || variable("OTEL_TRACES_SAMPLER").is_none() {
+        let by_chance = Sampler::TraceIdRatioBased(f64::from(percent) / 100.0);
+        provider = provider.with_sampler(Sampler::ParentBased(Box::new(by_chance)));
+    }
+    let provider = provider.build();
     let tracer = provider.tracer("rondo");
     drop(TRACER.set((provider, tracer)));
-    Ok(())
 }
 
 /// Sends what waits, at the end of the process.

@@ -1,6 +1,7 @@
 //! The clocks of the machine. Counters for dots, which are a hybrid logical clock (after Kulkarni et al., "Logical Physical
 //! Clocks", 2014).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,6 +14,57 @@ pub trait WallClock: Send + Sync + 'static {
     fn steady(&self) -> Duration {
         let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+    }
+}
+
+/// A clock that differs more than this from those of most members is wrong. Gossip measures to about 50 ms.
+const TOLERANCE_US: u64 = 1_000_000;
+
+/// The machine's clock while it agrees with most members, and otherwise their time. That runs on the steady clock, so a
+/// jump of the machine's clock has no effect even before the next message.
+pub struct ClusterClock {
+    machine: Arc<dyn WallClock>,
+    /// The time of most members at the zero of the steady clock, in µs since 1970. 0 while it is not known.
+    origin_us: AtomicU64,
+}
+
+impl ClusterClock {
+    pub(super) fn new(machine: Arc<dyn WallClock>) -> Self {
+        Self { machine, origin_us: AtomicU64::new(0) }
+    }
+
+    /// Sets the present time of most members. `None`: only the machine's clock counts.
+    pub fn follow(&self, agreed_us: Option<u64>) {
+        let origin_us = agreed_us.unwrap_or_default().saturating_sub(self.steady().as_micros() as u64);
+        self.origin_us.store(origin_us, Ordering::Relaxed);
+    }
+
+    /// The time in µs since 1970.
+    pub fn now_us(&self) -> u64 {
+        self.corrected(self.machine.now_us())
+    }
+
+    /// How far the machine's clock is ahead, in µs. 0 within the tolerance.
+    pub fn error_us(&self) -> i64 {
+        let own_us = self.machine.now_us();
+        own_us.wrapping_sub(self.corrected(own_us)) as i64
+    }
+
+    fn corrected(&self, own_us: u64) -> u64 {
+        let origin_us = self.origin_us.load(Ordering::Relaxed);
+        let agreed_us = origin_us.saturating_add(self.steady().as_micros() as u64);
+        if origin_us == 0 || own_us.abs_diff(agreed_us) <= TOLERANCE_US { own_us } else { agreed_us }
+    }
+
+    pub(super) fn steady(&self) -> Duration {
+        self.machine.steady()
+    }
+}
+
+impl super::Store {
+    /// The clock by which this store judges lifetimes.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.inner.clock
     }
 }
 

@@ -30,7 +30,8 @@ fn affordable(wanted: u64) -> u64 {
     let current = maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(current), maximum });
     let allowed = raised.map_or_else(|_| getrlimit(Resource::Nofile).current.unwrap_or(wanted), |()| current);
-    let affordable = wanted.min(allowed.saturating_sub(OTHER_FILES));
+    // A node keeps up to half of its limit for tables and peers.
+    let affordable = wanted.min((allowed - (allowed / 2).min(8_448)).saturating_sub(OTHER_FILES));
     if affordable < wanted {
         eprintln!("only {affordable} of {wanted} connections: the hard limit of open files is {maximum:?}");
     }

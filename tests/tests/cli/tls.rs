@@ -9,6 +9,8 @@ use std::time::Duration;
 use reqwest::tls::Version;
 use rondo_tests::{Cluster, TlsClient, eventually, holds, own_ip, request, rondo};
 
+use crate::membership::checks::{all_right, says};
+
 /// Makes a certificate for this address, which replaces an earlier one.
 fn certify(certs: &Path, address: &str) {
     rondo(["cert", "--days", "30", "--dir", certs.to_str().unwrap(), address]).run().expect(0);
@@ -78,4 +80,87 @@ fn a_certificate_without_its_key_is_refused() {
     start(&["--tls-cert-file", &file("n1.pem")]).expect(1).says(&["tls_key_file", "both"]);
     let other = ["--tls-cert-file", &file("n1.pem"), "--tls-key-file", &file("n2-key.pem")];
     start(&other).expect(1).says(&["n1.pem", "does not fit the key"]);
+}
+
+#[test]
+fn an_authority_is_never_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name| folder.path().join(name);
+    let cert = |name| rondo(["cert", "--dir", folder.path().to_str().unwrap(), name]).run();
+    cert("n1").expect(0);
+    let before = std::fs::read(file("ca.pem")).unwrap();
+    for name in ["ca", "ca-key"] {
+        cert(name).expect(2).says(&["belongs to the authority"]);
+    }
+    std::fs::remove_file(file("ca-key.pem")).unwrap();
+    cert("n2").expect(1).says(&["lacks its key"]);
+    std::fs::copy(file("n1-key.pem"), file("ca-key.pem")).unwrap();
+    cert("n2").expect(1).says(&["does not fit the key"]);
+    assert!(std::fs::read(file("ca.pem")).unwrap() == before && !file("n2.pem").exists());
+    std::fs::copy(file("n1.pem"), file("ca.pem")).unwrap();
+    cert("n2").expect(1).says(&["may not sign"]);
+}
+
+#[track_caller]
+fn openssl(folder: &Path, line: &str) {
+    let output = std::process::Command::new("openssl").args(line.split(' ')).current_dir(folder).output().unwrap();
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+#[cfg_attr(not(has = "openssl"), ignore = "needs openssl")]
+fn authorities_of_openssl_sign() {
+    for key in ["genrsa -traditional", "ecparam -genkey -name secp384r1", "genpkey -algorithm ed25519"] {
+        let folder = tempfile::tempdir().unwrap();
+        openssl(folder.path(), &format!("{key} -out ca-key.pem"));
+        openssl(
+            folder.path(),
+            "req -x509 -key ca-key.pem -days 20000 -subj /C=NL/CN=Own/emailAddress=a@example.org -out ca.pem",
+        );
+        certify(folder.path(), "n1");
+        openssl(folder.path(), "verify -CAfile ca.pem n1.pem");
+    }
+}
+
+#[test]
+#[cfg_attr(not(has = "openssl"), ignore = "needs openssl")]
+fn unsupported_certificates_are_named_as_such() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str| folder.path().join(name).to_str().unwrap().to_string();
+    let refused = |certificate: &str, key: &str, why: &str| {
+        let server = rondo([
+            "server",
+            "--client-addr",
+            "127.0.0.1:0",
+            "--peer-addr",
+            "127.0.0.1:0",
+            "--data-dir",
+            &file("data"),
+        ]);
+        let server = server.env("RONDO_TLS_CERT_FILE", certificate).env("RONDO_TLS_KEY_FILE", file(key));
+        server.env("RONDO_TLS_CA_FILE", file("ca.pem")).run().expect(1).says(&[why]);
+    };
+    let new = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve";
+    openssl(folder.path(), &format!("{new}:P-521 -subj /CN=ca -keyout ca.key -out ca.pem"));
+    refused(&file("ca.pem"), "ca.key", "kind of key is not supported");
+    let signed = "-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE";
+    openssl(folder.path(), &format!("{new}:P-256 -subj /CN=n -keyout n.key -out n.pem {signed}"));
+    refused(&file("n.pem"), "n.key", "kind of signature is not supported");
+    refused(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/version-1.crt"), "n.key", "X.509 version 1");
+}
+
+#[test]
+fn a_certificate_near_its_end_is_named_until_it_is_renewed() {
+    let folder = tempfile::tempdir().unwrap();
+    rondo(["cert", "--days", "3", "--dir", folder.path().to_str().unwrap(), "n1"]).run().expect(0);
+    let files =
+        [("RONDO_PEER_CERT_FILE", "n1.pem"), ("RONDO_PEER_KEY_FILE", "n1-key.pem"), ("RONDO_TLS_CA_FILE", "ca.pem")];
+    let with = |cluster: rondo_tests::Builder, (name, file)| cluster.env(name, folder.path().join(file).display());
+    let cluster = files.into_iter().fold(Cluster::builder(1).env("RONDO_N", 1), with).start();
+    let end = || cluster[0].metric("rondo_certificate_expiry_timestamp_seconds");
+    says(&cluster[0], "the peer certificate of n1 expires at 20");
+    let before = end();
+    certify(folder.path(), "n1");
+    all_right(&cluster[0]);
+    assert!(end() >= before + 27.0 * 86_400.0);
 }

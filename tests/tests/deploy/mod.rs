@@ -2,6 +2,7 @@
 
 mod containers;
 mod helm;
+mod hosts;
 mod kubernetes;
 mod kubernetes_runbook;
 mod manifests;

@@ -1,5 +1,6 @@
 //! Nodes that join, leave, restart and move.
 
+pub(crate) mod checks;
 mod credentials;
 mod health;
 mod join_faults;

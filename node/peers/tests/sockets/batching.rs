@@ -147,3 +147,14 @@ async fn epoch_remaining_time_and_content_come_across() {
     let read = ReplicaRequest::Read { key: key(1), want: Want::Object };
     assert!(is_answer_to(1, &one.ask(&peers, two.id(), read, FAR).await.unwrap()));
 }
+
+#[tokio::test]
+async fn the_workers_share_one_budget_of_queued_bytes() {
+    let (one, two, peers) = pair_with(|options| options.write.queue_bytes_max = 100_000).await;
+    let other = rondo_peers::Peers::new(&one.network);
+    let write = |worker, bytes| one.ask(worker, two.id(), merge(0, vec![1; bytes].into()), FAR);
+    // Nothing is sent before the first `await`.
+    let (large, beyond) = (write(&peers, 200_000), write(&other, 10));
+    assert_eq!(beyond.await.unwrap().unwrap_err(), ReplicaError::NotSent);
+    assert!(large.await.unwrap().is_ok() && write(&other, 10).await.unwrap().is_ok());
+}

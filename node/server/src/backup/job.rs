@@ -62,6 +62,15 @@ pub(super) enum JobState {
     Failed(String),
 }
 
+impl JobState {
+    /// Notes that another backup has succeeded.
+    pub(super) fn forget_failure(&mut self) {
+        if matches!(self, Self::Failed(_)) {
+            *self = Self::Idle;
+        }
+    }
+}
+
 impl Backups {
     fn begin_job(self: &Arc<Self>, by: String) -> Result<(), BackupJobError> {
         let target = self.parts.target.clone().ok_or(BackupJobError::NoTarget)?;

@@ -28,6 +28,11 @@ impl AskedPartitions {
         self.last = now;
     }
 
+    /// Whether a backup has begun and fallen silent.
+    pub(super) fn is_interrupted(&self, now: Now) -> bool {
+        !self.partitions.is_empty() && self.share(now).is_none()
+    }
+
     /// `None` if no backup runs.
     pub(super) fn share(&self, now: Now) -> Option<BackupShare> {
         let is_running = !self.partitions.is_empty() && now < self.last + SILENCE_MAX;
@@ -49,6 +54,7 @@ mod tests {
         }
         assert_eq!(asked.share(at(5)), Some(BackupShare { partitions: 2, age: at(3) }));
         assert_eq!(asked.share(at(34)), None);
+        assert!(asked.is_interrupted(at(34)) && !asked.is_interrupted(at(5)));
         asked.note(PartitionId(5), at(40));
         assert_eq!(asked.share(at(41)), Some(BackupShare { partitions: 1, age: at(1) }));
     }

@@ -11,14 +11,13 @@ use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{PartitionSyncStatus, Store, StoreError, WallClock};
+use rondo_storage::store::{PartitionSyncStatus, Store, StoreError};
 use rondo_storage::versions::Object;
 use serde::{Deserialize, Serialize};
 
 use super::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
 use crate::buckets::Buckets;
 use crate::merge::{self, Sender};
-use crate::time::SystemClock;
 use crate::usage::BucketUsage;
 
 /// Maximum number of rows in a page.
@@ -180,7 +179,7 @@ fn read(
         None if upto < last => Some(behind(upto)),
         next => next,
     };
-    let (mut usage, now_us) = (BTreeMap::<String, BucketUsage>::new(), SystemClock.now_us());
+    let (mut usage, now_us) = (BTreeMap::<String, BucketUsage>::new(), store.clock().now_us());
     let mut rows = Vec::with_capacity(scan.rows.len());
     for (row, envelope) in scan.rows {
         // The scan has checked the envelope, and the store checks row keys before it writes them.

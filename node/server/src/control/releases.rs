@@ -106,6 +106,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),
             reports::Question::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
             reports::Question::Drain(_) => _ = recode::<bool>(answer),
+            reports::Question::Checks => _ = recode::<reports::Findings>(answer),
         },
         _ => panic!("this release does not know messages of kind {kind}"),
     }

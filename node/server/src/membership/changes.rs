@@ -11,13 +11,11 @@ use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
-use rondo_storage::store::WallClock;
 
 use super::task::Task;
 use crate::ChangeError;
 use crate::admin::check_liveness;
 use crate::events::{EventKind, EventLog, changes_between, resizes_between};
-use crate::time::SystemClock;
 
 /// Interval at which a node checks whether it has something to report or to propose.
 const STEP: Duration = Duration::from_millis(100);
@@ -97,10 +95,7 @@ impl Task {
             return;
         };
         let members = || topology.members().iter().map(|member| member.id);
-        let others: Vec<NodeId> = members().filter(|&id| id != self.this.id).collect();
-        if let Some(agreed_us) = self.clocks.agreed_us(&others, SystemClock.now_us(), now) {
-            self.store.set_agreed_time(agreed_us);
-        }
+        self.agree_on_time();
         let down = self.down_members(&topology);
         let is_reached = self.out_of_reach().all(|node| down.contains(&node));
         let reported = members().filter(|&node| self.store.has_reported_all(node)).collect();

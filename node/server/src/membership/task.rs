@@ -205,6 +205,7 @@ impl Task {
         } else if let (Message::Exchange(exchange), Some(chain)) = (message, &mut self.chain) {
             chain.hear(from, exchange.topology, self.clock.now());
             self.clocks.hear(from, exchange.wall_us, self.clock.now());
+            self.agree_on_time();
         }
     }
 

@@ -7,7 +7,10 @@ use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{BlindPut, Change, IoMode, Ttl};
 use rondo_storage::versions::{ActorId, Conflict, Metadata};
 
+use rondo_storage::store::WallClock;
+
 use super::*;
+use crate::time::SystemClock;
 
 /// A number of partitions for all tests.
 const Q: u16 = 8;

@@ -10,6 +10,7 @@ use rondo_storage::store::{BlindPut, Change, IoMode};
 use rondo_storage::versions::{ActorId, Conflict, Metadata};
 
 use super::*;
+use crate::time::SystemClock;
 
 const THIS: NodeId = NodeId(1);
 const Q: u16 = 2;

@@ -1,0 +1,83 @@
+//! The list of checks. `rondo status`, the console and the alerts show what they find (docs/alerts.md).
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! checks {
+    ($($(#[$what:meta])* $check:ident = $name:literal, $severity:literal;)*) => {
+        /// Something that can be wrong with a cluster or a node.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Check {
+            $($(#[$what])* $check,)*
+        }
+
+        impl Check {
+            /// Every check, with its name and severity.
+            pub const ALL: &[(&str, &str)] = &[$(($name, $severity)),*];
+        }
+    };
+}
+
+checks! {
+    /// Some keys have too few owners for the R or W of their bucket.
+    Quorum = "quorum", "critical";
+    /// A member is down, or does not answer.
+    Member = "member", "warning";
+    /// An N is above the number of members.
+    Owners = "owners", "warning";
+    /// A disk has little room left.
+    Space = "space", "warning";
+    /// A disk fails, or its data is incomplete.
+    Disk = "disk", "warning";
+    /// The name of another node does not resolve.
+    Names = "names", "warning";
+    /// Partitions should move, and do not.
+    Move = "move", "warning";
+    /// Hints do not reach a member that is up.
+    Hints = "hints", "warning";
+    /// Deleted objects stay on the disks.
+    Reaping = "reaping", "warning";
+    /// A clock differs from those of most members.
+    Clock = "clock", "warning";
+    /// A certificate expires soon, or has expired.
+    Certificate = "certificate", "warning";
+    /// A node refuses requests for lack of memory.
+    Memory = "memory", "warning";
+    /// Traces or lines of the log do not reach their reader.
+    Export = "export", "warning";
+    /// No backup has succeeded yet, or the last attempt has failed.
+    Backup = "backup", "warning";
+    /// The last backup is too old.
+    BackupAge = "backup_age", "warning";
+    /// The nodes run different releases.
+    Releases = "releases", "info";
+}
+
+impl Check {
+    /// A finding of this check. Both texts are sentences without a full stop.
+    pub fn advice(self, problem: impl Into<String>, remedy: impl Into<String>) -> Advice {
+        let (name, severity) = Self::ALL[self as usize];
+        Advice { check: name.into(), severity: severity.into(), problem: problem.into(), remedy: remedy.into() }
+    }
+}
+
+/// A problem, and what to do about it. Nodes also send this to each other (postcard).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Advice {
+    /// The name of the [`Check`]. Empty from release 0.1.0.
+    #[serde(default)]
+    pub check: String,
+    /// `critical`, `warning` or `info`.
+    #[serde(default)]
+    pub severity: String,
+    /// What is wrong.
+    pub problem: String,
+    /// What an operator can do.
+    pub remedy: String,
+}
+
+impl Advice {
+    /// Whether requests of clients fail because of the problem.
+    pub fn is_critical(&self) -> bool {
+        self.severity == "critical"
+    }
+}

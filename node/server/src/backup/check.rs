@@ -1,0 +1,49 @@
+//! Whether the cluster has the backups that it should have. The findings name no target, because any client reads them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_api::{Advice, Check};
+
+use super::{Backups, JobState};
+
+/// How often a node that misses a backup asks the others.
+const ASK_INTERVAL: Duration = Duration::from_secs(60);
+const REMEDY: &str =
+    "Look at the log of the backup job, or run rondo backup DIR. backup_age_hours = 0 turns this check off";
+
+impl Backups {
+    /// What is wrong with the backups. `this` is the name of this node.
+    pub(crate) fn advice(&self, this: &str) -> impl Iterator<Item = Advice> {
+        let has_failed = matches!(*self.job.lock(), JobState::Failed(_));
+        let failed =
+            || Check::Backup.advice(format!("the last backup by {this} failed"), "Its log says why: rondo log");
+        has_failed.then(failed).into_iter().chain(self.missing())
+    }
+
+    fn missing(&self) -> Option<Advice> {
+        let (uptime, age_max) = (self.parts.clock.now(), self.parts.age_max);
+        let began = Duration::from_secs(self.last_seconds() as u64);
+        let age = Duration::from_micros(self.parts.store.clock().now_us()).saturating_sub(began);
+        let is_first_due = uptime > age_max || self.asked.lock().is_interrupted(uptime);
+        if age_max.is_zero() {
+            None
+        } else if began.is_zero() {
+            is_first_due.then(|| Check::Backup.advice("no backup has ever succeeded", REMEDY))
+        } else {
+            let problem = || format!("the last backup is {} hours old", age.as_secs() / 3_600);
+            (age > age_max).then(|| Check::BackupAge.advice(problem(), REMEDY))
+        }
+    }
+
+    /// Learns of backups that were made while this node was away, for as long as the process lives.
+    pub(crate) async fn learn_missed(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if self.view().is_ok() && self.missing().is_some() {
+                self.clone().last().await;
+                tokio::time::sleep(ASK_INTERVAL).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Checks of what belongs to the process and not to its server: certificates, traces and the log.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use rondo_api::Check;
+use rondo_metrics::Metrics;
+use rondo_server::Server;
+use rondo_tls::TlsIdentity;
+
+use crate::log::STDERR;
+
+/// Checks that traces and the log reach their readers. `name` is that of this node.
+pub(crate) fn add_exports(server: &Server, metrics: &Metrics, name: &str) {
+    metrics.register_total("trace_spans_lost", "Spans whose export has failed", rondo_traces::lost_total);
+    metrics.register_total("log_lines_dropped", "Lines that stderr did not take", || STDERR.dropped_total());
+    let traces = Check::Export.advice(format!("{name} cannot export its traces"), "Its log says why: rondo log");
+    server.add_check(move || rondo_traces::is_failing().then(|| traces.clone()));
+    let remedy = "Restart the program that reads its stderr. rondo log has the last lines";
+    let log = Check::Export.advice(format!("the reader of the log of {name} has stalled"), remedy);
+    server.add_check(move || STDERR.is_stalled().then(|| log.clone()));
+}
+
+/// Checks the certificate in use that ends first.
+pub(crate) fn add_certificates(
+    server: &Server,
+    metrics: &Metrics,
+    name: &str,
+    clients: Option<Arc<TlsIdentity>>,
+    warning_days: u16,
+) {
+    let peers = server.peer_certificates();
+    let first = move || {
+        let clients = clients.iter().map(|port| (port.current().expires_s, "the certificate"));
+        let peers = peers.iter().map(|files| files.current());
+        let peers = peers.flat_map(|of| {
+            [(of.expires_s, "the peer certificate"), (of.authority_expires_s, "the certificate authority")]
+        });
+        clients.chain(peers).min()
+    };
+    if first().is_none() {
+        return;
+    }
+    let (read, help) = (first.clone(), "When the first certificate in use expires, since 1970");
+    metrics.register_gauge("certificate_expiry_timestamp_seconds", help, None, move || {
+        read().unwrap_or_default().0 as f64
+    });
+    let (name, logged) = (name.to_owned(), Cell::new(String::new()));
+    server.add_check(move || {
+        let now_s = Timestamp::now().as_second();
+        let (end_s, what) = first().filter(|(end_s, _)| *end_s < now_s + i64::from(warning_days) * 86_400)?;
+        let verb = if end_s < now_s { "expired" } else { "expires" };
+        let problem = format!("{what} of {name} {verb} at {}", Timestamp::from_second(end_s).ok()?);
+        if logged.replace(problem.clone()) != problem {
+            tracing::warn!("{problem}");
+        }
+        Some(Check::Certificate.advice(problem, "Renew it, for example with rondo cert. The node needs no restart"))
+    });
+}

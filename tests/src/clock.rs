@@ -1,0 +1,17 @@
+//! A wrong wall clock for one node. `clock/shim.c` is preloaded into it.
+
+use std::fs::File;
+use std::io::Write;
+
+use crate::Node;
+
+impl Node {
+    /// Sets how far the node's clock is ahead. The first call takes effect at the next start, later ones at once.
+    pub fn shift_clock(&mut self, seconds: i64) {
+        let path = self.data_dir().with_extension("clock");
+        let file = File::options().create(true).write(true).truncate(false).open(&path);
+        file.and_then(|mut file| file.write_all(&seconds.to_ne_bytes())).expect("a temporary directory is writable");
+        self.variable("LD_PRELOAD", concat!(env!("OUT_DIR"), "/clock.so"));
+        self.variable("CLOCK_SHIFT", &path.to_string_lossy());
+    }
+}
