@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rondo_storage::versions::{CausalContext, Dot, ETag, Object};
+use rondo_storage::versions::{CausalContext, Dot, ETag, Generation, Object};
 
 use crate::message::MovedOwners;
 
@@ -43,6 +43,25 @@ pub struct ReadAnswer {
     pub sloppy: bool,
     /// The time until this node's own store had answered, if it was asked and has answered.
     pub store: Option<Duration>,
+}
+
+impl ReadAnswer {
+    /// The answer to a read that began in this generation of its bucket. An owner that is behind may have sent an object
+    /// that has ended. A later object shows that the read has followed the rules of another mode, so it fails.
+    pub fn in_generation(mut self, generation: Generation) -> Result<Self, Failure> {
+        if self.object.generation > generation {
+            return Err(Failure::Unavailable {
+                required: self.acks,
+                acked: 0,
+                n: self.n,
+                outcome: Outcome::NotApplied,
+            });
+        }
+        if self.object.generation < generation {
+            self.object = Object::default();
+        }
+        Ok(self)
+    }
 }
 
 /// Whether a failed write may still have taken effect.

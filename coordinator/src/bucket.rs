@@ -6,7 +6,7 @@
 use rondo_ring::ReplicationFactor;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Ttl, TtlError};
-use rondo_storage::versions::Conflict;
+use rondo_storage::versions::{Conflict, Generation};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -64,12 +64,31 @@ pub struct Bucket {
     pub lease_reads: bool,
     /// Limits on the traffic of the bucket.
     pub limits: TrafficLimits,
-    /// N that the bucket had when it was linearizable. Its deleted keys still have versions on the owners of that time. So it
-    /// can become linearizable again only with the same N.
-    pub register_n: Option<ReplicationFactor>,
-    /// N that the bucket had when `n` first changed while it held data. From then on, only a resize changes its owners. Only
-    /// the registry has this field.
+    /// What only nodes set. Clients do not see it.
+    #[serde(skip)]
+    pub state: BucketState,
+}
+
+/// What the catalogue has of a bucket beside its properties.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BucketState {
+    /// Whether a client has set properties since the last reset. The other fields outlast a reset.
+    #[serde(skip)]
+    pub has_properties: bool,
+    /// N that the bucket had when `n` first changed while it held data. From then on, only a resize changes its owners.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<ReplicationFactor>,
+    /// The present generation.
+    #[serde(skip_serializing_if = "is_first")]
+    pub generation: Generation,
+    /// A random number, while the bucket takes no writes because a node is finding out whether it is empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fence: Option<u64>,
+}
+
+fn is_first(generation: &Generation) -> bool {
+    *generation == Generation::FIRST
 }
 
 impl Default for Bucket {
@@ -87,8 +106,7 @@ impl Default for Bucket {
             max_siblings: 100,
             lease_reads: false,
             limits: TrafficLimits::default(),
-            register_n: None,
-            resized_from: None,
+            state: BucketState::default(),
         }
     }
 }
@@ -108,8 +126,6 @@ impl Serialize for Bucket {
             lease_reads: Option<bool>,
             #[serde(skip_serializing_if = "Option::is_none")]
             limits: Option<TrafficLimits>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            register_n: Option<ReplicationFactor>,
         }
         #[derive(Serialize)]
         struct Eventual {
@@ -124,8 +140,8 @@ impl Serialize for Bucket {
         let eventual = Eventual { r, w, quorum, conflict, blind_put, max_siblings };
         let eventual = (mode == Mode::Eventual).then_some(eventual);
         let lease_reads = self.is_linearizable().then_some(self.lease_reads);
-        let (limits, register_n) = (Some(self.limits).filter(TrafficLimits::are_set), self.register_n);
-        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, register_n }.serialize(serializer)
+        let limits = Some(self.limits).filter(TrafficLimits::are_set);
+        Shown { n, eventual, mode, durability, ttl, lease_reads, limits }.serialize(serializer)
     }
 }
 
@@ -157,8 +173,6 @@ impl Bucket {
         "lease_reads",
         "limits",
     ];
-    /// The further fields in the registry, which only a node sets.
-    pub const INTERNAL_FIELDS: [&str; 2] = ["register_n", "resized_from"];
     /// The fields that a linearizable bucket does not have: a majority decides, and there are no siblings.
     const EVENTUAL_FIELDS: [&str; 6] = ["r", "w", "quorum", "conflict", "blind_put", "max_siblings"];
     /// The highest value of `max_siblings`.
@@ -185,11 +199,9 @@ impl Bucket {
                 errors.push(FieldError { field: field.into(), value: level.to_string(), allowed: e.allowed });
             }
         }
-        let register_n = bucket.register_n.or(self.is_linearizable().then_some(self.n));
-        bucket.register_n = register_n.filter(|_| !bucket.is_linearizable());
         if bucket.mode == Mode::Linearizable {
-            if let Some(n) = register_n.filter(|n| *n != bucket.n) {
-                let allowed = format!("{}: the N of a linearizable bucket cannot change", n.get());
+            if self.is_linearizable() && self.n != bucket.n {
+                let allowed = format!("{}: the N of a linearizable bucket cannot change", self.n.get());
                 errors.push(FieldError { field: "n".into(), value: bucket.n.get().to_string(), allowed });
             }
             if fields.contains_key("durability") && bucket.durability != Durability::Fsync {
@@ -203,8 +215,8 @@ impl Bucket {
                 );
                 errors.push(FieldError { field: (*field).into(), value: shown(&fields[*field]), allowed });
             }
-            let Self { n, mode, ttl, lease_reads, limits, resized_from, .. } = bucket;
-            bucket = Self { n, mode, ttl, lease_reads, limits, resized_from, ..Self::default() };
+            let Self { n, mode, ttl, lease_reads, limits, state, .. } = bucket;
+            bucket = Self { n, mode, ttl, lease_reads, limits, state, ..Self::default() };
         } else if fields.get("lease_reads").is_some_and(|value| boolean(value) != Some(false)) {
             let (field, value) = ("lease_reads".into(), shown(&fields["lease_reads"]));
             errors.push(FieldError { field, value, allowed: "true or false in a linearizable bucket".into() });
@@ -217,7 +229,7 @@ impl Bucket {
     /// The N with which the bucket began. Requests carry it, and [`Topology::replication`](rondo_ring::Topology::replication)
     /// returns the N in force.
     pub fn first_n(&self) -> ReplicationFactor {
-        self.resized_from.unwrap_or(self.n)
+        self.state.resized_from.unwrap_or(self.n)
     }
 
     /// Whether requests go to the bucket's keys as registers.
@@ -247,10 +259,6 @@ impl Bucket {
                 self.durability = keyword(value, &[("fsync", Durability::Fsync), ("interval", Durability::Interval)])?;
             }
             "ttl" => self.ttl = lifetime(value)?,
-            "register_n" => self.register_n = Some(number(value, 1, ReplicationFactor::MAX.into()).and_then(replicas)?),
-            "resized_from" => {
-                self.resized_from = Some(number(value, 1, ReplicationFactor::MAX.into()).and_then(replicas)?)
-            }
             "max_siblings" => self.max_siblings = number(value, 1, Self::SIBLINGS_MAX)?,
             "lease_reads" => self.lease_reads = boolean(value).ok_or("true, false")?,
             "limits" => self.limits = self.limits.changed(value)?,
@@ -444,7 +452,7 @@ mod tests {
         assert!(leased.lease_reads && Bucket::parse(&fields(json!({"lease_reads":true}))).is_err());
         let eventual = leased.changed(&fields(json!({"mode":"eventual","r":1,"n":3}))).unwrap();
         assert!(!eventual.lease_reads);
-        assert!(eventual.changed(&fields(json!({"mode":"linearizable"}))).is_err(), "N was 5");
+        assert_eq!(eventual.changed(&fields(json!({"mode":"linearizable"}))).unwrap().n, eventual.n);
         assert_eq!(eventual.changed(&fields(json!({"mode":"linearizable","n":5}))).unwrap().n, bucket.n);
     }
 

@@ -131,6 +131,7 @@ pub struct ForwardedWrite {
 
 /// A replica's reply.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each request on a register an allocation")]
 pub enum ReplicaReply {
     /// The merge is durable.
     Merged,

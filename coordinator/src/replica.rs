@@ -30,9 +30,12 @@ impl ReplicaReply {
             Err(StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull)) => {
                 Self::Refused(Refusal::LowDisk)
             }
-            Err(StoreError::Engine(EngineError::Busy) | StoreError::GivenUp | StoreError::Late) => {
-                Self::Refused(Refusal::Busy)
-            }
+            Err(
+                StoreError::Engine(EngineError::Busy)
+                | StoreError::GivenUp
+                | StoreError::Late
+                | StoreError::OtherGeneration,
+            ) => Self::Refused(Refusal::Busy),
             Err(StoreError::Damaged) => Self::Refused(Refusal::Damaged),
             Err(_) => Self::Refused(Refusal::Storage),
         }

@@ -32,6 +32,7 @@ pub use acceptor::AcceptorState;
 pub use message::{Answer, Ballot, Request};
 pub use position::{Conflict, Position, RecoveryId, learn};
 use proposer::Proposer;
+pub(crate) use proposer::is_majority;
 pub use recover::{RecoverRefused, survivors};
 pub use reports::{Report, Reports, RequestedChange};
 
@@ -42,6 +43,9 @@ const TOLD_MAX: usize = 16;
 
 /// A value that the chain consists of.
 pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
+    /// The minimum time that a proposer leaves to one with a higher ballot. Its wait ends when it learns the decision.
+    const YIELD: Duration = Duration::ZERO;
+
     /// The number of the value. Each value has a higher one than its predecessor.
     fn epoch(&self) -> Epoch;
 
@@ -131,6 +135,16 @@ impl<T: Decided> Decisions<T> {
     /// Whether a proposal is under way.
     pub fn is_proposing(&self) -> bool {
         self.proposer.is_some()
+    }
+
+    /// Skips rounds, so that the next proposal wins against those that begin at the same time.
+    pub fn skip_rounds(&mut self, rounds: u64) {
+        self.round = self.round.saturating_add(rounds);
+    }
+
+    /// Ends the proposal under way, if there is one. What a voter has accepted may still be decided.
+    pub fn withdraw(&mut self) {
+        self.end(Outcome::NoMajority);
     }
 
     /// Takes the outcome of the last proposal.

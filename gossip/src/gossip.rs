@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rondo_ring::{NodeId, Random};
+use rondo_ring::{Epoch, NodeId, Random};
 
 use crate::arrivals::Arrivals;
 use crate::bootstrap::Request;
@@ -52,6 +52,8 @@ pub struct Gossip {
     random: Random,
     members: Members,
     registry: Registry,
+    /// The epoch of the catalogue, once that has replaced the registry.
+    catalogue: Option<Epoch>,
     /// The position of the topology that this node uses.
     topology: Position,
     observed_clock: ObservedClock,
@@ -106,6 +108,7 @@ impl Gossip {
             random: Random::new(seed),
             members: Members::new(this, known),
             registry,
+            catalogue: None,
             topology: Position::NONE,
             observed_clock,
             health: LocalHealth::default(),
@@ -251,6 +254,11 @@ impl Gossip {
     pub fn adopt(&mut self, registry: Registry, changed: Vec<String>) {
         self.registry = registry;
         changed.into_iter().for_each(|name| self.entry_updates.push(name));
+    }
+
+    /// Sets the epoch of the catalogue that is in force. Exchanges carry it, and the registry ends.
+    pub fn set_catalogue(&mut self, epoch: Epoch) {
+        (self.catalogue, self.registry) = (Some(epoch), Registry::default());
     }
 
     /// Another process that began to serve as this node after this one. If there is one, this process must exit (G11).

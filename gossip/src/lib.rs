@@ -40,9 +40,18 @@
 //! - **G19** While a member holds the cluster version, only an operator raises it.
 //! - **G20** A pledge ends with the next decision, and a member that has pledged brings one about. So the way back is open
 //!   again after an attempt that has failed.
+//!
+//! [`catalogue`] decides on bucket properties and access tokens:
+//!
+//! - **G21** An edit is applied at most once, to the latest decided entries. It is acknowledged only after a majority of
+//!   the voters has it.
+//! - **G22** A node has all entries of the edition that it knows. So a majority has everything that was decided.
+//! - **G23** The voters of the catalogue follow those of the topology, also through a recovery.
+//! - **G24** The catalogue replaces the registries only after it has the entries of every member.
 
 pub mod arrivals;
 pub mod bootstrap;
+pub mod catalogue;
 mod compact;
 pub mod decisions;
 pub mod gossip;

@@ -9,6 +9,7 @@ use rondo_ring::{ClusterVersion, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
 use crate::bootstrap::{Admission, Candidates, Founding, ProposalOutcome};
+use crate::catalogue;
 use crate::compact;
 use crate::decisions::{Answer, Position, Report, Request};
 use crate::node_info::{NodeInfo, Stamp};
@@ -34,7 +35,7 @@ pub struct Exchange {
     pub wall_us: u64,
     /// Hash of the sender's table of members.
     pub members: u64,
-    /// Hash of the sender's registry.
+    /// The epoch of the sender's catalogue. While it has none, the hash of its registry.
     pub registry: u64,
     /// The position of the topology that the sender uses.
     pub topology: Position,
@@ -135,6 +136,10 @@ pub enum Message {
     AskVersion(Question),
     /// Where the sender stands in an upgrade.
     Version(Standing),
+    /// A request about the catalogue, from cluster version 7 on. The reply is `CatalogueAnswer`.
+    Catalogue(Box<catalogue::Request>),
+    /// The answer to a request about the catalogue.
+    CatalogueAnswer(Box<catalogue::Answer>),
 }
 
 /// Why bytes could not be decoded as a message.

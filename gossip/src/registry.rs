@@ -1,5 +1,5 @@
-//! The registry: a small map of bucket properties that every node holds. The highest version of an entry wins, and a
-//! deleted entry remains as a tombstone (G5).
+//! The registry: bucket properties and access tokens below cluster version 7, until the [catalogue](crate::catalogue) takes
+//! them over. The highest version of an entry wins, and a deleted entry remains as a tombstone (G5).
 //!
 //! A change is sent as the entry that changed. If two registries differ for another reason, the nodes compare hashes of
 //! their parts, then the versions in the parts that differ. They send only the entries that one of them lacks.
@@ -10,6 +10,7 @@ use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::catalogue::Entries;
 use crate::summary::Summary;
 
 /// Number of parts that are compared separately.
@@ -227,6 +228,20 @@ impl Registry {
             bytes <= ENTRIES_BYTES_MAX
         };
         names.iter().filter_map(|name| self.entries.get(name)).take_while(fits).cloned().collect()
+    }
+}
+
+impl Entries for Registry {
+    fn value(&self, name: &str) -> Option<&str> {
+        self.get(name)?.value.as_deref()
+    }
+
+    fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        Box::new(self.entries().filter_map(|entry| Some((entry.name.as_str(), entry.value.as_deref()?))))
+    }
+
+    fn are_decided(&self) -> bool {
+        false
     }
 }
 

@@ -17,6 +17,8 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(6);
     /// Release 0.2.0: topologies have a version, and the event history has upgrades.
     pub const UPGRADES: Self = Self(7);
+    /// Release 0.2.0: the voters decide on bucket properties and tokens, and objects have generations.
+    pub const CATALOGUE: Self = Self(7);
 
     /// The lowest version in which this release works: that of the previous release.
     pub const LOWEST: Self = Self::FIRST;

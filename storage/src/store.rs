@@ -17,6 +17,8 @@
 //!   dead.
 //! - **S8** A version of a register is written here only if this node has promised its leader's round and no later one,
 //!   or if a majority has it. When a promise is made, everything that was written under earlier ones is on disk.
+//! - **S10** Only objects of a bucket's present generation are written and read. A value of an ended generation changes no
+//!   row. If it may have been acknowledged, it is kept as a late write.
 //!
 //! A node calls [`DataDirectory::open`] and [`Store::open`], then asks its peers what they remember of it
 //! ([`Store::disk_record_of`] on their side). It calls [`judge_start`], [`DataDirectory::join`] and [`Store::begin`],
@@ -38,17 +40,20 @@ mod error;
 mod expiry;
 mod fence;
 mod files;
+mod generations;
 mod high_water_mark;
 mod hints;
 mod identity;
 mod in_flight;
 mod index;
+mod late_writes;
 mod lifecycle;
 mod list;
 mod merge;
 mod merkle;
 mod migration;
 mod name_index;
+mod notes;
 mod observer;
 mod options;
 mod peer_disks;
@@ -65,6 +70,7 @@ mod stable;
 mod starts;
 mod status;
 mod stripes;
+mod sweep;
 mod sync_progress;
 mod ttl;
 mod value_cache;
@@ -79,7 +85,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{Epoch, PartitionCount, PartitionId, Token};
-use smallvec::smallvec;
 
 pub use change::{BlindPut, Change, MergeOutcome, Updated};
 pub use clock::{ClusterClock, WallClock};
@@ -88,8 +93,10 @@ pub use directory::{DataDirectory, FORMAT, SEEDS_FILE};
 pub use disk_report::{DiskProgress, DiskReport};
 pub use error::{DirectoryError, StoreError};
 pub use fence::Fence;
+pub use generations::{BucketRule, BucketRules};
 pub use hints::{Hint, HintCount, HintPage, KeyHints};
 pub use in_flight::EarlierWrites;
+pub use late_writes::LateWrite;
 pub use list::{ListPage, ListRange, Listed};
 pub use migration::MigrationProgress;
 pub use observer::WriteObserver;
@@ -107,7 +114,7 @@ pub use status::StoreStatus;
 pub use ttl::{Lifetime, Ttl, TtlError};
 
 use crate::Key;
-use crate::engine::{DiskEngine, Durability, Engine, EngineError, EngineOptions, Keyspace, ScrubProgress, Write};
+use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions, ScrubProgress};
 use crate::versions::{ActorId, Object};
 use in_flight::InFlightWrites;
 use lifecycle::Lifecycle;
@@ -166,6 +173,8 @@ struct Inner {
     in_flight: InFlightWrites,
     rebuild: Mutex<Option<rebuild::PendingScan>>,
     expiry: Mutex<expiry::ExpiryPass>,
+    buckets: arc_swap::ArcSwap<BucketRules>,
+    sweep: sweep::Sweep,
     reaping: Mutex<reap::ReapPass>,
     /// See [`Store::set_agreed_time`].
     agreed_us: AtomicU64,
@@ -290,6 +299,8 @@ impl Store {
             in_flight: InFlightWrites::default(),
             rebuild: Mutex::new(None),
             expiry: Mutex::default(),
+            buckets: arc_swap::ArcSwap::default(),
+            sweep: sweep::Sweep::default(),
             reaping: Mutex::default(),
             // A store without a directory has no members to agree with.
             agreed_us: AtomicU64::new(if lifecycle.is_some() { 0 } else { u64::MAX }),
@@ -455,18 +466,7 @@ impl Store {
         self.inner.engine.scrub(bytes_max)
     }
 
-    /// Reads a small, durable record of the node by name. Works before [`begin`](Self::begin) too.
-    pub fn get_meta(&self, name: &str) -> Result<Option<Bytes>, EngineError> {
-        self.inner.engine.get(Keyspace::Meta, &note_row(name))
-    }
-
-    /// Writes such a record, with an fsync.
-    pub fn put_meta(&self, name: &str, value: Bytes, done: WriteCallback) -> Result<(), EngineError> {
-        let row = Write { keyspace: Keyspace::Meta, key: note_row(name), value: Some(value) };
-        self.inner.engine.submit(self.inner.engine.generation(), smallvec![row], Durability::Fsync, done)
-    }
-
-    /// Makes all earlier writes durable, including those with [`Durability::Interval`]. `done` gets an error if this
+    /// Makes all earlier writes durable, including those with the durability `Interval`. `done` gets an error if this
     /// fails, or if one of those writes fails in the queue. A write that had failed before the call changes nothing: its
     /// own callback got the error.
     pub fn sync(&self, done: WriteCallback) -> Result<(), EngineError> {
@@ -488,8 +488,4 @@ impl Store {
     pub fn close(&self) -> Result<(), DirectoryError> {
         self.inner.close()
     }
-}
-
-fn note_row(name: &str) -> Bytes {
-    Bytes::from([b"node/", name.as_bytes()].concat())
 }

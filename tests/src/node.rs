@@ -278,6 +278,12 @@ impl Node {
         request("GET", &self.url(path)).send()
     }
 
+    /// Changes properties of a bucket.
+    #[track_caller]
+    pub fn set_bucket(&self, bucket: &str, properties: &Value) -> Answer {
+        request("PUT", &self.url(&format!("/v1/buckets/{bucket}"))).body(properties.to_string()).send()
+    }
+
     /// Returns what this node's disk holds of a key. The node does not contact other nodes.
     #[track_caller]
     pub fn local(&self, bucket: &str, key: &str) -> Value {

@@ -365,7 +365,9 @@ impl RegisterReply {
         match error {
             StoreError::Outvoted(by) => ReplicaReply::Register(Self::Outvoted(*by)),
             StoreError::LowDisk => ReplicaReply::Refused(Refusal::LowDisk),
-            StoreError::GivenUp | StoreError::NeedsDisk => ReplicaReply::Refused(Refusal::Busy),
+            StoreError::GivenUp | StoreError::NeedsDisk | StoreError::OtherGeneration => {
+                ReplicaReply::Refused(Refusal::Busy)
+            }
             _ => ReplicaReply::Refused(Refusal::Storage),
         }
     }

@@ -199,7 +199,7 @@ impl<T: Decided> Proposer<T> {
     fn on_outbid(&mut self, other: Ballot, now: Duration) {
         self.round = self.round.max(other.round);
         if other > self.ballot && !matches!(self.phase, Phase::Pause) {
-            self.pause(now);
+            self.pause(now + T::YIELD);
         }
     }
 
@@ -210,7 +210,7 @@ impl<T: Decided> Proposer<T> {
     }
 }
 
-pub(super) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[NodeId]) -> bool {
+pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[NodeId]) -> bool {
     let weight = if rondo_ring::simulation::mutant("counts votes twice") { 4 } else { 2 };
     weight * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
 }

@@ -28,8 +28,8 @@ impl Gossip {
             self.next_comparison = now + interval;
             self.send(from, Message::Summary(self.members.summary().hashes()));
         }
-        let pending = !self.incoming.is_empty();
-        if registry != self.registry.digest() && !pending && now >= self.next_registry_comparison {
+        let differs = self.catalogue.is_none() && registry != self.registry.digest();
+        if differs && self.incoming.is_empty() && now >= self.next_registry_comparison {
             self.next_registry_comparison = now + REGISTRY_COMPARISON_INTERVAL;
             self.send(from, Message::RegistrySummary(self.registry.hashes()));
         }

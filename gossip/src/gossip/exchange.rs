@@ -139,7 +139,7 @@ impl Gossip {
             disk_available_bytes: this.disk_available_bytes,
             wall_us: self.wall_us,
             members: self.members.summary().total(),
-            registry: self.registry.digest(),
+            registry: self.catalogue.map_or_else(|| self.registry.digest(), |epoch| epoch.0),
             topology: self.topology,
             updates: Vec::new(),
             entries: Vec::new(),

@@ -1,6 +1,7 @@
 //! Tests of membership.
 
 mod bootstrap;
+mod catalogue;
 mod decisions;
 mod join;
 mod simulation;

@@ -126,7 +126,10 @@ async fn set_properties(
     if bucket.properties.is_empty() || present.has_own_properties(name) {
         return Ok(Properties::of(present.properties(name)).blind_put);
     }
-    let body = serde_json::to_vec(&bucket.properties).expect("a map of JSON is always JSON");
+    let mut properties = bucket.properties.clone();
+    // Release 0.1.0 shows this field, which no client can set.
+    properties.remove("register_n");
+    let body = serde_json::to_vec(&properties).expect("a map of JSON is always JSON");
     let request = Request::new(Method::PUT, format!("/v1/buckets/{}", encoded(name)));
     let request = request.header("Content-Type", "application/json").body(body);
     let set = call(&args.target.endpoint, request, PATIENCE).await.and_then(successful)?;

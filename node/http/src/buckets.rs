@@ -1,13 +1,12 @@
 //! `/v1/buckets`: the properties of buckets, and what they hold.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, FieldError, ListAnswer, ListRequest, Outcome};
-use rondo_ring::{Replication, ReplicationFactor};
-use rondo_server::{BucketChange, BucketError, BucketUsage, Sender};
+use rondo_coordinator::{Bucket, FieldError};
+use rondo_gossip::catalogue::EditError;
+use rondo_server::{BucketError, BucketUsage, Sender};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -18,11 +17,6 @@ use crate::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::siblings::rfc3339;
 use crate::state::HttpState;
-
-/// The time in which new properties reach every node that is up.
-const SPREADING: Duration = Duration::from_secs(1);
-/// The time to find out whether a bucket is empty.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
 struct BucketList<'a> {
@@ -80,89 +74,8 @@ pub(crate) async fn reset(State(state): State<Arc<HttpState>>, request: Request)
     change(&state, &name, None).await
 }
 
-/// Changes or resets the properties. A bucket can become linearizable, or eventual again, only while it is empty. Another N
-/// is in force at once in an empty bucket, and after a resize in all others.
 async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>>) -> Result<Response, Problem> {
-    if let Some((field, value)) =
-        fields.iter().flatten().find(|(field, _)| Bucket::INTERNAL_FIELDS.contains(&&***field))
-    {
-        return Err(Problem::parameter(field, &value.to_string(), Bucket::FIELDS.join(", ")));
-    }
-    let before = state.service().bucket(name);
-    let after = match &fields {
-        Some(fields) => before.changed(fields).map_err(|errors| refused(&errors))?,
-        None => Bucket::clone(&state.service().default_bucket()),
-    };
-    let changes_mode = after.mode != before.mode;
-    if changes_mode {
-        require_empty(state, name, &before).await?;
-        require_final_owners(state, name, &before, &after)?;
-    }
-    let is_empty =
-        after.n != before.n && (after.is_linearizable() || has_nothing_to_move(state, name, &before, after.n).await);
-    let bucket = state.service().set_bucket(name, BucketChange { fields, is_empty }).await;
-    let bucket = bucket.map_err(|error| failed(&error))?;
-    if changes_mode {
-        // By then every node knows the new mode, so that none carries out a request in the old one.
-        tokio::time::sleep(SPREADING).await;
-    }
-    Ok(json(&bucket))
-}
-
-async fn require_empty(state: &HttpState, name: &str, properties: &Bucket) -> Result<(), Problem> {
-    match first_key(state, name, properties, ConsistencyLevel::Quorum).await {
-        Ok(page) if page.items.is_empty() => Ok(()),
-        Ok(page) => {
-            let key = &page.items[0].key;
-            let detail = format!("{name} has keys, such as {key:?}; its mode can change only while it is empty");
-            Err(Problem::new(Kind::BucketHoldsData, detail))
-        }
-        Err(_) => {
-            let detail = "too few nodes can be reached to tell whether the bucket is empty; nothing was changed";
-            Err(Problem::new(Kind::Unavailable, detail).outcome(Outcome::NotApplied))
-        }
-    }
-}
-
-/// Registers cannot be resized. So a bucket that was resized once must have its N before it becomes linearizable.
-fn require_final_owners(state: &HttpState, name: &str, before: &Bucket, after: &Bucket) -> Result<(), Problem> {
-    let resized = state.view()?.topology().resized(name).or(before.resized_from.map(Replication::from));
-    if after.is_linearizable() && resized.is_some_and(|n| n != after.n.into() || before.n != after.n) {
-        let n = after.n.get();
-        let detail =
-            format!("{name} was resized: set n={n} first, wait until `rondo transfers` is done, and repeat this");
-        return Err(Problem::new(Kind::BucketHoldsData, detail));
-    }
-    Ok(())
-}
-
-/// Whether no owner has a value of the bucket. Each must say so: it may have the only copy, or have missed a delete. A
-/// future owner is asked too, because it may have rows of an earlier time.
-async fn has_nothing_to_move(state: &HttpState, name: &str, properties: &Bucket, n: ReplicationFactor) -> bool {
-    let widest = Bucket { n: n.max(properties.n), ..properties.clone() };
-    let page = first_key(state, name, &widest, ConsistencyLevel::All).await;
-    page.is_ok_and(|page| !page.has_met_values && page.next.is_none())
-}
-
-async fn first_key(
-    state: &HttpState,
-    name: &str,
-    properties: &Bucket,
-    r: ConsistencyLevel,
-) -> Result<ListAnswer, Failure> {
-    let service = state.service();
-    let request = ListRequest {
-        bucket: name.to_owned(),
-        prefix: String::new(),
-        after: None,
-        limit: 1,
-        n: properties.first_n(),
-        r,
-        conflict: properties.conflict,
-        now_us: service.wall_us(),
-        deadline: service.now() + LISTING_TIMEOUT,
-    };
-    service.list(request, None).await
+    Ok(json(&state.service().set_bucket(name, fields).await.map_err(|error| failed(&error))?))
 }
 
 fn bucket_name(request: &Request) -> Result<String, Problem> {
@@ -184,14 +97,16 @@ pub(crate) fn refused(errors: &[FieldError]) -> Problem {
 }
 
 pub(crate) fn failed(error: &BucketError) -> Problem {
-    let (kind, outcome) = match error {
+    let kind = match error {
         BucketError::Refused(errors) => return refused(errors),
-        BucketError::TooMany(_) | BucketError::TooManyTokens(_) => (Kind::TooManyBuckets, Outcome::NotApplied),
-        BucketError::Waiting(_) => (Kind::Busy, Outcome::NotApplied),
-        BucketError::Storage(_) => (Kind::NotStored, Outcome::Unknown),
-        BucketError::Slow(_) => (Kind::TimedOut, Outcome::Unknown),
+        BucketError::HoldsData { .. } | BucketError::Resized { .. } => Kind::BucketHoldsData,
+        BucketError::TooMany(_) | BucketError::TooManyTokens(_) => Kind::TooManyBuckets,
+        BucketError::Undecided(EditError::Busy) | BucketError::Contended => Kind::Busy,
+        BucketError::Undecided(EditError::NotInForce) | BucketError::Slow(_) => Kind::TimedOut,
+        BucketError::Undecided(_) | BucketError::MayHoldData | BucketError::NotServing => Kind::Unavailable,
+        BucketError::Storage(_) => Kind::NotStored,
     };
-    Problem::new(kind, error.to_string()).outcome(outcome)
+    Problem::new(kind, error.to_string()).outcome(error.outcome())
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
-//! Access tokens: who may do what. They are entries of the registry, so every node knows them within a second. The
-//! registry has only hashes, from which no token can be made.
+//! Access tokens: who may do what. They are entries of the catalogue, which has only hashes, from which no token can be made.
 //!
-//! The registry keeps an entry for ever, because a node that was away may still have its old value. So the entries of
-//! tokens have numbers for names, and a new token takes the place of a revoked one.
+//! The entries have numbers for names, and a new token takes the place of a revoked one.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -11,16 +9,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use rondo_config::AccessToken;
 use rondo_coordinator::{Now, TrafficLimits};
-use rondo_gossip::{Entry, Registry};
+use rondo_gossip::catalogue::{Entries, Writes};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
+use crate::BucketError;
 use crate::rate_limit::RateLimits;
 use crate::recent_size::RecentSize;
-use crate::service::BucketError;
 
 /// The entry of a token has this before its number. No bucket has such a name.
-pub(crate) const ENTRY: &str = "token:";
+const ENTRY: &str = "token:";
 /// Maximum number of tokens.
 pub(crate) const TOKENS_MAX: usize = 1_024;
 const PAGES_NOTED_EVERY_US: u64 = 60_000_000;
@@ -81,7 +79,7 @@ impl Grant {
     }
 }
 
-/// The entry of a token in the registry.
+/// The entry of a token in the catalogue.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     /// The name of the token.
@@ -100,7 +98,7 @@ pub struct Sender {
     /// What the token allows.
     pub grant: Grant,
     hash: [u8; 32],
-    /// The token is revoked, but the registry on disk still has it.
+    /// The token is revoked, but the catalogue on disk still has it.
     is_revoked: AtomicBool,
     /// The limits on its traffic, with what was used.
     pub rate: RateLimits,
@@ -161,7 +159,7 @@ pub(crate) enum FileToken {
 }
 
 impl FileToken {
-    /// A name that no token of the registry can have.
+    /// A name that no token of the catalogue can have.
     fn name(&self) -> &'static str {
         match self {
             Self::OfSecret(_) => "(cluster secret)",
@@ -202,20 +200,16 @@ impl AccessTokens {
         self.of_files.store(Arc::new(of_files.iter().map(FileToken::sender).collect()));
     }
 
-    /// Replaces the table by the current registry. An entry that this release cannot read allows nothing.
-    pub(crate) fn take<'a>(&self, registry: impl Iterator<Item = &'a Entry>) {
+    /// Replaces the table by these entries. An entry that this release cannot read allows nothing.
+    pub(crate) fn take(&self, entries: &dyn Entries) {
         let before = self.known.load();
         let mut known = HashMap::new();
-        for entry in registry {
-            let Some(text) = entry.value.as_ref().filter(|_| is_token(entry)) else { continue };
+        for (entry, text) in tokens_in(entries) {
             let stored = serde_json::from_str::<Stored>(text).ok();
             let Some((Stored { name, grant, .. }, hash)) =
                 stored.and_then(|stored| unhex(&stored.hash).map(|hash| (stored, hash)))
             else {
-                tracing::warn!(
-                    entry = entry.name,
-                    "cannot read an access token written by another release, so it allows nothing"
-                );
+                tracing::warn!(entry, "cannot read an access token written by another release, so it allows nothing");
                 continue;
             };
             let kept = before.get(&key(&hash)).filter(|kept| kept.name == name && kept.grant == grant);
@@ -225,11 +219,10 @@ impl AccessTokens {
         self.known.store(Arc::new(known));
     }
 
-    /// Refuses the tokens that a newer registry lacks, before that is durable. The disk may hang or fail.
-    pub(crate) fn revoke_missing(&self, newest: &Registry) {
-        let values = newest.entries().filter(|entry| is_token(entry)).filter_map(|entry| entry.value.as_deref());
+    /// Refuses the tokens that a newer catalogue lacks, before that is durable. The disk may hang or fail.
+    pub(crate) fn revoke_missing(&self, newest: &dyn Entries) {
         let hashes: HashSet<_> =
-            values.filter_map(|text| unhex(&serde_json::from_str::<Stored>(text).ok()?.hash)).collect();
+            tokens_in(newest).filter_map(|(_, text)| unhex(&serde_json::from_str::<Stored>(text).ok()?.hash)).collect();
         for sender in self.known.load().values().filter(|sender| !hashes.contains(&sender.hash)) {
             sender.is_revoked.store(true, Ordering::Relaxed);
         }
@@ -254,7 +247,7 @@ impl AccessTokens {
         if has_expired { Err(TokenRefused::Expired) } else { Ok(found.clone()) }
     }
 
-    /// All tokens of the registry, in order of their names.
+    /// All tokens of the catalogue, in order of their names.
     pub(crate) fn all(&self) -> Vec<Arc<Sender>> {
         let mut all: Vec<_> = self.known.load().values().cloned().collect();
         all.sort_by(|one, other| one.name.cmp(&other.name));
@@ -284,35 +277,33 @@ impl TokenChange {
     }
 
     /// The entries to set, with their values. None if there is such a token already, or none to revoke. `random` chooses the
-    /// place of a new token, so that two nodes that create one at the same time rarely choose the same.
-    pub(crate) fn entries(
-        self,
-        registry: &Registry,
-        random: u64,
-    ) -> Result<Vec<(String, Option<String>)>, BucketError> {
-        let name_of = |entry: &Entry| Some(serde_json::from_str::<Stored>(entry.value.as_ref()?).ok()?.name);
-        let tokens: Vec<_> = registry.entries().filter(|entry| is_token(entry)).collect();
+    /// place of a new token, so that two registries rarely choose the same at one time.
+    pub(crate) fn entries(&self, entries: &dyn Entries, random: u64) -> Result<Writes, BucketError> {
+        let (Self::Create { name, .. } | Self::Revoke(name)) = self;
+        let has_name = |text: &str| serde_json::from_str::<Stored>(text).is_ok_and(|stored| stored.name == *name);
+        let mut named = tokens_in(entries).filter(|(_, text)| has_name(text));
         match self {
-            Self::Create { name, .. } if tokens.iter().any(|entry| name_of(entry).as_ref() == Some(&name)) => {
-                Ok(Vec::new())
-            }
+            Self::Create { .. } if named.next().is_some() => Ok(Vec::new()),
             Self::Create { value, .. } => {
-                let is_free = |name: &String| registry.get(name).is_none_or(|entry| entry.value.is_none());
+                let is_free = |name: &String| entries.value(name).is_none();
                 let free: Vec<_> = (0..TOKENS_MAX).map(|number| format!("{ENTRY}{number}")).filter(is_free).collect();
                 let place = free.get((random % free.len().max(1) as u64) as usize);
-                place.map(|name| vec![(name.clone(), Some(value))]).ok_or(BucketError::TooManyTokens(TOKENS_MAX))
+                place
+                    .map(|name| vec![(name.clone(), Some(value.clone()))])
+                    .ok_or(BucketError::TooManyTokens(TOKENS_MAX))
             }
-            Self::Revoke(name) => {
-                let revoked = tokens.into_iter().filter(|entry| name_of(entry).as_ref() == Some(&name));
-                Ok(revoked.map(|entry| (entry.name.clone(), None)).collect())
-            }
+            Self::Revoke(_) => Ok(named.map(|(entry, _)| (entry.into(), None)).collect()),
         }
     }
 }
 
-/// Whether an entry of the registry is an access token, and not a bucket.
-pub(crate) fn is_token(entry: &Entry) -> bool {
-    entry.name.starts_with(ENTRY)
+/// Whether the entry with this name is an access token, and not a bucket.
+pub(crate) fn is_token(entry: &str) -> bool {
+    entry.starts_with(ENTRY)
+}
+
+fn tokens_in(entries: &dyn Entries) -> impl Iterator<Item = (&str, &str)> {
+    entries.values().filter(|(name, _)| is_token(name))
 }
 
 fn key(hash: &[u8; 32]) -> u64 {
@@ -369,7 +360,7 @@ mod tests {
         assert!(created.len() == 1 && !created[0].1.as_ref().unwrap().contains(token.as_str()));
         assert!(change(&mut registry, create()).is_empty(), "the name is taken");
         registry.set("fruit", Some("{}".into()), NodeId(1), 1).unwrap();
-        tokens.take(registry.entries());
+        tokens.take(&registry);
         let found = |token: &AccessToken, now_s| tokens.find(token.as_str(), now_s).map(|sender| sender.name.clone());
         assert_eq!((found(&token, 99), found(&token, 100)), (Ok("ci".into()), Err(TokenRefused::Expired)));
         assert_eq!(found(&of_secret, 100), Ok("(cluster secret)".into()));
@@ -378,7 +369,7 @@ mod tests {
         assert_eq!(tokens.all().len(), 1);
         assert_eq!(change(&mut registry, TokenChange::Revoke("ci".into())).len(), 1);
         assert!(change(&mut registry, TokenChange::Revoke("ci".into())).is_empty());
-        tokens.take(registry.entries());
+        tokens.take(&registry);
         assert_eq!(found(&token, 99), Err(TokenRefused::Unknown));
     }
 

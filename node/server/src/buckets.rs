@@ -1,14 +1,18 @@
-//! Bucket properties in the form that requests need. They are parsed once, when the registry changes.
+//! Bucket properties in the form that requests need. They are parsed once, when the catalogue changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use rondo_coordinator::{Bucket, TrafficLimits};
-use rondo_gossip::{Entry, Registry};
+use parking_lot::Mutex;
+use rondo_coordinator::{Bucket, BucketState, TrafficLimits};
+use rondo_gossip::Entry;
+use rondo_gossip::catalogue::Entries;
 use rondo_ring::{Replication, ReplicationFactor, Topology};
-use rondo_storage::store::Store;
+use rondo_storage::store::{BucketRule, BucketRules, Store};
+use serde::Deserialize;
+use serde_json::{Map, Value};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::access;
@@ -24,8 +28,8 @@ pub(crate) struct Buckets {
     topology: ArcSwapOption<Topology>,
     /// See [`replication`](Self::replication).
     replication: AtomicU64,
-    /// Whether any bucket is linearizable.
-    has_registers: AtomicBool,
+    /// The entries in force by their text, so that a change parses only its own.
+    parsed: Mutex<HashMap<String, Arc<Bucket>>>,
 }
 
 /// The limits of a bucket, with what was used.
@@ -40,7 +44,7 @@ impl Buckets {
             limited: ArcSwap::default(),
             topology: ArcSwapOption::empty(),
             replication: AtomicU64::default(),
-            has_registers: AtomicBool::default(),
+            parsed: Mutex::default(),
         };
         buckets.note_replication();
         buckets
@@ -56,11 +60,12 @@ impl Buckets {
                 "the setting n differs from the cluster's n, which is used instead"
             );
             self.defaults.store(Arc::new(Bucket { n, ..Bucket::default() }));
+            self.parsed.lock().clear();
             self.note_replication();
         }
     }
 
-    /// Takes a topology before it is put into force. Only the task that owns the registry may call this.
+    /// Takes a topology before it is put into force. Only the membership task may call this.
     pub(crate) fn follow_topology(&self, topology: &Arc<Topology>, store: &Store) {
         self.topology.store(Some(topology.clone()));
         let factors = self.factors();
@@ -103,16 +108,21 @@ impl Buckets {
         self.set.load().get(name).cloned().unwrap_or_else(|| self.defaults.load_full())
     }
 
+    /// See [`Bucket::first_n`].
+    pub(crate) fn first_n(&self, name: &str) -> ReplicationFactor {
+        self.set.load().get(name).map_or_else(|| self.defaults.load().n, |bucket| bucket.first_n())
+    }
+
     /// The limits on the traffic of a bucket, if it has some.
     pub(crate) fn rate_limits(&self, name: &str) -> Option<Arc<RateLimits>> {
         let limited = self.limited.load();
         if limited.is_empty() { None } else { limited.get(name).map(|(_, rate)| rate.clone()) }
     }
 
-    /// Whether the keys of a bucket are registers. Such a bucket takes no eventual writes.
-    pub(crate) fn is_linearizable(&self, name: &str) -> bool {
-        self.has_registers.load(Ordering::Acquire)
-            && self.set.load().get(name).is_some_and(|bucket| bucket.is_linearizable())
+    /// The buckets that are fenced, each with its fence.
+    pub(crate) fn fences(&self) -> BTreeSet<(String, u64)> {
+        let set = self.set.load();
+        set.iter().filter_map(|(name, bucket)| bucket.state.fence.map(|fence| (name.clone(), fence))).collect()
     }
 
     /// The values of N that linearizable buckets have.
@@ -128,6 +138,7 @@ impl Buckets {
     /// All buckets with their own properties, in order of names.
     pub(crate) fn all(&self) -> Vec<(String, Arc<Bucket>)> {
         let mut all: Vec<_> = self.set.load().iter().map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
+        all.retain(|(_, bucket)| bucket.state.has_properties);
         all.sort_by(|a, b| a.0.cmp(&b.0));
         all
     }
@@ -158,10 +169,11 @@ impl Buckets {
 
     /// The buckets whose owners only a resize can change, each with its first N and the N that it is to have. A bucket that
     /// this node has not heard of is left as it is.
-    pub(crate) fn wanted(&self, topology: &Topology, registry: &Registry) -> BTreeMap<String, Replication> {
+    pub(crate) fn wanted(&self, topology: &Topology) -> BTreeMap<String, Replication> {
         let set = self.set.load();
-        let marked = set.iter().filter(|(_, bucket)| bucket.resized_from.is_some()).map(|(name, _)| name.as_str());
-        let is_known = |name: &&str| set.contains_key(*name) || registry.get(name).is_some_and(|e| e.value.is_none());
+        let marked =
+            set.iter().filter(|(_, bucket)| bucket.state.resized_from.is_some()).map(|(name, _)| name.as_str());
+        let is_known = |name: &&str| set.contains_key(*name);
         let resized = topology.resized_buckets().map(|(name, _)| name).filter(is_known);
         let wanted = |name: &str| {
             let bucket = self.get(name);
@@ -170,23 +182,11 @@ impl Buckets {
         marked.chain(resized).map(wanted).collect()
     }
 
-    /// Replaces the table by the current registry. A bucket whose entry this release cannot read gets the defaults.
-    /// Only the task that owns the registry may call this: of two concurrent calls, the older could win. The store learns
+    /// Replaces the table by these entries. A bucket whose entry this release cannot read gets the defaults.
+    /// Only the membership task may call this: of two concurrent calls, the older could win. The store learns
     /// of the new N of buckets before they take effect.
-    pub(crate) fn take<'a>(&self, registry: impl Iterator<Item = &'a Entry>, store: &Store) {
-        let mut set = HashMap::new();
-        for entry in registry {
-            if entry.value.is_none() || access::is_token(entry) {
-                continue;
-            }
-            match self.read(entry) {
-                Some(bucket) => drop(set.insert(entry.name.clone(), Arc::new(bucket))),
-                None => tracing::warn!(
-                    bucket = entry.name,
-                    "cannot read bucket properties written by another release, using the defaults"
-                ),
-            }
-        }
+    pub(crate) fn take(&self, entries: &dyn Entries, store: &Store) {
+        let set = self.parse(entries);
         let factors = self.factors_with(&set);
         // First, so that what the owners agreed on before is refused from here on.
         self.set_replication(&factors);
@@ -194,9 +194,28 @@ impl Buckets {
         let leased = set.values().filter(|bucket| bucket.lease_reads);
         store.follow_leases(leased.map(|bucket| bucket.n));
         self.follow_limits(&set);
-        let has_registers = set.values().any(|bucket| bucket.is_linearizable());
+        store.follow_buckets(BucketRules { by_bucket: rules_of(&set), are_decided: entries.are_decided() });
         self.set.store(Arc::new(set));
-        self.has_registers.store(has_registers, Ordering::Release);
+    }
+
+    fn parse(&self, entries: &dyn Entries) -> HashMap<String, Arc<Bucket>> {
+        let (mut parsed, defaults) = (self.parsed.lock(), self.defaults());
+        // No table has these any more.
+        parsed.retain(|_, bucket| Arc::strong_count(bucket) > 1);
+        let mut set = HashMap::with_capacity(entries.count());
+        for (name, text) in entries.values().filter(|(name, _)| !access::is_token(name)) {
+            let known = parsed.get(text).cloned();
+            let read =
+                || read_entry(text, &defaults).map(|new| parsed.entry(text.into()).or_insert(Arc::new(new)).clone());
+            match known.or_else(read) {
+                Some(bucket) => drop(set.insert(name.to_owned(), bucket)),
+                None => tracing::warn!(
+                    bucket = name,
+                    "cannot read bucket properties written by another release, using the defaults"
+                ),
+            }
+        }
+        set
     }
 
     /// A bucket whose limits stay as they were keeps what was used of them.
@@ -209,23 +228,46 @@ impl Buckets {
         });
         self.limited.store(Arc::new(limited.collect()));
     }
-
-    /// Parses an entry of the registry. `None` if it has no properties, or none that this release can read. Properties of a
-    /// later release are left out, so that the others count while a cluster is upgraded.
-    pub(crate) fn read(&self, entry: &Entry) -> Option<Bucket> {
-        let mut fields: serde_json::Map<_, _> = serde_json::from_str(entry.value.as_ref()?).ok()?;
-        fields.retain(|name, _| Bucket::FIELDS.contains(&&**name) || Bucket::INTERNAL_FIELDS.contains(&&**name));
-        self.defaults.load().changed(&fields).ok()
-    }
 }
 
-/// The entry of the registry for these properties.
-pub(crate) fn entry_value(bucket: &Bucket) -> String {
-    let mut value = serde_json::to_value(bucket).expect("invariant: bucket properties can be encoded as JSON");
-    if let Some(n) = bucket.resized_from {
-        value["resized_from"] = n.get().into();
-    }
-    value.to_string()
+fn rules_of(set: &HashMap<String, Arc<Bucket>>) -> HashMap<String, BucketRule> {
+    let special = set.iter().filter_map(|(name, bucket)| {
+        let BucketState { generation, fence, .. } = bucket.state;
+        let rule = BucketRule {
+            generation,
+            registers: bucket.is_linearizable().then_some(bucket.n),
+            is_fenced: fence.is_some(),
+        };
+        (rule != BucketRule::default()).then(|| (name.clone(), rule))
+    });
+    special.collect()
+}
+
+/// Parses the entry of a bucket. `None` if this release cannot read it. Properties of a later release are left out, so that
+/// the others count while a cluster is upgraded.
+pub(crate) fn read_entry(text: &str, defaults: &Bucket) -> Option<Bucket> {
+    let mut fields: Map<_, _> = serde_json::from_str(text).ok()?;
+    let state = BucketState::deserialize(&fields).ok()?;
+    fields.retain(|name, _| Bucket::FIELDS.contains(&&**name));
+    Some(Bucket {
+        state: BucketState { has_properties: !fields.is_empty(), ..state },
+        ..defaults.changed(&fields).ok()?
+    })
+}
+
+/// The fields of a bucket's entry. It needs none if there are none.
+pub(crate) fn entry_fields(bucket: &Bucket) -> Map<String, Value> {
+    let properties = bucket.state.has_properties.then(|| serde_json::to_value(bucket));
+    let parts = properties.into_iter().chain([serde_json::to_value(bucket.state)]);
+    let fields =
+        |part: Result<Value, _>| part.and_then(Map::deserialize).expect("invariant: both parts are JSON objects");
+    parts.flat_map(fields).collect()
+}
+
+/// Whether an entry of a registry is that of a linearizable bucket.
+pub(crate) fn is_linearizable(entry: &Entry) -> bool {
+    let bucket = entry.value.as_ref().and_then(|text| read_entry(text, &Bucket::default()));
+    bucket.is_some_and(|bucket| bucket.is_linearizable())
 }
 
 /// Tells the store of which buckets this node may own more keys than before.

@@ -183,11 +183,16 @@ impl Driver {
     /// Starts a client's write, or one forwarded by another node. It has begun when this returns.
     pub(crate) fn write(
         self: &Arc<Self>,
-        request: WriteRequest,
+        mut request: WriteRequest,
         view: &Arc<View>,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
         tracing::trace!(target: "rondo::step", "start a Write for {:?}", request.key);
+        // An empty bucket may have got another N while the value was on its way.
+        let n = self.buckets.first_n(request.key.bucket());
+        if n != request.n {
+            (request.n, request.w) = (n, request.w.for_any_n(request.n));
+        }
         let now = self.clock.now();
         let (machine, actions) = Write::start(request, view, &self.options, now);
         self.run(machine, actions, trace, now)
@@ -205,8 +210,13 @@ impl Driver {
         self.hedges.earn();
         let read_p95 = |node| self.replicas.read_p95(node);
         let now = self.clock.now();
+        let generation = self.local.store().generation_of(request.key.bucket());
         let (machine, actions) = Read::start(request, view, read_p95, &self.options, now);
-        self.run(machine, actions, trace, now)
+        let reading = self.run(machine, actions, trace, now);
+        async move {
+            let Answered { result, steps } = reading.await;
+            Answered { result: result.and_then(|answer| answer.in_generation(generation)), steps }
+        }
     }
 
     /// Returns the present owners of a partition, if the store has refused an operation because the partition has moved.
@@ -494,7 +504,7 @@ mod tests {
             hedges: HedgeBudget::default(),
             hedged_total: Arc::default(),
             commits: Arc::default(),
-            buckets: Arc::new(Buckets::new(Bucket::default())),
+            buckets: Arc::new(Buckets::new(Bucket { n: one, ..Bucket::default() })),
             elections: Arc::default(),
             slow: None,
         });

@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use rondo_gossip::bootstrap::Admission;
-use rondo_gossip::decisions::AcceptorState;
+use rondo_gossip::catalogue::{Base, Edition};
+use rondo_gossip::decisions::{AcceptorState, Decided};
 use rondo_gossip::{Entry, Founding, FoundingState, NodeInfo};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
@@ -16,6 +17,8 @@ const INSTALLED: &str = "installed.json";
 const HELD: &str = "upgrade.json";
 const MEMBERS: &str = "members.json";
 const REGISTRY: &str = "buckets.json";
+const CATALOGUE: &str = "catalogue.json";
+const CATALOGUE_BASE: &str = "catalogue-base.json";
 const ADDRESSES: &str = "addresses.json";
 
 /// The cluster's files in a data directory.
@@ -27,6 +30,13 @@ pub(crate) struct Files {
     topology: Option<AcceptorState<Topology>>,
     /// The format of the directory. `None` after a failed write, which may have changed it.
     format: Option<u32>,
+}
+
+/// The latest edition of the catalogue that this node knows, with its base, and the votes on the next one.
+#[derive(Clone)]
+pub(crate) struct StoredCatalogue {
+    pub(crate) votes: AcceptorState<Edition>,
+    pub(crate) base: Arc<Base>,
 }
 
 /// The addresses on which this process listens, for scripts that start it with port 0.
@@ -191,6 +201,34 @@ impl Files {
     /// Stores the members' records durably.
     pub(crate) fn save_members(&self, members: &[NodeInfo]) -> Result<(), DirectoryError> {
         self.directory.put_record(MEMBERS, &members)
+    }
+
+    /// Reads the catalogue. `None` if this node has never had one.
+    pub(crate) fn catalogue(&self) -> Result<Option<StoredCatalogue>, DirectoryError> {
+        let votes: Option<AcceptorState<Edition>> = self.directory.get_record(CATALOGUE)?;
+        let with_base: Option<(AcceptorState<Edition>, Base)> = self.directory.get_record(CATALOGUE_BASE)?;
+        let (votes, base) = match (votes, with_base) {
+            (None, None) => return Ok(None),
+            (None, Some((first, base))) => (AcceptorState { lacks_votes: true, ..first }, base),
+            // The process ended between the two files.
+            (Some(votes), Some((first, base))) if votes.known.epoch() < first.known.epoch() => (first, base),
+            (Some(votes), with_base) => (votes, with_base.map(|(_, base)| base).unwrap_or_default()),
+        };
+        if !votes.known.rests_on(&base) {
+            let reason = format!("it is missing, or older than {CATALOGUE}");
+            return Err(DirectoryError::Damaged { path: self.directory.path().join(CATALOGUE_BASE), reason });
+        }
+        Ok(Some(StoredCatalogue { votes, base: Arc::new(base) }))
+    }
+
+    /// Stores a new base durably, with the first votes that need it.
+    pub(crate) fn save_catalogue_base(&self, state: &StoredCatalogue) -> Result<(), DirectoryError> {
+        self.directory.put_record(CATALOGUE_BASE, &(&state.votes, &*state.base))
+    }
+
+    /// Stores the edition and the votes durably. Their base must be stored already.
+    pub(crate) fn save_catalogue_votes(&self, state: &StoredCatalogue) -> Result<(), DirectoryError> {
+        self.directory.put_record(CATALOGUE, &state.votes)
     }
 
     /// Reads the registry of bucket properties.

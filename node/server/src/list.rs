@@ -1,5 +1,6 @@
 //! Runs the state machine of a listing. Its work ends with the answer, or when the client disconnects.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,17 +33,19 @@ impl Service {
     /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
     pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
         match self.view() {
-            Some(view) => vital(self.driver.list(request, &view, trace.as_deref())).await,
+            Some(view) => vital(self.driver.list(request, &view, None, trace.as_deref())).await,
             None => Err(Failure::Busy),
         }
     }
 }
 
 impl Driver {
-    async fn list(
+    /// `among`: the only nodes to ask. The others count as failed.
+    pub(crate) async fn list(
         self: &Arc<Self>,
         request: ListRequest,
         view: &Arc<View>,
+        among: Option<&BTreeSet<NodeId>>,
         trace: Option<&Trace>,
     ) -> Result<ListAnswer, Failure> {
         let mut wake_at = request.deadline;
@@ -54,6 +57,9 @@ impl Driver {
                 match action {
                     ListAction::Answer(answer) => return answer,
                     ListAction::WakeAt(at) => wake_at = at,
+                    ListAction::Ask { from, stream, .. } if among.is_some_and(|among| !among.contains(&from)) => {
+                        drop(events.send(ListEvent::Page { stream, page: None }));
+                    }
                     ListAction::Ask { from, stream, query, deadline } => {
                         let question = PageRequest { from, stream, query: *query, planned: list.planned(), deadline };
                         self.ask(question, view.this(), trace, events.clone());
@@ -94,8 +100,13 @@ impl Driver {
             });
             return;
         }
+        let generation = self.local.store().generation_of(&query.range.bucket);
         let reply = Box::new(move |result| match result {
-            Ok(ReplicaReply::Listed(page)) => deliver(Some(page), None),
+            Ok(ReplicaReply::Listed(mut page)) => {
+                // The other node may not know yet that a generation has ended.
+                page.rows.retain(|row| row.summary.as_ref().is_none_or(|object| object.generation >= generation));
+                deliver(Some(page), None);
+            }
             Ok(ReplicaReply::Moved(_)) => deliver(None, (driver.newest_view)()),
             _ => deliver(None, None),
         });

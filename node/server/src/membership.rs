@@ -2,12 +2,13 @@
 //!
 //! State that a machine must not forget is durable before the answer that depends on it is sent (`durable`).
 
+mod catalogue;
 mod changes;
 mod clocks;
 mod durable;
 mod install;
 mod leave;
-mod properties;
+mod registry;
 mod task;
 mod topology;
 mod upgrade;
@@ -19,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rondo_coordinator::Bucket;
 use rondo_gossip::bootstrap::{FoundingOptions, Request};
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange};
 use rondo_gossip::upgrade::{Status, UpgradeOptions};
@@ -29,22 +29,18 @@ use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::access::{AccessTokens, TokenChange};
+use crate::access::AccessTokens;
 use crate::buckets::Buckets;
 use crate::events::EventLog;
 use crate::files::{FileWriter, Files};
-use crate::service::{BucketChange, BucketError};
 use crate::time::Clock;
 use crate::transfers::TransferTable;
 use crate::{ChangeError, ServerError};
 use durable::Writes;
-use properties::Properties;
+use registry::Properties;
 use task::Task;
 use topology::RecoveryReply;
 pub use upgrade::{UpgradeCommand, UpgradeError};
-
-/// Time limit for storing the properties of a bucket. After it, the client gets an error.
-const SET_BUCKET_MAX: Duration = Duration::from_secs(5);
 
 /// Sends membership messages, and knows the addresses and the health of nodes. Implemented over the peer port.
 pub(crate) trait Network: Send + Sync + 'static {
@@ -85,15 +81,7 @@ enum MembershipEvent {
         request: Box<Request>,
         message: Message,
     },
-    SetBucket {
-        name: String,
-        change: BucketChange,
-        reply: properties::BucketReply,
-    },
-    ChangeToken {
-        change: TokenChange,
-        reply: properties::TokenReply,
-    },
+    Edit(catalogue::PendingEdit),
     /// This disk is an old copy. The sender is told once that is noted durably.
     DistrustDisk(oneshot::Sender<Result<(), String>>),
     Serve {
@@ -209,21 +197,6 @@ impl Membership {
         answer.await.unwrap_or_else(|_| Message::Declined("shutting down".into()))
     }
 
-    /// Changes a bucket's properties, or resets them. The change is durable and in force here when this returns.
-    pub(crate) async fn set_bucket(&self, name: &str, change: BucketChange) -> Result<Bucket, BucketError> {
-        let (reply, answer) = oneshot::channel();
-        let _ = self.events.send(MembershipEvent::SetBucket { name: name.into(), change, reply });
-        written(answer).await
-    }
-
-    /// Creates or revokes an access token. Returns false if there is such a token already, or none to revoke. The change is
-    /// durable and in force here when this returns.
-    pub(crate) async fn change_token(&self, change: TokenChange) -> Result<bool, BucketError> {
-        let (reply, answer) = oneshot::channel();
-        let _ = self.events.send(MembershipEvent::ChangeToken { change, reply });
-        written(answer).await
-    }
-
     /// Notes that this disk is an old copy, so that it may lack votes of this node (G14). That is durable when this
     /// returns.
     pub(crate) async fn distrust_disk(&self) -> io::Result<()> {
@@ -265,14 +238,6 @@ impl Membership {
     }
 }
 
-/// Waits until a change of the registry is written.
-async fn written<T>(answer: oneshot::Receiver<Result<T, BucketError>>) -> Result<T, BucketError> {
-    match tokio::time::timeout(SET_BUCKET_MAX, answer).await {
-        Ok(answer) => answer.unwrap_or_else(|_| Err(BucketError::Storage("shutting down".into()))),
-        Err(_) => Err(BucketError::Slow(SET_BUCKET_MAX)),
-    }
-}
-
 /// What the membership task needs to start.
 pub(crate) struct MembershipConfig {
     /// This node's record.
@@ -306,6 +271,7 @@ pub(crate) fn start(
 ) -> Result<Membership, ServerError> {
     let state = config.files.founding().clone();
     let registry = Registry::restore(config.files.registry()?);
+    let stored_catalogue = config.files.catalogue()?;
     let remembered = config.files.members()?;
     let stored_topology = config.files.topology().cloned();
     // An earlier node of this directory had a cluster, with which clients may still work. This one must not found another.
@@ -331,6 +297,8 @@ pub(crate) fn start(
         upgrade,
         is_new: stored_topology.is_none(),
         stored_topology,
+        catalogue: None,
+        stored_catalogue,
         remembered,
         properties: Properties::new(registry),
         buckets: config.buckets,
@@ -352,8 +320,6 @@ pub(crate) fn start(
         members_unsaved: false,
         next_save: Duration::ZERO,
     };
-    task.buckets.take(task.properties.newest().entries(), &task.store);
-    task.access.take(task.properties.newest().entries());
     if let FoundingState::Formed(founding) = &state {
         task.on_formed(founding);
     }

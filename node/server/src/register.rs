@@ -69,6 +69,7 @@ impl Driver {
         }
         tracing::trace!(target: "rondo::step", "start a Register for {:?}", request.key);
         let (key, n, deadline) = (request.key.clone(), request.n, request.deadline);
+        let generation = self.local.store().generation_of(key.bucket());
         let mut wake_at = deadline;
         let (began, mut took, mut steps) = (self.clock.now(), Duration::ZERO, Steps::default());
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
@@ -81,7 +82,12 @@ impl Driver {
                     steps.ask(took, to);
                 }
                 match action {
-                    RegisterAction::Answer(result) => return Answered { result, steps: self.slow_steps(&steps, took) },
+                    RegisterAction::Answer(mut result) => {
+                        if let Ok(RegisterAnswer::Read(read)) = result {
+                            result = read.in_generation(generation).map(RegisterAnswer::Read);
+                        }
+                        return Answered { result, steps: self.slow_steps(&steps, took) };
+                    }
                     RegisterAction::WakeAt(at) => wake_at = at,
                     RegisterAction::Elect { step, above } => {
                         let events = events.clone();

@@ -135,16 +135,6 @@ fn serve(
     let Some(view) = view else { return reply(Ok(ReplicaReply::Refused(Refusal::Storage))) };
     let Arrival { planned, trace, .. } = arrival;
     match request {
-        // The sender does not know the bucket's new mode yet.
-        ReplicaRequest::Merge { key, .. } | ReplicaRequest::Hint { key, .. }
-            if driver.buckets.is_linearizable(key.bucket()) =>
-        {
-            reply(Ok(ReplicaReply::Refused(Refusal::NotOwner)));
-        }
-        // The bucket was empty when it became linearizable, so what the hint has was deleted.
-        ReplicaRequest::Deliver { key, .. } if driver.buckets.is_linearizable(key.bucket()) => {
-            reply(Ok(ReplicaReply::Merged));
-        }
         ReplicaRequest::Merge { key, object, durability } => merge(driver, key, object, durability, planned, reply),
         // This node has left its cluster, and will end.
         ReplicaRequest::Hint { .. } if view.topology().member(view.this()).is_none() => {
@@ -163,7 +153,11 @@ fn serve(
         ReplicaRequest::Deliver { key, .. } if !view.may_hold(key.bucket(), key.token()) => {
             reply(Ok(ReplicaReply::Refused(Refusal::NotOwner)));
         }
-        ReplicaRequest::Deliver { key, object } => merge(driver, key, object, Durability::Fsync, planned, reply),
+        ReplicaRequest::Deliver { key, object } => {
+            // A hint of an ended generation would be refused for ever. Without a plan, the store keeps it as a late write.
+            let planned = if driver.local.store().is_open_for(&key, &object) { planned } else { Epoch::ANY };
+            merge(driver, key, object, Durability::Fsync, planned, reply);
+        }
         ReplicaRequest::Read { key, want: Want::Hinted } => {
             let read = move |read: Result<KeyHints, _>| reply(Ok(value(read.map(|hints| hints.stored), Want::Hinted)));
             driver.local.read_hints(key, read);

@@ -2,20 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use rondo_config::AccessToken;
-use rondo_coordinator::{Bucket, ConsistencyLevel, FieldError, Now};
+use rondo_coordinator::{Bucket, ConsistencyLevel, Now};
 use rondo_gossip::NodeInfo;
 use rondo_peers::Resolver;
 use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, Replication, ReplicationFactor, View};
 use rondo_storage::store::HintCount;
 use rondo_storage::versions::ContextTokens;
-use serde_json::{Map, Value};
 use tokio::sync::{mpsc, watch};
 
+use crate::BucketError;
 use crate::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused};
 use crate::anti_entropy::{AntiEntropy, RepairStatus};
 use crate::audit::{AuditEntry, AuditLog};
@@ -44,38 +43,6 @@ pub enum Readiness {
     Waiting(String),
     /// The node received SIGTERM.
     Draining,
-}
-
-/// A client's change of the properties of a bucket.
-#[derive(Debug)]
-pub struct BucketChange {
-    /// The fields to change. `None` resets the bucket.
-    pub fields: Option<Map<String, Value>>,
-    /// Whether the bucket was found empty. Another N is then in force at once, without a resize.
-    pub is_empty: bool,
-}
-
-/// Why a bucket's properties were not set.
-#[derive(Debug, thiserror::Error)]
-pub enum BucketError {
-    /// These fields are unknown or have an invalid value.
-    #[error("{} fields are unknown or have an invalid value", .0.len())]
-    Refused(Vec<FieldError>),
-    /// The registry has its maximum number of entries.
-    #[error("{0} buckets have properties already, which is the maximum")]
-    TooMany(usize),
-    /// The registry has its maximum number of access tokens.
-    #[error("there are {0} access tokens, which is the maximum")]
-    TooManyTokens(usize),
-    /// The disk is slow, and the maximum number of changes already waits for it.
-    #[error("{0} bucket changes are waiting for the disk, which is the maximum")]
-    Waiting(usize),
-    /// The write failed. It may have reached the disk nevertheless. In that case it takes effect at the next start.
-    #[error("the properties could not be stored: {0}")]
-    Storage(String),
-    /// The disk did not answer in time. The write is still in progress.
-    #[error("the disk did not store the properties within {0:?}; they take effect if it still does")]
-    Slow(Duration),
 }
 
 /// State that the services of all workers share.
@@ -253,7 +220,7 @@ impl Service {
     /// The level for a request. A number is meant for the property `n`, so it becomes a word until a resize has reached that.
     pub fn level(&self, name: &str, bucket: &Bucket, level: ConsistencyLevel) -> ConsistencyLevel {
         let is_behind = |first| self.view().is_some_and(|view| view.replication(name, first) != bucket.n.into());
-        if bucket.resized_from.is_some_and(is_behind) { level.for_any_n(bucket.n) } else { level }
+        if bucket.state.resized_from.is_some_and(is_behind) { level.for_any_n(bucket.n) } else { level }
     }
 
     /// Properties of a bucket that has none of its own.
@@ -269,12 +236,6 @@ impl Service {
     /// All buckets with their own properties, in order of names.
     pub fn buckets(&self) -> Vec<(String, Arc<Bucket>)> {
         self.shared.buckets.all()
-    }
-
-    /// Changes the properties of a bucket. The change is durable here and spreads to every
-    /// node. Returns all properties after the change.
-    pub async fn set_bucket(&self, name: &str, change: BucketChange) -> Result<Bucket, BucketError> {
-        self.shared.membership.set_bucket(name, change).await
     }
 
     /// Begins to watch a bucket. All writes of the cluster that begin after this are received.
@@ -326,12 +287,22 @@ impl Service {
         token: &AccessToken,
         grant: Grant,
     ) -> Result<bool, BucketError> {
-        self.shared.membership.change_token(TokenChange::create(name, token, grant)).await
+        self.change_token(TokenChange::create(name, token, grant)).await
     }
 
     /// Revokes an access token on every node. Returns false if there is none of this name.
     pub async fn revoke_access_token(&self, name: &str) -> Result<bool, BucketError> {
-        self.shared.membership.change_token(TokenChange::Revoke(name.into())).await
+        self.change_token(TokenChange::Revoke(name.into())).await
+    }
+
+    async fn change_token(&self, change: TokenChange) -> Result<bool, BucketError> {
+        self.view().ok_or(BucketError::NotServing)?;
+        let random = rondo_host::random();
+        let edited = self.shared.membership.edit(move |entries, writes| {
+            *writes = change.entries(entries, random)?;
+            Ok(!writes.is_empty())
+        });
+        Ok(edited.await?.0)
     }
 
     /// Adds an entry to the audit log.

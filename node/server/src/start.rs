@@ -386,6 +386,8 @@ impl Server {
         rondo_host::spawn(self.shared.scrubber.clone().run());
         rondo_host::spawn(self.shared.reporter.clone().run());
         rondo_host::spawn(self.shared.backups.clone().learn_missed());
+        rondo_host::spawn(crate::bucket_change::lift_abandoned_fences(self.shared.clone()));
+        rondo_host::spawn(crate::late_writes::run(self.drivers()(), self.shared.history.clone()));
         let moving = TransferDriver {
             table: self.shared.transfers.clone(),
             anti_entropy: self.shared.anti_entropy.clone(),

@@ -31,6 +31,8 @@ pub enum StoreError {
     NeedsDisk,
     #[error("the operation was planned with a topology too old or too new for its partition; nothing was done")]
     Moved,
+    #[error("the bucket is fenced, or has another mode or generation here; nothing was written")]
+    OtherGeneration,
     #[error("this node has promised the later round {}; nothing was written", .0.0)]
     Outvoted(Round),
     #[error("this node has not promised the leader's round yet; nothing was written")]

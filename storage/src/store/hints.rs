@@ -28,6 +28,7 @@ pub(super) use account::HintAccount;
 pub use ledger::HintCount;
 
 use super::disk_space::AllowedWrites;
+use super::generations::Writer;
 use super::scan::IoMode;
 use super::status::add_one;
 use super::stripes::{StripeGuard, notify};
@@ -116,6 +117,7 @@ impl Inner {
         let object = Object::decode(incoming)?;
         self.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
+        access.gate.check(Writer::Eventual, Some(object.generation))?;
         let kept = self.stored_hints(&access, key, &[target], IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let held = kept.into_iter().next().and_then(|(_, held)| held);
@@ -143,6 +145,10 @@ impl Inner {
                 true => self.stored_hint(access, &row::row_of(target, key.row()), mode)?,
                 false => None,
             };
+            if let Some(ended) = held.as_ref().filter(|held| access.gate.has_ended(&held.object)) {
+                // The new hint replaces it.
+                self.keep_late_write(access, key, &ended.object, Box::new(|_| ()))?;
+            }
             kept.push((target, held));
         }
         Ok(kept)
@@ -164,9 +170,10 @@ impl Inner {
             return Err(StoreError::Distrusted);
         }
         let access = self.access(key, planned, IoMode::Blocking)?;
+        access.gate.check(Writer::Eventual, None)?;
         let kept = self.stored_hints(&access, key, &self.candidates(targets), IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
-        let mut held = Object::default();
+        let mut held = Object::empty(access.gate.generation());
         kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
         tell(|| held.clone());
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
@@ -269,7 +276,7 @@ impl Inner {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
-        let KeyAccess { stripe, session, entered } = access;
+        let KeyAccess { stripe, session, entered, .. } = access;
         let mut batch = Batch::new();
         let queued = self.push_hints(&stripe, session, rows, durability, &mut batch);
         let (inner, token, undo, turn) = (self.clone(), key.token(), queued.clone(), entered.into_turn());

@@ -8,6 +8,7 @@ use rondo_ring::{Epoch, ReplicationFactor};
 use smallvec::SmallVec;
 
 use super::disk_space::AllowedWrites;
+use super::generations::Writer;
 use super::index::{IndexChange, IndexEntries};
 use super::merkle::ReplacedRow;
 use super::scan::IoMode;
@@ -17,7 +18,7 @@ use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use super::{Inner, MergeOutcome, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
-use crate::versions::{ActorId, ConcurrentDots, Object, Round};
+use crate::versions::{ConcurrentDots, Object, Round};
 
 impl Store {
     /// Performs a replica's write: merges an envelope into the stored object. A damaged row is replaced. Versions that
@@ -76,6 +77,16 @@ pub(super) enum Sender {
     Witness,
 }
 
+impl Sender {
+    fn writer(self, planned: Epoch) -> Writer {
+        match self {
+            Self::Leader { n, .. } => Writer::Leader(n),
+            Self::Any if planned != Epoch::ANY => Writer::Eventual,
+            Self::Any | Self::Source | Self::Witness => Writer::Background,
+        }
+    }
+}
+
 impl Inner {
     #[allow(clippy::too_many_arguments, reason = "the arguments of the public functions, and who calls")]
     pub(super) fn merge(
@@ -92,14 +103,17 @@ impl Inner {
         // Another replica may drop an expired value later than this one. Here it would be dropped again.
         let mut is_changed = object.drop_expired(inner.dropped_until_us());
         inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
-        let access = inner.access(key, planned, mode)?;
+        let (access, mut state) = inner.admit(key, sender.writer(planned), Some(object.generation), planned, mode)?;
+        if access.gate.has_ended(&object) {
+            inner.keep_late_write(&access, key, &object, claim(None).ok_or(StoreError::GivenUp)?)?;
+            return Ok(MergeOutcome::Unchanged);
+        }
         if let Sender::Leader { n, round } = sender
             && !mutant("accepts from any leader")
         {
             inner.check_promise(key, n, round)?;
         }
-        let mut state = inner.stored_state(&access, key, mode)?;
-        let is_register = object.context.highest(ActorId::REGISTER) > 0;
+        let is_register = access.gate.is_register(&object);
         let contexts = &inner.serving.get().ok_or(StoreError::NotBegun)?.stable;
         if matches!(sender, Sender::Any | Sender::Witness)
             && contexts.may_be_replaced(key.token(), &object, state.object())

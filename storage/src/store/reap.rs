@@ -12,6 +12,7 @@ use rondo_ring::{Epoch, PartitionId};
 use smallvec::{SmallVec, smallvec};
 
 use super::disk_space::AllowedWrites;
+use super::generations::Writer;
 use super::in_flight::EarlierWrites;
 use super::index::{IndexChange, IndexEntries, dead_row, row_of_dead};
 use super::scan::{IoMode, bounds};
@@ -90,8 +91,8 @@ impl Inner {
     }
 
     fn reap(self: &Arc<Self>, key: &Key, entry: &Bytes) -> Result<(), StoreError> {
-        let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
-        let StoredState::Found { envelope, object, .. } = self.stored_state(&access, key, IoMode::Blocking)? else {
+        let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
+        let StoredState::Found { envelope, object, .. } = state else {
             return self.remove_entry(entry, access.session.generation);
         };
         if object.has_value() {

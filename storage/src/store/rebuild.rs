@@ -35,8 +35,14 @@ pub(super) struct PendingScan {
 impl Inner {
     /// Performs one step. Reads at most one page.
     pub(super) fn rebuild_step(self: &Arc<Self>) -> Rebuild {
-        let steps =
-            [Self::read_back_step, Self::name_index_step, Self::digest_step, Self::expiry_step, Self::reap_step];
+        let steps = [
+            Self::read_back_step,
+            Self::name_index_step,
+            Self::sweep_step,
+            Self::digest_step,
+            Self::expiry_step,
+            Self::reap_step,
+        ];
         for step in steps {
             match step(self) {
                 Rebuild::Finished => {}

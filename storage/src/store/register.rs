@@ -12,6 +12,7 @@ use rondo_ring::{Epoch, ReplicationFactor};
 use smallvec::SmallVec;
 
 use super::disk_space::AllowedWrites;
+use super::generations::Writer;
 use super::index::{IndexChange, IndexEntries};
 use super::merge::Sender;
 use super::merkle::ReplacedRow;
@@ -22,7 +23,9 @@ use super::{Change, Inner, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::register::number_text;
-use crate::versions::{ActorId, CausalContext, Conflict, Dot, ETag, Metadata, Object, PastWrite, Round, Sibling};
+use crate::versions::{
+    ActorId, CausalContext, Conflict, Dot, ETag, Generation, Metadata, Object, PastWrite, Round, Sibling,
+};
 
 /// What a client wants from a register.
 #[derive(Clone, Debug)]
@@ -122,6 +125,16 @@ struct Held {
 }
 
 impl Held {
+    fn of(state: StoredState, generation: Generation) -> Result<Self, StoreError> {
+        match state {
+            StoredState::Nothing => Ok(Self { envelope: None, object: Object::empty(generation), queued_write: None }),
+            StoredState::Found { envelope, object, queued_write, .. } => {
+                Ok(Self { envelope: Some(envelope), object, queued_write })
+            }
+            StoredState::Unreadable => Err(StoreError::Damaged),
+        }
+    }
+
     fn replaced(&self) -> ReplacedRow {
         self.envelope.as_ref().map_or(ReplacedRow::Nothing, |envelope| digest_of(envelope))
     }
@@ -149,13 +162,13 @@ impl Store {
         let (inner, key) = (&self.inner, &proposal.key);
         inner.check_space(AllowedWrites::for_values(proposal.change().map(|change| &change.value)))?;
         let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
-        let access = inner.access(key, planned, mode)?;
+        let (access, state) = inner.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
         if !inner.eligibility.covers(key.token()) {
             return Err(StoreError::Distrusted);
         }
         let round =
             serving.rounds.led(serving.rounds.group(key.token(), proposal.n), planned, access.session.generation)?;
-        let held = inner.held(&access, key, mode)?;
+        let held = Held::of(state, access.gate.generation())?;
         if inner.engine.generation() != access.session.generation {
             // A write has failed since. It may have been the latest version of this key.
             return Err(StoreError::NotLeader(round));
@@ -191,16 +204,6 @@ impl Store {
 }
 
 impl Inner {
-    fn held(&self, access: &KeyAccess<'_>, key: &Key, mode: IoMode) -> Result<Held, StoreError> {
-        match self.stored_state(access, key, mode)? {
-            StoredState::Nothing => Ok(Held { envelope: None, object: Object::default(), queued_write: None }),
-            StoredState::Found { envelope, object, queued_write, .. } => {
-                Ok(Held { envelope: Some(envelope), object, queued_write })
-            }
-            StoredState::Unreadable => Err(StoreError::Damaged),
-        }
-    }
-
     fn decide(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
@@ -215,6 +218,7 @@ impl Inner {
         if let Some(greatest) = first_touch.and_then(|(consulted, _)| consulted.greatest.as_ref()) {
             current.merge(Object::decode(greatest)?);
         }
+        access.gate.check(Writer::Leader(proposal.n), Some(current.generation))?;
         let current = current.into_register();
         // A partition has changed hands, and its new owners did not know how far the rounds had come.
         if let Some(later) = current.register().map(|version| Round::of(version.dot)).filter(|later| *later > round) {

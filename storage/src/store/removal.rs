@@ -10,6 +10,7 @@ use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
 use smallvec::SmallVec;
 
+use super::generations::Writer;
 use super::in_flight::EarlierWrites;
 use super::index::{IndexChange, IndexEntries};
 use super::merkle::ReplacedRow;
@@ -121,8 +122,8 @@ impl PartitionRemoval {
 impl Inner {
     fn remove_row(self: &Arc<Self>, partition: PartitionId, key: &Key) -> Result<(), StoreError> {
         let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
-        let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
-        let (replaced, before) = match self.stored_state(&access, key, IoMode::Blocking)? {
+        let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
+        let (replaced, before) = match state {
             StoredState::Nothing => return Ok(()),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), Some(IndexEntries::of(&object))),
             StoredState::Unreadable => (ReplacedRow::Unreadable, None),

@@ -6,7 +6,7 @@ use rondo_ring::Token;
 use super::{Inner, StoreError, Stored};
 use crate::Key;
 use crate::engine::{EngineError, Keyspace};
-use crate::versions::Object;
+use crate::versions::{Generation, Object};
 
 /// The number of rows per scan of the engine.
 const ROWS_AT_ONCE: usize = 256;
@@ -81,6 +81,9 @@ impl Inner {
     }
 
     fn counted(&self, key: &Key, found: Stored) -> Stored {
+        let has_ended = |envelope: &Bytes| Generation::of(envelope) < self.gate(key.bucket()).generation();
+        let found =
+            if matches!(&found, Stored::Found(envelope) if has_ended(envelope)) { Stored::Missing } else { found };
         match found {
             counted if self.serving.get().is_some() && self.eligibility.covers(key.token()) => counted,
             Stored::Found(envelope) => Stored::Unknown(Some(envelope)),

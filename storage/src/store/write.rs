@@ -9,6 +9,7 @@ use rondo_ring::{Epoch, NodeId};
 use smallvec::{SmallVec, smallvec};
 
 use super::disk_space::AllowedWrites;
+use super::generations::{Gate, Writer};
 use super::hints::{HintRow, QueuedHint, StoredHints};
 use super::in_flight::{EnteredWrite, Turn};
 use super::index::{Counters, IndexChange, IndexEntries};
@@ -35,6 +36,8 @@ pub(super) struct KeyAccess<'a> {
     pub(super) session: Session,
     /// The write is in flight since before it was compared with the fence (S5).
     pub(super) entered: EnteredWrite<'a>,
+    /// The rule of the key's bucket, read after that (S10).
+    pub(super) gate: Gate,
 }
 
 /// The stored state that a write builds on.
@@ -118,8 +121,7 @@ impl Store {
     ) -> Result<Updated, StoreError> {
         let inner = &self.inner;
         inner.check_space(AllowedWrites::for_values([&change.value]))?;
-        let access = inner.access(key, planned, mode)?;
-        let state = inner.stored_state(&access, key, mode)?;
+        let (access, state) = inner.admit(key, Writer::Eventual, None, planned, mode)?;
         let hints = inner.stored_hints(&access, key, hint_for, mode)?;
         let done = claim().ok_or(StoreError::GivenUp)?;
         inner.update_from(access, state, hints, key, change, done)
@@ -137,7 +139,7 @@ impl Inner {
         done: WriteCallback,
     ) -> Result<Updated, StoreError> {
         let (replaced, object) = match state {
-            StoredState::Nothing => (ReplacedRow::Nothing, Object::default()),
+            StoredState::Nothing => (ReplacedRow::Nothing, Object::empty(access.gate.generation())),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), object),
             StoredState::Unreadable => return Err(StoreError::Damaged),
         };
@@ -257,7 +259,7 @@ impl Inner {
             IoMode::Blocking => self.stripes.lock(key),
         };
         let entered = self.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
-        Ok(KeyAccess { stripe, session: self.session(), entered })
+        Ok(KeyAccess { stripe, session: self.session(), entered, gate: self.gate(key.bucket()) })
     }
 
     /// Reads the stored state: the last queued write, or else the published row. The queue is checked first, since a
@@ -307,7 +309,7 @@ impl Inner {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
-        let KeyAccess { stripe, session, entered } = access;
+        let KeyAccess { stripe, session, entered, .. } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
         let interval = durability == Durability::Interval;
         // A copy, because a key from a peer is a slice of a large network buffer.

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::wire::{self, Length, Reader, Sink};
-use super::{CausalContext, Dot, Metadata, PastWrite, Sibling};
+use super::{CausalContext, Dot, Generation, Metadata, PastWrite, Sibling};
 
 /// The reason why bytes cannot be decoded as an object. The object's state is then unknown here, not missing.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -21,8 +21,10 @@ pub enum EnvelopeError {
     Content(&'static str),
 }
 
-/// The format that this release writes, and the only one so far.
+/// The format of objects of the first generation.
 const VERSION: u8 = 1;
+/// The format of all others, in which the generation follows this byte.
+const VERSION_WITH_GENERATION: u8 = 2;
 const CHECKSUM_BYTES: usize = 8;
 /// The smallest envelope: version, no actors, no siblings, checksum.
 const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
@@ -42,18 +44,18 @@ const FLAGS: u8 = VALUE | CONTENT_TYPE | CONTENT_ENCODING | USER | EXPIRES | WRI
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
 /// Encodes an object. `siblings` must be in the order of their dots.
-pub(super) fn encode(context: &CausalContext, siblings: &[&Sibling]) -> Bytes {
+pub(super) fn encode(generation: Generation, context: &CausalContext, siblings: &[&Sibling]) -> Bytes {
     let mut length = Length::default();
-    put(&mut length, context, siblings);
+    put(&mut length, generation, context, siblings);
     let mut buffer = Vec::with_capacity(length.0 + CHECKSUM_BYTES);
-    put(&mut buffer, context, siblings);
+    put(&mut buffer, generation, context, siblings);
     let checksum = xxh3_64(&buffer);
     buffer.put_u64(checksum);
     Bytes::from(buffer)
 }
 
 /// The content of an envelope.
-type Content = (CausalContext, SmallVec<[Sibling; 1]>);
+type Content = (Generation, CausalContext, SmallVec<[Sibling; 1]>);
 
 /// Decodes an envelope and checks everything. The result encodes to the same bytes again.
 pub(super) fn decode(envelope: &Bytes) -> Result<Content, EnvelopeError> {
@@ -68,16 +70,17 @@ pub(super) fn decode(envelope: &Bytes) -> Result<Content, EnvelopeError> {
 fn body_of(envelope: &[u8]) -> Result<usize, EnvelopeError> {
     let body = envelope.len().checked_sub(CHECKSUM_BYTES).ok_or(EnvelopeError::Short)?;
     match envelope[0] {
-        VERSION if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
-        VERSION => Ok(body),
-        other => Err(EnvelopeError::Version(other, VERSION)),
+        VERSION | VERSION_WITH_GENERATION if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
+        VERSION | VERSION_WITH_GENERATION => Ok(body),
+        other => Err(EnvelopeError::Version(other, VERSION_WITH_GENERATION)),
     }
 }
 
 /// Decodes an envelope without verifying the checksum, so the bytes of the values are not read.
 pub(super) fn decode_verified(envelope: &Bytes) -> Result<Content, EnvelopeError> {
     let body = body_of(envelope)?;
-    let mut reader = Reader::new(&envelope[1..body]);
+    let mut reader = Reader::new(&envelope[..body]);
+    let generation = read_generation(&mut reader)?;
     let context = wire::read_context(&mut reader)?;
     let actors: SmallVec<[_; 4]> = context.actors().collect();
     let mut siblings = SmallVec::<[Sibling; 1]>::new();
@@ -92,7 +95,20 @@ pub(super) fn decode_verified(envelope: &Bytes) -> Result<Content, EnvelopeError
         siblings.push(read_sibling(&mut reader, dot, envelope)?);
     }
     reader.end()?;
-    Ok((context, siblings))
+    Ok((generation, context, siblings))
+}
+
+/// The generation of a valid envelope.
+pub(super) fn generation_of(envelope: &[u8]) -> Generation {
+    read_generation(&mut Reader::new(envelope)).unwrap_or_default()
+}
+
+fn read_generation(reader: &mut Reader<'_>) -> Result<Generation, EnvelopeError> {
+    if reader.u8()? == VERSION {
+        return Ok(Generation::FIRST);
+    }
+    let number = u32::try_from(reader.varint()?).ok().filter(|number| *number > 0);
+    number.map(Generation).ok_or(EnvelopeError::Content("a generation out of range"))
 }
 
 /// The checksum in the last eight bytes of an envelope.
@@ -103,8 +119,13 @@ pub(super) fn checksum_of(envelope: &[u8]) -> Option<u64> {
     }
 }
 
-fn put(sink: &mut impl Sink, context: &CausalContext, siblings: &[&Sibling]) {
-    sink.put_u8(VERSION);
+fn put(sink: &mut impl Sink, generation: Generation, context: &CausalContext, siblings: &[&Sibling]) {
+    if generation == Generation::FIRST {
+        sink.put_u8(VERSION);
+    } else {
+        sink.put_u8(VERSION_WITH_GENERATION);
+        sink.put_varint(generation.0.into());
+    }
     wire::put_context(sink, context);
     sink.put_varint(siblings.len() as u64);
     for sibling in siblings {

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{ActorId, CausalContext, Conflict, Dot, ETag, EnvelopeError, PastWrite, envelope};
+use super::{ActorId, CausalContext, Conflict, Dot, ETag, EnvelopeError, Generation, PastWrite, envelope};
 
 /// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -115,15 +115,22 @@ pub struct Object {
     pub siblings: SmallVec<[Sibling; 1]>,
     /// Every write that is in `siblings` or was replaced.
     pub context: CausalContext,
+    /// The generation of the bucket in which all of this was written.
+    pub generation: Generation,
     /// Versions with a later twin in `siblings`: the same request, coordinated twice. Readers do not get them. They
     /// stay until a write replaces them. Without them the result of merges would depend on their order (V1).
     twins: Vec<Sibling>,
 }
 
 impl Object {
+    /// An object that was never written.
+    pub fn empty(generation: Generation) -> Self {
+        Self { generation, ..Self::default() }
+    }
+
     /// Makes an object of checked parts: siblings sorted by dot, without duplicates, covered by the context.
-    pub(super) fn from_parts(siblings: SmallVec<[Sibling; 1]>, context: CausalContext) -> Self {
-        let mut object = Self { siblings, context, twins: Vec::new() };
+    pub(super) fn from_parts(generation: Generation, siblings: SmallVec<[Sibling; 1]>, context: CausalContext) -> Self {
+        let mut object = Self { siblings, context, generation, twins: Vec::new() };
         object.set_twins_apart();
         object
     }
@@ -161,8 +168,14 @@ impl Object {
 
     /// Merges another state of the object (V1). A version stays if both have it, or if only one has it and the other's
     /// context does not cover it. If only one of them has dropped the value after its expiry, it comes back: the clock
-    /// of that replica may be wrong.
+    /// of that replica may be wrong. Of two generations, only the later one stays.
     pub fn merge(&mut self, mut other: Self) {
+        if other.generation != self.generation {
+            if other.generation > self.generation {
+                *self = other;
+            }
+            return;
+        }
         self.rejoin_twins();
         other.rejoin_twins();
         self.siblings.retain(|s| other.holds(s.dot) || !other.context.contains(s.dot));
@@ -271,6 +284,9 @@ impl Object {
 
     /// Returns true if merging `other` would change nothing.
     pub fn dominates(&self, other: &Self) -> bool {
+        if self.generation != other.generation {
+            return self.generation > other.generation;
+        }
         let replaced_there = |s: &Sibling| other.context.contains(s.dot) && !other.holds(s.dot);
         let has_more = |s: &Sibling| other.all().any(|there| there.has_more_than(s));
         self.context.covers(&other.context) && !self.all().any(|s| replaced_there(s) || has_more(s))
@@ -317,6 +333,10 @@ impl Object {
     /// Adds to the context the versions of `here` that `known` covers and that this object does not have. The object comes
     /// from an owner that has seen all that `known` covers, so they were replaced. Returns whether there were any.
     pub fn cover_replaced(&mut self, here: &Self, known: &CausalContext) -> bool {
+        self.merge(Self::empty(here.generation));
+        if self.generation > here.generation {
+            return false;
+        }
         let is_replaced = |dot: &Dot| known.contains(*dot) && !self.context.contains(*dot);
         let replaced: SmallVec<[Dot; 1]> = here.all().map(|s| s.dot).filter(is_replaced).collect();
         replaced.iter().for_each(|dot| self.context.insert(*dot));
@@ -340,23 +360,23 @@ impl Object {
     pub fn encode(&self) -> Bytes {
         let mut siblings: SmallVec<[&Sibling; 4]> = self.all().collect();
         siblings.sort_unstable_by_key(|s| s.dot);
-        envelope::encode(&self.context, &siblings)
+        envelope::encode(self.generation, &self.context, &siblings)
     }
 
     /// Decodes an envelope and checks its version and checksum. Values are slices of `envelope`. An object with one
     /// sibling, at most three context ranges and no user metadata needs no allocation, except that `Bytes` allocates
     /// its reference count at the first clone or slice of a buffer with a single owner.
     pub fn decode(envelope: &Bytes) -> Result<Self, EnvelopeError> {
-        let (context, siblings) = envelope::decode(envelope)?;
-        Ok(Self::from_parts(siblings, context))
+        let (generation, context, siblings) = envelope::decode(envelope)?;
+        Ok(Self::from_parts(generation, siblings, context))
     }
 
     /// Like [`decode`](Self::decode), without verifying the checksum. Only for an envelope that this process already
     /// encoded or decoded. A value about to be replaced is usually not in the CPU caches, and a checksum would read all
     /// of it.
     pub fn decode_verified(envelope: &Bytes) -> Result<Self, EnvelopeError> {
-        let (context, siblings) = envelope::decode_verified(envelope)?;
-        Ok(Self::from_parts(siblings, context))
+        let (generation, context, siblings) = envelope::decode_verified(envelope)?;
+        Ok(Self::from_parts(generation, siblings, context))
     }
 
     /// The digest of an encoded object. Equal states have equal digests; different states collide with a probability of

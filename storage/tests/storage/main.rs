@@ -17,6 +17,7 @@ mod store_directory;
 mod store_disk;
 mod store_expiry;
 mod store_fences;
+mod store_generations;
 mod store_hints;
 mod store_instances;
 mod store_last_writer;

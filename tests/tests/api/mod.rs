@@ -17,6 +17,7 @@ mod http2;
 mod idle_connections;
 mod lifetimes;
 mod listing;
+mod modes;
 mod nginx;
 mod objects;
 mod one_client;

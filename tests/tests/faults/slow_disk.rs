@@ -152,7 +152,7 @@ fn the_control_thread_touches_no_file() {
         let log = std::fs::read(disk.log()).unwrap();
         let calls = String::from_utf8_lossy(&log[at_start..]).into_owned();
         let is_written = |file| calls.contains(&format!("files write {file}"));
-        holds(is_written("buckets.new") && is_written("members.new"), || "not written yet".into()).map(|()| calls)
+        holds(is_written("catalogue.new") && is_written("members.new"), || "not written yet".into()).map(|()| calls)
     });
     // A thread has the name of the process unless it gets another one.
     let own = calls.match_indices("rondo ").map(|(at, _)| calls[at..].chars().take(40).collect::<String>());

@@ -3,3 +3,4 @@
 mod cluster_version;
 mod releases;
 mod rolling;
+mod takeover;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_gossip::bootstrap::Admission;
-use rondo_gossip::decisions::{Report, RequestedChange};
+use rondo_gossip::decisions::{Decided, Report, RequestedChange};
 use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::simulation::mutant;
@@ -120,8 +120,13 @@ impl Task {
             facts = chain.reports.facts(chain.decisions.known(), facts.down, now);
             facts.complete.retain(|_| !mutant("waits for everybody") || facts.down.is_empty());
             facts.factors_in_force = self.buckets.in_force();
+            // A member that leaves stays until the catalogue has other voters.
+            let voters = self.catalogue.iter().flat_map(|catalogue| catalogue.machine.state().known.voters());
+            for voter in voters.filter(|voter| topology.member(**voter).is_some_and(|m| m.role == Role::Leaving)) {
+                facts.installed.remove(voter);
+            }
             if chain.knows_buckets(now) {
-                facts.factors = self.buckets.wanted(chain.decisions.known(), self.properties.newest());
+                facts.factors = self.buckets.wanted(chain.decisions.known());
             }
         } else if let Some(driver) = driver
             && chain.reports_to_driver
@@ -131,7 +136,8 @@ impl Task {
             self.call_member(driver, Message::Report(Box::new(report)));
         }
         if let Some(chain) = &mut self.chain {
-            chain.step(starts, reported, &facts, now);
+            chain.judge_disk(starts, reported, self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine));
+            chain.step(&facts, now);
         }
     }
 

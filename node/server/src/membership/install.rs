@@ -38,7 +38,9 @@ impl Task {
         let now = self.clock.now();
         let Some(chain) = &mut self.chain else { return };
         let latest = chain.durable().filter(|latest| latest.epoch() > chain.in_force.epoch()).cloned().map(Arc::new);
-        if !self.serving && !chain.is_informed(self.this.id, now) {
+        let has_catalogue = self.catalogue.as_ref().is_none_or(|catalogue| chain.has_waited_for(catalogue, now));
+        let is_informed = chain.is_informed(self.this.id, now) && has_catalogue;
+        if !self.serving && !is_informed {
             if let Some(latest) = latest {
                 let before = std::mem::replace(&mut chain.in_force, latest);
                 self.announce_topology();

@@ -11,21 +11,22 @@ use rondo_gossip::decisions::AcceptorState;
 use rondo_gossip::{Bootstrap, Founding, FoundingState, Gossip, GossipOptions, Message, NodeInfo};
 use rondo_ring::simulation::reached;
 use rondo_ring::topology::Role;
-use rondo_ring::{Liveness, NodeId, Topology, View};
+use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store, WallClock};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::catalogue::CatalogueChain;
 use super::clocks::MemberClocks;
 use super::durable::Writes;
 use super::leave::Departure;
-use super::properties::Properties;
+use super::registry::Properties;
 use super::topology::TopologyChain;
 use super::upgrade::UpgradeDriver;
 use super::{MembershipEvent, Network, OnReply, ProcessEnd, Published};
 use crate::access::AccessTokens;
 use crate::buckets::Buckets;
 use crate::events::{EventKind, EventLog};
-use crate::files::FileWriter;
+use crate::files::{FileWriter, StoredCatalogue};
 use crate::time::{Clock, SystemClock};
 use crate::transfers::TransferTable;
 
@@ -53,6 +54,10 @@ pub(super) struct Task {
     /// Whether the data directory had no topology when the process started.
     pub(super) is_new: bool,
     pub(super) remembered: Vec<NodeInfo>,
+    /// Set from cluster version 7 on.
+    pub(super) catalogue: Option<CatalogueChain>,
+    /// The catalogue from the data directory, until `catalogue` has it.
+    pub(super) stored_catalogue: Option<StoredCatalogue>,
     pub(super) properties: Properties,
     pub(super) buckets: Arc<Buckets>,
     pub(super) access: Arc<AccessTokens>,
@@ -98,8 +103,7 @@ impl Task {
         match event {
             MembershipEvent::Message { from, message, reply } => self.answer(from, message, reply),
             MembershipEvent::Reply { from, request, message } => self.on_reply(from, &request, message),
-            MembershipEvent::SetBucket { name, change, reply } => self.set_bucket(name, &change, reply),
-            MembershipEvent::ChangeToken { change, reply } => self.change_token(change, reply),
+            MembershipEvent::Edit(edit) => self.edit(edit),
             MembershipEvent::Written(then) => then(self),
             MembershipEvent::DistrustDisk(done) => self.distrust_disk(done),
             MembershipEvent::Serve { start, starts } => self.serve(start, starts),
@@ -136,6 +140,10 @@ impl Task {
             (Message::Decision(request), _) => {
                 return self.answer_decision(*request, |_, answer| drop(reply.send(answer)));
             }
+            (Message::Catalogue(request), _) => {
+                self.answer_catalogue(from, *request, |_, answer| drop(reply.send(answer)));
+                return self.tick_catalogue();
+            }
             (Message::AskVersion(question), _) => {
                 return self.answer_version(question, |_, answer| drop(reply.send(answer)));
             }
@@ -156,6 +164,8 @@ impl Task {
             self.once_founding_is_durable(|_, _| {});
         } else if let Message::Decision(asked) = &request.message {
             self.on_decision_answer(from, asked, message);
+        } else if let Message::Catalogue(asked) = &request.message {
+            self.on_catalogue_answer(from, asked, message);
         } else if let Message::AskVersion(_) = request.message {
             self.upgrade.machine.reply(from, &message);
         } else if let Some(gossip) = &mut self.gossip {
@@ -181,6 +191,7 @@ impl Task {
             gossip.tick(now);
         }
         self.tick_topology();
+        self.tick_catalogue();
         self.carry_out();
         self.save_members();
         self.publish_view();
@@ -204,6 +215,9 @@ impl Task {
             self.learn_addresses(candidates);
         } else if let (Message::Exchange(exchange), Some(chain)) = (message, &mut self.chain) {
             chain.hear(from, exchange.topology, self.clock.now());
+            if let Some(catalogue) = &mut self.catalogue {
+                catalogue.machine.hear(from, Epoch(exchange.registry), self.clock.now());
+            }
             self.clocks.hear(from, exchange.wall_us, self.clock.now());
             self.agree_on_time();
         }
@@ -303,6 +317,8 @@ impl Task {
         let known: Vec<_> = known.into_values().collect();
         self.network.addresses(&known);
         self.buckets.follow(founding.layout.n());
+        self.buckets.take(self.properties.newest(), &self.store);
+        self.access.take(self.properties.newest());
         self.buckets.follow_topology(&chain.in_force, &self.store);
         self.chain = Some(chain);
         self.founding = Some(Arc::new(founding.clone()));
@@ -310,6 +326,7 @@ impl Task {
         let (this, seeds, options) = (self.this.clone(), self.seeds.clone(), self.options.clone());
         let seed = random_id() as u64;
         self.gossip = Some(Gossip::new(this, known, registry, seeds, options, self.clock.now(), seed));
+        self.begin_catalogue();
         self.announce_topology();
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_gossip::bootstrap;
+use rondo_gossip::catalogue::Catalogue;
 use rondo_gossip::decisions::{
     AcceptorState, Conflict, Decisions, Outcome, Position, RecoverRefused, Reports, Request, RequestedChange,
 };
@@ -18,6 +19,7 @@ use rondo_ring::{Epoch, NodeId, ReplicationFactor, Topology};
 use rondo_storage::store::{DirectoryError, StartHistory};
 use tokio::sync::oneshot;
 
+use super::catalogue::CatalogueChain;
 use super::durable::Writes;
 use super::install::Installation;
 use super::task::{Task, random_id};
@@ -34,6 +36,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// A node that is ready to serve waits this long for half of the others to answer. It may be no member any more.
 const ASK_MAX: Duration = Duration::from_secs(1);
+/// If they have a later catalogue, it waits this long for that.
+const CATALOGUE_MAX: Duration = Duration::from_secs(5);
 /// A node that serves reports to the driver once all others that are up have spoken to it, but at the latest after this
 /// time. It receives no partition before, because writes need it from then on.
 const REACHED_MAX: Duration = Duration::from_secs(10);
@@ -133,6 +137,13 @@ impl TopologyChain {
         self.able_since.is_some_and(|able| now >= able + ASK_MAX || self.informants.len() >= others.div_ceil(2))
     }
 
+    /// Whether this node has done what it can to learn the latest catalogue.
+    pub(super) fn has_waited_for(&self, catalogue: &CatalogueChain, now: Duration) -> bool {
+        let has_waited = |time| self.able_since.is_some_and(|able| now >= able + time);
+        let has_asked = catalogue.machine.is_informed(&self.in_force) || has_waited(ASK_MAX);
+        has_asked && catalogue.is_up_to_date() || has_waited(CATALOGUE_MAX)
+    }
+
     /// Whether gossip has had the time to tell this node the present properties of the buckets.
     pub(super) fn knows_buckets(&self, now: Duration) -> bool {
         self.able_since.is_some_and(|able| now >= able + RESIZE_AFTER)
@@ -159,13 +170,26 @@ impl TopologyChain {
         self.decisions.ask(self.in_force.members().iter().map(|member| member.id));
     }
 
-    /// Judges the disk, and proposes what is due. `reported`: the members that have told all they remember of it.
-    pub(super) fn step(&mut self, starts: StartHistory, reported: BTreeSet<NodeId>, facts: &Facts, now: Duration) {
+    /// Judges the disk, for the votes on both chains. `reported`: the members that have told all they remember of it.
+    pub(super) fn judge_disk(
+        &mut self,
+        starts: StartHistory,
+        reported: BTreeSet<NodeId>,
+        mut catalogue: Option<&mut Catalogue>,
+    ) {
         if starts != self.starts {
             self.starts = starts;
             self.decisions.distrust_disk();
+            catalogue.iter_mut().for_each(|catalogue| catalogue.distrust_disk());
         }
-        self.decisions.judge_disk(reported, &facts.down);
+        if self.decisions.have_enough_reported(reported, &self.down) {
+            self.decisions.confirm_disk();
+            catalogue.into_iter().for_each(Catalogue::confirm_disk);
+        }
+    }
+
+    /// Proposes what is due.
+    pub(super) fn step(&mut self, facts: &Facts, now: Duration) {
         if now < self.next_proposal {
             return;
         }
@@ -343,6 +367,7 @@ impl Task {
             chain.next_step = self.clock.now() + RETRY_PAUSE;
             return Err(error);
         }
+        self.begin_catalogue();
         self.install_topology();
         self.store_topology();
         Ok(())
@@ -353,7 +378,12 @@ impl Task {
         if let Some(chain) = &mut self.chain {
             chain.decisions.distrust_disk();
         }
-        self.once_topology_is_durable(|_, written| drop(done.send(written)));
+        if let Some(catalogue) = &mut self.catalogue {
+            catalogue.machine.distrust_disk();
+        }
+        self.once_topology_is_durable(|task, first| {
+            task.once_catalogue_is_durable(|_, second| drop(done.send(first.and(second))));
+        });
     }
 
     /// Begins to recover the cluster without these members.

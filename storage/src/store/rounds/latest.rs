@@ -29,6 +29,10 @@ impl LatestVersions {
         self.0.get()?.get(key.row())
     }
 
+    pub(in crate::store) fn clear(&self) {
+        self.0.get().inspect(|known| known.clear());
+    }
+
     fn note(&self, key: &Key, version: KnownVersion) {
         let known = self.get(key);
         if known

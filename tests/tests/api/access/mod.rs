@@ -293,7 +293,7 @@ fn a_revocation_ends_long_requests_and_needs_no_disk() {
     let head = format!("Host: x\r\nAuthorization: Bearer {late}\r\nContent-Length: 1\r\nExpect: 100-continue");
     assert_eq!(upload.send(format!("PUT /v1/kv/b/late HTTP/1.1\r\n{head}\r\n\r\n")).answer().unwrap().status, 100);
     // The node cannot store its list of tokens any more.
-    fs::create_dir(node.data_dir().join("buckets.json.new")).unwrap();
+    fs::create_dir(node.data_dir().join("catalogue.new")).unwrap();
     guarded.token(&["revoke", "late"]).expect(0);
     guarded.token(&["revoke", "slow"]).expect(0);
     eventually(PATIENCE, "the token to be refused", || {

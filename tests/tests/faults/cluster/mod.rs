@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 
+mod catalogue;
 mod changes;
 mod checkers;
 mod client;

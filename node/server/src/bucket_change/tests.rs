@@ -1,0 +1,102 @@
+//! The rules of changes, on entries in memory.
+
+use rondo_coordinator::Mode;
+use rondo_gossip::catalogue::{Entries, Writes};
+use rondo_storage::versions::Generation;
+use serde_json::json;
+
+use super::*;
+
+#[derive(Default)]
+struct Decided(BTreeMap<String, String>);
+
+impl Entries for Decided {
+    fn value(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        Box::new(self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+    }
+
+    fn are_decided(&self) -> bool {
+        true
+    }
+}
+
+impl Decided {
+    fn edit<T>(&mut self, edit: impl FnOnce(&dyn Entries, &mut Writes) -> T) -> T {
+        let mut writes = Writes::new();
+        let result = edit(self, &mut writes);
+        for (name, value) in writes {
+            self.0.remove(&name);
+            self.0.extend(value.map(|value| (name, value)));
+        }
+        result
+    }
+
+    fn fence(&mut self, id: u64) -> Option<u64> {
+        self.edit(|entries, writes| change(&Value::Null).fence(&Bucket::default(), id, entries, writes)).unwrap()
+    }
+
+    fn finish(&mut self, fields: &Value, fence: Option<u64>, content: Content) -> Result<Step, BucketError> {
+        let found = Finding { of: Bucket::default(), fence, content };
+        self.edit(|entries, writes| change(fields).finish(&found, entries, writes))
+    }
+}
+
+fn change(fields: &Value) -> Change {
+    Change { name: "b".into(), fields: fields.as_object().cloned(), defaults: Arc::default(), resized: None }
+}
+
+#[test]
+fn a_reset_and_a_refused_change_leave_no_entry() {
+    let mut entries = Decided::default();
+    entries.finish(&json!({"ttl": 60}), None, Content::Unknown).unwrap();
+    entries.finish(&Value::Null, None, Content::Unknown).unwrap();
+    assert_eq!(entries.count(), 0);
+    for content in [Content::Key("k".into()), Content::Unknown] {
+        let fence = entries.fence(1);
+        entries.finish(&json!({"mode": "linearizable"}), fence, content).unwrap_err();
+        assert_eq!(entries.count(), 0);
+    }
+}
+
+#[test]
+fn a_bucket_counts_as_empty_only_while_the_same_fence_holds() {
+    for fields in [json!({"mode": "linearizable"}), json!({"n": 1})] {
+        let mut entries = Decided::default();
+        let lifted = entries.fence(1);
+        entries.edit(|entries, writes| change(&fields).lift(lifted, entries, writes));
+        entries.fence(2);
+        for fence in [None, lifted] {
+            assert!(matches!(entries.finish(&fields, fence, Content::Empty), Ok(Step::Examine(_))));
+        }
+    }
+}
+
+#[test]
+fn concurrent_changes_of_the_mode_begin_one_generation() {
+    let mut entries = Decided::default();
+    let fences = [entries.fence(1), entries.fence(2)];
+    entries.finish(&json!({"ttl": 60}), None, Content::Unknown).unwrap();
+    for (fence, content) in fences.into_iter().zip([Content::Empty, Content::Key("written since".into())]) {
+        let Ok(Step::Done(bucket)) = entries.finish(&json!({"mode": "linearizable"}), fence, content) else { panic!() };
+        assert_eq!(
+            (bucket.mode, bucket.state.generation, bucket.state.fence),
+            (Mode::Linearizable, Generation(1), None)
+        );
+        assert!(bucket.ttl.is_some());
+    }
+}
+
+#[tokio::test]
+async fn only_the_last_page_shows_that_a_bucket_is_empty() {
+    for (last, content) in [(Some(ListAnswer::default()), Content::Empty), (None, Content::Unknown)] {
+        let page = |after: Option<String>| {
+            let first = Some(ListAnswer { next: Some("expired".into()), ..ListAnswer::default() });
+            std::future::ready(if after.is_none() { first } else { last.clone() })
+        };
+        assert_eq!(first_key(page).await, content);
+    }
+}

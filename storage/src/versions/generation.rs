@@ -1,0 +1,24 @@
+//! The generations of a bucket.
+
+use serde::{Deserialize, Serialize};
+
+/// The number of times that a bucket has changed its mode. Every object has the generation in which it was written, on
+/// disk and between nodes. Versions and contexts of different generations never meet in one object.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Generation(pub u32);
+
+impl Generation {
+    /// The generation with which every bucket begins.
+    pub const FIRST: Self = Self(0);
+
+    /// The generation of a valid envelope. Only its first bytes are read.
+    pub fn of(envelope: &[u8]) -> Self {
+        super::envelope::generation_of(envelope)
+    }
+
+    /// The generation after the next change of the mode.
+    #[must_use]
+    pub fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+}
