@@ -347,6 +347,12 @@ fn plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
     Plan::new(view, request.key.token(), request.n, Purpose::Write(ConsistencyLevel::Quorum))
 }
 
+/// Whether no owner that has yet to vote seems to be up in the newest view. One that is only slow is worth waiting for: each
+/// new round outvotes the requests of a rival.
+fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
+    plan.write_set().all(|owner| !votes.is_asked(owner.node) || view.liveness(owner.node) != Liveness::Up)
+}
+
 /// The owners that may lead, in the order in which they are asked.
 fn candidates(plan: &Plan) -> SmallVec<[NodeId; 7]> {
     let mut owners: SmallVec<[_; 7]> = plan.read_set.iter().filter(|owner| owner.liveness != Liveness::Down).collect();

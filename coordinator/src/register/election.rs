@@ -12,7 +12,7 @@ use rondo_storage::store::{Group, StoreError};
 use rondo_storage::versions::Round;
 use smallvec::SmallVec;
 
-use super::{RegisterMessage, RegisterReply};
+use super::{RegisterMessage, RegisterReply, awaits_only_suspects};
 use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
@@ -56,8 +56,8 @@ pub enum ElectionEvent {
         /// Its reply, or the reason why there is none.
         result: Result<ReplicaReply, ReplicaError>,
     },
-    /// No event has come for [`Election::LATE_AFTER`].
-    Late,
+    /// No event has come for [`Election::LATE_AFTER`]. Has the newest view of this node.
+    Late(Arc<View>),
     /// The time for the election is over.
     TimedOut,
 }
@@ -81,7 +81,7 @@ pub struct Election {
 impl Election {
     /// The time that an election may take.
     pub const PATIENCE: Now = Now::from_secs(1);
-    /// How long a silent owner is awaited if another one would promise a higher round.
+    /// How long a suspect owner is awaited if another one would promise a higher round.
     pub const LATE_AFTER: Now = Now::from_millis(50);
 
     /// Begins an election. `above`: the highest round that this node knows of.
@@ -159,8 +159,9 @@ impl Election {
                 self.fail(&mut actions);
                 return actions;
             }
-            ElectionEvent::Late => {
-                if self.outvoted_by >= self.round && self.rounds < ROUNDS_MAX {
+            ElectionEvent::Late(view) => {
+                let is_stuck = awaits_only_suspects(&self.plan, &self.plan.quorum, &view);
+                if is_stuck && self.outvoted_by >= self.round && self.rounds < ROUNDS_MAX {
                     self.ask(&mut actions);
                 }
                 return actions;

@@ -11,7 +11,7 @@ use rondo_storage::versions::{Object, Round};
 
 use super::{
     Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage, RegisterReply, Step,
-    candidates, plan,
+    awaits_only_suspects, candidates, plan,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
@@ -73,12 +73,7 @@ impl Register {
         self.enter(Step::Leading(Leading::Proposing { durable: None }));
         let (attempted_after, operation) = (self.attempted_after, self.request.operation.clone());
         let proposal = Proposal { key: self.request.key.clone(), n: self.request.n, operation, attempted_after };
-        let begin_until = match self.request.origin {
-            // By then another owner has been asked. Its answer must not be contradicted.
-            Origin::Peer { begin_until, .. } if self.request.operation.writes() => begin_until,
-            Origin::Client { .. } | Origin::Peer { .. } => Now::MAX,
-        };
-        let (step, proposal) = (self.number, Box::new(proposal));
+        let (step, proposal, begin_until) = (self.number, Box::new(proposal), self.begin_until());
         actions.push(RegisterAction::ProposeHere { step, proposal, consulted, begin_until });
     }
 
@@ -89,10 +84,10 @@ impl Register {
         now: Now,
         actions: &mut RegisterActions,
     ) {
-        let is_overtaken = self.is_overtaken();
+        let is_stuck = self.overtaken_votes(now).is_some_and(|votes| awaits_only_suspects(&self.plan, votes, view));
         let Step::Leading(leading) = &mut self.step else { return };
         match (leading, event) {
-            (_, RegisterEvent::Wake) if is_overtaken => self.elect(now, actions),
+            (_, RegisterEvent::Wake) if is_stuck => self.elect(now, actions),
             (Leading::Proposing { durable }, RegisterEvent::Durable(is_durable)) => *durable = Some(is_durable),
             (Leading::Proposing { .. }, RegisterEvent::Proposed(Ok(proposed))) => {
                 self.on_proposed(proposed, now, actions)
@@ -130,20 +125,31 @@ impl Register {
             }
             _ => {}
         }
-        if self.is_overtaken() {
+        if self.overtaken_votes(now).is_some() {
             actions.push(RegisterAction::WakeAt((now + self.options.hedge_after()).min(self.request.deadline)));
         }
     }
 
-    /// Whether the leader waits for votes, and an owner has refused that would vote in a later round or topology. The
-    /// others may still make a majority. But they may also be cut off from this node, so they are not awaited for long.
-    fn is_overtaken(&self) -> bool {
-        let round = match &self.step {
-            Step::Leading(Leading::Consulting(consultation)) => consultation.round,
-            Step::Leading(Leading::Accepting { proposed, .. }) => proposed.round,
-            _ => return false,
+    /// The votes that the leader waits for, if an owner has refused that would vote in a later round or topology, and the
+    /// request may begin again. The other owners may still make a majority, or be cut off from this node.
+    fn overtaken_votes(&self, now: Now) -> Option<&Quorum> {
+        let (round, votes) = match &self.step {
+            Step::Leading(Leading::Consulting(consultation)) => (consultation.round, &consultation.quorum),
+            Step::Leading(Leading::Accepting { proposed, quorum }) => (proposed.round, quorum),
+            _ => return None,
         };
-        (self.outvoted_by > round || self.has_moved) && !mutant("awaits silent owners when outvoted")
+        let is_overtaken =
+            (self.outvoted_by > round || self.has_moved) && !mutant("awaits silent owners when outvoted");
+        (is_overtaken && now < self.begin_until()).then_some(votes)
+    }
+
+    /// The latest time at which this node may decide on the request.
+    fn begin_until(&self) -> Now {
+        match self.request.origin {
+            // By then another owner has been asked. Its answer must not be contradicted.
+            Origin::Peer { begin_until, .. } if self.request.operation.writes() => begin_until,
+            Origin::Client { .. } | Origin::Peer { .. } => Now::MAX,
+        }
     }
 
     /// Handles a refusal of this node's own store.

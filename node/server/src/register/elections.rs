@@ -121,7 +121,7 @@ impl Driver {
             let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
             let event = match timeout_at(self.clock.instant(until), received.recv()).await {
                 Ok(event) => event.expect("invariant: `events` keeps the channel open"),
-                Err(_) if until < deadline => ElectionEvent::Late,
+                Err(_) if until < deadline => ElectionEvent::Late((self.newest_view)().ok_or(Failure::Busy)?),
                 Err(_) => ElectionEvent::TimedOut,
             };
             actions = election.on_event(event);
