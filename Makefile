@@ -160,7 +160,7 @@ k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs 
 	tests/k8s/validate.sh
 
 kubernetes: ## runs the commands of docs/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
-	$(SYSTEM_TEST) deploy::kubernetes_runbook::
+	$(SYSTEM_TEST) deploy::kubernetes_runbook:: --test-threads=1
 
 console: ## tests the console in a real browser, and makes its pictures (needs python3 and Chromium)
 	tests/console/run.sh

@@ -1,5 +1,4 @@
-# A node that is stopped reads its StatefulSet, to find out whether its pod will return (docs/kubernetes.md). The pods
-# have no other rights at the API server.
+# Nodes read their StatefulSet, and fill the ConfigMaps of state.yaml. The pods have no other rights at the API server.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -16,6 +15,10 @@ rules:
     resources: [statefulsets]
     resourceNames: [rondo]
     verbs: [get]
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [rondo-state, rondo-ca]
+    verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -22,7 +22,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: rondo}
     spec:
-      # A node that is stopped reads this StatefulSet (account.yaml).
+      # A node reads this StatefulSet (account.yaml).
       serviceAccountName: rondo
       automountServiceAccountToken: true
       # Service links would add variables that begin with RONDO_.
@@ -90,6 +90,9 @@ spec:
               value: "true"
             - name: RONDO_LOG__FORMAT
               value: json
+            # Clients connect again, so that new pods get their share.
+            - name: RONDO_LIMITS__CONNECTION_AGE_MS
+              value: "30000"
           ports:
             - {name: client, containerPort: 7700}
             - {name: peer, containerPort: 7701}

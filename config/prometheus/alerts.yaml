@@ -126,6 +126,14 @@ groups:
           summary: "Requests for some keys of a bucket fail"
           description: "Most owners are there, but too few for the N, R or W of a bucket, or they still wait for their data."
           runbook: docs/alerts.md#rondobucketunavailable
+      - alert: RondoPodsMissing
+        expr: 'max by (namespace, job) (rondo_check_failing{check="pods"}) == 1'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The StatefulSet has fewer pods than the cluster has members"
+          description: "Run `kubectl scale -n {{ $labels.namespace }} statefulset/NAME --replicas=COUNT`. `rondo status` has the name and the count."
+          runbook: docs/alerts.md#rondopodsmissing
       - alert: RondoTooFewMembers
         expr: 'min by (namespace, job) (rondo_check_failing{check="owners"}) == 1'
         for: 1h

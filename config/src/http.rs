@@ -20,6 +20,8 @@ pub struct HttpLimits {
     pub body_stall_ms: u64,
     /// How long a connection may wait for its next request, 10 to 3,600,000 ms.
     pub idle_ms: u64,
+    /// Age at which a client is asked to connect again, so that a load balancer can choose anew, up to a day. 0: never.
+    pub connection_age_ms: u64,
     /// Largest value, 1 byte to 32 MiB.
     pub value_bytes: u64,
     /// Deadline of a request that sets none, 1 ms to `timeout_max_ms`.
@@ -42,6 +44,7 @@ impl Default for HttpLimits {
             header_fields: 100,
             body_stall_ms: 30_000,
             idle_ms: 75_000,
+            connection_age_ms: 0,
             value_bytes: 4 << 20,
             timeout_default_ms: 5_000,
             timeout_max_ms: 60_000,
@@ -75,6 +78,7 @@ impl HttpLimits {
             ("header_fields", self.header_fields, 8, 100),
             ("body_stall_ms", self.body_stall_ms, 10, 600_000),
             ("idle_ms", self.idle_ms, 10, 3_600_000),
+            ("connection_age_ms", self.connection_age_ms, 0, 86_400_000),
             ("value_bytes", self.value_bytes, 1, 32 << 20),
             ("timeout_max_ms", self.timeout_max_ms, 1, 600_000),
             ("timeout_default_ms", self.timeout_default_ms, 1, self.timeout_max_ms),

@@ -9,6 +9,7 @@ mod commit;
 mod introduce;
 mod join;
 mod propose;
+mod seeds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -162,6 +163,8 @@ pub struct Bootstrap {
     highest: ClusterVersion,
     offered: ClusterVersion,
     seeds: Vec<String>,
+    /// The nodes that have answered at the seeds.
+    seed_nodes: BTreeMap<String, NodeId>,
     state: FoundingState,
     candidates: BTreeMap<NodeId, Candidate>,
     /// Addresses of candidates that this node only knows from others.
@@ -193,6 +196,7 @@ impl Bootstrap {
             highest: ClusterVersion::FIRST,
             offered: ClusterVersion::FIRST,
             seeds,
+            seed_nodes: BTreeMap::new(),
             state,
             candidates: BTreeMap::new(),
             indirect_candidates: BTreeMap::new(),

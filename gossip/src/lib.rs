@@ -9,7 +9,8 @@
 //! - **G1** A node accepts one founding at a time, durably. Only the node that proposed the founding can release it. So
 //!   of two foundings that share a member, at most one is ever committed.
 //! - **G2** A founding is committed only after all of its members have accepted it.
-//! - **G3** A node that has heard of a formed cluster never founds another.
+//! - **G3** A node that has heard of a formed cluster never founds another. It asks its seeds first, and members tell
+//!   the process at the address of an absent one.
 //! - **G4** A node is identified by its id, not by its address: a record with a higher stamp replaces the address.
 //! - **G5** The registry converges: the highest version of an entry wins on every node, in any order of messages.
 //! - **G6** Everything is bounded: candidates, members, entries, messages, probes.
@@ -20,7 +21,8 @@
 //! - **G9** A pause of this node is not silence of the other nodes: time that it did not observe is not counted.
 //! - **G10** An empty node becomes a member by a decision of the voters. It takes the place of another member only if that
 //!   one has the same name and is down.
-//! - **G11** Of several processes with one node id, the one with the newest start is the member. The others exit.
+//! - **G11** Of several processes with one node id, the one with the newest start is the member. The others exit. A process
+//!   that reaches a living one with its id does not start at all (`node/server/src/copies.rs`).
 //!
 //! [`decisions`] has the chain of decisions that changes the topology of a cluster:
 //!

@@ -4,6 +4,7 @@ mod checks;
 mod log;
 mod migration;
 mod node;
+mod pod;
 mod stop;
 mod workers;
 
@@ -23,7 +24,7 @@ static IS_NODE: AtomicBool = AtomicBool::new(false);
 fn main() -> ExitCode {
     limit_panic_reports();
     panics::end_unless_contained(end_after_panic);
-    rondo_cli::main(env!("VERSION_WITH_COMMIT"), |settings| {
+    rondo_cli::main(env!("VERSION_WITH_COMMIT"), rondo_server::fork, |settings| {
         IS_NODE.store(true, Ordering::Relaxed);
         memory::fit_pages_to_workers(settings.worker_threads);
         std::thread::Builder::new().name("memory".into()).spawn(|| memory::watch(give_back_memory))?;

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use rondo_config::Settings;
 use rondo_http::{Http, Log, SharedHttpState};
-use rondo_kubernetes::{Pod, ScaleDown, scale_down};
+use rondo_kubernetes::Pod;
 use rondo_metrics::Metrics;
-use rondo_server::{ChangeError, MembershipEnd, Ports, Premises, Server, ServerError, descriptors};
+use rondo_server::{MembershipEnd, Ports, Premises, Server, ServerError, descriptors};
 use rondo_tls::TlsIdentity;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::checks;
+use crate::pod::{self, Follower};
 use crate::stop::{Drain, OpenConnections, StopSignals, drain_node};
 use crate::workers::{Socket, Worker, Workers};
 
@@ -48,18 +49,28 @@ struct Node {
     tls: Option<Arc<TlsIdentity>>,
     workers: Arc<Workers>,
     drain: Drain,
+    follower: Option<Arc<Follower>>,
 }
 
 impl Node {
     /// Opens the ports, migrates the data if needed, and starts the threads. [`Node::run`] looks for the cluster.
-    async fn start(settings: Settings, log: Log) -> Result<Self, Box<dyn Error>> {
+    async fn start(mut settings: Settings, log: Log) -> Result<Self, Box<dyn Error>> {
         let files = settings.tls_cert_file.as_deref().zip(settings.tls_key_file.as_deref());
         let tls = files.map(|(certificate, key)| rondo_tls::for_clients(certificate, key)).transpose()?;
+        let (pod, authorities) = (Pod::from_environment(), settings.tls_ca_file.clone());
+        pod.iter().for_each(|pod| pod::listen_as_the_network_needs(pod, &mut settings));
+        let premises = Premises::take(&settings)?;
+        settings.name = premises.identify(&settings).await?;
+        if let Some(pod) = &pod
+            && premises.directory().cluster().is_none()
+            && pod::has_cluster(pod).await
+        {
+            settings.bootstrap_expect = None;
+        }
         let (metrics, threads) = (Arc::new(Metrics::new()), usize::from(settings.worker_threads));
         let http = SharedHttpState::new(&settings, log, metrics.clone());
         let (measured, counted) = (http.clone(), http.clone());
         let (latencies, requests) = (Box::new(move || measured.latencies()), Box::new(move || counted.requests()));
-        let premises = Premises::take(&settings)?;
         crate::migration::run(&premises, &settings, &http, tls.as_deref()).await?;
         let (name, warning_days) = (settings.name.clone(), settings.certificate_warning_days);
         let (server, ports) = Server::start(premises, settings, &metrics, latencies, requests)?;
@@ -67,11 +78,12 @@ impl Node {
         checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
         let drain = Drain::default();
         let workers = Workers::start(threads, worker(&server, &http, &tls, &drain))?;
-        Ok(Self { server, ports, http, tls, workers, drain })
+        let follower = pod.map(|pod| Follower::start(pod, &server, authorities));
+        Ok(Self { server, ports, http, tls, workers, drain, follower })
     }
 
     async fn run(self, mut signals: StopSignals) -> Result<(), ServerError> {
-        let Self { server, ports, http, tls, workers, drain } = self;
+        let Self { server, ports, http, tls, workers, drain, follower } = self;
         tls.map(|identity| tokio::spawn(identity.follow(|| ())));
         let open = OpenConnections::default();
         tokio::spawn(accept_peers(ports.peer, workers.clone(), open.clone(), drain.peers.subscribe()));
@@ -89,11 +101,11 @@ impl Node {
             },
         };
         let leaving = async {
-            if is_stopped && is_scaled_down().await {
+            if is_stopped && let Some(follower) = &follower {
                 tokio::select! {
                     // A node that was removed does not begin again, because it was told to stop.
                     ended = &mut membership => drop(ended?),
-                    refused = stay(&server) => tracing::error!(%refused, "this node stays a member, with its data"),
+                    () = follower.until_it_may_stop() => {}
                 }
             }
             tracing::info!("draining");
@@ -110,28 +122,6 @@ impl Node {
         server.close()?;
         tracing::info!("stopped");
         Ok(())
-    }
-}
-
-/// Whether the pod of this node will not come back. Then the node must leave the cluster, and not only stop.
-async fn is_scaled_down() -> bool {
-    let Some(pod) = Pod::from_environment() else { return false };
-    match scale_down(&pod).await {
-        Ok(ScaleDown::Leave) => {
-            tracing::info!("the StatefulSet was scaled down: leaving the cluster");
-            return true;
-        }
-        Ok(ScaleDown::Stay(reason)) => tracing::info!(%reason, "this pod will come back"),
-        Err(error) => tracing::warn!(%error, "it is not known whether this pod will come back, so its data stays here"),
-    }
-    false
-}
-
-/// Lets the node leave. Ends only if it has to stay, with the reason.
-async fn stay(server: &Server) -> ChangeError {
-    match server.leave("the scaled-down StatefulSet").await {
-        Err(refused) => refused,
-        Ok(()) => std::future::pending().await,
     }
 }
 

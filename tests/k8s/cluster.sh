@@ -3,6 +3,7 @@
 # each kubelet with a containerd of its own. Only the disks and the machines' kernels are shared.
 #
 #   cluster.sh up RONDO     starts it, with images that hold this binary, and prints the file for KUBECONFIG
+#   cluster.sh metrics      serves the CPU use of pods, for autoscalers (needs Python 3.11)
 #   cluster.sh lose m3      ends a machine with everything on it, at once
 #   cluster.sh down         ends it, and removes everything
 #
@@ -205,6 +206,28 @@ spec:
   hostPath: {path: $dir/disks/$number}
 EOF
     done
+}
+
+metrics() {
+    start all metrics python3 "$(dirname "$0")/metrics.py" $address "$dir/pki"
+    kubectl apply -f - <<EOF
+apiVersion: v1
+kind: Service
+metadata: {name: metrics, namespace: kube-system}
+spec: {type: ExternalName, externalName: $address}
+---
+apiVersion: apiregistration.k8s.io/v1
+kind: APIService
+metadata: {name: v1beta1.metrics.k8s.io}
+spec:
+  service: {name: metrics, namespace: kube-system, port: 10260}
+  group: metrics.k8s.io
+  version: v1beta1
+  insecureSkipTLSVerify: true
+  groupPriorityMinimum: 100
+  versionPriority: 100
+EOF
+    kubectl wait --for condition=Available apiservice/v1beta1.metrics.k8s.io --timeout 60s
 }
 
 up() {

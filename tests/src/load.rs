@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::http::{Request, TlsClient, request};
-use crate::wait::{eventually, holds, turns};
+use crate::wait::{eventually, holds, ticks, turns};
 
 /// Longest wait for the requests of [`Load::wait_for`].
 const PROGRESS: Duration = Duration::from_secs(60);
@@ -24,6 +24,7 @@ struct Shared {
     /// R and W.
     level: &'static str,
     stop: AtomicBool,
+    pause: Mutex<Duration>,
     token: Option<String>,
     /// If there is one, all requests go through it.
     tls: Option<TlsClient>,
@@ -81,6 +82,16 @@ impl Load {
         Self { threads: (0..threads).map(start).collect(), shared }
     }
 
+    /// Lets each thread wait this long before each key.
+    pub fn set_pause(&self, pause: Duration) {
+        *self.shared.pause.lock().unwrap_or_else(PoisonError::into_inner) = pause;
+    }
+
+    /// The number of requests that have ended.
+    pub fn requests(&self) -> usize {
+        self.shared.requests.load(Ordering::Relaxed)
+    }
+
     /// Waits until `requests` more requests have ended.
     #[track_caller]
     pub fn wait_for(&self, requests: usize) {
@@ -116,6 +127,8 @@ impl Drop for Load {
 impl Shared {
     fn work(&self, thread: usize, addresses: &[std::net::SocketAddr], bucket: &str) {
         for number in turns(&self.stop) {
+            let pause = *self.pause.lock().unwrap_or_else(PoisonError::into_inner);
+            ticks(1, pause).for_each(drop);
             let key = format!("{thread}-{number}");
             let path = format!("/v1/kv/{bucket}/{key}");
             let at = |method, offset: usize| match &self.tls {

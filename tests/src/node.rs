@@ -100,6 +100,11 @@ impl Node {
         self.binary.is_none()
     }
 
+    /// Sets the name for the next starts.
+    pub fn rename(&mut self, name: &str) {
+        self.name = name.into();
+    }
+
     /// The node's name in the cluster.
     pub fn name(&self) -> &str {
         &self.name

@@ -6,6 +6,26 @@ replicaCount: 3
 # you scale, and so does the number of owners of each key. With `helm template`, set it yourself.
 founders:
 
+# Lets a HorizontalPodAutoscaler choose the number of nodes, in place of replicaCount.
+autoscaling:
+  enabled: false
+  # It never goes below the N of a bucket either.
+  minReplicas: 3
+  maxReplicas: 9
+  # Percent of resources.requests.cpu. Without any target: 60.
+  targetCPUUtilizationPercentage:
+  # For each pod. It needs an adapter for the metric rondo_http_requests_per_second.
+  targetRequestsPerSecond:
+  # How long the load must be high, or low. Each step moves data.
+  scaleUpAfterSeconds: 60
+  scaleDownAfterSeconds: 600
+
+# Properties of buckets, set after each installation and upgrade. Example: {locks: {mode: linearizable}, sessions: {ttl: 3600}}
+buckets: {}
+# Access tokens. Example: {app: {scopes: [read, write], buckets: ["app-*"]}}. The text of this one is the key "token" of the
+# secret with the release's full name and "-token-app", or of its existingSecret. To end a token, set `revoked: true`.
+tokens: {}
+
 image:
   repository: rondo
   # The default is the chart's appVersion.
@@ -21,8 +41,7 @@ config:
   public_metrics: true
 
 # Name of a secret with the keys "secret" (all nodes share it) and "admin-token" (an access token that allows everything),
-# at least 16 bytes each. Without one, the chart makes both, and keeps them in upgrades. It cannot see what is there with
-# `helm template`, as Argo CD and others use it: they need a secret here, or each run would make a new one.
+# at least 16 bytes each. Without one, a job makes both, once.
 existingSecret: ""
 
 persistence:
@@ -37,8 +56,8 @@ resources:
 tls:
   # With false, the nodes run with `insecure`: use it in a service mesh. Clients still need tokens.
   enabled: true
-  # Secret with tls.crt, tls.key and ca.crt. Without one, the chart makes an authority and a certificate for ten years, under the
-  # release's full name with "-tls", and keeps them in upgrades. With `helm template`, name a secret or use cert-manager.
+  # Secret with tls.crt, tls.key and ca.crt. Without one, a job makes an authority and a certificate for ten years, under the
+  # release's full name with "-tls".
   existingSecret: ""
   # Further DNS names for the certificate, such as that of a load balancer. The chart's own one gets them only when it is made.
   names: []
@@ -50,6 +69,18 @@ tls:
 service:
   type: ClusterIP
   annotations: {}
+
+ingress:
+  enabled: false
+  className: ""
+  hosts: []
+  # Secret with the certificate for these hosts.
+  tlsSecret: ""
+  # With tls.enabled, the controller must speak HTTPS to the pods. Only ingress-nginx is told so by default.
+  annotations: {}
+
+# The account of the nodes. The default name is the release's full name.
+serviceAccount: {create: true, name: "", annotations: {}}
 
 # For the Prometheus operator: scrapes every node, and loads the alert rules of docs/alerts.md.
 serviceMonitor:
@@ -81,6 +112,18 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
+# For all objects and pods.
+commonLabels: {}
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+initContainers: []
+# The time in which a pod that is scaled down must hand over its data.
+terminationGracePeriodSeconds: 3600
+# For the pods of the hooks and of the backup, for example to keep a sidecar out.
+jobs: {podAnnotations: {}, podLabels: {}}
 
 # Copies the cluster to S3 (docs/backup.md).
 backup:
@@ -91,3 +134,5 @@ backup:
   # Secret with RONDO_TOKEN, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and for other stores AWS_ENDPOINT_URL. The
   # default is the release's full name with "-backup".
   existingSecret: ""
+  # An account of its own, for example for a role at a cloud.
+  serviceAccount: {create: false, name: "", annotations: {}}

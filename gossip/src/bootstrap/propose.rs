@@ -21,9 +21,14 @@ impl Bootstrap {
         if self.state != FoundingState::Free || self.foreign_cluster.is_some() || now < self.next_proposal {
             return;
         }
-        let founders: Vec<_> = self.candidates.values().filter(|c| c.options == Some(options)).collect();
-        if founders.len() + 1 < usize::from(options.expect) || founders.iter().any(|c| c.info.id < self.this.id) {
+        let mut founders: Vec<_> = self.candidates.values().filter(|c| c.options == Some(options)).collect();
+        let other_proposes = options.expect > 1 && founders.iter().any(|c| c.info.id < self.this.id);
+        if founders.len() + 1 < usize::from(options.expect) || other_proposes {
             return;
+        }
+        match self.first_founder(options.expect, now) {
+            Ok(first) => founders.sort_by_key(|c| Some(c.info.id) != first),
+            Err(awaited) => return self.failure = Some(awaited),
         }
         let chosen = founders.iter().take(usize::from(options.expect) - 1);
         let version = chosen.clone().map(|c| c.version).fold(self.offered, Ord::min);

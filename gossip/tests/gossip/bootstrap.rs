@@ -260,6 +260,7 @@ fn restart_elsewhere(committed: bool) {
         };
         nodes[0].handle(other.id, Message::Introduce(introduction), Duration::ZERO);
     }
+    nodes[0].on_answer_at("host1:new", everyone[1].id);
     let now = Duration::from_secs(1);
     nodes[0].tick(now, 1);
     let proposals = nodes[0].tick(now + Duration::from_millis(200), 2);
@@ -293,4 +294,16 @@ fn a_founding_cut_short_is_found_again_at_other_addresses() {
 #[test]
 fn a_commit_cut_short_is_found_again_at_other_addresses() {
     restart_elsewhere(true);
+}
+
+/// G3: there are enough nodes for several foundings.
+#[test]
+fn nodes_with_the_same_first_seed_found_one_cluster() {
+    for (seed, expect) in (0..12).zip([1, 2, 3].into_iter().cycle()) {
+        let mut cluster = Cluster::new(seed, 7, expect);
+        (cluster.loss_percent, cluster.restart_per_mille) = (10, 0);
+        (0..1_500).for_each(|_| cluster.step());
+        let founded: BTreeSet<_> = cluster.nodes.iter().filter_map(|node| Some(node.formed()?.cluster)).collect();
+        assert_eq!(founded.len(), 1, "seed {seed}");
+    }
 }

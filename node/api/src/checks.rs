@@ -22,6 +22,8 @@ checks! {
     Quorum = "quorum", "critical";
     /// A member is down, or does not answer.
     Member = "member", "warning";
+    /// The StatefulSet has no pods for members that have data.
+    Pods = "pods", "warning";
     /// An N is above the number of members.
     Owners = "owners", "warning";
     /// A disk has little room left.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use super::apply::ApplyArgs;
 use super::backup::arguments::{BackupArgs, RestoreArgs};
 use super::bench::BenchArgs;
 use super::cert::CertArgs;
@@ -14,6 +15,7 @@ use super::completions::Shell;
 use super::dev::arguments::DevArgs;
 use super::diag::DiagArgs;
 use super::failure::EXIT_CODES;
+use super::fork::ForkArgs;
 use super::inspect::InspectArgs;
 use super::load::arguments::LoadArgs;
 use super::log::LogArgs;
@@ -64,6 +66,8 @@ pub(super) enum Command {
     Upgrade(UpgradeCommand),
     /// Continue without members that are lost for good, after the cluster has lost most of its voters
     Recover(RecoverArgs),
+    /// Make copies of data directories a cluster of their own, such as one for staging
+    Fork(ForkArgs),
     /// Show the partitions that move between members
     Transfers(TransfersArgs),
     /// Show what happened to the members, as one node noted it
@@ -97,6 +101,8 @@ pub(super) enum Command {
     /// List buckets, and show or change their properties
     #[command(subcommand)]
     Bucket(BucketCommand),
+    /// Give buckets and access tokens the properties that a file declares
+    Apply(ApplyArgs),
     /// Show or check the settings of a node, or create a cluster secret
     #[command(subcommand)]
     Config(ConfigCommand),

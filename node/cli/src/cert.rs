@@ -70,6 +70,13 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::Failed(format!("{}: {error}", path.display()))
 }
 
+/// Returns the certificate of a new authority, one for these names, and the key of that one. The authority signs no other.
+pub(super) fn with_own_authority(names: &[String]) -> Result<[String; 3], Failure> {
+    let authority = Authority::of(KeyPair::generate().map_err(refused(Path::new("the authority")))?)?;
+    let (certificate, key) = authority.sign(names, AUTHORITY_DAYS)?;
+    Ok([authority.certificate.pem(), certificate, key])
+}
+
 impl Authority {
     /// Reads the authority of a folder, or makes one. No file of an existing one is replaced.
     fn in_folder(dir: &Path) -> Result<Self, Failure> {

@@ -1,7 +1,7 @@
 //! The access token with which the command line speaks to a cluster.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use rondo_config::{AccessToken, ClusterSecret, typed_path};
@@ -30,15 +30,19 @@ impl Token {
 
 /// Parses `--token-file`: from now on, all requests of this process have the access token in the file.
 pub(super) fn token_file(file: &str) -> Result<PathBuf, String> {
-    let text = rondo_text::read_file(typed_path(file).as_ref(), ClusterSecret::BYTES_MAX)
-        .map_err(|error| error.to_string())?;
+    // The arguments name one file.
+    let _ = TOKEN.set(Token::new(&read_token(typed_path(file).as_ref())?, false));
+    Ok(file.into())
+}
+
+/// Reads the access token in a file.
+pub(super) fn read_token(file: &Path) -> Result<String, String> {
+    let text = rondo_text::read_file(file, ClusterSecret::BYTES_MAX).map_err(|error| error.to_string())?;
     let token = rondo_text::trim(&text);
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("there is no access token in this file".into());
     }
-    // The arguments name one file.
-    let _ = TOKEN.set(Token::new(token, false));
-    Ok(file.into())
+    Ok(token.into())
 }
 
 /// Parses `--cluster-secret-file`: from now on, all requests have the token that the cluster secret stands for.

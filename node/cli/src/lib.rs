@@ -2,6 +2,7 @@
 //!
 //! The exit codes are in `failure.rs`. Results go to stdout, everything else to stderr.
 
+mod apply;
 mod arguments;
 mod backup;
 mod bench;
@@ -20,6 +21,7 @@ mod diag;
 mod dump;
 mod events;
 mod failure;
+mod fork;
 mod hints;
 mod input;
 mod inspect;
@@ -57,23 +59,27 @@ use rustix::process::umask;
 /// Runs a node until it is stopped. The binary provides it, so that this crate does not depend on the server.
 pub type RunServer = fn(Settings) -> Result<(), Box<dyn Error>>;
 
+/// Makes a data directory part of the fork with this name, and returns the id of that cluster. The binary provides it too.
+pub type Fork = fn(&str, &std::path::Path) -> Result<u128, Box<dyn Error>>;
+
 /// Parses the arguments and runs the command. `version` is what `--version` prints after the name.
-pub fn main(version: &'static str, server: RunServer) -> ExitCode {
+pub fn main(version: &'static str, fork: Fork, server: RunServer) -> ExitCode {
     let matches = typed::in_any_case(Arguments::command()).version(version).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match run(arguments.command, server) {
+    match run(arguments.command, fork, server) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
 }
 
-fn run(command: Command, server: RunServer) -> Result<(), Failure> {
+fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
     if !matches!(command, Command::Cert(_) | Command::Man(_)) {
         // Files with values are not for other users. The mask also covers those that libraries create.
         umask(umask(Mode::RWXO) | Mode::RWXO);
     }
     match command {
         Command::Server(args) => serve::run(&args, server),
+        Command::Fork(args) => fork::run(&args, fork),
         Command::Config(command) => config::run(&command),
         Command::Token(command) => on_one_thread(token::run(&command)),
         Command::Cert(args) => cert::run(&args),
@@ -110,6 +116,7 @@ fn run(command: Command, server: RunServer) -> Result<(), Failure> {
         Command::Restore(args) => on_one_thread(restore::run(&args)),
         Command::Bench(args) => on_one_thread(bench::run(&args)),
         Command::Check(args) => check::run(&args),
+        Command::Apply(args) => on_one_thread(apply::run(&args)),
         Command::Bucket(command) => on_one_thread(bucket::run(&command)),
     }
 }

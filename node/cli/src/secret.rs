@@ -1,4 +1,6 @@
-//! `rondo secret`: changes the cluster's secret while the nodes run.
+//! `rondo secret`: changes the cluster's secret while the nodes run, and makes the secrets of a chart.
+
+mod kubernetes;
 
 use std::path::{Path, PathBuf};
 
@@ -24,10 +26,13 @@ pub(super) enum SecretCommand {
         /// The secret file of any node
         file: PathBuf,
     },
+    /// In a pod: make the secrets of Kubernetes that are missing. The Helm chart runs it
+    Kubernetes(kubernetes::Secrets),
 }
 
 pub(super) fn run(command: &SecretCommand) -> Result<(), Failure> {
     let (file, text) = match command {
+        SecretCommand::Kubernetes(secrets) => return super::on_one_thread(secrets.make()),
         SecretCommand::Rotate { file } => (file, after_step(ClusterSecret::rotate(file, &random()?).map_err(failed)?)),
         SecretCommand::Status { file } => (file, state(ClusterSecret::read(file).map_err(failed)?.second())),
     };

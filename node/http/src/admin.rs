@@ -91,9 +91,7 @@ fn refused(error: &ChangeError, topology: &Topology) -> Problem {
     let kind = match error {
         ChangeError::NotServing => Kind::NotReady,
         ChangeError::Refused(ChangeRefused::NotAMember(_)) => Kind::NoSuchMember,
-        ChangeError::Refused(_) | ChangeError::Alive { .. } | ChangeError::Down { .. } | ChangeError::Stays => {
-            Kind::ChangeRefused
-        }
+        ChangeError::Refused(_) | ChangeError::Alive { .. } | ChangeError::Down { .. } => Kind::ChangeRefused,
     };
     Problem::new(kind, with_names(error.to_string(), topology))
 }

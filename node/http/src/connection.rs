@@ -12,11 +12,12 @@ use http::header::CONNECTION;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use rondo_config::HttpLimits;
 use rondo_tls::{HTTP2, TlsIdentity, is_handshake};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -102,6 +103,7 @@ async fn serve(
         why.problem(state.limits()).raw(&state.ids().request_id())
     });
     let (draining, last_refusal) = (AtomicBool::new(false), LastRefusal::default());
+    let age = AgeLimit::new(state.limits(), client);
     let service = service_fn(|mut request| {
         AuditedRequest::begin(&mut request, client);
         let (working, draining, last_refusal) = (busy.begin(), &draining, &last_refusal);
@@ -113,7 +115,7 @@ async fn serve(
             if !response.headers().contains_key(CONNECTION) {
                 http.state().refusals.wait(response.status(), last_refusal).await;
             }
-            if draining.load(Ordering::Relaxed) {
+            if draining.load(Ordering::Relaxed) || age.is_reached() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             drop(working);
@@ -147,6 +149,23 @@ async fn serve(
     if let Err(error) = ended {
         // An operator can do nothing about a client that disconnects, stalls or sends garbage.
         tracing::debug!(%error, "client connection ended");
+    }
+}
+
+/// When a connection has served long enough. Requests in flight, such as watches, go on.
+#[derive(Clone, Copy)]
+pub(crate) struct AgeLimit(Option<Instant>);
+
+impl AgeLimit {
+    /// The client's port takes up to a quarter off, so that the connections of a pool do not end together.
+    pub(crate) fn new(limits: &HttpLimits, client: Option<SocketAddr>) -> Self {
+        let age = Duration::from_millis(limits.connection_age_ms);
+        let percent = 100 - client.map_or(0, |client| u32::from(client.port() % 25));
+        Self((!age.is_zero()).then(|| Instant::now() + age * percent / 100))
+    }
+
+    pub(crate) fn is_reached(self) -> bool {
+        self.0.is_some_and(|end| Instant::now() >= end)
     }
 }
 

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::audit::AuditedRequest;
 use crate::body::{BYTES_PER_SECOND_MIN, PAUSES_MAX};
-use crate::connection::until_signalled;
+use crate::connection::{AgeLimit, until_signalled};
 use crate::connection_limit::ConnectionPermit;
 use crate::problem::{Kind, Problem};
 use crate::refusal_pace::LastRefusal;
@@ -70,7 +70,7 @@ pub(crate) async fn serve(
     builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(limits.head_bytes as u32);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
-    let mut is_ending = false;
+    let (age, mut is_ending) = (AgeLimit::new(&limits, client), false);
     loop {
         tokio::select! {
             biased;
@@ -86,7 +86,7 @@ pub(crate) async fn serve(
             }
             () = permit.close_requested() => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {
-                match requests.are_missing(&limits, Instant::now()) {
+                match requests.are_missing(&limits, Instant::now()) || !is_ending && age.is_reached() {
                     true if is_ending => return,
                     true => {
                         is_ending = true;

@@ -32,11 +32,15 @@ const ALLOWED: &str =
 const BUCKETS_MAX: usize = 32;
 /// Maximum length of their names together, in bytes.
 const BUCKETS_BYTES_MAX: usize = 3_000;
+/// Length of a text that a client chooses. Its hash is fast, so a short one could be guessed.
+const GIVEN_BYTES: std::ops::RangeInclusive<usize> = 32..=256;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Wanted {
     name: String,
+    /// The text, if the client chooses it.
+    token: Option<String>,
     #[serde(deserialize_with = "scopes")]
     scopes: Vec<Scope>,
     buckets: Option<Vec<String>>,
@@ -65,7 +69,12 @@ pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request
     state.view()?;
     let (parts, incoming) = request.into_parts();
     let sent = json_body::read(&state, &parts, incoming).await?;
-    let (name, grant) = wanted(&sent, state.service().wall_us() / 1_000_000)?;
+    let mut wanted = parse::<Wanted>(&sent, ALLOWED)?;
+    let given = wanted.token.take();
+    let (name, grant) = wanted.checked(state.service().wall_us() / 1_000_000)?;
+    if let Some(token) = given {
+        return set(&state, name, token, grant).await;
+    }
     let mut random = [0; 20];
     let detail = "the system has no random numbers";
     getrandom::fill(&mut random).map_err(|_| Problem::new(Kind::NotStored, detail))?;
@@ -77,6 +86,24 @@ pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request
     }
     let mut response = json(&NewAccessToken { token: token.as_str().into(), properties: described(name, &grant) });
     *response.status_mut() = StatusCode::CREATED;
+    Ok(response)
+}
+
+/// Gives the token of this name a text that the client has chosen, and these rights. The request can be repeated.
+async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -> Result<Response, Problem> {
+    if !GIVEN_BYTES.contains(&token.len()) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Problem::parameter("token", "…", "32 to 256 random ASCII characters without spaces"));
+    }
+    let known = state.service().sender(&token).ok();
+    if let Some(other) = known.as_ref().filter(|known| known.name != name) {
+        return Err(Problem::new(Kind::TokenExists, format!("the access token {} has this text", other.name)));
+    }
+    grant.created_s = known.map_or(grant.created_s, |known| known.grant.created_s);
+    let given = rondo_config::AccessToken::given(&token);
+    let changed =
+        state.service().set_access_token(&name, &given, grant.clone()).await.map_err(|error| failed(&error))?;
+    let mut response = json(&NewAccessToken { token, properties: described(name, &grant) });
+    *response.status_mut() = if changed { StatusCode::CREATED } else { StatusCode::OK };
     Ok(response)
 }
 
@@ -102,7 +129,7 @@ pub(crate) fn wanted(body: &[u8], now_s: u64) -> Result<(String, Grant), Problem
 
 impl Wanted {
     fn checked(self, now_s: u64) -> Result<(String, Grant), Problem> {
-        let Self { name, mut scopes, buckets, expires, limits } = self;
+        let Self { name, mut scopes, buckets, expires, limits, .. } = self;
         if !is_name(&name) {
             return Err(Problem::parameter("name", &name, "1 to 64 of A-Z a-z 0-9 . _ -"));
         }

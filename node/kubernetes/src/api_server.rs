@@ -1,15 +1,18 @@
-//! The request for a pod's StatefulSet.
+//! Requests to the API server, with the rights of the pod's service account.
 
 use std::error::Error;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, AUTHORIZATION, HOST};
-use hyper::{Request, StatusCode};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -20,9 +23,15 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::error::KubernetesError;
-use super::pod::Pod;
-use super::stateful_set::StatefulSet;
 
+/// The folder in which Kubernetes mounts the credentials of a pod's service account.
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// API servers answer a request for one object within 1 s, even under load.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// A request is sent this often if the API server gives no answer or is overloaded.
+const ATTEMPTS_MAX: usize = 3;
+/// The pause before it is sent again.
+const PAUSE: Duration = Duration::from_millis(250);
 /// Maximum size of an answer. The API server stores no larger objects.
 const ANSWER_BYTES_MAX: usize = 2 << 20;
 
@@ -32,51 +41,152 @@ struct Refusal {
     message: String,
 }
 
-/// Reads the pod's StatefulSet, within the pod's time limit. Returns `None` if there is none of this name.
-///
-/// The name comes from the pod's own name. The pod's owner reference has it too, but reading it needs a right on pods.
-pub(super) async fn stateful_set(pod: &Pod) -> Result<Option<StatefulSet>, KubernetesError> {
-    let unreachable = |source| KubernetesError::Unreachable { host: pod.host.clone(), port: pod.port, source };
-    let asking = async {
-        let (token, namespace) = (pod.credential("token").await?, pod.credential("namespace").await?);
-        let authorities = pod.credential("ca.crt").await?;
-        let request = Request::get(format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{}", pod.set))
-            .header(HOST, "kubernetes.default.svc")
-            .header(ACCEPT, "application/json")
-            .header(AUTHORIZATION, format!("Bearer {token}"))
-            .body(Empty::new())?;
-        let (status, body) = send(pod, &authorities, request).await.map_err(unreachable)?;
-        understand(status, &body, pod, namespace)
-    };
-    timeout(pod.timeout, asking).await.unwrap_or_else(|late| Err(unreachable(late.into())))
+/// A kind of objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are those of Kubernetes")]
+pub enum Kind {
+    StatefulSet,
+    ConfigMap,
+    Secret,
+    HorizontalPodAutoscaler,
 }
 
-fn understand(
-    status: StatusCode,
-    body: &[u8],
-    pod: &Pod,
-    namespace: String,
-) -> Result<Option<StatefulSet>, KubernetesError> {
-    let message = || serde_json::from_slice::<Refusal>(body).unwrap_or_default().message;
-    match status {
-        StatusCode::OK => Ok(Some(serde_json::from_slice(body)?)),
-        StatusCode::NOT_FOUND => Ok(None),
-        StatusCode::UNAUTHORIZED => Err(KubernetesError::Unauthorized),
-        StatusCode::FORBIDDEN => {
-            Err(KubernetesError::Forbidden { set: pod.set.clone(), namespace, message: message() })
-        }
-        _ => Err(KubernetesError::Status { status: status.as_u16(), message: message() }),
+impl Kind {
+    fn path(self, namespace: &str) -> String {
+        let (group, plural) = match self {
+            Self::StatefulSet => ("apis/apps/v1", "statefulsets"),
+            Self::ConfigMap => ("api/v1", "configmaps"),
+            Self::Secret => ("api/v1", "secrets"),
+            Self::HorizontalPodAutoscaler => ("apis/autoscaling/v2", "horizontalpodautoscalers"),
+        };
+        format!("/{group}/namespaces/{namespace}/{plural}")
     }
+}
+
+/// The API server as a pod reaches it. All objects are in the pod's namespace. Each call ends within 10 s.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApiServer {
+    /// Its IP address or host name.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// The folder with the files `token`, `namespace` and `ca.crt`. They are read for each request, because the token
+    /// changes.
+    pub account: PathBuf,
+    /// Maximum duration of one attempt.
+    pub timeout: Duration,
+}
+
+impl ApiServer {
+    /// Returns the server of the variables `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`, or `None` outside of a pod.
+    /// For tests, `KUBERNETES_SERVICE_ACCOUNT` names another folder of credentials.
+    pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        Some(Self {
+            host: variable("KUBERNETES_SERVICE_HOST")?,
+            port: variable("KUBERNETES_SERVICE_PORT")?.parse().ok()?,
+            account: variable("KUBERNETES_SERVICE_ACCOUNT").unwrap_or_else(|| ACCOUNT.into()).into(),
+            timeout: TIMEOUT,
+        })
+    }
+
+    /// Reads an object. Returns `None` if there is none of this name.
+    pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>, KubernetesError> {
+        match self.call(Method::GET, kind, name, Bytes::new()).await {
+            Err(KubernetesError::Status { status: 404, .. }) => Ok(None),
+            answer => answer.map(Some),
+        }
+    }
+
+    /// Creates an object. Returns false if there is one of this name, which stays as it is.
+    pub async fn create(&self, kind: Kind, name: &str, mut object: Value) -> Result<bool, KubernetesError> {
+        object["metadata"]["name"] = name.into();
+        match self.call(Method::POST, kind, name, object.to_string().into()).await {
+            Err(KubernetesError::Status { status: 409, .. }) => Ok(false),
+            answer => answer.map(|_| true),
+        }
+    }
+
+    /// Gives an object these fields, unless it has them. An object that is missing, or that the pod may not read, is not
+    /// meant for it.
+    pub async fn ensure(&self, kind: Kind, name: &str, fields: &Value) -> Result<(), KubernetesError> {
+        match self.get(kind, name).await {
+            Ok(Some(object)) if !has(&object, fields) => {
+                self.call(Method::PATCH, kind, name, fields.to_string().into()).await.map(drop)
+            }
+            Ok(_) | Err(KubernetesError::Forbidden { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The pod's namespace.
+    pub async fn namespace(&self) -> Result<String, KubernetesError> {
+        self.credential("namespace").await
+    }
+
+    async fn credential(&self, file: &str) -> Result<String, KubernetesError> {
+        let path = self.account.join(file);
+        let read = tokio::fs::read_to_string(&path).await;
+        read.map(|text| text.trim().into()).map_err(|source| KubernetesError::Account { path, source })
+    }
+
+    async fn call(&self, method: Method, kind: Kind, name: &str, body: Bytes) -> Result<Value, KubernetesError> {
+        for _ in 1..ATTEMPTS_MAX {
+            match self.attempt(&method, kind, name, body.clone()).await {
+                Err(error) if error.may_pass() => tokio::time::sleep(PAUSE).await,
+                answer => return answer,
+            }
+        }
+        self.attempt(&method, kind, name, body).await
+    }
+
+    async fn attempt(&self, method: &Method, kind: Kind, name: &str, body: Bytes) -> Result<Value, KubernetesError> {
+        let (token, namespace) = (self.credential("token").await?, self.namespace().await?);
+        let (authorities, all) = (self.credential("ca.crt").await?, kind.path(&namespace));
+        let (verb, path, media_type) = match *method {
+            Method::POST => ("create", all, "application/json"),
+            Method::PATCH => ("patch", format!("{all}/{name}?fieldManager=rondo"), "application/merge-patch+json"),
+            _ => ("get", format!("{all}/{name}"), "application/json"),
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, "kubernetes.default.svc")
+            .header(ACCEPT, "application/json")
+            .header(CONTENT_TYPE, media_type)
+            .header(AUTHORIZATION, format!("Bearer {token}"))
+            .body(Full::new(body))?;
+        let sent =
+            timeout(self.timeout, send(self, &authorities, request)).await.unwrap_or_else(|late| Err(late.into()));
+        let (status, body) =
+            sent.map_err(|source| KubernetesError::Unreachable { host: self.host.clone(), port: self.port, source })?;
+        let message = || serde_json::from_slice::<Refusal>(&body).unwrap_or_default().message;
+        match status {
+            _ if status.is_success() => Ok(serde_json::from_slice(&body)?),
+            StatusCode::UNAUTHORIZED => Err(KubernetesError::Unauthorized),
+            StatusCode::FORBIDDEN => Err(KubernetesError::Forbidden {
+                verb,
+                object: format!("{kind:?} {name}"),
+                namespace,
+                message: message(),
+            }),
+            _ => Err(KubernetesError::Status { status: status.as_u16(), message: message() }),
+        }
+    }
+}
+
+/// Whether a merge patch with these fields would change nothing.
+fn has(object: &Value, fields: &Value) -> bool {
+    fields.as_object().map_or(object == fields, |fields| fields.iter().all(|(name, value)| has(&object[name], value)))
 }
 
 /// Sends the request to a server that has a certificate of these authorities, and to no other.
 async fn send(
-    pod: &Pod,
+    api: &ApiServer,
     authorities: &str,
-    request: Request<Empty<Bytes>>,
+    request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, Bytes), Box<dyn Error + Send + Sync>> {
-    let server = ServerName::try_from(pod.host.clone())?;
-    let stream = TcpStream::connect((pod.host.as_str(), pod.port)).await?;
+    let server = ServerName::try_from(api.host.clone())?;
+    let stream = TcpStream::connect((api.host.as_str(), api.port)).await?;
     let stream = trusting(authorities).connect(server, stream).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     // The connection ends with this set, even if the server has not answered by then.

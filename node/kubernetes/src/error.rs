@@ -1,10 +1,10 @@
-//! Why it is not known whether a pod will return.
+//! Why a request to the API server has failed.
 
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
-/// The API server was not asked, or did not answer. The node should drain, because its pod may return.
+/// The API server was not asked, or did not answer.
 #[derive(Debug, thiserror::Error)]
 pub enum KubernetesError {
     /// A file of the pod's service account cannot be read.
@@ -31,14 +31,16 @@ pub enum KubernetesError {
     /// The API server does not know the token.
     #[error("the API server does not accept the pod's token; its ServiceAccount may have been deleted")]
     Unauthorized,
-    /// The service account may not read the StatefulSet.
+    /// The service account lacks a right.
     #[error(
-        "the pod may not read its StatefulSet; it needs a Role with the verb `get` for the StatefulSet {set} in the \
+        "the pod needs a Role with the verb `{verb}` for the {object} in the \
          namespace {namespace}, and a RoleBinding to its ServiceAccount ({message})"
     )]
     Forbidden {
-        /// The name of the StatefulSet.
-        set: String,
+        /// What it may not do.
+        verb: &'static str,
+        /// The kind and the name of the object.
+        object: String,
         /// The pod's namespace.
         namespace: String,
         /// The explanation of the API server.
@@ -52,14 +54,14 @@ pub enum KubernetesError {
         /// The explanation of the API server.
         message: String,
     },
-    /// The answer is not a StatefulSet.
-    #[error("the API server's answer is not a StatefulSet: {0}")]
+    /// The answer is not the object that was asked for.
+    #[error("the API server's answer is not the object that was asked for: {0}")]
     Invalid(#[from] serde_json::Error),
 }
 
 impl KubernetesError {
     /// Returns whether the same request may succeed a moment later.
-    pub(super) fn may_pass(&self) -> bool {
+    pub fn may_pass(&self) -> bool {
         match self {
             Self::Unreachable { .. } => true,
             Self::Status { status, .. } => *status == 429 || *status >= 500,

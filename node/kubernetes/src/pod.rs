@@ -1,14 +1,6 @@
 //! The pod of this process.
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use super::error::KubernetesError;
-
-/// The folder in which Kubernetes mounts the credentials of a pod's service account.
-const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// API servers answer such a request within 1 s, even under load.
-const TIMEOUT: Duration = Duration::from_secs(3);
+use super::{ApiServer, Kind, KubernetesError, StatefulSet};
 
 /// A pod of a StatefulSet, and how it reaches the API server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,15 +9,8 @@ pub struct Pod {
     pub set: String,
     /// The number of the pod in its set.
     pub ordinal: u32,
-    /// The IP address or host name of the API server.
-    pub host: String,
-    /// The port of the API server.
-    pub port: u16,
-    /// The folder with the files `token`, `namespace` and `ca.crt`. They are read for each request, because the token
-    /// changes.
-    pub account: PathBuf,
-    /// Maximum duration of one request.
-    pub timeout: Duration,
+    /// The API server.
+    pub api: ApiServer,
 }
 
 impl Pod {
@@ -34,29 +19,30 @@ impl Pod {
         Self::from_variables(|name| std::env::var(name).ok())
     }
 
-    /// Returns the pod that the variables `HOSTNAME`, `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT` describe.
-    /// Returns `None` if one is missing, and if the host name does not end with an ordinal. For tests, the variable
-    /// `KUBERNETES_SERVICE_ACCOUNT` names another folder of credentials.
+    /// Returns the pod that `HOSTNAME` and the variables of the [`ApiServer`] describe. Returns `None` if one is missing, and
+    /// if the host name does not end with an ordinal.
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let hostname = variable("HOSTNAME")?;
-        // With `setHostnameAsFQDN`, the pod's domain follows its name.
-        let (set, ordinal) = hostname.split('.').next()?.rsplit_once('-')?;
-        Some(Self {
-            set: set.into(),
-            ordinal: ordinal.parse().ok()?,
-            host: variable("KUBERNETES_SERVICE_HOST")?,
-            port: variable("KUBERNETES_SERVICE_PORT")?.parse().ok()?,
-            account: variable("KUBERNETES_SERVICE_ACCOUNT").unwrap_or_else(|| ACCOUNT.into()).into(),
-            timeout: TIMEOUT,
-        })
+        let (set, ordinal) = split_name(&hostname)?;
+        Some(Self { set: set.into(), ordinal, api: ApiServer::from_variables(variable)? })
     }
 
-    /// Reads a file of the service account.
-    pub(super) async fn credential(&self, file: &str) -> Result<String, KubernetesError> {
-        let path = self.account.join(file);
-        let read = tokio::fs::read_to_string(&path).await;
-        read.map(|text| text.trim().into()).map_err(|source| KubernetesError::Account { path, source })
+    /// The ordinal of the pod with this name, if it is of the same set.
+    pub fn ordinal_of(&self, name: &str) -> Option<u32> {
+        split_name(name).filter(|(set, _)| *set == self.set).map(|(_, ordinal)| ordinal)
     }
+
+    /// Reads the pod's StatefulSet. The pod's owner reference has its name too, but reading that needs a right on pods.
+    pub async fn stateful_set(&self) -> Result<StatefulSet, KubernetesError> {
+        let found = self.api.get(Kind::StatefulSet, &self.set).await?;
+        Ok(found.map_or(Ok(StatefulSet::DELETED), serde_json::from_value)?)
+    }
+}
+
+/// The set and the ordinal. With `setHostnameAsFQDN`, the pod's domain follows its name.
+fn split_name(name: &str) -> Option<(&str, u32)> {
+    let (set, ordinal) = name.split('.').next()?.rsplit_once('-')?;
+    Some((set, ordinal.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -71,15 +57,12 @@ mod tests {
 
     #[test]
     fn the_name_of_the_pod_has_its_set_and_its_ordinal() {
-        let expected = Pod {
-            set: "my-rondo".into(),
-            ordinal: 12,
-            host: "10.96.0.1".into(),
-            port: 443,
-            account: ACCOUNT.into(),
-            timeout: TIMEOUT,
-        };
-        assert_eq!(pod("my-rondo-12"), Some(expected.clone()));
+        let expected = pod("my-rondo-12").unwrap();
+        assert_eq!(
+            (&*expected.set, expected.ordinal, &*expected.api.host, expected.api.port),
+            ("my-rondo", 12, "10.96.0.1", 443)
+        );
+        assert_eq!(["my-rondo-3", "my-rondo-b-3"].map(|name| expected.ordinal_of(name)), [Some(3), None]);
         assert_eq!(pod("my-rondo-12.rondo-headless.shop.svc.cluster.local"), Some(expected));
     }
 

@@ -1,7 +1,5 @@
 //! What a StatefulSet says about one of its pods that has to stop.
 
-use std::fmt::{Display, Formatter, Result};
-
 use serde::Deserialize;
 
 /// Whether a pod that has to stop will return.
@@ -26,39 +24,28 @@ pub enum StayReason {
     Restart,
 }
 
-impl Display for StayReason {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        f.write_str(match self {
-            Self::SetDeleted => "the StatefulSet is deleted",
-            Self::NoReplicas => "the StatefulSet is scaled to 0",
-            Self::BelowFirst => "the StatefulSet now starts at a higher ordinal",
-            Self::Restart => "the StatefulSet will start this pod again",
-        })
-    }
-}
-
 /// The fields of a StatefulSet (`apps/v1`) that matter here. The API server always sets `replicas`, so a document without
 /// it is an error and not a set without replicas.
-#[derive(Debug, Deserialize)]
-pub(super) struct StatefulSet {
+#[derive(Clone, Debug, Deserialize)]
+pub struct StatefulSet {
     metadata: Metadata,
     spec: Spec,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Metadata {
     deletion_timestamp: Option<String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 struct Spec {
     replicas: u32,
     #[serde(default)]
     ordinals: Ordinals,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 struct Ordinals {
     /// The ordinal of the first pod.
     #[serde(default)]
@@ -66,8 +53,22 @@ struct Ordinals {
 }
 
 impl StatefulSet {
+    pub(super) const DELETED: Self = Self {
+        metadata: Metadata { deletion_timestamp: Some(String::new()) },
+        spec: Spec { replicas: 0, ordinals: Ordinals { start: 0 } },
+    };
+
+    pub(super) fn replicas(&self) -> u32 {
+        self.spec.replicas
+    }
+
+    /// The number of replicas with which the set includes this ordinal.
+    pub(super) fn replicas_with(&self, ordinal: u32) -> u32 {
+        ordinal.saturating_sub(self.spec.ordinals.start).saturating_add(1)
+    }
+
     /// Returns whether the pod with this ordinal will return.
-    pub(super) fn scale_down(&self, ordinal: u32) -> ScaleDown {
+    pub fn scale_down(&self, ordinal: u32) -> ScaleDown {
         let replicas = self.spec.replicas;
         if self.metadata.deletion_timestamp.is_some() {
             return ScaleDown::Stay(StayReason::SetDeleted);

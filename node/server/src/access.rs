@@ -235,7 +235,13 @@ impl AccessTokens {
 
     /// Checks that the token of a sender was not revoked and has not expired since it was found.
     pub(crate) fn confirm(&self, sender: &Sender, now_s: u64) -> Result<(), TokenRefused> {
-        self.find_hash(sender.hash, now_s).map(drop)
+        let now = self.find_hash(sender.hash, now_s)?;
+        // The request was allowed by rights that the token may have lost.
+        if (&now.grant.scopes, &now.grant.buckets) == (&sender.grant.scopes, &sender.grant.buckets) {
+            Ok(())
+        } else {
+            Err(TokenRefused::Unknown)
+        }
     }
 
     fn find_hash(&self, hash: [u8; 32], now_s: u64) -> Result<Arc<Sender>, TokenRefused> {
@@ -264,27 +270,40 @@ pub(crate) enum TokenChange {
         /// The value of its entry.
         value: String,
     },
+    /// Creates a token, or replaces the one of this name.
+    Set { name: String, value: String },
     /// Revokes the token of this name.
     Revoke(String),
 }
 
 impl TokenChange {
     pub(crate) fn create(name: &str, token: &AccessToken, grant: Grant) -> Self {
+        Self::Create { name: name.into(), value: Self::value(name, token, grant) }
+    }
+
+    pub(crate) fn set(name: &str, token: &AccessToken, grant: Grant) -> Self {
+        Self::Set { name: name.into(), value: Self::value(name, token, grant) }
+    }
+
+    fn value(name: &str, token: &AccessToken, grant: Grant) -> String {
         let hash = AccessToken::hash(token.as_str()).iter().map(|byte| format!("{byte:02x}")).collect();
         let stored = Stored { name: name.into(), hash, grant };
-        let value = serde_json::to_string(&stored).expect("invariant: a grant can be encoded as JSON");
-        Self::Create { name: name.into(), value }
+        serde_json::to_string(&stored).expect("invariant: a grant can be encoded as JSON")
     }
 
     /// The entries to set, with their values. None if there is such a token already, or none to revoke. `random` chooses the
     /// place of a new token, so that two registries rarely choose the same at one time.
     pub(crate) fn entries(&self, entries: &dyn Entries, random: u64) -> Result<Writes, BucketError> {
-        let (Self::Create { name, .. } | Self::Revoke(name)) = self;
+        let (Self::Create { name, .. } | Self::Set { name, .. } | Self::Revoke(name)) = self;
         let has_name = |text: &str| serde_json::from_str::<Stored>(text).is_ok_and(|stored| stored.name == *name);
-        let mut named = tokens_in(entries).filter(|(_, text)| has_name(text));
+        let mut named = tokens_in(entries).filter(|(_, text)| has_name(text)).peekable();
         match self {
             Self::Create { .. } if named.next().is_some() => Ok(Vec::new()),
-            Self::Create { value, .. } => {
+            Self::Set { value, .. } if named.peek().is_some() => Ok(named
+                .filter(|(_, text)| text != value)
+                .map(|(entry, _)| (entry.into(), Some(value.clone())))
+                .collect()),
+            Self::Create { value, .. } | Self::Set { value, .. } => {
                 let is_free = |name: &String| entries.value(name).is_none();
                 let free: Vec<_> = (0..TOKENS_MAX).map(|number| format!("{ENTRY}{number}")).filter(is_free).collect();
                 let place = free.get((random % free.len().max(1) as u64) as usize);

@@ -1,7 +1,6 @@
 //! What an operator can ask of the cluster: changes of its members, and what they move.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
@@ -9,17 +8,9 @@ use rondo_gossip::upgrade::Status;
 use rondo_ring::topology::{Change, ChangeRefused, NodePlan, Recovery, Role};
 use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::events::Event;
-use crate::service::SharedServices;
 use crate::{Service, UpgradeCommand, UpgradeError};
-
-/// How often a node that wants to leave checks how far it is.
-const LEAVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A node that is to leave before it has joined waits this long for its admission.
-const JOINED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Why a change was not accepted. Nothing has changed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -42,9 +33,6 @@ pub enum ChangeError {
     /// This node has not joined its cluster yet.
     #[error("this node does not serve requests yet")]
     NotServing,
-    /// The request to leave was taken back while the node was leaving.
-    #[error("this node was asked to stay")]
-    Stays,
 }
 
 /// What a change would move.
@@ -144,34 +132,6 @@ impl Service {
     /// The event history of this node, newest first: at most `count` events with a number below `before`.
     pub fn events(&self, before: Option<u64>, count: usize) -> Vec<Event> {
         self.shared.history.newest(before, count)
-    }
-}
-
-impl SharedServices {
-    /// Lets this node leave the cluster. Returns when it is no member any more, or with the reason why it stays.
-    pub(crate) async fn leave(&self, by: &str) -> Result<(), ChangeError> {
-        let (mut is_leaving, begun) = (false, Instant::now());
-        loop {
-            // A node that is joining may be a member soon, and could then not be reached.
-            let Some(view) = self.membership.now().view.clone() else {
-                if begun.elapsed() > JOINED_WITHIN {
-                    return Err(ChangeError::NotServing);
-                }
-                tokio::time::sleep(LEAVE_CHECK_INTERVAL).await;
-                continue;
-            };
-            match view.topology().member(self.node).map(|member| member.role) {
-                None | Some(Role::Lost) => return Ok(()),
-                Some(Role::Leaving) => is_leaving = true,
-                Some(Role::Normal) if is_leaving => return Err(ChangeError::Stays),
-                // Others that leave at the same time may be the reason for a refusal, so this is checked again.
-                Some(Role::Normal) => {
-                    let change = Change::Leave(self.node);
-                    self.membership.request(RequestedChange { change, by: by.into() }).await?;
-                }
-            }
-            tokio::time::sleep(LEAVE_CHECK_INTERVAL).await;
-        }
     }
 }
 

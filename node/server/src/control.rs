@@ -63,7 +63,7 @@ fn framed(channel: u8, message: &[u8]) -> Bytes {
 }
 
 /// Encodes a membership message and the [`DiskReport`] for `to`, which is empty if the receiver's id is not known.
-fn encode_with_report(network: &rondo_peers::Network, to: Option<NodeId>, message: &Message) -> Bytes {
+pub(crate) fn encode_with_report(network: &rondo_peers::Network, to: Option<NodeId>, message: &Message) -> Bytes {
     let report = to.map(|node| network.disk_report_for(node)).unwrap_or_default();
     [&[MEMBERSHIP][..], &report.encode(), &message.encode()].concat().into()
 }
@@ -73,6 +73,11 @@ fn decode_with_report(network: &rondo_peers::Network, from: NodeId, frame: &[u8]
     let (report, message) = frame.split_first_chunk().ok_or(MessageError::Malformed)?;
     network.on_disk_report(from, &DiskReport::decode(report));
     Message::decode(message)
+}
+
+/// Decodes the answer to a membership message.
+pub(crate) fn decode_answer(network: &rondo_peers::Network, from: NodeId, answer: &[u8]) -> Option<Message> {
+    decode_with_report(network, from, answer.strip_prefix(&[MEMBERSHIP])?).ok()
 }
 
 impl Handler {
@@ -239,8 +244,7 @@ impl Network for PeerControl {
             if known.is_some() {
                 round_trips.note(from, sent.elapsed());
             }
-            let message =
-                answer.strip_prefix(&[MEMBERSHIP]).and_then(|answer| decode_with_report(&network, from, answer).ok());
+            let message = decode_answer(&network, from, &answer);
             if let Some(message) = message
                 && expected.is_none_or(|node| node == from)
             {

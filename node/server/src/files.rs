@@ -11,11 +11,11 @@ use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
 use tokio::sync::mpsc;
 
-const FOUNDING: &str = "cluster.json";
+pub(crate) const FOUNDING: &str = "cluster.json";
 const TOPOLOGY: &str = "topology.json";
 const INSTALLED: &str = "installed.json";
 const HELD: &str = "upgrade.json";
-const MEMBERS: &str = "members.json";
+pub(crate) const MEMBERS: &str = "members.json";
 const REGISTRY: &str = "buckets.json";
 const CATALOGUE: &str = "catalogue.json";
 const CATALOGUE_BASE: &str = "catalogue-base.json";
@@ -53,7 +53,7 @@ enum EarlierFounding {
     Claimed { founding: Box<Founding>, node: NodeId },
 }
 
-fn read_founding(directory: &DataDirectory) -> Result<FoundingState, DirectoryError> {
+pub(crate) fn read_founding(directory: &DataDirectory) -> Result<FoundingState, DirectoryError> {
     match directory.get_record(FOUNDING) {
         Err(damaged @ DirectoryError::Damaged { .. }) => {
             let Ok(Some(EarlierFounding::Claimed { founding, node })) = directory.get_record(FOUNDING) else {

@@ -244,6 +244,8 @@ pub(crate) struct MembershipConfig {
     pub(crate) this: NodeInfo,
     /// The cluster that this node is configured to found.
     pub(crate) founding: Option<FoundingOptions>,
+    /// How long it waits for an invitation before it founds one.
+    pub(crate) listening: Duration,
     /// Addresses at which it looks for other nodes.
     pub(crate) seeds: Vec<String>,
     /// Options of gossip.
@@ -278,7 +280,8 @@ pub(crate) fn start(
     let former_cluster = config.files.former_cluster()?;
     let founding = config.founding.filter(|_| former_cluster.is_empty());
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();
-    let bootstrap = Bootstrap::new(config.this.clone(), founding, seeds, state.clone());
+    let bootstrap = Bootstrap::new(config.this.clone(), founding, seeds, state.clone())
+        .listening_until(clock.now() + config.listening);
     let bootstrap = bootstrap.with_versions(rondo_host::highest_version(), config.upgrade.founding_version());
     let upgrade = upgrade::UpgradeDriver::new(config.this.id, config.upgrade, config.files.held()?);
     let (events, received) = mpsc::unbounded_channel();
@@ -319,6 +322,7 @@ pub(crate) fn start(
         states: std::collections::HashMap::new(),
         members_unsaved: false,
         next_save: Duration::ZERO,
+        next_invitation: Duration::ZERO,
     };
     if let FoundingState::Formed(founding) = &state {
         task.on_formed(founding);

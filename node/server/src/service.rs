@@ -290,6 +290,11 @@ impl Service {
         self.change_token(TokenChange::create(name, token, grant)).await
     }
 
+    /// Creates an access token, or replaces the one of this name in one step. Returns false if nothing had to change.
+    pub async fn set_access_token(&self, name: &str, token: &AccessToken, grant: Grant) -> Result<bool, BucketError> {
+        self.change_token(TokenChange::set(name, token, grant)).await
+    }
+
     /// Revokes an access token on every node. Returns false if there is none of this name.
     pub async fn revoke_access_token(&self, name: &str) -> Result<bool, BucketError> {
         self.change_token(TokenChange::Revoke(name.into())).await

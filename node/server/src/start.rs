@@ -18,15 +18,15 @@ use rondo_storage::store::{DataDirectory, DirectoryError, Store};
 use tokio::sync::watch;
 
 use crate::access::AccessTokens;
-use crate::admin::ChangeError;
 use crate::anti_entropy::{AntiEntropy, ClientLatencies, ExchangeParts};
 use crate::audit::AuditLog;
 use crate::backup::{BackupParts, Backups};
 use crate::buckets::Buckets;
-use crate::control::{JoinRefusal, PeerControl};
+use crate::control::PeerControl;
 use crate::credentials::Credentials;
 use crate::disk::Disk;
 use crate::drive::Driver;
+use crate::error::ServerError;
 use crate::events::EventLog;
 use crate::files::{self, Files};
 use crate::handoff::{self, HintDelivery};
@@ -48,51 +48,6 @@ use crate::transfers::{TransferDriver, TransferTable};
 use crate::usage::UsageCounter;
 use crate::watch::{ChangeLog, Watches};
 use crate::{maintenance, metrics};
-
-/// Why a node could not start, or had to end.
-#[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Directory(#[from] DirectoryError),
-    /// A port is in use, or an address does not belong to this machine.
-    #[error("cannot listen for {what} on {address}: {source}")]
-    Listen {
-        /// `clients` or `peers`.
-        what: &'static str,
-        /// The configured address.
-        address: SocketAddr,
-        /// The system's error.
-        source: std::io::Error,
-    },
-    /// The cluster's secret cannot be read.
-    #[error(transparent)]
-    Secret(#[from] rondo_config::SecretError),
-    /// The certificate for other nodes cannot be used.
-    #[error(transparent)]
-    Certificate(#[from] rondo_tls::TlsError),
-    /// Every node that answered refused this one: the data directory belongs to another cluster, the secret differs, or
-    /// they cannot speak TLS.
-    #[error("{0}; nothing was written, and no node of its own cluster answered")]
-    Refused(#[from] JoinRefusal),
-    /// This node was removed from its cluster while it was away, and could not restart as a new one.
-    #[error("this node was removed from its cluster; the restart as a new node failed: {0}; start it again")]
-    Removed(std::io::Error),
-    /// Two processes have the same node id. The one that started last continues, the other one ends.
-    #[error(
-        "another process, at {address}, runs as this node since its start {start}; this process is older and must end. \
-         Two nodes must never share a data directory, a copy of it, or a name"
-    )]
-    Succeeded {
-        /// Address of the other process.
-        address: String,
-        /// Number of its start.
-        start: u64,
-    },
-    /// The system refused a thread, a signal or a file.
-    #[error("cannot start: {0}")]
-    System(#[from] std::io::Error),
-}
 
 /// A node without its HTTP server: what the control thread owns.
 pub struct Server {
@@ -152,6 +107,14 @@ impl Premises {
         files::publish_addresses(&directory, client.local_addr()?, peer.local_addr()?)?;
         files::close_to_others(&directory);
         Ok(Self { credentials, directory, client, peer })
+    }
+
+    /// Refuses a directory that is a copy of a living member's. Returns the name of this node: a member keeps the one with
+    /// which it has joined.
+    pub async fn identify(&self, settings: &Settings) -> Result<String, ServerError> {
+        let identity = self.credentials.identity(self.directory.node());
+        crate::copies::identify(&Files::open(self.directory.clone())?, identity, settings, self.peer.local_addr()?)
+            .await
     }
 
     /// The data directory.
@@ -218,6 +181,7 @@ impl Server {
         let beginning = MembershipConfig {
             this: own_record(&settings, &directory, bound),
             founding: founding(&settings),
+            listening: listening(&settings),
             seeds: settings.seeds.clone(),
             options: settings.gossip.clone(),
             upgrade: settings.upgrade.clone(),
@@ -426,10 +390,9 @@ impl Server {
         ServerError::Removed(reexec(client, peer))
     }
 
-    /// Lets this node leave its cluster. Returns when it has left, shortly before [`Server::join`] ends, or with the reason
-    /// why it stays. `by` names who asked, for the event history.
-    pub async fn leave(&self, by: &str) -> Result<(), ChangeError> {
-        self.shared.leave(by).await
+    /// A service for the current thread.
+    pub fn service(&self) -> Service {
+        Service::new(self.shared.clone(), self.drivers()())
     }
 
     /// Reports this node as draining.
@@ -466,6 +429,12 @@ fn open_store(directory: &Arc<DataDirectory>, settings: &Settings) -> Result<Arc
 fn founding(settings: &Settings) -> Option<FoundingOptions> {
     let (partitions, n) = (settings.partitions, settings.n);
     settings.bootstrap_expect.map(|expect| FoundingOptions { expect, partitions, n })
+}
+
+/// A single founder may be a member that has lost its directory, unless its port is new. The other members then invite it.
+fn listening(settings: &Settings) -> Duration {
+    let may_be_member = settings.bootstrap_expect == Some(1) && settings.peer_addr.port() != 0;
+    Duration::from_secs(if may_be_member { 2 } else { 0 })
 }
 
 fn own_record(settings: &Settings, directory: &DataDirectory, (client, peer): (SocketAddr, SocketAddr)) -> NodeInfo {

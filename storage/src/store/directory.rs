@@ -99,13 +99,18 @@ impl DataDirectory {
         self.identity.lock().cluster
     }
 
-    /// Binds the directory to a cluster, durably and permanently. Fails if it belongs to another cluster.
+    /// Binds the directory to a cluster, durably. Fails if it belongs to another cluster.
     pub fn join(&self, cluster: u128) -> Result<(), DirectoryError> {
         match self.cluster() {
             Some(here) if here == cluster => Ok(()),
             Some(here) => Err(DirectoryError::Foreign { path: self.path.clone(), here, asked: cluster }),
-            None => self.change(|identity| identity.cluster = Some(cluster)),
+            None => self.rebind(cluster),
         }
+    }
+
+    /// Binds the directory to a cluster, durably, even if it belongs to another one.
+    pub fn rebind(&self, cluster: u128) -> Result<(), DirectoryError> {
+        self.change(|identity| identity.cluster = Some(cluster))
     }
 
     /// Marks the directory, durably, as that of a node that is no member any more: it has left its cluster, or was

@@ -164,3 +164,12 @@ fn an_address_that_keeps_every_connection_busy_keeps_out_only_itself() {
     let displaced = metric_in(&String::from_utf8(page).unwrap(), "rondo_http_connections_displaced_total");
     assert_eq!(displaced, others.len() as f64);
 }
+
+#[test]
+fn a_busy_connection_ends_with_a_response_once_it_is_old() {
+    let cluster = Cluster::builder(1).env("RONDO_LIMITS__CONNECTION_AGE_MS", 300).start();
+    eventually(Duration::from_secs(30), "the last response of a connection", || {
+        let answer = cluster[0].get("/livez").expect(200);
+        holds(answer.header("connection") == Some("close"), || answer.text())
+    });
+}

@@ -1,5 +1,6 @@
 //! The command line, and the scripts of the manual.
 
+mod apply;
 mod backup;
 mod bad_input;
 mod bench;

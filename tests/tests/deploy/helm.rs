@@ -9,11 +9,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use rondo_tests::manifest::{Pod, documents};
 use rondo_tests::{Cluster, TlsClient, eventually, holds, rondo, workspace};
 use serde_json::Value;
+
+use super::kubernetes::fake::ApiServer;
 
 const CHART: &str = "config/helm/rondo";
 
@@ -44,6 +44,14 @@ fn rendered(release: &str, values: &[&str]) -> Objects {
     objects(&output("helm", &command).unwrap())
 }
 
+/// The arguments of the job that makes the secrets. None without such a job.
+fn secrets_job(all: &Objects) -> Vec<&str> {
+    let jobs = all.iter().filter(|(name, _)| name.starts_with("Job rondo-secrets"));
+    let arguments =
+        jobs.flat_map(|(_, job)| job["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap());
+    arguments.map(|argument| argument.as_str().unwrap()).collect()
+}
+
 /// Removes the labels that name the chart, and sorts lists of named things: their order has no meaning.
 fn normalised(mut value: Value) -> Value {
     fn walk(value: &mut Value) {
@@ -71,8 +79,7 @@ fn normalised(mut value: Value) -> Value {
 #[track_caller]
 fn same(chart: Objects, manifests: &str) {
     let mut chart = chart;
-    assert!(chart.remove("Secret rondo").is_some(), "the chart makes the secret");
-    chart.remove("Secret rondo-tls");
+    chart.retain(|_, object| object["metadata"]["annotations"]["helm.sh/hook"].is_null());
     let manifests = objects(manifests);
     assert_eq!(chart.keys().collect::<Vec<_>>(), manifests.keys().collect::<Vec<_>>());
     for (name, value) in chart {
@@ -102,11 +109,21 @@ fn the_chart_renders_what_the_manifests_have() {
 #[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
 fn nodes_and_clients_accept_the_certificate_that_the_chart_makes() {
     let all = rendered("rondo", &["tls.names={kv.example}"]);
+    assert_eq!(all, rendered("rondo", &["tls.names={kv.example}"]), "nothing in a release is random");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let server = runtime.block_on(ApiServer::with_replicas(3));
+    server.change(|cluster| cluster.rules.clone_from(all["Role rondo-secrets"]["rules"].as_array().unwrap()));
+    for result in ["created", "kept"] {
+        let job =
+            server.variables(0).into_iter().fold(rondo(secrets_job(&all)), |job, (name, value)| job.env(name, value));
+        assert_eq!(job.run().expect(0).text(), format!("rondo: {result}\nrondo-tls: {result}\n"));
+    }
+    let secret = server.object("secrets/rondo-tls");
     let folder = tempfile::tempdir().unwrap();
     let [certificate, key, authority] = ["tls.crt", "tls.key", "ca.crt"].map(|name| {
-        let (path, encoded) = (folder.path().join(name), all["Secret rondo-tls"]["data"][name].as_str().unwrap());
+        let (path, text) = (folder.path().join(name), secret["stringData"][name].as_str().unwrap());
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o440).open(&path).unwrap();
-        file.write_all(&STANDARD.decode(encoded).unwrap()).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
         path.to_str().unwrap().to_owned()
     });
     let files = ["--tls-cert-file", &certificate, "--tls-key-file", &key, "--tls-ca-file", &authority];
@@ -121,8 +138,7 @@ fn nodes_and_clients_accept_the_certificate_that_the_chart_makes() {
         });
     }
     for own in ["tls.existingSecret=mine", "tls.certManager.enabled=true", "tls.enabled=false"] {
-        let secrets = rendered("rondo", &[own]).into_keys().filter(|name| name.starts_with("Secret "));
-        assert_eq!(secrets.collect::<Vec<_>>(), ["Secret rondo"], "{own}");
+        assert_eq!(secrets_job(&rendered("rondo", &[own])), ["secret", "kubernetes", "--cluster", "rondo"], "{own}");
     }
 }
 
@@ -178,8 +194,8 @@ fn values_do_what_their_names_say() {
     let variable = |name: &str| pod.variable(name).unwrap().to_string();
     assert_eq!(variable("RONDO_DISK__HINT_BYTES"), "1073741824", "a large number keeps its digits");
     assert_eq!((variable("RONDO_GOSSIP__SUSPECT_PHI"), variable("RONDO_N")), ("9".into(), "5".into()));
-    assert_eq!(all["PodDisruptionBudget rondo"]["spec"]["maxUnavailable"], 2, "five owners can spare two");
-    assert!(!all.contains_key("Secret rondo"));
+    assert_eq!(all["PodDisruptionBudget rondo"]["spec"]["maxUnavailable"], 1, "a running cluster may have another N");
+    assert!(!secrets_job(&all).contains(&"--cluster"));
     assert_eq!(pod.spec["volumes"][0]["secret"]["secretName"], "mine");
     assert_eq!(all["CronJob rondo-backup"]["spec"]["suspend"], false);
     assert!(all["PrometheusRule rondo"]["spec"]["groups"][0]["rules"].as_array().unwrap().len() > 10);
@@ -189,7 +205,15 @@ fn values_do_what_their_names_say() {
     assert!(all["ConfigMap rondo-dashboard"]["data"]["rondo.json"].as_str().unwrap().contains("\"panels\""));
 
     let half_off = ("tls.enabled=false,config.peer_tls_optional=true", "set both to false");
-    for (value, says) in [("config.seeds=a:1", "use founders"), ("founders=4", "at most replicaCount"), half_off] {
+    for (value, says) in [
+        ("config.seeds=a:1", "use founders"),
+        ("founders=4", "at most replicaCount"),
+        half_off,
+        ("backup.enable=true", "enable"),
+        ("tokens.a.scopes={all}", "scopes"),
+        ("ingress.enabled=true", "ingress.hosts"),
+        ("autoscaling.enabled=true,autoscaling.maxReplicas=4,config.n=5", "at least 5"),
+    ] {
         let refused = output("helm", &["template", "rondo", CHART, "--set", value]).unwrap_err();
         assert!(refused.contains(says), "{value}: {refused}");
     }
@@ -230,15 +254,40 @@ fn each_value_reaches_its_object() {
             "NetworkPolicy rondo",
             "/spec/ingress/2/from/0/ipBlock/cidr".into(),
         ),
+        ("extraEnv[0].name", "MINE", "StatefulSet rondo", format!("{pod}/containers/0/env")),
+        ("extraVolumes[0].name", "more", "StatefulSet rondo", format!("{pod}/volumes/2")),
+        ("podLabels.team", "blue", "StatefulSet rondo", "/spec/template/metadata/labels/team".into()),
+        ("serviceAccount.name", "ours", "RoleBinding rondo", "/subjects/0/name".into()),
+        (
+            "backup.serviceAccount.name",
+            "s3",
+            "CronJob rondo-backup",
+            format!("/spec/jobTemplate{pod}/serviceAccountName"),
+        ),
+        ("ingress.hosts[0]", "kv.example", "Ingress rondo", "/spec/rules/0/host".into()),
+        ("buckets.wide.n", "5", "HorizontalPodAutoscaler rondo", "/spec/minReplicas".into()),
+        (
+            "autoscaling.targetRequestsPerSecond",
+            "900",
+            "HorizontalPodAutoscaler rondo",
+            "/spec/metrics/0/pods/target".into(),
+        ),
+        ("tokens.app.scopes[0]", "admin", "ConfigMap rondo-apply", "/data/apply.json".into()),
         ("backup.schedule", "7 3 * * *", "CronJob rondo-backup", "/spec/schedule".into()),
     ];
     let set = values.each_ref().map(|(name, value, ..)| format!("{name}={value}"));
-    let enabled = ["tls.certManager.enabled=true", "serviceMonitor.enabled=true"];
+    let enabled = [
+        "tls.certManager.enabled=true",
+        "serviceMonitor.enabled=true",
+        "ingress.enabled=true",
+        "autoscaling.enabled=true",
+    ];
     let all = rendered("rondo", &[&set.each_ref().map(String::as_str)[..], &enabled].concat());
     for (name, value, object, place) in values {
         let found = all[object].pointer(&place).map(Value::to_string).unwrap_or_default();
         assert!(found.contains(value), "{name}: {object} has {found} at {place}");
     }
+    assert!(all["StatefulSet rondo"]["spec"]["replicas"].is_null(), "the autoscaler owns this field");
     let names = all["Certificate rondo"]["spec"]["dnsNames"].as_array().unwrap();
     for name in ["localhost", "rondo", "rondo.shop", "*.rondo-headless.shop.svc"] {
         assert!(names.contains(&name.into()), "probes, clients and peers use {name}: {names:?}");

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod autoscaling;
+mod slips;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,6 +18,8 @@ use tempfile::TempDir;
 const SETTLED: Duration = Duration::from_secs(120);
 /// Requests before and after each event.
 const SOME: usize = 300;
+/// Each client waits this long between two keys. Kubernetes itself needs much of a small machine.
+const PAUSE: Duration = Duration::from_millis(400);
 
 /// Longest time of a request, on a busy machine.
 const LONGEST: Duration = Duration::from_secs(3);
@@ -71,18 +76,31 @@ impl Kubernetes {
     /// Sends requests to the service before, during and after `event`. None may fail.
     #[track_caller]
     fn under_load(&self, bucket: &str, event: impl FnOnce()) {
+        self.with_load(bucket, |_| event());
+    }
+
+    /// Like [`under_load`](Self::under_load), for an event that sets the pace.
+    #[track_caller]
+    fn with_load(&self, bucket: &str, event: impl FnOnce(&Load)) {
         let get =
             |what: &str, path: &str| self.shell(&format!("kubectl get -n rondo {what} rondo -o jsonpath='{path}'"));
         let service: SocketAddr = format!("{}:7700", get("service", "{.spec.clusterIP}")).parse().unwrap();
         let token = self.shell("kubectl get secret -n rondo rondo -o jsonpath='{.data.admin-token}' | base64 -d");
         let authority = self.shell(r"kubectl get secret -n rondo rondo-tls -o jsonpath='{.data.ca\.crt}' | base64 -d");
         let client = TlsClient::new("rondo.rondo", service, authority.as_bytes());
-        let load = Load::start_with_tls(client.clone(), bucket, 4, token.clone());
+        let load = Load::start_with_tls(client.clone(), bucket, 8, token.clone());
+        load.set_pause(PAUSE);
         load.wait_for(SOME);
-        event();
+        event(&load);
+        load.set_pause(PAUSE);
         load.wait_for(SOME);
         let seen = load.stop();
-        eprintln!("{bucket}: {} requests, the longest {:?}", seen.requests, seen.longest);
+        eprintln!(
+            "{bucket}: {} of {} requests failed, the longest took {:?}",
+            seen.failures.len(),
+            seen.requests,
+            seen.longest
+        );
         assert!(seen.failures.is_empty(), "{bucket}: {} failed: {:#?}", seen.failures.len(), seen.failures);
         assert!(seen.longest < LONGEST, "{bucket}: a request took {:?}", seen.longest);
         for key in &seen.written {
@@ -91,11 +109,27 @@ impl Kubernetes {
         }
     }
 
+    /// Installs or upgrades the chart with these values in addition.
+    #[track_caller]
+    fn set(&self, values: &str) {
+        let helm = "helm upgrade --install rondo config/helm/rondo -n rondo --create-namespace --reuse-values";
+        self.shell(&format!("{helm} --set image.repository=registry.example/rondo --set '{values}'"));
+    }
+
+    /// Waits until a command prints this.
+    #[track_caller]
+    fn shows(&self, command: &str, part: &str) {
+        eventually(SETTLED, part, || {
+            let shown = self.shell(&format!("sleep 1; {command} 2>&1 || true"));
+            holds(shown.contains(part), || shown)
+        });
+    }
+
     /// Waits until this many nodes are members, and all are up.
     #[track_caller]
     fn members(&self, count: usize) {
         eventually(SETTLED, &format!("{count} members"), || {
-            let members = self.shell("kubectl exec -n rondo rondo-0 -- rondo members 2>&1 || true");
+            let members = self.shell("sleep 1; kubectl exec -n rondo rondo-0 -- rondo members 2>&1 || true");
             let up = members.lines().filter(|line| line.contains("  up  ")).count();
             holds(up == count && members.lines().count() == count + 1, || members)
         });

@@ -243,10 +243,12 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
     copy_directory(cluster[0].data_dir(), twin.data_dir());
     cluster[0].start();
     ready(&mut cluster[0]);
+    // The original does not answer, so the copy cannot know of it.
+    cluster[0].pause();
     twin.start();
-    let ended = cluster[0].wait_end();
-    assert_eq!(ended.code(), Some(1), "{}", cluster[0].log_tail());
     ready(twin);
+    cluster[0].resume();
+    assert_eq!(cluster[0].wait_end().code(), Some(1), "{}", cluster[0].log_tail());
     whole(twin, &written);
 }
 

@@ -8,5 +8,6 @@ mod lifecycle;
 mod lost_member;
 mod members;
 mod moving;
+mod one_cluster;
 mod resize;
 mod topology;

@@ -1,3 +1,5 @@
+{{/* `helm upgrade --reuse-values` knows no defaults of newer values. So templates read those as (.Values.a).b, with a default. */}}
+
 {{/* The name of all objects: the release's, with "rondo" in it. */}}
 {{- define "rondo.name" -}}
 {{- if contains "rondo" .Release.Name }}{{ .Release.Name | trunc 40 | trimSuffix "-" }}
@@ -20,6 +22,7 @@ app.kubernetes.io/part-of: rondo
 app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- with .Values.commonLabels }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}
 
 {{- define "rondo.image" -}}
@@ -32,6 +35,49 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 
 {{- define "rondo.tlsSecret" -}}
 {{ .Values.tls.existingSecret | default (printf "%s-tls" (include "rondo.name" .)) }}
+{{- end }}
+
+{{- define "rondo.account" -}}
+{{ (.Values.serviceAccount).name | default (include "rondo.name" .) }}
+{{- end }}
+
+{{/* Comma-separated names for the certificate. */}}
+{{- define "rondo.dnsNames" -}}
+{{- $name := include "rondo.name" . }}
+{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- $pods := printf "*.%s-headless.%s.svc" $name .Release.Namespace }}
+{{- $names := list "localhost" $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service) $pods }}
+{{- concat $names (.Values.tls.names | default list) | join "," }}
+{{- end }}
+
+{{/* What the nodes have published of their cluster, as a JSON object. Empty before the founding, and in `helm template`. */}}
+{{- define "rondo.state" -}}
+{{ (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-state" (include "rondo.name" .))).data | default dict | toJson }}
+{{- end }}
+
+{{/* The number of pods that the values ask for in any case. */}}
+{{- define "rondo.wanted" -}}
+{{ (.Values.autoscaling).enabled | default false | ternary ((.Values.autoscaling).minReplicas | default 3) .Values.replicaCount }}
+{{- end }}
+
+{{/* The same, but an autoscaler keeps a pod for each owner of a key. */}}
+{{- define "rondo.fewest" -}}
+{{- $fewest := include "rondo.wanted" . | int }}
+{{- if (.Values.autoscaling).enabled }}
+{{- $fewest = max $fewest (include "rondo.n" .) (include "rondo.state" . | fromJson).owners }}
+{{- range .Values.buckets }}{{ $fewest = max $fewest (.).n }}{{ end }}
+{{- end }}
+{{- $fewest }}
+{{- end }}
+
+{{/* The field `replicas`. With an autoscaler it is empty. But a set that had the field keeps it, with its present value:
+Kubernetes takes a field that is removed for 1. */}}
+{{- define "rondo.replicas" -}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
+{{- if not (.Values.autoscaling).enabled }}{{ .Values.replicaCount }}
+{{- else if not $set }}{{ (include "rondo.state" . | fromJson).members | default "" }}
+{{- else if not (dig "metadata" "annotations" "rondo/replicas" "" $set) }}{{ $set.spec.replicas }}
+{{- end }}
 {{- end }}
 
 {{/* The environment of the pods in the existing StatefulSet, as a JSON object. */}}
@@ -47,12 +93,12 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{/* Number of nodes that found the cluster. An existing StatefulSet keeps its number. */}}
 {{- define "rondo.founders" -}}
 {{- $running := include "rondo.running" . | fromJson }}
-{{- .Values.founders | default $running.RONDO_BOOTSTRAP_EXPECT | default (min (int .Values.replicaCount) 3 | max 1) }}
+{{- .Values.founders | default $running.RONDO_BOOTSTRAP_EXPECT | default (min (include "rondo.wanted" .) 3 | max 1) }}
 {{- end }}
 
-{{/* N of the buckets whose properties were never set: as many owners as there are founders, at most 3. */}}
+{{/* N of the buckets whose properties were never set: as many owners as there are founders, at most 3. It is fixed at the founding. */}}
 {{- define "rondo.n" -}}
-{{ .Values.config.n | default (min (int (include "rondo.founders" .)) 3) }}
+{{ (include "rondo.state" . | fromJson).n | default .Values.config.n | default (min (int (include "rondo.founders" .)) 3) }}
 {{- end }}
 
 {{/* Comma-separated peer addresses of the founders. */}}
@@ -103,7 +149,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $advice := "or upgrade first with tls.enabled=true,config.peer_tls_optional=true (docs/kubernetes.md)" }}
 {{- fail (printf "tls.enabled: old and new pods would refuse each other; set tls.enabled=%t, %s" $hasTls $advice) }}
 {{- end }}
-{{- if and .Release.IsInstall (lt (int .Values.replicaCount) (int (include "rondo.founders" .))) }}
+{{- if and .Release.IsInstall (lt (int (include "rondo.fewest" .)) (int (include "rondo.founders" .))) }}
 {{- fail "founders: at most replicaCount, or the first pods wait for ever" }}
 {{- end }}
 {{- end }}

@@ -1,11 +1,16 @@
-# A node that is stopped reads its StatefulSet, to find out whether its pod will return. The pods have no other rights at the
-# API server.
+{{- $name := include "rondo.name" . }}
+{{- if ne (toString (.Values.serviceAccount).create) "false" }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "rondo.name" . }}
+  name: {{ include "rondo.account" . }}
   labels: {{- include "rondo.labels" . | nindent 4 }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
 ---
+# Nodes read their StatefulSet, fill two ConfigMaps, and hold their autoscaler while data moves.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -16,6 +21,16 @@ rules:
     resources: [statefulsets]
     resourceNames: [{{ include "rondo.name" . }}]
     verbs: [get]
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [{{ $name }}-state, {{ $name }}-ca]
+    verbs: [get, patch]
+  {{- if (.Values.autoscaling).enabled }}
+  - apiGroups: [autoscaling]
+    resources: [horizontalpodautoscalers]
+    resourceNames: [{{ $name }}]
+    verbs: [get, patch]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -24,4 +39,4 @@ metadata:
   labels: {{- include "rondo.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "rondo.name" . }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ include "rondo.name" . }}}
+  - {kind: ServiceAccount, name: {{ include "rondo.account" . }}}

@@ -1,4 +1,16 @@
 {{- $name := include "rondo.name" . }}
+{{- $account := .Values.backup.serviceAccount | default dict }}
+{{- $accountName := $account.name | default ($account.create | default false | ternary (printf "%s-backup" $name) "") }}
+{{- if and $account.annotations (not $account.create) }}{{ fail "backup.serviceAccount.annotations: they need create=true" }}{{ end }}
+{{- if $account.create }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $accountName }}
+  labels: {{- include "rondo.labels" . | nindent 4 }}
+  annotations: {{- $account.annotations | default dict | toYaml | nindent 4 }}
+---
+{{- end }}
 # Copies the cluster to S3 (docs/backup.md).
 apiVersion: batch/v1
 kind: CronJob
@@ -18,10 +30,12 @@ spec:
     spec:
       backoffLimit: 3
       template:
-        metadata:
-          labels: {app.kubernetes.io/name: {{ $name }}-backup}
+        metadata: {{- include "rondo.jobPod" (list . "backup") | nindent 10 }}
         spec:
           restartPolicy: Never
+          {{- with $accountName }}
+          serviceAccountName: {{ . }}
+          {{- end }}
           automountServiceAccountToken: false
           enableServiceLinks: false
           {{- with .Values.imagePullSecrets }}

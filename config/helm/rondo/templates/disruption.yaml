@@ -1,7 +1,9 @@
 {{- if .Values.podDisruptionBudget.enabled }}
 {{- $n := int (include "rondo.n" .) }}
 {{- /* With fewer pods than N, some owners are missing already. */}}
-{{- $spare := sub (min $n (int .Values.replicaCount)) (div $n 2 | add1) | max 0 }}
+{{- $spare := sub (min $n (include "rondo.fewest" .)) (div $n 2 | add1) | max 0 }}
+{{- /* A running cluster ignores config.n. So only the nodes' own word allows more than one pod. */}}
+{{- $spare = min $spare ((include "rondo.state" . | fromJson).spare | default 1) }}
 # A quorum of the owners remains.
 apiVersion: policy/v1
 kind: PodDisruptionBudget

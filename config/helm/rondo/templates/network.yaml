@@ -19,6 +19,10 @@ spec:
     - from:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: {{ include "rondo.name" . }}-backup}
+        {{- if not (has (dict "namespaceSelector" dict) (.Values.networkPolicy.clients | default list)) }}
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: {{ include "rondo.name" . }}-job}
+        {{- end }}
       ports:
         - {port: client}
     {{- with .Values.networkPolicy.clients }}

@@ -6,9 +6,15 @@ kind: StatefulSet
 metadata:
   name: {{ include "rondo.name" . }}
   labels: {{- include "rondo.labels" . | nindent 4 }}
+  {{- $replicas := include "rondo.replicas" . }}
+  {{- if not $replicas }}
+  annotations: {rondo/replicas: autoscaler}
+  {{- end }}
 spec:
   serviceName: {{ $name }}-headless
-  replicas: {{ .Values.replicaCount }}
+  {{- with $replicas }}
+  replicas: {{ . }}
+  {{- end }}
   # All pods start at once, the first time and after a loss of the whole cluster: nodes need each other to become ready.
   podManagementPolicy: Parallel
   # Updates replace one pod at a time.
@@ -20,17 +26,17 @@ spec:
     matchLabels: {{- include "rondo.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "rondo.selector" . | nindent 8 }}
+      labels: {{- merge (include "rondo.selector" . | fromYaml) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ include "rondo.account" . }}
       automountServiceAccountToken: true
       # Service links would add variables that begin with RONDO_.
       enableServiceLinks: false
       # A node that leaves the cluster first gives its data to the others.
-      terminationGracePeriodSeconds: 3600
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 3600 | int }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -71,6 +77,9 @@ spec:
           labelSelector:
             matchLabels: {{- include "rondo.selector" . | nindent 14 }}
         {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: rondo
           image: {{ include "rondo.image" . }}
@@ -118,6 +127,15 @@ spec:
               value: /etc/rondo-tls/ca.crt
             {{- end }}
             {{- include "rondo.settings" (list "RONDO_" .Values.config) | trim | nindent 12 }}
+            {{- if not (hasKey (.Values.config.limits | default dict) "connection_age_ms") }}
+            # Clients connect again, so that new pods get their share.
+            - name: RONDO_LIMITS__CONNECTION_AGE_MS
+              value: "30000"
+            {{- end }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           ports:
             - {name: client, containerPort: 7700}
             - {name: peer, containerPort: 7701}
@@ -155,6 +173,7 @@ spec:
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/rondo-tls, readOnly: true}
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: secret
           # 0440, for root and the group. A node refuses a secret that others can read.
@@ -163,6 +182,7 @@ spec:
         - name: tls
           secret: {secretName: {{ include "rondo.tlsSecret" . }}, defaultMode: 288}
         {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata:
         name: data

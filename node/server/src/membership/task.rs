@@ -34,6 +34,8 @@ use crate::transfers::TransferTable;
 const TICK: Duration = Duration::from_millis(50);
 /// Minimum time between two writes of the members' records. In a large cluster they change often while nodes restart.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two invitations to absent members.
+const INVITATION_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Task {
     pub(super) this: NodeInfo,
@@ -81,6 +83,7 @@ pub(super) struct Task {
     /// Whether the members' records have changed since they were last written.
     pub(super) members_unsaved: bool,
     pub(super) next_save: Duration,
+    pub(super) next_invitation: Duration,
 }
 
 impl Task {
@@ -160,6 +163,7 @@ impl Task {
         let now = self.clock.now();
         self.learn(from, &message);
         if is_of_founding(&request.message) || matches!(request.message, Message::Join(..)) {
+            self.bootstrap.on_answer_at(&request.address, from);
             self.bootstrap.reply(from, &request.message, message, now);
             self.once_founding_is_durable(|_, _| {});
         } else if let Message::Decision(asked) = &request.message {
@@ -191,10 +195,25 @@ impl Task {
             gossip.tick(now);
         }
         self.tick_topology();
+        self.invite(now);
         self.tick_catalogue();
         self.carry_out();
         self.save_members();
         self.publish_view();
+    }
+
+    /// Invites one of the members that do not answer (G3).
+    fn invite(&mut self, now: Duration) {
+        if !self.serving || now < self.next_invitation {
+            return;
+        }
+        self.next_invitation = now + INVITATION_INTERVAL;
+        let members = self.published.load().members.clone();
+        let absent: Vec<_> = members.iter().filter(|member| self.liveness(member.id) != Liveness::Up).collect();
+        let turn = (now.div_duration_f64(INVITATION_INTERVAL) as usize).checked_rem(absent.len());
+        if let Some(invitation) = turn.and_then(|turn| self.bootstrap.invitation(absent[turn])) {
+            self.call(invitation);
+        }
     }
 
     /// Updates the socket address that this node announces. Other nodes try it before they look up its host name.
@@ -261,7 +280,7 @@ impl Task {
 
     fn on_members_changed(&mut self, changed: &BTreeSet<NodeId>) {
         let infos = self.infos_of(changed.iter());
-        self.members_unsaved |= !infos.is_empty();
+        self.members_unsaved |= !changed.is_empty();
         self.network.addresses(&infos);
     }
 

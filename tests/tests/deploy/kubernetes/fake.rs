@@ -1,18 +1,17 @@
 //! An API server that knows one StatefulSet. It is the one in `config/k8s`, and so are the rights of its pods.
 
-use std::collections::VecDeque;
-use std::convert::Infallible;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::AUTHORIZATION;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use rondo_kubernetes::{KubernetesError, Pod, ScaleDown, scale_down};
+use rondo_kubernetes::{KubernetesError, Pod, ScaleDown};
 use rondo_tests::workspace;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -33,6 +32,8 @@ fn manifests(file: &str) -> Vec<Value> {
 pub(crate) struct Cluster {
     /// The StatefulSet, until it is deleted.
     pub(crate) set: Option<Value>,
+    /// The other objects, by kind and name, as in `configmaps/rondo-ca`.
+    pub(crate) objects: BTreeMap<String, Value>,
     /// The rules of the Role that is bound to the pods' service account.
     pub(crate) rules: Vec<Value>,
     /// The only valid token.
@@ -43,7 +44,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Answers as the API server does: first authentication, then rights, then the object.
-    fn answer(&mut self, request: &Request<Incoming>) -> (u16, String) {
+    fn answer(&mut self, request: &Request<Value>) -> (u16, String) {
         let refusal = |status, message: &str| (status, json!({"kind": "Status", "message": message}).to_string());
         if let Some((status, body)) = self.faults.pop_front() {
             return (status, body.into());
@@ -51,23 +52,33 @@ impl Cluster {
         if request.headers().get(AUTHORIZATION).is_none_or(|sent| *sent != format!("Bearer {}", self.token)) {
             return refusal(401, "Unauthorized");
         }
-        let path: Vec<&str> = request.uri().path().split('/').collect();
-        let ["", "apis", group, "v1", "namespaces", "shop", kind, name] = path[..] else {
+        let Some((api, path)) = request.uri().path().split_once("/namespaces/shop/") else {
             return refusal(403, "forbidden: another namespace");
         };
-        if !self.rules.iter().any(|rule| allows(rule, group, kind, name)) {
+        let group = api.strip_prefix("/apis/").and_then(|api| api.split('/').next()).unwrap_or_default();
+        let (kind, name) =
+            path.split_once('/').unwrap_or_else(|| (path, request.body()["metadata"]["name"].as_str().unwrap()));
+        let verb = request.method().as_str().to_lowercase().replace("post", "create");
+        if !self.rules.iter().any(|rule| allows(rule, [group, kind, name, &verb])) {
             return refusal(403, &format!("{kind}.{group} \"{name}\" is forbidden"));
         }
-        match &self.set {
-            Some(set) if set["metadata"]["name"] == name => (200, set.to_string()),
-            _ => refusal(404, "not found"),
+        let key = format!("{kind}/{name}");
+        match (&*verb, if key == "statefulsets/rondo" { self.set.as_mut() } else { self.objects.get_mut(&key) }) {
+            ("create", Some(_)) => refusal(409, "already exists"),
+            ("create", None) => (201, self.objects.entry(key).or_insert(request.body().clone()).to_string()),
+            (_, None) => refusal(404, "not found"),
+            (_, Some(object)) => {
+                // The nodes' patches have whole sections.
+                object.as_object_mut().unwrap().extend(request.body().as_object().cloned().unwrap_or_default());
+                (200, object.to_string())
+            }
         }
     }
 }
 
-fn allows(rule: &Value, group: &str, kind: &str, name: &str) -> bool {
-    let needed = [("apiGroups", group), ("resources", kind), ("resourceNames", name), ("verbs", "get")];
-    needed.iter().all(|(list, value)| rule[*list].as_array().unwrap().iter().any(|one| one == value))
+fn allows(rule: &Value, [group, kind, name, verb]: [&str; 4]) -> bool {
+    let needed = [("apiGroups", group), ("resources", kind), ("resourceNames", name), ("verbs", verb)];
+    needed.iter().all(|(list, value)| rule[*list].as_array().is_none_or(|list| list.iter().any(|one| one == value)))
 }
 
 /// A running API server, and the folder of its pods' service account.
@@ -85,6 +96,7 @@ impl ApiServer {
         set["spec"]["replicas"] = replicas.into();
         let cluster = Cluster {
             set: Some(set),
+            objects: BTreeMap::new(),
             rules: role["rules"].as_array().unwrap().clone(),
             token: "first".into(),
             faults: VecDeque::new(),
@@ -101,6 +113,10 @@ impl ApiServer {
 
     pub(crate) fn change(&self, change: impl FnOnce(&mut Cluster)) {
         change(&mut self.cluster.lock().unwrap());
+    }
+
+    pub(crate) fn object(&self, key: &str) -> Value {
+        self.cluster.lock().unwrap().objects[key].clone()
     }
 
     /// Replaces a file of the service account.
@@ -125,7 +141,7 @@ impl ApiServer {
     }
 
     pub(crate) async fn ask(&self, ordinal: u32) -> Result<ScaleDown, KubernetesError> {
-        scale_down(&self.pod(ordinal)).await
+        Ok(self.pod(ordinal).stateful_set().await?.scale_down(ordinal))
     }
 }
 
@@ -139,10 +155,13 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, cluster: Arc<Mutex<Clus
 async fn serve(stream: TcpStream, tls: TlsAcceptor, cluster: Arc<Mutex<Cluster>>) {
     // A client that does not trust the certificate ends the handshake.
     let Ok(stream) = tls.accept(stream).await else { return };
-    let service = service_fn(|request| {
+    let service = service_fn(|request: Request<Incoming>| async {
+        let (head, body) = request.into_parts();
+        let request =
+            Request::from_parts(head, serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap_or_default());
         let (status, body) = cluster.lock().unwrap().answer(&request);
         let response = Response::builder().status(status).body(Full::new(Bytes::from(body))).unwrap();
-        async { Ok::<_, Infallible>(response) }
+        Ok::<_, hyper::Error>(response)
     });
     // The client closes the connection as soon as it has its answer.
     let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod certificates;
-mod fake;
+pub(super) mod fake;
 mod scaled_down;
 
 use std::net::TcpListener;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use certificates::Authority;
 use fake::ApiServer;
-use rondo_kubernetes::{KubernetesError, Pod, ScaleDown, StayReason, scale_down};
+use rondo_kubernetes::{KubernetesError, ScaleDown, StayReason};
 
 #[tokio::test]
 async fn pods_leave_when_five_replicas_become_three() {
@@ -84,15 +84,16 @@ async fn a_silent_server_is_an_error() {
     // The system accepts connections to this port, but no program reads from them.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = silent.local_addr().unwrap().port();
-    let pod = Pod { port, timeout: Duration::from_millis(20), ..server.pod(3) };
-    let error = scale_down(&pod).await.unwrap_err().to_string();
+    let mut pod = server.pod(3);
+    (pod.api.port, pod.api.timeout) = (port, Duration::from_millis(20));
+    let error = pod.stateful_set().await.unwrap_err().to_string();
     assert!(error.contains(&format!("no answer from the API server at 127.0.0.1, port {port}")), "{error}");
 }
 
 #[tokio::test]
 async fn only_a_server_of_this_cluster_gets_the_token() {
     let server = ApiServer::with_replicas(3).await;
-    let own = std::fs::read_to_string(server.pod(3).account.join("ca.crt")).unwrap();
+    let own = std::fs::read_to_string(server.pod(3).api.account.join("ca.crt")).unwrap();
     let foreign = Authority::new().pem();
     server.write("ca.crt", &[foreign.as_str(), &own].concat());
     assert_eq!(server.ask(3).await.unwrap(), ScaleDown::Leave, "the file may have several certificates");
@@ -104,6 +105,8 @@ async fn only_a_server_of_this_cluster_gets_the_token() {
 #[tokio::test]
 async fn a_missing_service_account_is_named() {
     let server = ApiServer::with_replicas(3).await;
-    let error = scale_down(&Pod { account: "/nowhere".into(), ..server.pod(3) }).await.unwrap_err().to_string();
+    let mut pod = server.pod(3);
+    pod.api.account = "/nowhere".into();
+    let error = pod.stateful_set().await.unwrap_err().to_string();
     assert!(error.contains("/nowhere/token") && error.contains("automountServiceAccountToken"), "{error}");
 }

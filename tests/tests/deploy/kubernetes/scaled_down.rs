@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use rondo_tests::{Cluster, Node, eventually, holds, request};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::fake::ApiServer;
 
@@ -76,5 +76,94 @@ async fn a_pod_that_does_not_come_back_gives_its_data_to_the_others() {
             let local = cluster[2].local("b", &format!("key-{number}"));
             assert_eq!(local["versions"][0]["text"], number.to_string(), "{local}");
         }
+    });
+}
+
+/// Founds a cluster of empty pods.
+fn pods(server: &ApiServer, count: usize) -> Cluster {
+    let mut cluster = Cluster::builder(count).expect(count + 1).env("RONDO_PARTITIONS", 16).bind();
+    cluster.nodes_mut().iter_mut().for_each(Node::kill);
+    for (ordinal, node) in (0..).zip(cluster.nodes_mut()) {
+        node.rename(&format!("rondo-{ordinal}"));
+        node.flag("--bootstrap-expect", &count.to_string());
+        server.variables(ordinal).iter().for_each(|(name, value)| node.variable(name, value));
+    }
+    cluster.start_missing();
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_members_follow_the_set_whatever_the_order_of_events() {
+    const AUTOSCALER: &str = "horizontalpodautoscalers/rondo";
+    let server = ApiServer::with_replicas(5).await;
+    server.change(|cluster| {
+        cluster.rules.push(json!({"apiGroups": ["autoscaling"]}));
+        cluster.objects.insert(AUTOSCALER.into(), json!({}));
+    });
+    let autoscaler_is = |policies: [&str; 2]| {
+        eventually(CHANGED, "the autoscaler's policies", || {
+            let behavior = &server.object(AUTOSCALER)["spec"]["behavior"];
+            holds(["scaleUp", "scaleDown"].map(|way| &behavior[way]["selectPolicy"]) == policies, || {
+                behavior.to_string()
+            })
+        });
+    };
+    let advises = |node: &Node, expected: bool| {
+        eventually(CHANGED, "the advice to change", || {
+            let status = node.get("/v1/cluster").text();
+            holds(status.contains("kubectl scale -n shop statefulset/rondo --replicas=5") == expected, || status)
+        });
+    };
+    tokio::task::block_in_place(|| {
+        let mut cluster = pods(&server, 5);
+        autoscaler_is(["Max", "Max"]);
+
+        // A leave that cannot end is given up when the pod is wanted again.
+        cluster[1].kill();
+        scale(&server, 4);
+        cluster[4].begin_terminate();
+        shows(&cluster[0], "rondo-4", Some("leaving"));
+        scale(&server, 5);
+        assert_eq!(cluster[4].wait_end().code(), Some(0));
+        scale(&server, 4);
+        advises(&cluster[0], true);
+        autoscaler_is(["Max", "Disabled"]);
+        scale(&server, 5);
+        cluster.start_missing();
+        cluster.still();
+        advises(&cluster[0], false);
+
+        // Below N, the lowest pod stays a member, although it was stopped first.
+        scale(&server, 2);
+        cluster[2].begin_terminate();
+        for pod in [3, 4] {
+            cluster[pod].begin_terminate();
+            assert_eq!(cluster[pod].wait_end_within(CHANGED).code(), Some(0));
+        }
+        cluster[2].wait_end();
+        scale(&server, 3);
+        cluster[2].start();
+        cluster.still();
+        assert_eq!(members(&cluster[0]).unwrap(), [0, 1, 2].map(|pod| (format!("rondo-{pod}"), "up".into())));
+        autoscaler_is(["Disabled", "Disabled"]);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_set_founds_one_cluster_even_if_no_member_runs() {
+    const STATE: &str = "configmaps/rondo-state";
+    let server = ApiServer::with_replicas(1).await;
+    server.change(|cluster| _ = cluster.objects.insert(STATE.into(), json!({})));
+    tokio::task::block_in_place(|| {
+        let mut cluster = pods(&server, 1);
+        let id = cluster[0].get("/v1/cluster").json()["cluster_id"].clone();
+        eventually(CHANGED, "the cluster's id", || holds(server.object(STATE)["data"]["cluster"] == id, String::new));
+        cluster[0].kill();
+        std::fs::remove_dir_all(cluster[0].data_dir()).unwrap();
+        cluster[0].start();
+        eventually(CHANGED, "the empty pod to wait", || {
+            let reason = request("GET", &cluster[0].url("/readyz")).try_send()?.text();
+            holds(reason.contains("does not found one"), || reason)
+        });
     });
 }

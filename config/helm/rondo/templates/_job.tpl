@@ -1,0 +1,71 @@
+{{/* The metadata of a job's pod. Takes a list: the root, and the end of its name. */}}
+{{- define "rondo.jobPod" -}}
+{{- $root := first . }}
+{{- $own := dict "app.kubernetes.io/name" (printf "%s-%s" (include "rondo.name" $root) (last .)) -}}
+labels: {{ merge $own (($root.Values.jobs).podLabels | default dict) ($root.Values.commonLabels | default dict) | toJson }}
+{{- with ($root.Values.jobs).podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* A hook that runs one command. Takes a map: root, name, hook, args, and either the account with which it asks the API
+server, or the sources of further files in /etc/rondo for a client of the nodes. */}}
+{{- define "rondo.job" -}}
+{{- $values := .root.Values }}
+{{- $name := include "rondo.name" .root -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A job cannot be changed, so for `kubectl apply` other values make another one.
+  name: {{ $name }}-{{ .name }}-{{ list $values .root.Chart.Version | toJson | sha256sum | trunc 8 }}
+  labels: {{- include "rondo.labels" .root | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ .hook }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  ttlSecondsAfterFinished: 600
+  # Exit codes that another attempt would give again.
+  podFailurePolicy:
+    rules: [{action: FailJob, onExitCodes: {operator: In, values: [1, 2, 6]}}]
+  template:
+    metadata: {{- include "rondo.jobPod" (list .root "job") | nindent 6 }}
+    spec:
+      restartPolicy: Never
+      enableServiceLinks: false
+      automountServiceAccountToken: {{ hasKey . "account" }}
+      {{- with .account }}
+      serviceAccountName: {{ . }}
+      {{- end }}
+      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+      {{- with index $values $field }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: rondo
+          image: {{ include "rondo.image" .root }}
+          imagePullPolicy: {{ $values.image.pullPolicy }}
+          args: {{ toJson .args }}
+          resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {cpu: 500m, memory: 256Mi}}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      {{- if not .account }}
+          env:
+            - {name: RONDO_ENDPOINT, value: "{{ $values.tls.enabled | ternary "https" "http" }}://{{ $name }}:7700"}
+            - {name: RONDO_TOKEN_FILE, value: /etc/rondo/admin-token}
+            {{- if $values.tls.enabled }}
+            - {name: RONDO_CA_FILE, value: /etc/rondo/ca.crt}
+            {{- end }}
+          volumeMounts: [{name: files, mountPath: /etc/rondo, readOnly: true}]
+      volumes:
+        - name: files
+          projected:
+            defaultMode: 288
+            sources:
+              - secret: {name: {{ include "rondo.secret" .root }}, items: [{key: admin-token, path: admin-token}]}
+              {{- if $values.tls.enabled }}
+              - secret: {name: {{ include "rondo.tlsSecret" .root }}, items: [{key: ca.crt, path: ca.crt}]}
+              {{- end }}
+              {{- with .sources }}{{ toYaml . | nindent 14 }}{{ end }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,24 @@
+{{- if (.Values.ingress).enabled }}
+{{- $ingress := .Values.ingress }}
+{{- if not $ingress.hosts }}{{ fail "ingress.hosts: name at least one" }}{{ end }}
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: {{ include "rondo.name" . }}
+  labels: {{- include "rondo.labels" . | nindent 4 }}
+  {{- $protocol := dict "nginx.ingress.kubernetes.io/backend-protocol" (.Values.tls.enabled | ternary "HTTPS" "HTTP") }}
+  annotations: {{- merge dict ($ingress.annotations | default dict) $protocol | toYaml | nindent 4 }}
+spec:
+  {{- with $ingress.className }}
+  ingressClassName: {{ . }}
+  {{- end }}
+  {{- with $ingress.tlsSecret }}
+  tls: [{secretName: {{ . }}, hosts: {{ toJson $ingress.hosts }}}]
+  {{- end }}
+  rules:
+    {{- range $ingress.hosts }}
+    - host: {{ quote . }}
+      http:
+        paths: [{path: /, pathType: Prefix, backend: {service: {name: {{ include "rondo.name" $ }}, port: {name: client}}}}]
+    {{- end }}
+{{- end }}

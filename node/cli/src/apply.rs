@@ -1,0 +1,151 @@
+//! `rondo apply`: buckets and access tokens as a file declares them. What the file does not name stays as it is.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::arguments::Target;
+use super::client::{Answer, Request, call, encoded};
+use super::credentials::read_token;
+use super::failure::Failure;
+use super::output::{Output, print, print_json, say};
+use super::problem::successful;
+
+/// Maximum size of the file, as of a ConfigMap.
+const FILE_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of open brackets. The parser's time grows with the square of it.
+const DEPTH_MAX: usize = 256;
+/// Time limit for one change.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// `rondo apply`.
+#[derive(Clone, Debug, Args)]
+pub(super) struct ApplyArgs {
+    /// YAML or JSON with the maps `buckets` and `tokens`, or - for stdin
+    file: PathBuf,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a map with buckets and tokens")]
+struct Declared {
+    #[serde(default)]
+    buckets: BTreeMap<String, Map<String, Value>>,
+    #[serde(default)]
+    tokens: BTreeMap<String, Token>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a map with token_file and scopes")]
+struct Token {
+    token_file: Option<PathBuf>,
+    scopes: Option<Vec<String>>,
+    buckets: Option<Vec<String>>,
+    limits: Option<Map<String, Value>>,
+    #[serde(default)]
+    revoked: bool,
+}
+
+/// What one entry of the file asks for. The nodes check names and values.
+enum Goal {
+    Bucket(Map<String, Value>),
+    Token(Value),
+    Revoked,
+}
+
+pub(super) async fn run(ApplyArgs { file, target }: &ApplyArgs) -> Result<(), Failure> {
+    let goals = read(file).map_err(|error| Failure::Failed(format!("{}: {error}", file.display())))?;
+    let mut results = Vec::new();
+    for (name, goal) in goals {
+        let kind = if matches!(goal, Goal::Bucket(_)) { "bucket" } else { "token" };
+        let changed =
+            goal.apply(&name, target).await.inspect_err(|_| say(&format!("rondo: stopped at {kind} {name}")))?;
+        match target.output {
+            Output::Json => results.push(json!({"kind": kind, "name": name, "changed": changed})),
+            Output::Table => {
+                results.push(format!("{kind} {name}: {}", if changed { "changed" } else { "unchanged" }).into())
+            }
+        }
+    }
+    // Results come last: a reader that closes the pipe must not end the work.
+    match target.output {
+        Output::Json => print_json(&results.into()),
+        Output::Table => results.iter().filter_map(Value::as_str).try_for_each(print),
+    }
+}
+
+/// Reads the file, and those that it names, before anything changes.
+fn read(file: &Path) -> Result<Vec<(String, Goal)>, Box<dyn Error>> {
+    let Declared { buckets, tokens } = parse(&text(file)?)?;
+    let mut goals: Vec<_> = buckets.into_iter().map(|(name, properties)| (name, Goal::Bucket(properties))).collect();
+    for (name, token) in tokens {
+        let goal = token.goal(&name, file).map_err(|why| format!("tokens.{name}: {why}"))?;
+        goals.push((name, goal));
+    }
+    if goals.is_empty() { Err("it declares no bucket and no token".into()) } else { Ok(goals) }
+}
+
+fn text(file: &Path) -> Result<String, Box<dyn Error>> {
+    let source = super::input::open(file)?.map_or_else(|| super::input::text(std::io::stdin()), super::input::text)?;
+    let mut text = String::new();
+    source.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
+    if text.len() > FILE_BYTES_MAX { Err("it is larger than 1 MiB".into()) } else { Ok(text) }
+}
+
+fn parse(text: &str) -> Result<Declared, Box<dyn Error>> {
+    let depth = text.bytes().try_fold(0_usize, |depth, byte| match byte {
+        b'[' | b'{' => (depth < DEPTH_MAX).then_some(depth + 1),
+        b']' | b'}' => Some(depth.saturating_sub(1)),
+        _ => Some(depth),
+    });
+    depth.ok_or("its brackets are nested too deeply")?;
+    // Only this type refuses a name that occurs twice.
+    serde_yaml_ng::from_str::<serde_yaml_ng::Value>(text)?;
+    Ok(serde_yaml_ng::from_str(text)?)
+}
+
+impl Token {
+    fn goal(self, name: &str, declared_in: &Path) -> Result<Goal, String> {
+        if self.revoked {
+            return Ok(Goal::Revoked);
+        }
+        let file = declared_in.with_file_name(self.token_file.ok_or("token_file is missing")?);
+        let text = read_token(&file).map_err(|why| format!("{}: {why}", file.display()))?;
+        let scopes = self.scopes.unwrap_or_else(|| vec!["read".into(), "write".into()]);
+        Ok(Goal::Token(
+            json!({"name": name, "token": text, "scopes": scopes, "buckets": self.buckets, "limits": self.limits}),
+        ))
+    }
+}
+
+impl Goal {
+    /// Returns whether something has changed.
+    async fn apply(self, name: &str, target: &Target) -> Result<bool, Failure> {
+        let send =
+            async |request| -> Result<Answer, Failure> { successful(call(&target.endpoint, request, PATIENCE).await?) };
+        let with =
+            |request: Request, body: Value| request.header("Content-Type", "application/json").body(body.to_string());
+        match self {
+            Self::Bucket(properties) => {
+                let path = format!("/v1/buckets/{}", encoded(name));
+                let before: Value = send(Request::get(&path)).await?.json()?;
+                Ok(before != send(with(Request::new(Method::PUT, path), properties.into())).await?.json::<Value>()?)
+            }
+            Self::Token(body) => {
+                Ok(send(with(Request::new(Method::POST, "/v1/tokens"), body)).await?.status == StatusCode::CREATED)
+            }
+            Self::Revoked => match send(Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)))).await {
+                Err(Failure::NotFound(_)) => Ok(false),
+                revoked => revoked.map(|_| true),
+            },
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The rule by which the members follow their StatefulSet (docs/decisions/0063-one-cluster.md).
+//!
+//! A member is surplus if the set was scaled down below its pod. Surplus members leave, except for the lowest ones that are
+//! needed to keep N. The rule depends only on the present state, so all pods agree, in whatever order they were stopped.
+
+use super::{ScaleDown, StatefulSet};
+
+/// A member of the cluster that is not lost.
+#[derive(Clone, Copy, Debug)]
+pub struct Member {
+    /// The ordinal of its pod. `None` if it is not of this set.
+    pub ordinal: Option<u32>,
+    /// Whether it hands over its data.
+    pub is_leaving: bool,
+    /// Whether it is down.
+    pub is_down: bool,
+}
+
+/// What the node of a pod that was told to stop does now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It gives its data to the others.
+    Leave,
+    /// It stays a member and goes on serving, because surplus members hand their data to it.
+    Receive,
+    /// Its pod is wanted again, but another one restarts first.
+    Wait,
+    /// It stops, and stays a member.
+    Stop,
+}
+
+/// The StatefulSet and the cluster at one moment.
+#[derive(Clone, Debug)]
+pub struct Scaling {
+    /// The StatefulSet.
+    pub set: StatefulSet,
+    /// The members.
+    pub members: Vec<Member>,
+    /// The greatest N of all buckets.
+    pub owners: usize,
+}
+
+impl Scaling {
+    /// The next step of the pod with this ordinal.
+    pub fn step(&self, ordinal: u32) -> Step {
+        let is_leaving = |pod| self.pods().any(|(other, member)| other == pod && member.is_leaving);
+        if self.may_leave(ordinal) {
+            Step::Leave
+        } else if self.is_surplus(ordinal)
+            && self.pods().any(|(other, member)| self.may_leave(other) && !member.is_down)
+        {
+            Step::Receive
+        } else if self.is_wanted(ordinal)
+            && is_leaving(ordinal)
+            && self.pods().any(|(other, member)| other < ordinal && member.is_leaving)
+        {
+            // A member is leaving until its restart. So these pods restart one at a time.
+            Step::Wait
+        } else {
+            Step::Stop
+        }
+    }
+
+    /// Whether an autoscaler may take one pod away: N remain, all members are there, and the last one has gone.
+    pub fn can_shrink(&self) -> bool {
+        let elsewhere = self.members.len() - self.pods().count();
+        let is_calm = self.members.iter().all(|member| !member.is_down && !member.is_leaving);
+        is_calm
+            && self.set.replicas() as usize + elsewhere > self.owners
+            && !self.pods().any(|(pod, _)| self.is_surplus(pod))
+    }
+
+    /// Returns the problem and the remedy if members have data but no pod. Only a person knows whether their volumes exist.
+    pub fn stranded(&self, namespace: &str, set: &str) -> Option<(String, String)> {
+        let mut gone: Vec<u32> =
+            self.pods().filter(|(pod, member)| member.is_down && self.is_surplus(*pod)).map(|(pod, _)| pod).collect();
+        gone.sort_unstable();
+        let highest = *gone.last()?;
+        let names: Vec<String> = gone.iter().map(|pod| format!("{set}-{pod}")).collect();
+        let problem = format!(
+            "the StatefulSet has {} replicas, so these members have no pod: {}",
+            self.set.replicas(),
+            names.join(", ")
+        );
+        let then = match self.may_leave(highest) {
+            true => "Once they are up, scale down again: they then hand over their data".into(),
+            false => format!("Each key needs {} owners", self.owners),
+        };
+        let replicas = self.set.replicas_with(highest);
+        Some((problem, format!("Run `kubectl scale -n {namespace} statefulset/{set} --replicas={replicas}`. {then}")))
+    }
+
+    fn pods(&self) -> impl Iterator<Item = (u32, &Member)> {
+        self.members.iter().filter_map(|member| Some((member.ordinal?, member)))
+    }
+
+    fn is_wanted(&self, ordinal: u32) -> bool {
+        self.set.scale_down(ordinal) == ScaleDown::Stay(super::StayReason::Restart)
+    }
+
+    fn is_surplus(&self, ordinal: u32) -> bool {
+        self.set.scale_down(ordinal) == ScaleDown::Leave
+    }
+
+    fn may_leave(&self, ordinal: u32) -> bool {
+        let remains = |member: &&Member| member.ordinal.map_or(!member.is_leaving, |other| other < ordinal);
+        self.is_surplus(ordinal) && self.members.iter().filter(remains).count() >= self.owners
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Step::{Leave, Receive, Stop, Wait};
+    use super::*;
+
+    /// One letter for each pod: up, leaving or down.
+    fn scaling(replicas: u32, members: &str) -> Scaling {
+        let set = serde_json::from_value(serde_json::json!({"metadata": {}, "spec": {"replicas": replicas}})).unwrap();
+        let member = |(pod, state)| Member { ordinal: Some(pod), is_leaving: state == 'l', is_down: state == 'd' };
+        Scaling { set, members: (0..).zip(members.chars()).map(member).collect(), owners: 3 }
+    }
+
+    #[test]
+    fn the_highest_pods_leave_and_return_one_at_a_time() {
+        for (replicas, members, steps) in [
+            (3, "uuuuu", [Stop, Leave, Leave]),
+            (2, "uuuuu", [Receive, Leave, Leave]),
+            (2, "uulul", [Receive, Leave, Leave]),
+            (2, "uuudd", [Stop, Leave, Leave]),
+            (4, "uuull", [Stop, Stop, Leave]),
+            (5, "uuull", [Stop, Stop, Wait]),
+            (5, "uuuul", [Stop, Stop, Stop]),
+            (0, "uuull", [Stop, Stop, Stop]),
+        ] {
+            assert_eq!([2, 3, 4].map(|pod| scaling(replicas, members).step(pod)), steps, "{replicas} for {members}");
+        }
+    }
+
+    #[test]
+    fn an_autoscaler_takes_one_pod_at_a_time_and_keeps_n() {
+        for (replicas, members, can) in
+            [(4, "uuuu", true), (5, "uuu", true), (3, "uuu", false), (4, "uuuuu", false), (4, "uduu", false)]
+        {
+            assert_eq!(scaling(replicas, members).can_shrink(), can, "{replicas} for {members}");
+        }
+    }
+
+    #[test]
+    fn members_without_a_pod_need_a_person() {
+        assert_eq!(scaling(3, "udull").stranded("shop", "db"), None);
+        let (problem, remedy) = scaling(3, "uuudd").stranded("shop", "db").unwrap();
+        assert!(problem.ends_with("db-3, db-4") && remedy.contains("-n shop statefulset/db --replicas=5"), "{remedy}");
+    }
+}

@@ -1,0 +1,55 @@
+//! The errors that end a node.
+
+use std::net::SocketAddr;
+
+use rondo_storage::store::DirectoryError;
+
+use crate::control::JoinRefusal;
+
+/// Why a node could not start, or had to end.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// A port is in use, or an address does not belong to this machine.
+    #[error("cannot listen for {what} on {address}: {source}")]
+    Listen {
+        /// `clients` or `peers`.
+        what: &'static str,
+        /// The configured address.
+        address: SocketAddr,
+        /// The system's error.
+        source: std::io::Error,
+    },
+    /// The cluster's secret cannot be read.
+    #[error(transparent)]
+    Secret(#[from] rondo_config::SecretError),
+    /// The certificate for other nodes cannot be used.
+    #[error(transparent)]
+    Certificate(#[from] rondo_tls::TlsError),
+    /// Every node that answered refused this one: the data directory belongs to another cluster, the secret differs, or
+    /// they cannot speak TLS.
+    #[error("{0}; nothing was written, and no node of its own cluster answered")]
+    Refused(#[from] JoinRefusal),
+    /// This node was removed from its cluster while it was away, and could not restart as a new one.
+    #[error("this node was removed from its cluster; the restart as a new node failed: {0}; start it again")]
+    Removed(std::io::Error),
+    /// Two processes have the same node id. The one that started last continues, the other one ends.
+    #[error(
+        "another process, at {address}, runs as this node since its start {start}; this process is older and must end. \
+         Two nodes must never share a data directory, a copy of it, or a name"
+    )]
+    Succeeded {
+        /// Address of the other process.
+        address: String,
+        /// Number of its start.
+        start: u64,
+    },
+    /// The data directory is a copy of that of a member, or seems to be one.
+    #[error("{0}. To make copies a cluster of their own, run `rondo fork NAME DIR` on each")]
+    Copy(String),
+    /// The system refused a thread, a signal or a file.
+    #[error("cannot start: {0}")]
+    System(#[from] std::io::Error),
+}

@@ -1,0 +1,148 @@
+//! A node in a pod: it follows its StatefulSet by the rule of [`Scaling`].
+
+mod publish;
+
+use std::net::Ipv6Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_api::{Advice, Check};
+use rondo_config::Settings;
+use rondo_kubernetes::{Kind, KubernetesError, Member, Pod, ScaleDown, Scaling, StatefulSet, Step};
+use rondo_ring::topology::{Change, Role};
+use rondo_ring::{Liveness, TopologyMember};
+use rondo_server::{Server, Service};
+use tokio::time::{Instant, sleep};
+
+/// How often a node reads its StatefulSet: while it runs, and after it was told to stop.
+const INTERVAL: Duration = Duration::from_secs(5);
+const STOPPING_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in which the voters decide on a request.
+const DECIDED_WITHIN: Duration = Duration::from_secs(15);
+/// A node that is to leave before it has joined waits this long for its admission. It could be a member without a pod otherwise.
+const JOINED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Where services have IPv6 addresses, "all addresses" includes those of IPv6.
+pub(crate) fn listen_as_the_network_needs(pod: &Pod, settings: &mut Settings) {
+    for address in [&mut settings.client_addr, &mut settings.peer_addr] {
+        if address.ip().is_unspecified() && pod.api.host.parse::<Ipv6Addr>().is_ok() {
+            address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        }
+    }
+}
+
+/// Whether the pods of this set have founded a cluster before. An empty node must then not found another (G3).
+pub(crate) async fn has_cluster(pod: &Pod) -> bool {
+    let name = publish::state_name(pod);
+    let state = pod.api.get(Kind::ConfigMap, &name).await;
+    let state = state.inspect_err(|error| tracing::warn!(%error, "only the seeds can tell whether there is a cluster"));
+    let has_cluster = state.ok().flatten().is_some_and(|state| state["data"]["cluster"].is_string());
+    if has_cluster {
+        tracing::info!(
+            "this node joins the cluster in the ConfigMap {name}. If all its volumes are lost, uninstall and install again"
+        );
+    }
+    has_cluster
+}
+
+/// Follows the StatefulSet of this node's pod.
+pub(crate) struct Follower {
+    pod: Pod,
+    service: Service,
+    /// The file with the certificates of the nodes' authorities.
+    authorities: Option<PathBuf>,
+    /// The namespace and the StatefulSet, as they were last read.
+    last: Mutex<Option<(String, StatefulSet)>>,
+}
+
+impl Follower {
+    pub(crate) fn start(pod: Pod, server: &Server, authorities: Option<PathBuf>) -> Arc<Self> {
+        let this = Arc::new(Self { pod, service: server.service(), authorities, last: Mutex::default() });
+        let checking = Arc::downgrade(&this);
+        server.add_check(move || checking.upgrade()?.check());
+        tokio::spawn(this.clone().run());
+        this
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (mut moved, mut was_failing) = (None, false);
+        loop {
+            if self.service.view().is_some_and(|view| view.topology().is_changing()) {
+                moved = Some(Instant::now());
+            }
+            let followed = async {
+                self.read().await?;
+                self.publish(moved).await
+            }
+            .await;
+            if let (Err(error), false) = (&followed, was_failing) {
+                tracing::warn!(%error, "this node cannot follow its StatefulSet");
+            }
+            was_failing = followed.is_err();
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn read(&self) -> Result<(), KubernetesError> {
+        let read = (self.pod.api.namespace().await?, self.pod.stateful_set().await?);
+        *self.last.lock() = Some(read);
+        Ok(())
+    }
+
+    fn scaling(&self) -> Option<Scaling> {
+        let ((_, set), view) = (self.last.lock().clone()?, self.service.view()?);
+        let member = |member: &TopologyMember| Member {
+            ordinal: if member.id == self.service.node_id() {
+                Some(self.pod.ordinal)
+            } else {
+                self.pod.ordinal_of(&member.name)
+            },
+            is_leaving: member.role == Role::Leaving,
+            is_down: view.liveness(member.id) == Liveness::Down,
+        };
+        let members = view.topology().members().iter().filter(|member| member.role != Role::Lost).map(member).collect();
+        Some(Scaling { set, members, owners: view.topology().n().get().into() })
+    }
+
+    fn check(&self) -> Option<Advice> {
+        let (namespace, _) = self.last.lock().clone()?;
+        let (problem, remedy) = self.scaling()?.stranded(&namespace, &self.pod.set)?;
+        Some(Check::Pods.advice(problem, remedy))
+    }
+
+    /// Follows the rule after SIGTERM. Returns when the node should stop as a member, and never if it leaves.
+    pub(crate) async fn until_it_may_stop(&self) {
+        let (this, began, mut asked) = (self.service.node_id(), Instant::now(), None);
+        loop {
+            if let Err(error) = self.read().await {
+                tracing::warn!(%error, "the StatefulSet counts as it was last read");
+            }
+            let is_surplus =
+                self.last.lock().as_ref().is_some_and(|(_, set)| set.scale_down(self.pod.ordinal) == ScaleDown::Leave);
+            let role = self.service.view().and_then(|view| Some(view.topology().member(this)?.role));
+            match (self.scaling().map(|scaling| scaling.step(self.pod.ordinal)), role) {
+                (Some(Step::Leave), Some(Role::Normal)) => asked = self.request(Change::Leave(this)).await,
+                (Some(Step::Receive), Some(Role::Leaving)) => _ = self.request(Change::Stay(this)).await,
+                (Some(Step::Leave | Step::Receive | Step::Wait), _) => {}
+                // Other pods wait for their turn only once this one is leaving.
+                (_, Some(Role::Normal)) if asked.is_some_and(|at: Instant| at.elapsed() < DECIDED_WITHIN) => {}
+                // The node has left, and delivers its last hints.
+                (Some(_), None) if asked.is_some() => {}
+                (None, _) if is_surplus && began.elapsed() < JOINED_WITHIN => {}
+                _ if is_surplus => {
+                    return tracing::error!("this node stays a member, with its data: the cluster cannot let it go");
+                }
+                _ => return tracing::info!("this pod is not scaled down, so its data stays here"),
+            }
+            sleep(STOPPING_INTERVAL).await;
+        }
+    }
+
+    /// Returns the time of the request, unless it was refused.
+    async fn request(&self, change: Change) -> Option<Instant> {
+        let requested = self.service.request_change(change, "the scaled-down StatefulSet".into()).await;
+        requested.inspect_err(|refused| tracing::warn!(%refused, "this node asks again")).ok().map(|()| Instant::now())
+    }
+}
