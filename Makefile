@@ -102,11 +102,11 @@ io-faults: ## makes any file call fail or be the last one, and checks what is le
 outage: ## tests a node that is down for ten minutes at full write load (RONDO_OUTAGE_SECONDS=600; 5 in `make test`)
 	RONDO_OUTAGE_SECONDS=$${RONDO_OUTAGE_SECONDS:-600} $(LONG_TEST) outage
 
-sim: ## shows one simulated run (SEED=7; KIND=moving, rushed or resizing: the members or N change; KIND=registers: linearizable buckets)
-	@cargo run --quiet -p rondo-sim -- $(KIND) $(or $(SEED),0)
+sim: ## shows one simulated run (SEED=7, or 0..100 for many; KIND=mixed; MUTANT)
+	@cargo run --quiet --profile test -p rondo-sim -- $(or $(KIND),mixed) $(or $(SEED),0) "$(MUTANT)"
 
-sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0)
-	for kind in "" moving rushed resizing reaping registers upgrading; do \
+sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0; KINDS)
+	for kind in $(or $(KINDS),mixed fixed disks fallbacks moving losing rushed resizing reaping registers upgrading); do \
 		cargo run --release --quiet -p rondo-sim -- $$kind $(or $(FROM),0)..$(or $(SEEDS),5000) || exit 1; \
 	done
 

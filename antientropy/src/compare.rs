@@ -1,5 +1,6 @@
 //! What can be compared with another node, and the digests for the comparison.
 
+use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::store::Store;
@@ -63,13 +64,15 @@ impl Pair<'_> {
 
     /// Whether a node is an owner for a bucket with this N. False if there is no such partition.
     fn takes_writes(&self, node: NodeId, partition: PartitionId, n: ReplicationFactor) -> bool {
-        partition.0 < self.count().get() && self.view.placement_of(partition, n).takes_writes(node)
+        partition.0 < self.count().get()
+            && (self.view.placement_of(partition, n).takes_writes(node) || mutant("copies everything"))
     }
 
     /// Whether both nodes own the key of this row, by the N of its bucket. False if the row key is not valid.
     pub fn shares_row(&self, row: &[u8]) -> bool {
         let this = self.view.this();
         self.placement(row).is_some_and(|owners| owners.takes_writes(self.peer) && owners.takes_writes(this))
+            || mutant("copies everything")
     }
 
     /// Whether the other node copies this row from this one in a move: it becomes an owner, or the number of owners changes.

@@ -459,7 +459,7 @@ fn merged(succeeded: bool) -> Answer {
 /// The other nodes that may own some of the keys that this node owns.
 fn sharing(view: &View, n_max: ReplicationFactor) -> BTreeSet<NodeId> {
     let holders = (0..view.partitions().get()).map(|partition| view.holders(PartitionId(partition), n_max));
-    let shared = holders.filter(|holders| holders.contains(&view.this())).flatten();
+    let shared = holders.filter(|holders| holders.contains(&view.this()) || mutant("copies everything")).flatten();
     shared.filter(|&node| node != view.this()).collect()
 }
 

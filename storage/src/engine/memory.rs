@@ -141,6 +141,14 @@ impl MemoryEngine {
         // Forget the callbacks instead of dropping them: a callback that reacts to its drop would answer for a dead
         // process.
         state.queue.drain(..).for_each(|pending| std::mem::forget(pending.done));
+        drop(state);
+        self.left_by(loss)
+    }
+
+    /// Returns the engine that the next process would find after a crash now. This one keeps working.
+    #[must_use]
+    pub fn left_by(&self, loss: CrashLoss) -> Self {
+        let state = self.state.lock();
         let mut next = state.on_disk();
         if loss == CrashLoss::Power {
             for (keyspace, key, before) in state.unsynced.iter().rev() {

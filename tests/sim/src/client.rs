@@ -5,7 +5,9 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_coordinator::{ConsistencyLevel, ListRequest, Origin, QuorumKind, ReadRequest, WriteRequest};
+use rondo_coordinator::{ConsistencyLevel, ListRequest, Now, Origin, QuorumKind, ReadRequest, WriteRequest};
+use rondo_ring::ReplicationFactor;
+use rondo_ring::simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, Ttl, WallClock};
@@ -13,20 +15,24 @@ use rondo_storage::versions::{CausalContext, Conflict, Metadata};
 
 use crate::history::{Acknowledged, Answer, ClientRequest, ListRecord, Op, ReadRecord, WriteRecord};
 use crate::invariants::{self, listings, planned, read_your_writes};
-use crate::mutant::Mutant;
-use crate::node::requests::AnswerTo;
-use crate::setup::BUCKET;
-use crate::world::{Event, World};
+use crate::world::World;
+
+/// Name of the invariant that no request fails once the cluster is at rest.
+pub(crate) const AVAILABLE: &str = "every key can be read and written in the end";
+/// The timeout of those requests.
+pub(crate) const LAST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of one client.
 #[derive(Clone, Debug, Default)]
-pub struct Client {
+pub(crate) struct Client {
     /// The last context seen for each key.
     seen: BTreeMap<Key, CausalContext>,
     /// The number of its request in progress.
     pub(crate) waiting: Option<u64>,
     /// What it reads next: the key that it has written, and the lowest R that must find the write.
     reads_back: Option<(Key, u8)>,
+    /// Whether it has only one request, after all faults, which must succeed.
+    pub(crate) is_last: bool,
 }
 
 /// The parameters of a read.
@@ -42,63 +48,79 @@ impl World {
         if self.clients[client].waiting.is_some() || self.clients_are_stopped() {
             return;
         }
-        let there: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.nodes[node].is_answering(self.now)).collect();
-        if there.is_empty() {
-            return self.next_turn(client, Duration::from_millis(100));
-        }
-        let node = there[self.random.index(there.len())];
-        self.nodes[node].wall.advance(self.now);
-        if !self.setup.registers.is_empty() {
-            self.client_uses_register(client, node);
-            return self.finish_commits(node);
-        }
-        let key = self.setup.keys[self.random.index(self.setup.keys.len())].clone();
-        let turn = self.random.below(1_000);
+        let Some(node) = self.any_answering() else { return self.next_turn(client) };
+        let (key, turn) = (self.any_key(), self.random.below(1_000));
         if let Some((key, r)) = self.clients[client].reads_back.take() {
-            let (r, timeout) = ((self.count(r), r), self.timeout());
+            let (r, timeout) = (self.level(&key, r), self.timeout());
             self.reads(client, node, key, ReadOptions { r, quorum: QuorumKind::Strict, at_least: None, timeout });
+        } else if self.setup.bucket(&key).is_linearizable {
+            self.client_uses_register(client, node, key);
         } else if self.setup.writes_until.is_some_and(|until| self.now >= until) {
             self.client_reads(client, node, key);
         } else if turn < self.setup.writes {
             self.client_writes(client, node, key);
         } else if turn < self.setup.writes + (1_000 - self.setup.writes) / 10 {
-            self.client_lists(client, node);
+            self.client_lists(client, node, &key);
         } else {
             self.client_reads(client, node, key);
         }
-        self.finish_commits(node);
     }
 
-    fn next_turn(&mut self, client: usize, after: Duration) {
-        self.at(self.now + after, Event::Client { client });
+    /// Lets a client think, and then send its next request.
+    pub(crate) fn next_turn(&mut self, client: usize) {
+        self.clients[client].waiting = None;
+        let think = self.random.around(self.setup.think);
+        self.after(think, move |world| world.client_acts(client));
     }
 
-    fn timeout(&mut self) -> Duration {
+    /// Whether no client waits for an answer.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.clients.iter().all(|client| client.waiting.is_none())
+    }
+
+    /// Adds a client for one of the last requests.
+    pub(crate) fn last_client(&mut self) -> usize {
+        self.clients.push(Client { is_last: true, ..Client::default() });
+        self.clients.len() - 1
+    }
+
+    pub(crate) fn any_key(&mut self) -> Key {
+        let keys = &self.setup.buckets[self.random.index(self.setup.buckets.len())].keys;
+        keys[self.random.index(keys.len())].clone()
+    }
+
+    pub(crate) fn timeout(&mut self) -> Duration {
         self.random.duration(Duration::from_millis(300), Duration::from_secs(4))
     }
 
     /// Draws R or W. Some draws use a word instead of a number.
-    fn quorum(&mut self) -> (ConsistencyLevel, u8) {
-        let n = self.setup.n;
+    fn quorum(&mut self, key: &Key) -> (ConsistencyLevel, u8) {
+        let n = self.n(key);
         match self.random.below(8) {
             0 => (ConsistencyLevel::One, 1),
             1 => (ConsistencyLevel::All, n),
             2 => {
                 let count = 1 + self.random.below(n.into()) as u8;
-                (self.count(count), count)
+                self.level(key, count)
             }
             _ => (ConsistencyLevel::Quorum, n / 2 + 1),
         }
     }
 
-    /// The level for this number of owners. While N changes, it is the word that means as much with N = 3.
-    fn count(&self, count: u8) -> ConsistencyLevel {
-        match count {
-            _ if self.setup.members.resizes.is_empty() => ConsistencyLevel::Count(count),
+    /// The N with which the checkers count. If the number of owners changes, they take 1, 2 and 3 for one, a quorum and all.
+    fn n(&self, key: &Key) -> u8 {
+        self.setup.fixed_n(key).unwrap_or(3)
+    }
+
+    /// The level for this number of owners, and the number.
+    fn level(&self, key: &Key, count: u8) -> (ConsistencyLevel, u8) {
+        let level = match count {
+            _ if self.setup.fixed_n(key).is_some() => ConsistencyLevel::Count(count),
             1 => ConsistencyLevel::One,
             2 => ConsistencyLevel::Quorum,
             _ => ConsistencyLevel::All,
-        }
+        };
+        (level, count)
     }
 
     fn quorum_kind(&mut self) -> QuorumKind {
@@ -117,13 +139,18 @@ impl World {
 
     fn client_writes(&mut self, client: usize, node: usize, key: Key) {
         let label = Bytes::from(format!("c{client}-{}", self.serial()));
-        let ((w, required), timeout) = (self.quorum(), self.timeout());
-        let change = self.change(client, &key, &label);
+        let ((mut w, mut required), mut timeout) = (self.quorum(&key), self.timeout());
+        let mut change = self.change(client, &key, &label);
+        if self.clients[client].is_last {
+            (w, required, timeout) = (ConsistencyLevel::Quorum, self.n(&key) / 2 + 1, LAST_TIMEOUT);
+            change =
+                Change { condition: None, blind: BlindPut::Overwrite, value: Some(label.clone()), ttl: None, ..change };
+        }
         let asked = WriteRecord {
             key: key.clone(),
             label,
             w: required,
-            n: self.setup.n,
+            n: self.n(&key),
             durable: change.durability == Durability::Fsync,
             expires: change.ttl.is_some(),
             deletes: change.value.is_none(),
@@ -133,11 +160,20 @@ impl World {
         self.history.key(&key).writes.insert(asked.label.clone(), asked.clone());
         let op = self.open_op(client, node, ClientRequest::Write(asked), timeout);
         let write_id = NonZeroU64::new(self.random.bits() | 1).expect("an odd number is not 0");
-        let deadline = self.clock(node) + timeout;
-        let n = self.setup.replication();
+        let (n, deadline) = self.n_and_deadline(node, &key, timeout);
         let (quorum, origin) = (self.quorum_kind(), Origin::Client { write_id });
         let request = WriteRequest { key, change, n, w, quorum, deadline, origin };
-        self.begin_write(node, request, AnswerTo::Client(op));
+        self.ask(
+            node,
+            |service| service.write(request, None),
+            move |world, it| world.answer(op, &Answer::Write(it.result)),
+        );
+    }
+
+    /// What the HTTP server of a node adds to a request.
+    pub(crate) fn n_and_deadline(&self, node: usize, key: &Key, timeout: Duration) -> (ReplicationFactor, Now) {
+        let service = &self.process(node).service;
+        (service.bucket(key.bucket()).first_n(), service.now() + timeout)
     }
 
     fn change(&mut self, client: usize, key: &Key, label: &Bytes) -> Change {
@@ -166,7 +202,7 @@ impl World {
     }
 
     fn client_reads(&mut self, client: usize, node: usize, key: Key) {
-        let (r, timeout) = (self.quorum(), self.timeout());
+        let (r, timeout) = (self.quorum(&key), self.timeout());
         let at_least = self.clients[client].seen.get(&key).cloned().filter(|_| self.random.chance(300));
         let quorum = self.quorum_kind();
         self.reads(client, node, key, ReadOptions { r, quorum, at_least, timeout });
@@ -175,61 +211,81 @@ impl World {
     /// Reads every key from all owners. A damaged row is noticed and repaired only when its owner reads it, and the
     /// clients may not have read it.
     pub(crate) fn everything_is_read(&mut self) {
-        for key in self.setup.registers.clone() {
-            if let Some(node) = (0..self.nodes.len()).find(|&node| self.nodes[node].is_answering(self.now)) {
-                self.settle_register(node, key, 0);
-                self.finish_commits(node);
-            }
+        for key in self.setup.keys() {
+            let Some(node) = self.any_answering() else { return };
+            let are_all_up = self.owners(&key).iter().all(|&owner| self.nodes[owner].process.is_some());
+            let r = self.level(&key, if are_all_up { self.n(&key) } else { self.n(&key) / 2 + 1 });
+            let client = self.last_client();
+            self.reads(
+                client,
+                node,
+                key,
+                ReadOptions { r, quorum: QuorumKind::Strict, at_least: None, timeout: LAST_TIMEOUT },
+            );
         }
-        self.every_register_is_used();
-        for key in self.setup.keys.clone() {
-            let Some(node) = (0..self.nodes.len()).find(|&node| self.nodes[node].is_answering(self.now)) else {
-                return;
-            };
-            let (r, timeout) = ((ConsistencyLevel::All, self.setup.n), Duration::from_secs(4));
-            self.reads(0, node, key, ReadOptions { r, quorum: QuorumKind::Strict, at_least: None, timeout });
-            self.finish_commits(node);
+        self.every_register_is_read();
+    }
+
+    /// Writes every key with a quorum.
+    pub(crate) fn everything_is_written(&mut self) {
+        for key in self.setup.keys() {
+            let (Some(node), client) = (self.any_answering(), self.last_client()) else { return };
+            self.client_writes(client, node, key);
         }
+        self.every_register_is_written();
     }
 
     fn reads(&mut self, client: usize, node: usize, key: Key, reading: ReadOptions) {
         let ReadOptions { r: (r, required), quorum, at_least, timeout } = reading;
         let must_cover = read_your_writes::must_cover(self.history.key(&key), required);
         let asked =
-            ReadRecord { key: key.clone(), r: required, n: self.setup.n, at_least: at_least.clone(), must_cover };
+            ReadRecord { key: key.clone(), r: required, n: self.n(&key), at_least: at_least.clone(), must_cover };
         let op = self.open_op(client, node, ClientRequest::Read(asked), timeout);
-        let deadline = self.clock(node) + timeout;
-        let request = ReadRequest { key, n: self.setup.replication(), r, quorum, at_least, deadline };
-        self.begin_read(node, request, AnswerTo::Client(op));
+        let (n, deadline) = self.n_and_deadline(node, &key, timeout);
+        let r = if mutant("reads one") { ConsistencyLevel::One } else { r };
+        let at_least = at_least.filter(|_| !mutant("ignores contexts"));
+        let request = ReadRequest { key, n, r, quorum, at_least, deadline };
+        self.ask(
+            node,
+            |service| service.read(request, None),
+            move |world, it| world.answer(op, &Answer::Read(it.result)),
+        );
     }
 
-    fn client_lists(&mut self, client: usize, node: usize) {
-        let ((r, required), timeout) = (self.quorum(), self.timeout());
-        let staying: Vec<Key> = self.setup.keys.iter().filter(|key| self.setup.stays(key)).cloned().collect();
+    /// Lists the bucket of a key.
+    fn client_lists(&mut self, client: usize, node: usize, key: &Key) {
+        let ((r, required), timeout) = (self.quorum(key), self.timeout());
+        let staying: Vec<Key> =
+            self.setup.bucket(key).keys.iter().filter(|key| self.setup.stays(key)).cloned().collect();
         let must_have = listings::must_have(&mut self.history, &staying, required);
         let op = self.open_op(client, node, ClientRequest::List(ListRecord { must_have }), timeout);
+        let (n, deadline) = self.n_and_deadline(node, key, timeout);
         let request = ListRequest {
-            bucket: BUCKET.into(),
+            bucket: key.bucket().into(),
             prefix: String::new(),
             after: None,
             limit: 1_000,
-            n: self.setup.replication(),
+            n,
             r,
             conflict: Conflict::Siblings,
             now_us: self.nodes[node].wall.now_us(),
-            deadline: self.clock(node) + timeout,
+            deadline,
         };
-        self.begin_list(node, request, op);
+        self.ask(
+            node,
+            |service| async move { service.list(request, None).await },
+            move |world, it| world.answer(op, &Answer::List(it)),
+        );
     }
 
     /// Passes the answer of a node to its client.
     pub(crate) fn answer(&mut self, id: u64, answer: &Answer) {
-        match self.mutant {
-            Mutant::SwallowsAnswers if self.random.chance(20) => return,
-            Mutant::AnswersTwice if self.random.chance(20) => self.on_answer(id, answer),
-            _ => {}
+        if mutant("answers twice") && self.random.chance(20) {
+            self.on_answer(id, answer);
         }
-        self.on_answer(id, answer);
+        if !(mutant("swallows answers") && self.random.chance(20)) {
+            self.on_answer(id, answer);
+        }
     }
 
     fn on_answer(&mut self, id: u64, answer: &Answer) {
@@ -239,12 +295,12 @@ impl World {
         op.ended.get_or_insert(now);
         let mut op = op.clone();
         let mut answer = answer.clone();
-        if self.mutant == Mutant::DeniesWrites {
+        if mutant("denies writes") {
             deny(&mut answer);
         }
-        self.trace.event(now, op.node, "answers", id, || outcome(&answer));
+        self.trace.event(now, op.node, "answers", id, || format!("{}: {}", shown(&op.request), outcome(&answer)));
         self.history.count(answer.kind());
-        let has_left = self.topology.member(self.nodes[op.node].id).is_none();
+        let has_left = self.nodes[op.node].id.and_then(|id| self.topology().member(id)).is_none();
         planned::on_answer(&mut self.history, &op, &answer, has_left, now);
         if self.serves_although_lost() {
             excuse_one_vote(&mut op.request);
@@ -252,9 +308,10 @@ impl World {
         invariants::on_answer(&mut self.history, &op, &answer, now);
         self.remember(id, &op, &answer);
         if let Some(client) = self.clients.iter().position(|client| client.waiting == Some(id)) {
-            self.clients[client].waiting = None;
-            let think = self.random.around(self.setup.think);
-            self.next_turn(client, think);
+            if self.clients[client].is_last && matches!(answer, Answer::Read(Err(_)) | Answer::Write(Err(_))) {
+                self.violated(AVAILABLE, [format!("{}: {}", shown(&op.request), outcome(&answer))]);
+            }
+            self.next_turn(client);
         }
     }
 
@@ -289,15 +346,13 @@ impl World {
         for client in 0..self.clients.len() {
             let Some(id) = self.clients[client].waiting else { continue };
             if self.registers.was_sent_to(id, node) {
-                self.clients[client].waiting = None;
-                self.next_turn(client, Duration::from_millis(50));
+                self.next_turn(client);
                 continue;
             }
             let Some(op) = self.history.ops.get_mut(&id).filter(|op| op.node == node) else { continue };
             op.orphaned = true;
-            self.clients[client].waiting = None;
             self.history.count("requests whose node died");
-            self.next_turn(client, Duration::from_millis(50));
+            self.next_turn(client);
         }
     }
 
@@ -320,7 +375,7 @@ fn excuse_one_vote(request: &mut ClientRequest) {
     }
 }
 
-/// Turns every failed write into one that was not applied, for [`Mutant::DeniesWrites`].
+/// Turns every failed write into one that was not applied.
 fn deny(answer: &mut Answer) {
     use rondo_coordinator::{Failure, Outcome};
     if let Answer::Write(Err(Failure::Unavailable { outcome, .. } | Failure::TimedOut { outcome, .. })) = answer {
@@ -333,10 +388,10 @@ fn shown(asked: &ClientRequest) -> String {
         ClientRequest::Write(write) => {
             let what = if write.deletes { "deletes" } else { "puts" };
             let durable = if write.durable { "" } else { ", interval" };
-            format!("{what} {} as {} W={}{durable}", write.key.key(), String::from_utf8_lossy(&write.label), write.w)
+            format!("{what} {:?} as {} W={}{durable}", write.key, String::from_utf8_lossy(&write.label), write.w)
         }
         ClientRequest::Read(read) => {
-            format!("gets {} R={} context {}", read.key.key(), read.r, read.at_least.is_some())
+            format!("gets {:?} R={} context {}", read.key, read.r, read.at_least.is_some())
         }
         ClientRequest::List(list) => format!("lists, must contain {:?}", list.must_have),
     }

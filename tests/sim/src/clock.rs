@@ -1,50 +1,49 @@
-//! The wall clock of a node. It is off by an amount that the seed draws, and a fault can set it at any time. The
-//! monotonic clock is in [`World::clock`](crate::world::World::clock). The clock for leases is too fast or too slow.
+//! The wall clock of a node. It is off by an amount that the seed draws, and a fault can set it at any time. The clock for
+//! leases is too fast or too slow.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use rondo_ring::Random;
 use rondo_storage::store::WallClock;
+use tokio::time::Instant;
 
-/// Wall-clock time at virtual time zero, in µs since 1970: a day in 2025.
+/// Wall-clock time at the beginning of a run, in µs since 1970: a day in 2025.
 const EPOCH_US: u64 = 1_750_000_000_000_000;
 
 /// The wall clock of one node.
 #[derive(Debug, Default)]
-pub struct Wall {
-    virtual_us: AtomicU64,
+pub(crate) struct Wall {
+    origin: Option<Instant>,
     offset_us: AtomicI64,
     /// By how much the steady clock is too fast, in thousandths.
     too_fast: i64,
 }
 
 impl Wall {
-    /// Creates a clock that is off by `offset_us` µs.
-    #[must_use]
-    pub fn off_by(offset_us: i64) -> Arc<Self> {
-        let too_fast = offset_us % 41 - 20;
-        Arc::new(Self { virtual_us: AtomicU64::new(0), offset_us: AtomicI64::new(offset_us), too_fast })
-    }
-
-    /// Sets the virtual time.
-    pub fn advance(&self, now: Duration) {
-        self.virtual_us.store(now.as_micros() as u64, Ordering::Relaxed);
+    /// Draws the clock of a well-kept machine, which is off by less than a second.
+    pub(crate) fn draw(origin: Instant, random: &mut Random) -> Arc<Self> {
+        let (offset_us, too_fast) = (random.below(2_000_000) as i64 - 1_000_000, random.below(41) as i64 - 20);
+        Arc::new(Self { origin: Some(origin), offset_us: offset_us.into(), too_fast })
     }
 
     /// Moves the clock forward or back by `by_us` µs.
-    pub fn jump(&self, by_us: i64) {
+    pub(crate) fn jump(&self, by_us: i64) {
         self.offset_us.fetch_add(by_us, Ordering::Relaxed);
+    }
+
+    fn elapsed_us(&self) -> u64 {
+        self.origin.map_or(0, |origin| origin.elapsed().as_micros() as u64)
     }
 }
 
 impl WallClock for Wall {
     fn now_us(&self) -> u64 {
-        let now = EPOCH_US + self.virtual_us.load(Ordering::Relaxed);
-        now.saturating_add_signed(self.offset_us.load(Ordering::Relaxed))
+        (EPOCH_US + self.elapsed_us()).saturating_add_signed(self.offset_us.load(Ordering::Relaxed))
     }
 
     fn steady(&self) -> Duration {
-        Duration::from_nanos(self.virtual_us.load(Ordering::Relaxed) * (1_000 + self.too_fast) as u64)
+        Duration::from_nanos(self.elapsed_us() * (1_000 + self.too_fast) as u64)
     }
 }

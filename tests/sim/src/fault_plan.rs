@@ -18,6 +18,10 @@ pub struct Rates {
     pub slow_requests: u64,
     /// Messages that arrive long after their deadline.
     pub late: u64,
+    /// Requests of coordinators that do so.
+    pub late_requests: u64,
+    /// Commits that take long.
+    pub slow_commits: u64,
     /// Messages whose connection breaks.
     pub broken: u64,
     /// Commits that fail.
@@ -43,11 +47,15 @@ pub enum Fault {
     OldDisk,
     /// A row becomes unreadable.
     Damage,
+    /// The node closes its store, and starts again.
+    Restart,
+    /// A file cannot be written for a while.
+    BlockedFile,
 }
 
 impl Fault {
     /// All kinds of faults.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Crash,
         Self::PowerLoss,
         Self::Pause,
@@ -56,6 +64,8 @@ impl Fault {
         Self::DiskLoss,
         Self::OldDisk,
         Self::Damage,
+        Self::Restart,
+        Self::BlockedFile,
     ];
 
     /// The percentage of runs that have this fault.
@@ -63,15 +73,15 @@ impl Fault {
         match self {
             Self::Crash | Self::Partition => 60,
             Self::Pause => 50,
-            Self::PowerLoss | Self::ClockJump => 35,
-            Self::DiskLoss | Self::OldDisk | Self::Damage => 25,
+            Self::PowerLoss | Self::ClockJump | Self::Restart => 35,
+            Self::DiskLoss | Self::OldDisk | Self::Damage | Self::BlockedFile => 25,
         }
     }
 
     /// Returns whether the fault takes a node away. [`FaultPlan::away_max`] limits how many are away at a time.
     #[must_use]
     pub fn takes_a_node_away(self) -> bool {
-        matches!(self, Self::Crash | Self::PowerLoss | Self::Pause | Self::DiskLoss | Self::OldDisk)
+        matches!(self, Self::Crash | Self::Restart | Self::PowerLoss | Self::Pause | Self::DiskLoss | Self::OldDisk)
     }
 
     /// Returns whether the fault can lose data. A write that only one node acknowledged may then be gone.
@@ -100,11 +110,13 @@ impl FaultPlan {
             false => 0,
         };
         let rates = Rates {
-            loss: often(random, 60, 40),
-            slow: often(random, 60, 80),
+            loss: often(random, 60, 15),
+            slow: often(random, 60, 40),
             slow_max: random.duration(Duration::from_millis(20), Duration::from_millis(1_500)),
             slow_requests: 0,
             late: 0,
+            late_requests: 0,
+            slow_commits: often(random, 50, 80),
             broken: often(random, 50, 30),
             disk: often(random, 30, 15),
         };
@@ -122,17 +134,34 @@ impl FaultPlan {
     pub fn draw_moving(random: &mut Random, nodes: usize) -> Self {
         let mut plan = Self::draw(random, nodes);
         plan.rates.late = [0, 2, 10][random.index(3)];
-        plan.rates.slow_requests = [0, 0, 50, 300][random.index(4)];
+        plan.rates.slow_requests = [0, 0, 30, 150][random.index(4)];
         plan.away_max = plan.away_max.min(1 + random.index(2));
         plan.faults.iter_mut().for_each(|(_, mean)| *mean *= 2);
         plan
     }
 
+    /// Draws a plan in which about half of the rates are zero, so that rare faults meet a cluster that makes progress.
+    pub fn draw_mixed(random: &mut Random, nodes: usize) -> Self {
+        let mut plan = Self::draw_moving(random, nodes);
+        plan.rates.late_requests = [0, 20, 100][random.index(3)];
+        let Rates { loss, slow, slow_requests, late, late_requests, broken, .. } = &mut plan.rates;
+        for rate in [loss, slow, slow_requests, late, late_requests, broken] {
+            *rate *= random.below(2);
+        }
+        plan
+    }
+
+    /// Returns whether a fault can lose data.
+    #[must_use]
+    pub fn loses_disks(&self) -> bool {
+        self.faults.iter().any(|(fault, _)| fault.loses_a_disk())
+    }
+
     /// Returns whether nothing fails and nothing is late.
     #[must_use]
     pub fn is_calm(&self) -> bool {
-        let Rates { loss, slow, slow_requests, late, broken, disk, .. } = self.rates;
-        self.faults.is_empty() && loss + slow + slow_requests + late + broken + disk == 0
+        let Rates { loss, slow, slow_requests, late, late_requests, slow_commits, broken, disk, .. } = self.rates;
+        self.faults.is_empty() && loss + slow + slow_requests + late + late_requests + slow_commits + broken + disk == 0
     }
 
     /// Returns whether the run has this fault.

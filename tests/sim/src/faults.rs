@@ -1,23 +1,17 @@
 //! Injects the faults of the plan, and ends them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, Keyspace};
 
 use crate::fault_plan::{Fault, Rates};
-use crate::history::At;
-use crate::mutant::Mutant;
-use crate::node::{Node, Presence};
-use crate::world::{Event, World};
+use crate::machine::SlowDisks;
+use crate::process::{Node, Presence};
+use crate::world::World;
 
-/// Time at which the faults end and the cluster heals.
-pub const HEALS_AT: At = Duration::from_secs(45);
-/// Time at which the clients stop.
-pub const QUIET_AT: At = Duration::from_secs(48);
-/// How late a message may still arrive after that.
-const LATE_MAX: Duration = Duration::from_secs(5);
+/// How long the clients go on after the end of the faults.
+const CLIENTS_GO_ON: Duration = Duration::from_secs(2);
 /// Delay before the next attempt at a fault that is not possible now.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// Furthest that a wall clock is set, in µs.
@@ -26,11 +20,45 @@ const HOUR_US: i64 = 3_600_000_000;
 impl World {
     /// Returns whether the clients have stopped.
     pub(crate) fn clients_are_stopped(&self) -> bool {
-        self.now >= QUIET_AT
+        self.now >= self.setup.heals_at + CLIENTS_GO_ON
     }
 
-    pub(crate) fn inject_fault(&mut self, index: usize) {
-        if self.now >= HEALS_AT {
+    /// Returns whether the faults have ended.
+    pub(crate) fn is_healed(&self) -> bool {
+        self.now >= self.setup.heals_at
+    }
+
+    /// Schedules the first fault of each kind, and the end of all.
+    pub(crate) fn begin_faults(&mut self) {
+        (self.has_faults, self.rates) = (true, self.setup.plan.rates.clone());
+        *self.slow_disks.lock() =
+            SlowDisks { store: self.setup.members.slow_pages, files: self.setup.members.slow_files };
+        for index in 0..self.setup.plan.faults.len() {
+            // Without further writes, faults meet a cluster that has reaped what it can.
+            let earliest = self.setup.writes_until.map_or(Duration::from_secs(2), |until| 2 * until);
+            let at = self.random.duration(earliest, self.setup.heals_at / 2);
+            self.at(at, move |world| world.inject_fault(index));
+        }
+        if self.setup.plan.has(Fault::OldDisk) {
+            self.copy_disks();
+        }
+        self.at(self.setup.heals_at, Self::heal);
+    }
+
+    /// Takes snapshots of the disks from time to time.
+    fn copy_disks(&mut self) {
+        for node in self.answering() {
+            if self.nodes[node].old_disk.is_none() || self.random.chance(100) {
+                self.nodes[node].old_disk = Some(self.nodes[node].disk.snapshot());
+            }
+        }
+        if self.now < self.setup.writes_until.unwrap_or(self.setup.heals_at) {
+            self.after(Duration::from_secs(1), Self::copy_disks);
+        }
+    }
+
+    fn inject_fault(&mut self, index: usize) {
+        if self.is_healed() {
             return;
         }
         let (fault, mean) = self.setup.plan.faults[index];
@@ -45,7 +73,7 @@ impl World {
         } else if fault.takes_a_node_away() && !fault.loses_a_disk() && !self.has_caused(fault) {
             self.waiting_faults.insert(index);
         }
-        self.at(self.now + next.max(RETRY_AFTER), Event::Fault { index });
+        self.after(next.max(RETRY_AFTER), move |world| world.inject_fault(index));
     }
 
     fn has_caused(&self, fault: Fault) -> bool {
@@ -53,8 +81,7 @@ impl World {
     }
 
     /// The name under which the history counts a fault.
-    #[must_use]
-    pub fn name_of(fault: Fault) -> &'static str {
+    fn name_of(fault: Fault) -> &'static str {
         match fault {
             Fault::Crash => "crashes",
             Fault::PowerLoss => "power losses",
@@ -64,6 +91,8 @@ impl World {
             Fault::DiskLoss => "lost disks",
             Fault::OldDisk => "old disks",
             Fault::Damage => "damaged rows",
+            Fault::Restart => "restarts",
+            Fault::BlockedFile => "blocked files",
         }
     }
 
@@ -79,8 +108,13 @@ impl World {
             Fault::Partition => self.partition(),
             Fault::ClockJump => self.clock_jumps(node),
             Fault::Damage => self.damage(node),
+            Fault::BlockedFile => self.block_file(node),
             _ if !away_is_allowed => false,
-            Fault::Pause => self.pause(node),
+            Fault::Restart => {
+                self.shut_down(node);
+                self.kill(node, CrashLoss::Process)
+            }
+            Fault::Pause => self.pause(node, Duration::from_secs(5)),
             Fault::Crash => self.kill(node, CrashLoss::Process),
             Fault::PowerLoss => self.kill(node, CrashLoss::Power),
             Fault::DiskLoss => self.lose_disk(node),
@@ -90,7 +124,7 @@ impl World {
 
     /// Returns whether this node may stop to answer without too many members being away.
     pub(crate) fn may_go_away(&self, node: usize) -> bool {
-        let members = self.topology.members().iter().map(|member| self.index_of(member.id));
+        let members = self.topology().members().iter().map(|member| self.index_of(member.id));
         let away = members.filter(|&member| !self.nodes[member].is_answering(self.now)).count();
         away < self.setup.plan.away_max && self.nodes[node].is_answering(self.now)
     }
@@ -99,16 +133,20 @@ impl World {
     /// everything that two owners have survives.
     pub(crate) fn all_disks_are_whole(&mut self) -> bool {
         for node in 0..self.nodes.len() {
-            let knows = self.has_all_records(node);
-            let Node { disk, damaged, process, restored, .. } = &mut self.nodes[node];
-            damaged.retain(|row| disk.engine.get(Keyspace::Objects, row).is_err());
-            if let Some(process) = process {
-                disk.untrusted = process.store.untrusted();
-            }
-            *restored &= !knows || !disk.untrusted.is_empty();
+            self.nodes[node].has_loss &= !self.is_refilled(node);
         }
-        let is_whole = |node: &Node| node.damaged.is_empty() && node.disk.untrusted.is_empty() && !node.restored;
+        let is_whole = |node: &Node| !node.has_loss;
         self.nodes.iter().all(|node| node.presence == Presence::Gone || is_whole(node)) && self.no_member_is_lost()
+    }
+
+    /// Whether a node has heard what all members remember of its disk, and trusts all of it.
+    fn is_refilled(&self, node: usize) -> bool {
+        let Node { id, disk, process: Some(process), .. } = &self.nodes[node] else { return false };
+        let mut others = self.topology().members().iter().filter(|member| Some(member.id) != *id);
+        process.service.view().is_some()
+            && others.all(|member| process.store.has_reported_all(member.id))
+            && disk.engine.damage().is_empty()
+            && process.store.untrusted().is_empty()
     }
 
     fn kill(&mut self, node: usize, loss: CrashLoss) -> bool {
@@ -122,16 +160,13 @@ impl World {
     }
 
     /// Replaces the disk by an empty one. The node notices that.
-    fn lose_disk(&mut self, node: usize) -> bool {
+    pub(crate) fn lose_disk(&mut self, node: usize) -> bool {
         self.history.losses += 1;
         self.crash(node, CrashLoss::Process);
-        let partitions = self.topology.current().partitions().get();
         let lost = &mut self.nodes[node];
-        (lost.disk.engine, lost.old_disk) = (Arc::default(), None);
-        if self.mutant == Mutant::ReusesDots {
-            lost.wall.jump(-HOUR_US);
-        }
-        lost.disk.untrusted = (0..partitions).map(rondo_ring::PartitionId).collect();
+        lost.disk.lose_engine();
+        (lost.has_loss, lost.old_disk) = (true, None);
+        self.trace.event(self.now, node, "loses its engine", 0, String::new);
         let away = self.random.duration(Duration::from_millis(100), Duration::from_secs(4));
         self.start_later(node, away);
         true
@@ -142,14 +177,15 @@ impl World {
         let Some(old) = self.nodes[node].old_disk.take() else { return false };
         self.history.losses += 1;
         self.crash(node, CrashLoss::Process);
-        (self.nodes[node].disk, self.nodes[node].restored) = (old, true);
+        (self.nodes[node].disk, self.nodes[node].has_loss) = (old, true);
+        self.trace.event(self.now, node, "gets an old disk", 0, String::new);
         let away = self.random.duration(Duration::from_millis(100), Duration::from_secs(4));
         self.start_later(node, away);
         true
     }
 
-    fn pause(&mut self, node: usize) -> bool {
-        let lasts = self.random.duration(Duration::from_millis(50), Duration::from_secs(5));
+    pub(crate) fn pause(&mut self, node: usize, at_most: Duration) -> bool {
+        let lasts = self.random.duration(Duration::from_millis(50), at_most);
         self.nodes[node].paused_until = self.now + lasts;
         self.clients_wait_for(node);
         self.trace.event(self.now, node, "stops", lasts.as_millis() as u64, || format!("for {lasts:?}"));
@@ -164,16 +200,16 @@ impl World {
     }
 
     fn damage(&mut self, node: usize) -> bool {
-        let key = &self.setup.all_keys()[self.random.index(self.setup.all_keys().len())];
+        let key = &self.any_key();
         let engine = &self.nodes[node].disk.engine;
         if !matches!(engine.get(Keyspace::Objects, key.row()), Ok(Some(_))) {
             return false;
         }
         engine.damage_row(Keyspace::Objects, key.row());
-        let row = bytes::Bytes::copy_from_slice(key.row());
-        self.trace.event(self.now, node, "damage", 0, || key.key().to_string());
+
+        self.trace.event(self.now, node, "damage", 0, || format!("{key:?}"));
         self.history.losses += 1;
-        self.nodes[node].damaged.push(row);
+        self.nodes[node].has_loss = true;
         true
     }
 
@@ -181,16 +217,16 @@ impl World {
     /// random halves, or the owners of a key from all other nodes. In the last case the other nodes act as fallbacks,
     /// and deliver their hints when the network is whole again.
     fn partition(&mut self) -> bool {
-        if self.network.is_cut() {
+        if !self.cuts.is_empty() {
             return false;
         }
         let nodes = self.nodes.len();
         let (one, other) = (self.random.index(nodes), self.random.index(nodes));
         let kind = self.random.below(6);
-        let key = &self.setup.all_keys()[self.random.index(self.setup.all_keys().len())];
+        let key = &self.any_key();
         let owners = self.owners(key);
         let side: Vec<bool> = match kind {
-            4.. => self.nodes.iter().map(|node| owners.contains(&node.id)).collect(),
+            4.. => (0..nodes).map(|node| owners.contains(&node)).collect(),
             _ => (0..nodes).map(|_| self.random.chance(500)).collect(),
         };
         for from in 0..nodes {
@@ -202,26 +238,26 @@ impl World {
                     _ => side[from] != side[to],
                 };
                 if cut {
-                    self.network.cut(from, to);
+                    self.cuts.insert((from, to));
                 }
             }
         }
         let lasts = self.random.duration(Duration::from_millis(300), Duration::from_secs(12));
-        self.at(self.now + lasts, Event::Rejoined);
-        self.trace.event(self.now, one, "partition", kind, || format!("{side:?} {other} for {lasts:?}"));
-        self.network.is_cut()
+        self.after(lasts, Self::rejoin);
+        self.trace.event(self.now, one, "partition", kind, || format!("{:?} for {lasts:?}", self.cuts));
+        !self.cuts.is_empty()
     }
 
-    pub(crate) fn rejoin(&mut self) {
-        self.network.heal();
+    fn rejoin(&mut self) {
+        self.cuts.clear();
         self.trace.event(self.now, 0, "rejoined", 0, String::new);
     }
 
-    /// Ends all faults and starts the nodes that are down. Messages that would arrive much later are lost.
-    pub fn heal(&mut self) {
-        self.rates = Rates::default();
-        self.network.heal();
-        self.drop_messages_after(self.now + LATE_MAX);
+    /// Ends all faults and starts the nodes that are down.
+    fn heal(&mut self) {
+        (self.has_faults, self.rates) = (false, Rates::default());
+        *self.slow_disks.lock() = SlowDisks::default();
+        self.cuts.clear();
         (0..self.nodes.len()).for_each(|node| self.start(node));
         self.trace.event(self.now, 0, "heals", 0, String::new);
     }

@@ -193,6 +193,8 @@ pub struct History {
     pub keys: BTreeMap<Key, KeyHistory>,
     /// Disks and rows lost so far.
     pub losses: u64,
+    /// True once two disks were lost at the same time. Any write may be gone then, but every key must become usable again.
+    pub has_double_loss: bool,
     /// Power losses so far.
     pub power_losses: u64,
     /// True if the run has no faults, so that no request may fail.
@@ -241,7 +243,9 @@ impl History {
     /// lost.
     #[must_use]
     pub fn may_be_lost(&self, asked: &WriteRecord) -> bool {
-        ((asked.w == 1 || asked.sloppy) && self.losses > 0) || (!asked.durable && self.power_losses + self.losses > 0)
+        self.has_double_loss
+            || ((asked.w == 1 || asked.sloppy) && self.losses > 0)
+            || (!asked.durable && self.power_losses + self.losses > 0)
     }
 }
 

@@ -1,37 +1,42 @@
-//! Simulates whole clusters of the real machines in one thread, under virtual time.
+//! Simulates whole clusters of real nodes on one thread, under virtual time.
 //!
-//! A cluster has three to nine [`node`]s. Each drives the machines of the coordinator, the membership and anti-entropy,
-//! and a store over the engine in memory. It carries out their actions in the same order as the server. [`client`]s
-//! send requests. The [`network`] and the disks fail as often as the seed has drawn ([`fault_plan`]). Then everything
-//! heals, and the checkers judge the [`invariants`] from the [`history`] and the contents of the disks. The same seed
-//! gives the same run, event by event ([`trace`]).
+//! Each node is the server of the product, with its connections to peers, its store and its data directory. Only its host is
+//! simulated: the scheduler, the clocks, the network and the engine. Clients call it as its HTTP server does.
 //!
-//! The cluster decides on its own [`topology`]. In some setups an operator changes the [`members`], and partitions change
-//! hands while requests go on ([`member_plan`]).
+//! One of the [`kinds`] of run draws a [`Setup`] from a seed, with a [`fault_plan`] and a [`member_plan`]. After the faults
+//! everything heals, and the checkers judge the [`invariants`] from the [`history`] and the contents of the disks. The same
+//! seed gives the same run, event by event.
 //!
-//! A [`mutant`] is a deliberate defect of the driver. The checker of the invariant that it breaks must find it.
+//! A [mutant](rondo_ring::simulation::mutant) is a deliberate defect. The checker of the invariant that it breaks must find it.
 
-pub mod client;
-pub mod clock;
+pub mod catalogue;
+mod client;
+mod clock;
+mod disk;
+mod facts;
 pub mod fault_plan;
-pub mod faults;
+mod faults;
 pub mod history;
 pub mod invariants;
+pub mod kinds;
+mod machine;
 pub mod many;
 pub mod member_plan;
-pub mod members;
-pub mod mutant;
-pub mod network;
-pub mod node;
+mod members;
+pub mod modes;
+mod network;
+mod process;
 pub mod registers;
-pub mod regression_seeds;
-pub mod run;
-pub mod setup;
-pub mod topology;
-pub mod trace;
+mod run;
+mod setup;
+mod tap;
+mod tasks;
+mod topology;
+mod trace;
 pub mod upgrades;
-pub mod world;
+pub mod watchers;
+mod world;
 
-pub use mutant::Mutant;
 pub use rondo_ring::Random;
-pub use run::{Kind, Report, run};
+pub use run::{Report, run};
+pub use setup::{BucketPlan, Setup};

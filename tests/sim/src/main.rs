@@ -1,63 +1,39 @@
-//! `rondo-sim SEED` repeats the run of one seed and prints its events. `rondo-sim FROM..TO` runs many seeds and prints
-//! those that failed. `rondo-sim moving …` does the same with clusters whose members change, `rondo-sim rushed …` with
-//! clusters whose members change all the time, `rondo-sim reaping …` with objects that are deleted soon, and
-//! `rondo-sim registers …` with linearizable buckets. `rondo-sim upgrading …` gives the nodes a new release.
+//! Repeats the run of one seed and prints its events, or runs many seeds and prints those that failed.
 
 #![allow(clippy::print_stdout, reason = "command-line output")]
 
 use std::process::ExitCode;
 
 use rondo_sim::many::{Summary, run_all};
-use rondo_sim::run::run_kind;
-use rondo_sim::{Kind, Mutant, Report};
+use rondo_sim::{Setup, kinds, run};
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args().skip(1).peekable();
-    let kind = arguments.next_if(|word| {
-        ["fixed", "moving", "rushed", "resizing", "reaping", "registers", "upgrading"].contains(&word.as_str())
-    });
-    let kind = match kind.as_deref() {
-        Some("moving") => Kind::Moving,
-        Some("rushed") => Kind::Rushed,
-        Some("resizing") => Kind::Resizing,
-        Some("reaping") => Kind::Reaping,
-        Some("registers") => Kind::Registers,
-        Some("upgrading") => Kind::Upgrading,
-        _ => Kind::Fixed,
-    };
-    let argument = arguments.next().unwrap_or_default();
-    let range = argument.split_once("..").and_then(|(from, to)| Some((from.parse().ok()?, to.parse().ok()?)));
-    match (range, argument.parse()) {
-        (Some((from, to)), _) => many(kind, from, to),
-        (None, Ok(seed)) => one(kind, seed),
-        (None, Err(_)) => {
-            println!("usage: rondo-sim [fixed|moving|rushed|resizing|reaping|registers|upgrading] SEED|FROM..TO");
-            ExitCode::from(2)
+    let mut arguments = std::env::args().skip(1);
+    let [kind, seeds, mutant] = [(); 3].map(|()| &*arguments.next().unwrap_or_default().leak());
+    let kind = kinds::ALL.into_iter().find(|draw| draw(0).kind == kind);
+    let range = seeds.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
+    let holds = match (kind, range, seeds.parse()) {
+        (Some(draw), Some(seeds), _) => many(seeds.map(|seed| Setup { mutant, ..draw(seed) })),
+        (Some(draw), _, Ok(seed)) => one(Setup { mutant, is_readable: true, ..draw(seed) }),
+        _ => {
+            println!("usage: rondo-sim {} SEED|FROM..TO [MUTANT]", kinds::ALL.map(|draw| draw(0).kind).join("|"));
+            return ExitCode::from(2);
         }
-    }
+    };
+    if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn one(kind: Kind, seed: u64) -> ExitCode {
-    let report = run_kind(kind, seed, Mutant::None, true);
+fn one(setup: Setup) -> bool {
+    let report = run(setup);
     report.lines.iter().for_each(|line| println!("{line}"));
-    println!("{:#?}", report.setup);
-    println!("{:#?}", report.happened);
-    println!("hash {:016x}, {} events", report.hash, report.events);
-    verdict(&report)
+    println!("{:?}\n{:?}\nhash {:016x}", report.setup, report.happened, report.hash);
+    let holds = report.violations.is_empty();
+    println!("{}", if holds { "every invariant holds".into() } else { report.complaint() });
+    holds
 }
 
-fn verdict(report: &Report) -> ExitCode {
-    if report.violations.is_empty() {
-        println!("seed {}: every invariant holds", report.seed);
-        return ExitCode::SUCCESS;
-    }
-    println!("{}", report.complaint());
-    ExitCode::FAILURE
-}
-
-fn many(kind: Kind, from: u64, to: u64) -> ExitCode {
-    let Summary { happened, failed, runs } = run_all(kind, from..to, |complaint| println!("{complaint}"));
-    println!("{happened:#?}");
-    println!("{runs} seeds, {} failed", failed.len());
-    if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+fn many(setups: impl Iterator<Item = Setup> + Send) -> bool {
+    let Summary { happened, failed, runs } = run_all(setups, |complaint| println!("{complaint}"));
+    println!("{happened:?}\n{runs} seeds, {} failed", failed.len());
+    failed.is_empty()
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-use crate::mutant::Mutant;
-use crate::run::{Kind, Report, run_kind};
+use crate::{Report, Setup, run};
 
 /// What happened in many runs.
 #[derive(Debug, Default)]
@@ -18,13 +17,13 @@ pub struct Summary {
     pub failed: Vec<String>,
 }
 
-/// Runs these seeds. `on_failure` gets each complaint at once.
-pub fn run_all(kind: Kind, seeds: impl Iterator<Item = u64> + Send, on_failure: impl Fn(&str) + Sync) -> Summary {
-    let (seeds, sum) = (Mutex::new(seeds), Mutex::new(Summary::default()));
-    let next = || seeds.lock().next();
+/// Runs these setups. `on_failure` gets each complaint at once.
+pub fn run_all(setups: impl Iterator<Item = Setup> + Send, on_failure: impl Fn(&str) + Sync) -> Summary {
+    let (setups, sum) = (Mutex::new(setups), Mutex::new(Summary::default()));
+    let next = || setups.lock().next();
     let work = || {
-        while let Some(seed) = next() {
-            let report = run_kind(kind, seed, Mutant::None, false);
+        while let Some(setup) = next() {
+            let report = run(setup);
             sum.lock().add(&report, &on_failure);
         }
     };
@@ -36,7 +35,7 @@ pub fn run_all(kind: Kind, seeds: impl Iterator<Item = u64> + Send, on_failure: 
 impl Summary {
     fn add(&mut self, report: &Report, on_failure: &impl Fn(&str)) {
         self.runs += 1;
-        crate::run::add(&mut self.happened, report);
+        report.happened.iter().for_each(|(what, times)| *self.happened.entry(what).or_default() += times);
         if !report.violations.is_empty() {
             self.failed.push(report.complaint());
             on_failure(&report.complaint());

@@ -1,37 +1,37 @@
 //! The operator: changes the members of the cluster as the plan says, and repeats a request until it is carried out.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rondo_ring::NodeId;
 use rondo_ring::topology::{Change, ChangeRefused, Role};
 use rondo_storage::engine::memory::CrashLoss;
 
-use crate::faults::HEALS_AT;
 use crate::member_plan::MemberChange;
-use crate::node::files::Files;
-use crate::node::{Node, Presence};
-use crate::setup::Setup;
-use crate::world::{Event, World};
+use crate::process::Presence;
+use crate::world::World;
 
 /// Most nodes that run at a time.
 const NODES_MAX: usize = 9;
 /// Pause before a change that is not possible now, and before a request is repeated.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Time in which the voters usually decide on a request.
+const DECIDED_WITHIN: Duration = Duration::from_secs(4);
 /// Most attempts at a request. A member that is lost counts as down only after some seconds.
 const ATTEMPTS_MAX: u32 = 400;
 /// How long a node remembers a request that is not carried out (`gossip/src/decisions/reports.rs`).
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(61);
 
 impl World {
-    pub(crate) fn change_members(&mut self, index: usize) {
-        let (_, change) = self.setup.members.changes[index];
-        if self.now >= HEALS_AT {
+    pub(crate) fn change_members(&mut self, change: MemberChange) {
+        if self.is_healed() {
             return;
         }
         if self.begin_change(change) {
             self.history.count(change.name());
         } else {
-            self.at(self.now + RETRY_AFTER, Event::Members { index });
+            self.after(RETRY_AFTER, move |world| world.change_members(change));
         }
     }
 
@@ -63,30 +63,41 @@ impl World {
                 may_go && self.stop_for_good(node, Presence::Away)
             }
             _ if !self.may_lose_a_member(node) => false,
+            // The cluster must refuse to give up the only owner of a key. So nothing is lost.
+            _ if self.setup.buckets.iter().any(|bucket| bucket.n == 1) => self.remove_while_away(node, member),
+            MemberChange::DoubleLoss => {
+                let Some(other) = self.any_answering().filter(|&other| other != node) else { return false };
+                self.history.has_double_loss = true;
+                self.replace(node) && self.lose_disk(other)
+            }
             MemberChange::Replace => self.replace(node),
-            _ if !self.has_spare_member() || self.topology.check(&Change::Remove(member)).is_err() => false,
+            _ if !self.has_spare_member() || self.topology().check(&Change::Remove(member)).is_err() => false,
             MemberChange::Remove => {
                 self.history.losses += 1;
                 self.stop_for_good(node, Presence::Gone) && self.begin_request(Change::Remove(member))
             }
             MemberChange::Return => {
                 self.history.losses += 1;
-                self.crash(node, CrashLoss::Process);
-                let away = self.random.duration(Duration::from_secs(6), Duration::from_secs(20));
-                self.start_later(node, away);
-                self.nodes[node].removable_until = self.now + away + REQUEST_AGE_MAX;
-                self.begin_request(Change::Remove(member))
+                self.remove_while_away(node, member)
             }
         }
     }
 
+    fn remove_while_away(&mut self, node: usize, member: NodeId) -> bool {
+        self.crash(node, CrashLoss::Process);
+        let away = self.random.duration(Duration::from_secs(6), Duration::from_secs(20));
+        self.start_later(node, away);
+        self.nodes[node].removable_until = self.now + away + REQUEST_AGE_MAX;
+        self.begin_request(Change::Remove(member))
+    }
+
     fn members_with(&self, role: Role) -> Vec<NodeId> {
-        self.topology.members().iter().filter(|member| member.role == role).map(|member| member.id).collect()
+        self.topology().members().iter().filter(|member| member.role == role).map(|member| member.id).collect()
     }
 
     /// Whether the cluster has more members than the table has owners of a partition.
     fn has_spare_member(&self) -> bool {
-        self.members_with(Role::Normal).len() > usize::from(self.setup.n_max)
+        self.members_with(Role::Normal).len() > usize::from(self.setup.n_max())
     }
 
     fn join(&mut self) -> bool {
@@ -94,16 +105,9 @@ impl World {
         if running >= self.setup.members.nodes_max.unwrap_or(NODES_MAX) {
             return false;
         }
-        let new = self.add_node(Setup::name(self.nodes.len()));
+        let new = self.add_node();
         self.start(new);
         true
-    }
-
-    /// Adds an empty node, which is not started yet.
-    pub(crate) fn add_node(&mut self, name: String) -> usize {
-        let index = self.nodes.len();
-        self.nodes.push(Node::new(index, name, Files::default(), &mut self.random));
-        index
     }
 
     fn replace(&mut self, node: usize) -> bool {
@@ -118,7 +122,8 @@ impl World {
 
     /// Starts an empty node with the name of one that is gone.
     pub(crate) fn start_namesake(&mut self, gone: usize, after: Duration) {
-        let new = self.add_node(self.nodes[gone].name.clone());
+        let new = self.add_node();
+        self.nodes[new].name = self.nodes[gone].name.clone();
         self.start_later(new, after);
     }
 
@@ -134,7 +139,7 @@ impl World {
     /// Whether the data of a member may be lost. Losses happen one at a time, and each is repaired before the next.
     fn may_lose_a_member(&mut self, node: usize) -> bool {
         let may_go = self.may_go_away(node) && self.may_lose_votes_of(node);
-        may_go && self.all_disks_are_whole() && self.topology.next().is_none()
+        may_go && self.all_disks_are_whole() && self.topology().next().is_none()
     }
 
     /// Whether all other members can vote. If two could not, the next decision might make them two of three voters. Then only
@@ -142,14 +147,10 @@ impl World {
     pub(crate) fn may_lose_votes_of(&self, node: usize) -> bool {
         let can_vote = |other: usize| {
             let voter = &self.nodes[other];
-            let state = match &voter.process {
-                Some(process) => process.membership.chain.as_ref().map(|chain| chain.decisions.state()),
-                None => voter.disk.files.topology.as_ref(),
-            };
-            let lacks_votes = voter.restored || state.is_some_and(|state| state.lacks_votes);
+            let lacks_votes = voter.has_loss || voter.disk.votes.as_ref().is_some_and(|state| state.lacks_votes);
             voter.presence == Presence::Here && !lacks_votes
         };
-        let members = self.topology.members().iter().map(|member| self.index_of(member.id));
+        let members = self.topology().members().iter().map(|member| self.index_of(member.id));
         members.filter(|&other| other != node).all(can_vote)
     }
 
@@ -160,11 +161,11 @@ impl World {
             let node = &self.nodes[self.index_of(id)];
             node.presence != Presence::Gone && node.removable_until <= self.now
         };
-        self.topology.members().iter().all(|member| member.role != Role::Lost && is_whole(member.id))
+        self.topology().members().iter().all(|member| member.role != Role::Lost && is_whole(member.id))
     }
 
     fn begin_request(&mut self, change: Change) -> bool {
-        let is_allowed = self.topology.check(&change).is_ok();
+        let is_allowed = self.topology().check(&change).is_ok();
         if is_allowed {
             self.request(change, 0);
         }
@@ -178,25 +179,35 @@ impl World {
             Change::Remove(id) => self.nodes[self.index_of(*id)].process.is_some(),
             _ => false,
         };
-        if self.topology.shows(&change) || has_returned || attempts == ATTEMPTS_MAX {
+        if self.topology().shows(&change) || has_returned || attempts == ATTEMPTS_MAX {
             return;
         }
         if let (Change::Remove(lost), Err(ChangeRefused::TooFewMembers { .. })) =
-            (&change, self.topology.check(&change))
+            (&change, self.topology().check(&change))
             && self.nodes[self.index_of(*lost)].presence == Presence::Gone
         {
             // Another member has left since the removal was requested. So the lost one is replaced.
             return self.start_namesake(self.index_of(*lost), Duration::ZERO);
         }
-        let answering = (0..self.nodes.len()).filter(|&node| self.nodes[node].is_answering(self.now));
-        let answering: Vec<usize> = answering.collect();
-        let asked = self.random.pick(&answering).copied();
-        if let Some(node) = asked.filter(|&node| self.request_at(node, &change)) {
-            self.trace.event(self.now, node, "requested", attempts.into(), || format!("{change:?}"));
-            if !matches!(change, Change::Remove(_)) {
-                return;
-            }
+        self.requested_until = self.now + DECIDED_WITHIN;
+        let is_accepted = Arc::new(AtomicBool::new(false));
+        if let Some(node) = self.any_answering() {
+            let (asked, change, is_accepted) = (change.clone(), change.clone(), is_accepted.clone());
+            self.ask(
+                node,
+                |service| async move { service.request_change(asked, "operator".into()).await },
+                move |world, answer| {
+                    world
+                        .trace
+                        .event(world.now, node, "requested", attempts.into(), || format!("{change:?}: {answer:?}"));
+                    is_accepted.store(answer.is_ok(), Ordering::Relaxed);
+                },
+            );
         }
-        self.at(self.now + RETRY_AFTER, Event::Request { change: Box::new(change), attempts: attempts + 1 });
+        self.after(RETRY_AFTER, move |world| {
+            if matches!(change, Change::Remove(_)) || !(is_accepted.load(Ordering::Relaxed) || world.is_healed()) {
+                world.request(change, attempts + 1);
+            }
+        });
     }
 }

@@ -1,94 +1,126 @@
-//! The network between the nodes. It draws the fate of each message from the seed.
+//! The network between the nodes. It draws the fate of each request and each response from the seed.
 
-use std::collections::BTreeSet;
+use std::future::pending;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use rondo_ring::Random;
+use bytes::Bytes;
+use rondo_host::simulated::{BoxFuture, Link};
+use rondo_peers::SimulatedSession;
+use tokio::sync::oneshot;
 
-use crate::fault_plan::Rates;
+use crate::machine::Machine;
+use crate::world::World;
 
 /// Longest time that a message takes.
-const LATE_MAX: Duration = Duration::from_secs(40);
+const LATE_MAX: Duration = Duration::from_secs(25);
+/// How long after the end of the faults a message may still arrive.
+const LATE_AFTER_HEALING: Duration = Duration::from_secs(3);
 
-/// The directions that are cut at the moment.
-#[derive(Debug, Default)]
-pub struct Network {
-    /// Pairs of sender and receiver.
-    cuts: BTreeSet<(usize, usize)>,
+/// A connection between two processes.
+#[derive(Clone)]
+struct Connection {
+    client: Arc<Machine>,
+    server: Arc<Machine>,
+    session: Weak<SimulatedSession>,
 }
 
-/// The fate of one message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// The message arrives after this delay.
-    Arrives(Duration),
-    /// The message never arrives, and the sender gets no error.
-    Lost,
-    /// The connection breaks, and the sender gets an error. The message may arrive all the same.
-    Breaks {
-        /// Delay until the sender gets the error.
-        after: Duration,
-        /// Delay until the message arrives, if it does.
-        arrives: Option<Duration>,
-    },
+/// Takes a response, or `None` if the connection breaks. If it is dropped, the client hears nothing.
+type Respond = oneshot::Sender<Option<(u16, Bytes)>>;
+
+/// Connects a process to whichever one listens at the address.
+pub(crate) async fn connect(client: Arc<Machine>, address: SocketAddr) -> io::Result<Box<dyn Link>> {
+    let (respond, response) = oneshot::channel();
+    client.clone().emit(move |world| {
+        let from = client.node;
+        let to = world.nodes.iter().rposition(|node| node.address == address).expect("the address of a node");
+        let source = world.nodes[from].address;
+        let process = world.nodes[to].process.as_mut().filter(|process| !process.machine.is_closed());
+        let connection = process.and_then(|process| {
+            process.sessions.retain(|session| Arc::weak_count(session) > 0);
+            process.sessions.push(Arc::new(process.peer_port.accept_simulated(source)?));
+            let session = Arc::downgrade(process.sessions.last()?);
+            Some(Connection { client, server: process.machine.clone(), session })
+        });
+        if !world.cuts.contains(&(from, to)) {
+            world.transmit(to, from, Duration::ZERO, |_| drop(respond.send(connection)));
+        }
+    });
+    match response.await {
+        Ok(Some(connection)) => Ok(Box::new(connection)),
+        Ok(None) => Err(io::ErrorKind::ConnectionRefused.into()),
+        Err(_) => pending().await,
+    }
 }
 
-impl Fate {
-    /// Draws whether a request is slow. The fate of a message whose connection breaks does not change.
-    pub fn later(self, rates: &Rates, random: &mut Random) -> Self {
-        match self {
-            Self::Arrives(delay) if random.chance(rates.slow_requests) => {
-                Self::Arrives(delay + random.duration(Duration::ZERO, rates.slow_max))
+impl Link for Connection {
+    fn is_closed(&self) -> bool {
+        self.server.is_closed()
+    }
+
+    fn post(&self, route: &'static str, body: Bytes) -> BoxFuture<'static, Option<(u16, Bytes)>> {
+        let ((respond, response), connection, server) = (oneshot::channel(), self.clone(), self.server.clone());
+        self.client.emit(move |world| world.send_request(connection, route, body, respond));
+        Box::pin(async move {
+            match response.await {
+                Ok(response) => response,
+                Err(_) if server.is_closed() => None,
+                Err(_) => pending().await,
             }
-            fate => fate,
-        }
+        })
     }
 }
 
-impl Network {
-    /// Cuts the direction from one node to another.
-    pub fn cut(&mut self, from: usize, to: usize) {
-        self.cuts.insert((from, to));
-    }
-
-    /// Opens all directions again.
-    pub fn heal(&mut self) {
-        self.cuts.clear();
-    }
-
-    /// Returns whether any direction is cut.
-    #[must_use]
-    pub fn is_cut(&self) -> bool {
-        !self.cuts.is_empty()
-    }
-
-    /// Draws the fate of one message.
-    pub fn fate(&self, from: usize, to: usize, rates: &Rates, random: &mut Random) -> Fate {
-        let delay = Self::delay(rates, random);
-        if self.cuts.contains(&(from, to)) || random.chance(rates.loss) {
-            return Fate::Lost;
+impl World {
+    fn send_request(&mut self, connection: Connection, route: &'static str, body: Bytes, mut respond: Respond) {
+        let Connection { client, server, session } = connection;
+        let Some(session) = session.upgrade() else { return };
+        let (from, to) = (client.node, server.node);
+        self.trace.note(self.now, from, body.len() as u64);
+        if self.random.chance(self.rates.broken) {
+            let broken = std::mem::replace(&mut respond, oneshot::channel().0);
+            self.transmit(to, from, Duration::ZERO, |_| drop(broken.send(None)));
+            if self.random.chance(500) {
+                return;
+            }
         }
-        if let Some(delay) = Self::late(rates, random) {
-            return Fate::Arrives(delay);
-        }
-        if random.chance(rates.broken) {
-            let arrives = random.chance(500).then_some(delay);
-            return Fate::Breaks { after: delay + Self::delay(rates, random), arrives };
-        }
-        Fate::Arrives(delay)
+        let (slow, late) =
+            if route.ends_with("ops") { (self.rates.slow_requests, self.rates.late_requests) } else { (0, 0) };
+        let extra = self.extra_delay(slow, late);
+        // An HTTP server drops its work if it learns that the client has gone.
+        let notices = self.random.chance(500);
+        let answering = async move {
+            let response = tokio::select! {
+                biased;
+                response = session.answer(route, body) => Some(response),
+                () = respond.closed(), if notices => None,
+            };
+            move |_: &mut Self| drop(respond.send(response))
+        };
+        self.transmit(from, to, extra, move |_| {
+            server.call(answering, move |world, arrive| world.transmit(to, from, Duration::ZERO, arrive));
+        });
     }
 
-    /// Draws a delay. Each message has its own, so messages can overtake each other.
-    fn delay(rates: &Rates, random: &mut Random) -> Duration {
-        let usual = random.duration(Duration::from_micros(100), Duration::from_micros(2_100));
-        if !random.chance(rates.slow) {
-            return usual;
+    /// Lets a message arrive, unless it is lost. Messages on different connections can overtake each other.
+    fn transmit(&mut self, from: usize, to: usize, extra: Duration, arrive: impl FnOnce(&mut Self) + Send + 'static) {
+        let delay = Duration::from_millis(1 + self.random.below(2))
+            + extra
+            + self.extra_delay(self.rates.slow, self.rates.late);
+        let is_too_late = self.has_faults && self.now + delay > self.setup.heals_at + LATE_AFTER_HEALING;
+        if !(is_too_late || self.cuts.contains(&(from, to)) || self.random.chance(self.rates.loss)) {
+            self.after(delay, arrive);
         }
-        usual + random.duration(Duration::ZERO, rates.slow_max)
     }
 
-    /// Draws whether a message arrives long after its deadline, and when.
-    fn late(rates: &Rates, random: &mut Random) -> Option<Duration> {
-        random.chance(rates.late).then(|| random.duration(Duration::from_secs(5), LATE_MAX))
+    /// Draws whether a message is slow, or arrives long after its deadline, with these chances per thousand.
+    fn extra_delay(&mut self, slow: u64, late: u64) -> Duration {
+        if self.random.chance(late) {
+            return self.random.duration(Duration::from_secs(5), LATE_MAX);
+        }
+        let most = if self.random.chance(slow) { self.rates.slow_max } else { Duration::ZERO };
+        self.random.duration(Duration::ZERO, most)
     }
 }

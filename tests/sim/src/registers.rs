@@ -13,26 +13,24 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, LEASE, Operation as Asked};
 use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object};
 
-use crate::node::registers::AnswerTo;
-use crate::world::{Event, World};
+use crate::client::{AVAILABLE, LAST_TIMEOUT};
+use crate::world::World;
 
-/// The bucket of the registers.
-pub const BUCKET: &str = "locks";
+/// Name of the invariant.
+pub const NAME: &str = "linearizability";
 
 /// The effort for one history. Some with many unknown outcomes take much more, and stay undecided.
 const CHECK_STEPS_MAX: u64 = 200_000;
 
 /// What the clients have done with registers, and what they know.
 #[derive(Debug, Default)]
-pub struct RegisterHistory {
+pub(crate) struct RegisterHistory {
     /// Requests, by number. The end is unknown until the answer.
     requests: BTreeMap<u64, (Key, Operation, usize)>,
     /// The ETag and the value that each client has seen last.
     seen: BTreeMap<(usize, Key), (ETag, String)>,
     /// Requests that are known not to have happened.
     not_applied: Vec<u64>,
-    /// Requests that must succeed, because all faults are over.
-    must_succeed: BTreeSet<u64>,
     /// Writes with the context of a 404. A tombstone refuses them too, so a refusal says nothing about the value.
     with_empty_context: BTreeSet<u64>,
 }
@@ -60,26 +58,43 @@ fn text(object: &Object) -> Option<String> {
     Some(String::from_utf8_lossy(value).into_owned())
 }
 
+/// A durable write, or a delete, without a context.
+pub(crate) fn plain_change(condition: Option<Condition>, value: Option<&str>) -> Change {
+    Change {
+        context: None,
+        blind: BlindPut::Overwrite,
+        conflict: Conflict::Siblings,
+        condition,
+        value: value.map(|value| Bytes::copy_from_slice(value.as_bytes())),
+        metadata: Metadata::default(),
+        ttl: None,
+        siblings_max: 100,
+        durability: Durability::Fsync,
+    }
+}
+
 impl World {
-    pub(crate) fn client_uses_register(&mut self, client: usize, node: usize) {
-        let key = self.setup.registers[self.random.index(self.setup.registers.len())].clone();
+    pub(crate) fn client_uses_register(&mut self, client: usize, node: usize, key: Key) {
+        if !self.shows(node, self.setup.bucket(&key)) {
+            return self.next_turn(client);
+        }
         let label = format!("c{client}-{}", self.serial());
-        let (is_counter, draw) = (is_counter(&self.setup.registers, &key), self.random.below(100));
+        let (is_counter, draw) = (is_counter(&self.setup.bucket(&key).keys, &key), self.random.below(100));
         let seen = self.registers.seen.get(&(client, key.clone())).cloned();
-        let put = |condition, value: Option<&str>| Asked::Write(Box::new(self.register_change(condition, value)));
+        let put = |condition, value: Option<&str>| Asked::Write(Box::new(plain_change(condition, value)));
         let (asked, action) = match draw {
             0..40 => (Asked::Read, Action::Read(None)),
             40..45 => (put(None, None), Action::Write(None)),
             _ if is_counter => {
                 let amount = 1 + (draw % 3) as i64;
-                let change = Box::new(self.register_change(None, Some("")));
+                let change = Box::new(plain_change(None, Some("")));
                 (Asked::Add(amount, change), Action::Add { amount, sum: 0 })
             }
             45..65 => (put(None, Some(&label)), Action::Write(Some(label))),
             65..75 => {
                 let condition = Expected::Is(None);
                 let action = Action::Cas { condition, value: Some(label.clone()), answer: CasAnswer::Done };
-                let mut change = self.register_change(Some(Condition::Absent), Some(&label));
+                let mut change = plain_change(Some(Condition::Absent), Some(&label));
                 if !self.registers.may_be_deleted(&key) {
                     // The context of the 404 of a new key protects as the condition does.
                     (change.condition, change.context) = (None, Some(CausalContext::default()));
@@ -100,79 +115,68 @@ impl World {
         self.asks_register(client, node, key, asked, action);
     }
 
-    /// Writes and reads every register through every node. All faults are over, so that nothing may fail.
-    pub(crate) fn every_register_is_used(&mut self) {
-        let there: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.nodes[node].is_answering(self.now)).collect();
-        for node in there {
-            for key in self.setup.registers.clone() {
-                let amount = Asked::Add(1, Box::new(self.register_change(None, Some(""))));
-                let label = format!("end-{}", self.serial());
-                let (asked, action) = match is_counter(&self.setup.registers, &key) {
-                    true => (amount, Action::Add { amount: 1, sum: 0 }),
-                    false => {
-                        let asked = Asked::Write(Box::new(self.register_change(None, Some(&label))));
-                        (asked, Action::Write(Some(label)))
-                    }
-                };
-                for (asked, action) in [(asked, action), (Asked::Read, Action::Read(None))] {
-                    let id = self.asks_register(0, node, key.clone(), asked, action);
-                    self.registers.must_succeed.insert(id);
-                }
-                self.finish_commits(node);
+    /// Reads every register through every node.
+    pub(crate) fn every_register_is_read(&mut self) {
+        for node in self.answering() {
+            for key in self.setup.registers() {
+                let client = self.last_client();
+                self.asks_register(client, node, key, Asked::Read, Action::Read(None));
             }
         }
     }
 
-    fn register_change(&self, condition: Option<Condition>, value: Option<&str>) -> Change {
-        Change {
-            context: None,
-            blind: BlindPut::Overwrite,
-            conflict: Conflict::Siblings,
-            condition,
-            value: value.map(|value| Bytes::copy_from_slice(value.as_bytes())),
-            metadata: Metadata::default(),
-            ttl: None,
-            siblings_max: 100,
-            durability: Durability::Fsync,
+    /// Writes every register through every node.
+    pub(crate) fn every_register_is_written(&mut self) {
+        for node in self.answering() {
+            for key in self.setup.registers() {
+                let (client, label) = (self.last_client(), format!("end-{}", self.serial()));
+                let change = |value| Box::new(plain_change(None, Some(value)));
+                let (asked, action) = match is_counter(&self.setup.bucket(&key).keys, &key) {
+                    true => (Asked::Add(1, change("")), Action::Add { amount: 1, sum: 0 }),
+                    false => (Asked::Write(change(&label)), Action::Write(Some(label))),
+                };
+                self.asks_register(client, node, key, asked, action);
+            }
         }
     }
 
-    fn asks_register(&mut self, client: usize, node: usize, key: Key, mut asked: Asked, action: Action) -> u64 {
+    /// The time in ns. Events of the same millisecond keep their order.
+    fn moment(&mut self) -> u64 {
+        self.now.as_nanos() as u64 + self.serial()
+    }
+
+    fn asks_register(&mut self, client: usize, node: usize, key: Key, mut asked: Asked, action: Action) {
         let id = self.serial();
         let write_id = NonZeroU64::new(self.random.bits() >> 1 | 1).expect("an odd number is not 0");
         if let Asked::Write(change) | Asked::Add(_, change) = &mut asked {
             change.metadata.write_id = write_id.get();
             self.registers.with_empty_context.extend(change.context.as_ref().map(|_| id));
         }
-        let begin = self.now.as_nanos() as u64;
+        let begin = self.moment();
         let operation = Operation { client: format!("{client}"), action, begin, end: None };
-        self.trace.event(self.now, node, "asked", id, || format!("{}: {operation}", key.key()));
+        self.trace.event(self.now, node, "asked", id, || format!("{key:?}: {operation}"));
         self.registers.requests.insert(id, (key.clone(), operation, node));
         self.clients[client].waiting = Some(id);
         // While a partition moves, requests may have to wait for the end of leases.
-        let longer = if self.setup.leases { 5 * LEASE } else { Duration::ZERO };
-        let timeout = longer + self.random.duration(Duration::from_millis(300), Duration::from_secs(4));
-        let reached = self.nodes[node].running().store.counter_reached(&key);
-        let request = RegisterRequest {
-            key,
-            n: self.setup.replication(),
-            operation: asked,
-            reached,
-            was_attempted: false,
-            is_leased: self.setup.leases,
-            deadline: self.clock(node) + timeout,
-            origin: Origin::Client { write_id },
-        };
-        self.begin_register(node, request, AnswerTo::Client(id));
-        id
+        let is_leased = self.setup.bucket(&key).leases;
+        let longer = if is_leased { 5 * LEASE } else { Duration::ZERO };
+        let timeout = longer + if self.clients[client].is_last { LAST_TIMEOUT } else { self.timeout() };
+        let (n, deadline) = self.n_and_deadline(node, &key, timeout);
+        let (reached, origin) = (self.process(node).service.counter_reached(&key), Origin::Client { write_id });
+        let request =
+            RegisterRequest { key, n, operation: asked, reached, was_attempted: false, is_leased, deadline, origin };
+        self.ask(
+            node,
+            |service| async move { service.register(request, None).await },
+            move |world, it| world.on_register_answer(id, &it.result),
+        );
     }
 
     /// Passes the answer of a node to its client.
     pub(crate) fn on_register_answer(&mut self, id: u64, answer: &Result<RegisterAnswer, Failure>) {
-        let now = self.now;
+        let (now, end) = (self.now, Some(self.moment()));
         let Some((key, operation, node)) = self.registers.requests.get_mut(&id) else { return };
         let client: usize = operation.client.parse().expect("the number of a client");
-        let end = Some(now.as_nanos() as u64);
         let mut seen = None;
         let counted = match (&mut operation.action, answer) {
             (Action::Read(value), Ok(RegisterAnswer::Read(read))) => {
@@ -220,8 +224,8 @@ impl World {
                 "wrong answers"
             }
         };
-        let (key, node, shown) = (key.clone(), *node, format!("{operation}, {counted}"));
-        self.trace.event(now, node, "answers", id, || shown.clone());
+        let (key, node, shown) = (key.clone(), *node, format!("{key:?}: {operation}, {counted}"));
+        self.trace.event(now, node, "answers", id, || format!("{shown} {:?}", answer.as_ref().err()));
         match seen {
             Some(Some(version)) => drop(self.registers.seen.insert((client, key), version)),
             Some(None) => drop(self.registers.seen.remove(&(client, key))),
@@ -232,19 +236,20 @@ impl World {
         {
             self.history.violated("a planned change fails no request", now, format!("{answer:?}"));
         }
-        if self.registers.must_succeed.remove(&id) && answer.is_err() {
-            self.history.violated("registers are available in the end", now, format!("{shown}: {answer:?}"));
+        if self.clients[client].is_last && answer.is_err() {
+            self.history.violated(AVAILABLE, now, format!("{shown}: {answer:?}"));
         }
         if self.clients[client].waiting == Some(id) {
-            self.clients[client].waiting = None;
-            let think = self.random.around(self.setup.think);
-            self.at(now + think, Event::Client { client });
+            self.next_turn(client);
         }
     }
 
-    /// Every history must be one of a single copy, and in the end all owners must hold the same.
+    /// Every history must be one of a single copy.
     pub(crate) fn judge_registers(&mut self) {
-        for key in self.setup.registers.clone() {
+        if self.history.has_double_loss {
+            return;
+        }
+        for key in self.setup.registers() {
             let is_known = |(id, (of, _, _)): &(&u64, &(Key, Operation, usize))| {
                 *of == key && !self.registers.not_applied.contains(id)
             };
@@ -253,18 +258,10 @@ impl World {
             match check(&all, CHECK_STEPS_MAX) {
                 Verdict::Linearizable => self.history.count("linearizable histories"),
                 Verdict::Violation(violation) => {
-                    let what = format!("{}:\n{violation}", key.key());
-                    self.history.violated("linearizability", self.now, what);
+                    let what = format!("{key:?}:\n{violation}");
+                    self.history.violated(NAME, self.now, what);
                 }
                 Verdict::Undecided => self.history.count("undecided histories"),
-            }
-            let owners = self.owners(&key);
-            let held: Vec<_> = owners
-                .iter()
-                .filter_map(|owner| Some(self.nodes[self.index_of(*owner)].process.as_ref()?.store.stored(&key)))
-                .collect();
-            if held.windows(2).any(|pair| pair[0] != pair[1]) {
-                self.history.violated("registers converge", self.now, format!("{}: {held:?}", key.key()));
             }
         }
     }

@@ -1,160 +1,164 @@
-//! One run: a minute of virtual time, without faults in the last quarter. Then the checkers judge it.
+//! One run: nodes found a cluster, clients use it during faults, everything heals, and the checkers judge it.
 
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use rondo_ring::Random;
+use rondo_ring::simulation::{self, Simulation};
+use rondo_server::Readiness;
+use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
-use rondo_storage::versions::Object;
 
-use crate::faults::HEALS_AT;
-use crate::history::{At, Violation};
-use crate::invariants::{self, answers, hints, reaping};
-use crate::mutant::Mutant;
-use crate::node::Presence;
-use crate::setup::Setup;
+use crate::history::{History, Violation};
+use crate::invariants::{self, answers, convergence, hints, reaping};
+use crate::setup::{BucketPlan, Setup};
 use crate::world::World;
+use crate::{catalogue, trace, upgrades, watchers};
 
-/// Earliest time at which the simulator reads every key. All nodes are back by then, also the last that was stopped.
-const READ_AT: At = Duration::from_secs(53);
-/// Latest time. By then, every partition that can move has moved.
-const AT_REST_MAX: At = Duration::from_secs(400);
-/// Time from then until the end of the run.
-const REST: Duration = Duration::from_secs(12);
-
-/// Time after which no row of a deleted object may be left, if there are no faults: two attempts to settle partitions.
-const REAPED: Duration = Duration::from_secs(10);
-
-/// What kind of setup a seed draws.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The members stay the same.
-    Fixed,
-    /// The members change.
-    Moving,
-    /// The members change all the time, and messages are late.
-    Rushed,
-    /// The bucket gets another N again and again.
-    Resizing,
-    /// Most objects are deleted soon, and their rows go.
-    Reaping,
-    /// The clients use registers, with faults and changes of the members.
-    Registers,
-    /// The nodes get a new release, and some go back.
-    Upgrading,
-}
+/// Time after the end of the faults by which all nodes run, and no old message is on its way.
+const HEALING: Duration = Duration::from_secs(4);
+/// Time in which a cluster at rest answers requests, makes its replicas equal and spreads news.
+const SETTLING: Duration = Duration::from_secs(12);
 
 /// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    /// The seed.
-    pub seed: u64,
-    /// What kind of setup it drew.
-    pub kind: Kind,
     /// The setup that the seed drew.
     pub setup: Setup,
     /// Violated invariants. Empty if the run is good.
     pub violations: Vec<Violation>,
     /// Number of events of each kind.
-    pub happened: std::collections::BTreeMap<&'static str, u64>,
+    pub happened: BTreeMap<&'static str, u64>,
     /// Hash of all events.
     pub hash: u64,
-    /// Number of events.
-    pub events: u64,
     /// The events as text, if they were requested.
     pub lines: Vec<String>,
 }
 
-/// Runs a seed whose members stay the same.
+/// Runs a setup on this thread.
 #[must_use]
-pub fn run(seed: u64, mutant: Mutant, readable: bool) -> Report {
-    run_of(Setup::draw(seed), mutant, readable)
-}
-
-/// Runs a seed of this kind.
-#[must_use]
-pub fn run_kind(kind: Kind, seed: u64, mutant: Mutant, readable: bool) -> Report {
-    let setup = match kind {
-        Kind::Fixed => Setup::draw(seed),
-        Kind::Moving => Setup::draw_moving(seed),
-        Kind::Rushed => Setup::draw_rushed(seed),
-        Kind::Resizing => Setup::draw_resizing(seed),
-        Kind::Reaping => Setup::draw_reaping(seed),
-        Kind::Upgrading => Setup::draw_upgrading(seed),
-        Kind::Registers => Setup::draw_registers(seed),
-    };
-    Report { kind, ..run_of(setup, mutant, readable) }
-}
-
-/// Runs a given setup.
-#[must_use]
-pub fn run_of(setup: Setup, mutant: Mutant, readable: bool) -> Report {
-    let mut world = World::new(setup, mutant, readable);
-    world.run_until(HEALS_AT);
-    world.heal();
-    world.run_until(READ_AT);
-    while !world.is_at_rest() && world.now < AT_REST_MAX {
-        world.run_until(world.now + Duration::from_secs(1));
+pub fn run(setup: Setup) -> Report {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = runtime.expect("a runtime without sockets needs nothing of the system");
+    let (_entered, _log) = (runtime.enter(), setup.is_readable.then(trace::collect_logs));
+    let random = Random::new(setup.seed ^ 0x0de5);
+    simulation::replace(Some(Simulation { random, mutant: setup.mutant, reached: BTreeMap::new(), told: Vec::new() }));
+    let mut world = World::new(setup);
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runtime.block_on(tokio::task::unconstrained(world.live())))) {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        world.violated("nothing panics", [text.unwrap_or_default().into()]);
     }
-    world.everything_is_read();
-    world.run_until(world.now + REST);
-    world.judge();
-    if world.history.is_calm {
-        // An expired value may be dropped during this time. Its row has had less than that.
-        let dead = world.dead_rows();
-        world.run_until(world.now + REAPED);
-        let left: Vec<_> = world.dead_rows().into_iter().filter(|row| dead.contains(row)).collect();
-        reaping::in_the_end(&mut world.history, &left, world.now);
-    }
-    let World { history, trace, setup, .. } = world;
-    Report {
-        seed: setup.seed,
-        kind: if setup.members.changes.is_empty() { Kind::Fixed } else { Kind::Moving },
-        violations: history.violations,
-        happened: history.happened,
-        hash: trace.hash(),
-        events: trace.events(),
-        lines: trace.lines().to_vec(),
-        setup,
-    }
+    world.end();
+    let World { mut history, trace, setup, .. } = world;
+    history.happened.extend(simulation::replace(None).into_iter().flat_map(|ended| ended.reached));
+    Report { setup, violations: history.violations, happened: history.happened, hash: trace.hash, lines: trace.lines }
 }
 
 impl World {
-    /// The hints that are left, except those for nodes that stay away.
-    pub(crate) fn kept_hints(&self) -> Vec<(usize, rondo_ring::NodeId, u64)> {
-        let is_away = |target| self.nodes[self.index_of(target)].presence == Presence::Away;
-        let of = |(node, process): (usize, &crate::node::Process)| {
-            let counts = process.store.hint_counts().into_iter();
-            let kept = counts.filter(|(target, kept)| kept.count > 0 && !is_away(*target));
-            kept.map(|(target, kept)| (node, target, kept.count)).collect::<Vec<_>>()
-        };
-        self.running().flat_map(of).collect()
+    async fn live(&mut self) {
+        self.found().await;
+        self.begin();
+        let is_found = |world: &Self| world.history.violations.iter().any(|it| it.invariant == world.setup.ends_with);
+        if self.run_until(self.setup.heals_at + HEALING, is_found).await {
+            return;
+        }
+        if self.run_until(self.setup.rests_within, Self::is_at_rest).await {
+            self.everything_is_read();
+            self.run_until(SETTLING, |world| world.is_answered() && world.has_converged()).await;
+            // The table becomes narrower long after a resize.
+            self.run_until(self.setup.rests_within, Self::is_at_rest).await;
+        }
+        self.judge();
+        if self.history.is_calm && self.setup.reap_interval < SETTLING {
+            self.judge_reaping().await;
+        }
+        // This comes last, because new writes hide lost ones.
+        let since = self.now;
+        self.everything_is_written();
+        self.run_until(SETTLING, |world| world.is_answered() && world.unwatched(since).is_empty()).await;
+        self.violated(watchers::NAME, self.unwatched(since));
+        answers::in_the_end(&mut self.history, self.now);
+        self.judge_registers();
+        self.judge_races().await;
     }
 
-    /// The keys of which nodes have a row without a value.
-    fn dead_rows(&self) -> Vec<(usize, rondo_storage::Key)> {
-        let mut left = Vec::new();
-        for (node, process) in self.running() {
-            for key in &self.setup.keys {
-                let is_dead = |object: Object| !object.has_value();
-                if Store::decode(&process.store.stored(key)).is_some_and(is_dead) {
-                    left.push((node, key.clone()));
-                }
+    /// Starts the first nodes, and waits until they are a cluster that has its buckets.
+    async fn found(&mut self) {
+        let founders: Vec<_> = (0..self.setup.nodes).map(|_| self.add_node()).collect();
+        for &node in &founders {
+            let after = self.random.duration(Duration::ZERO, Duration::from_millis(200));
+            self.start_later(node, after);
+        }
+        let ready = |world: &Self| world.running().filter(|(_, it)| it.service.readiness() == Readiness::Ready).count();
+        assert!(self.run_until(SETTLING, |world| ready(world) == founders.len()).await, "no cluster is founded");
+        let view = self.process(0).service.view().expect("a node that is ready serves");
+        self.note_topology(0, view.topology());
+        for index in 0..self.setup.buckets.len() {
+            let plan = BucketPlan { resizes: Vec::new(), ..self.setup.buckets[index].clone() };
+            if plan.created_at.is_none() {
+                self.create_bucket(index);
+                let is_known = |world: &Self| founders.iter().all(|&node| world.shows(node, &plan));
+                let exists =
+                    |world: &Self| world.setup.buckets[index].exists && is_known(world) && world.has_owners(&plan);
+                assert!(self.run_until(3 * SETTLING, exists).await, "{plan:?} is not created");
             }
         }
-        left
+        self.reset_time();
+    }
+
+    /// Schedules what the setup has planned.
+    fn begin(&mut self) {
+        self.begin_faults();
+        (0..self.clients.len()).for_each(|client| self.next_turn(client));
+        for (at, change) in self.setup.members.changes.clone() {
+            self.at(at, move |world| world.change_members(change));
+        }
+        for (index, bucket) in self.setup.buckets.clone().into_iter().enumerate() {
+            if let Some(at) = bucket.created_at {
+                self.at(at, move |world| world.create_bucket(index));
+            }
+            if !bucket.resizes.is_empty() {
+                self.resize_bucket(index);
+            }
+            if bucket.is_watched {
+                self.watch(bucket.name);
+            }
+        }
+        if let Some(interval) = self.setup.races {
+            self.race(interval);
+        }
+        if self.setup.changes_catalogue {
+            self.change_catalogue();
+        }
+        if self.setup.upgrade.is_some() {
+            self.after(Duration::from_secs(2), Self::steer_upgrade);
+        }
+    }
+
+    pub(crate) fn violated(&mut self, invariant: &'static str, found: impl IntoIterator<Item = String>) {
+        found.into_iter().for_each(|what| self.history.violated(invariant, self.now, what));
+    }
+
+    /// What each owner that runs holds of a key.
+    pub(crate) fn held(&self, key: &Key) -> Vec<(usize, Stored)> {
+        let owners = self.owners(key).into_iter();
+        owners.filter_map(|node| Some((node, self.nodes[node].process.as_ref()?.store.stored(key)))).collect()
+    }
+
+    fn has_converged(&self) -> bool {
+        let mut trial = History::default();
+        for key in self.setup.buckets.iter().flat_map(|bucket| &bucket.keys) {
+            convergence::in_the_end(&mut trial, key, &self.held(key), self.now);
+        }
+        trial.violations.is_empty() && self.lost_changes().is_empty()
     }
 
     fn judge(&mut self) {
-        let now = self.now;
-        answers::in_the_end(&mut self.history, now);
-        let kept = self.kept_hints();
+        let (now, kept) = (self.now, self.kept_hints());
         hints::in_the_end(&mut self.history, &kept, now);
-        for key in self.setup.keys.clone() {
-            let owners = self.owners(&key);
-            let stored = |&id: &rondo_ring::NodeId| {
-                let node = self.index_of(id);
-                self.nodes[node].process.as_ref().map(|process| (node, process.store.stored(&key)))
-            };
-            let held: Vec<_> = owners.iter().filter_map(stored).collect();
+        for key in self.setup.keys() {
+            let held = self.held(&key);
             for (_, stored) in &held {
                 if let Stored::Found(envelope) = stored {
                     self.history.add("bytes stored", key.row().len() + envelope.len());
@@ -162,41 +166,28 @@ impl World {
             }
             invariants::on_key_at_end(&mut self.history, &key, &held, now);
         }
-        self.judge_registers();
+        for key in self.setup.registers() {
+            let held = self.held(&key);
+            convergence::in_the_end(&mut self.history, &key, &held, now);
+        }
+        let reaped: u64 = self.running().map(|(_, process)| process.store.status().reaped_total).sum();
+        self.history.add("rows reaped", reaped as usize);
         self.judge_moves();
-        if self.awaits_upgrade() {
-            self.history.violated(crate::upgrades::ENDS, now, "the cluster version has not risen".into());
-        }
-        self.check_coverage();
+        self.violated(catalogue::NAME, self.lost_changes());
+        self.violated(upgrades::ENDS, self.awaits_upgrade().then(|| "the cluster version has not risen".into()));
     }
 
-    /// Reports a run that proves nothing, because a drawn fault never happened or no request succeeded. Of the faults
-    /// that lose a disk one is enough: each waits until the last loss is refilled. While members change, a fault may have
-    /// to wait for too long.
-    fn check_coverage(&mut self) {
-        let is_moving = !self.setup.members.changes.is_empty() || !self.setup.members.resizes.is_empty();
-        let drawn = |loses: bool| {
-            let faults = self.setup.plan.faults.iter().map(|(fault, _)| *fault).filter(move |_| !is_moving);
-            faults.filter(move |fault| fault.loses_a_disk() == loses).map(Self::name_of)
+    /// Checks that the rows without a value go. Others may expire meanwhile.
+    async fn judge_reaping(&mut self) {
+        let is_dead = |world: &Self, (node, key): &(usize, Key)| {
+            Store::decode(&world.process(*node).store.stored(key)).is_some_and(|object| !object.has_value())
         };
-        let requests = match self.setup.registers.is_empty() {
-            true => ["writes acknowledged", "reads answered"],
-            false => ["registers written", "registers read"],
-        };
-        let wanted = drawn(false).chain(requests);
-        let mut missing: Vec<_> = wanted.filter(|what| self.history.times(what) == 0).collect();
-        if drawn(true).all(|what| self.history.times(what) == 0) {
-            missing.extend(drawn(true));
-        }
-        for what in missing {
-            self.history.violated("vacuous", self.now, format!("the run had no {what}"));
-        }
+        let rows = self.running().flat_map(|(node, _)| self.setup.keys().into_iter().map(move |key| (node, key)));
+        let mut dead: Vec<_> = rows.filter(|row| is_dead(self, row)).collect();
+        self.run_until(2 * SETTLING, |world| !dead.iter().any(|row| is_dead(world, row))).await;
+        dead.retain(|row| is_dead(self, row));
+        reaping::in_the_end(&mut self.history, &dead, self.now);
     }
-}
-
-/// Adds the event counts of a report to `sum`.
-pub fn add(sum: &mut std::collections::BTreeMap<&'static str, u64>, report: &Report) {
-    report.happened.iter().for_each(|(what, times)| *sum.entry(what).or_default() += times);
 }
 
 impl Report {
@@ -204,15 +195,7 @@ impl Report {
     #[must_use]
     pub fn complaint(&self) -> String {
         let lines: Vec<_> = self.violations.iter().map(|violation| format!("  {violation}")).collect();
-        let kind = match self.kind {
-            Kind::Fixed => "",
-            Kind::Moving => " KIND=moving",
-            Kind::Rushed => " KIND=rushed",
-            Kind::Resizing => " KIND=resizing",
-            Kind::Reaping => " KIND=reaping",
-            Kind::Upgrading => " KIND=upgrading",
-            Kind::Registers => " KIND=registers",
-        };
-        format!("seed {} (make sim SEED={}{kind}):\n{}", self.seed, self.seed, lines.join("\n"))
+        let Setup { seed, kind, .. } = self.setup;
+        format!("seed {seed} (make sim KIND={kind} SEED={seed}):\n{}", lines.join("\n"))
     }
 }

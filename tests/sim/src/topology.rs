@@ -1,57 +1,68 @@
 //! What the simulator knows of the topologies that the cluster decides on, and whether it has come to rest.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rondo_ring::topology::Role;
-use rondo_ring::{NodeId, PartitionId, Phase, Replication, Topology};
+use rondo_ring::{Liveness, NodeId, PartitionId, Phase, Replication, Topology, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Engine;
 use rondo_storage::engine::Keyspace;
 
 use crate::invariants::{moves, ownership, successors};
-use crate::node::{Node, Presence, Process};
-use crate::setup::BUCKET;
+use crate::process::{Node, Presence, Process};
+use crate::setup::{BucketPlan, factor};
 use crate::world::World;
 
 impl World {
     /// Notes a topology that a node has on disk as decided.
-    pub(crate) fn note_topology(&mut self, topology: &Topology) {
-        successors::on_decision(&mut self.history, &mut self.decided, topology, self.now);
-        if topology.epoch() > self.topology.epoch() {
-            if let Some(n) = topology.resized(BUCKET).filter(|n| n.changes() && *n != self.replication_now()) {
+    pub(crate) fn note_topology(&mut self, node: usize, topology: &Topology) {
+        if let Some(before) = self.decided.values().next_back().filter(|last| topology.epoch() > last.epoch()).cloned()
+        {
+            for (_, n) in topology.resized_buckets().filter(|(name, n)| n.changes() && before.resized(name) != Some(*n))
+            {
                 self.history.count(if n.after < n.before { "resizes down" } else { "resizes up" });
             }
             self.check_version(topology);
-            self.topology = Arc::new(topology.clone());
             self.history.count("topologies decided");
-            let epoch = topology.epoch().0;
-            self.trace.event(self.now, 0, "decided", epoch, || describe(topology));
+            self.trace.event(self.now, node, "decided", topology.epoch().0, || describe(topology));
+        }
+        successors::on_decision(&mut self.history, &mut self.decided, topology, self.now);
+        if self.has_faults && self.random.chance(self.setup.members.naps) && self.may_go_away(node) {
+            self.history.count("naps during an installation");
+            self.pause(node, Duration::from_secs(15));
         }
     }
 
     /// Returns the owners that reads of a key ask at present.
-    pub(crate) fn owners(&self, key: &Key) -> Vec<NodeId> {
-        let partition = self.topology.current().partition_of(key.token());
-        self.topology.placement(partition, self.replication_now()).read_set().to_vec()
+    pub(crate) fn owners(&self, key: &Key) -> Vec<usize> {
+        let partition = self.topology().current().partition_of(key.token());
+        let placement = self.topology().placement(partition, self.replication(self.setup.bucket(key)));
+        placement.read_set().iter().map(|&id| self.index_of(id)).collect()
     }
 
-    fn replication_now(&self) -> Replication {
-        self.topology.replication(BUCKET, self.setup.replication())
+    fn replication(&self, bucket: &BucketPlan) -> Replication {
+        let first = self
+            .running()
+            .find(|(_, it)| it.service.view().is_some())
+            .map(|(_, it)| it.service.bucket(bucket.name).first_n());
+        self.topology().replication(bucket.name, first.unwrap_or(factor(bucket.n)))
     }
 
-    /// Returns whether the bucket does not have the N that it is to have.
-    fn awaits_resize(&self) -> bool {
-        self.setup.members.wanted_n(self.now).is_some_and(|n| self.replication_now() != n.into())
+    /// Returns whether the bucket has the N that it is to have, in a table that is wide enough.
+    pub(crate) fn has_owners(&self, bucket: &BucketPlan) -> bool {
+        let n = factor(bucket.wanted_n(self.now));
+        self.replication(bucket) == n.into() && self.topology().current().n() >= n
     }
 
     /// Returns whether a node takes requests although the cluster has declared it lost.
     pub(crate) fn serves_although_lost(&self) -> bool {
-        let is_lost = |id| self.topology.member(id).is_none_or(|member| member.role == Role::Lost);
-        self.running().any(|(node, process)| process.view.is_some() && is_lost(self.nodes[node].id))
+        let is_lost = |id| self.topology().member(id).is_none_or(|member| member.role == Role::Lost);
+        self.running().any(|(_, process)| process.service.view().is_some() && is_lost(process.service.node_id()))
     }
 
     fn partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
-        (0..self.topology.current().partitions().get()).map(PartitionId)
+        (0..self.topology().current().partitions().get()).map(PartitionId)
     }
 
     fn is_running(&self, id: NodeId) -> bool {
@@ -60,11 +71,11 @@ impl World {
 
     /// Returns the partitions that have to move and could. The nodes that they need are up.
     fn stuck(&self) -> Vec<PartitionId> {
-        let Some(next) = self.topology.next() else { return Vec::new() };
+        let Some(next) = self.topology().next() else { return Vec::new() };
         let is_stuck = |partition: &PartitionId| {
-            let phase = self.topology.placement(*partition, self.topology.n()).phase;
-            let moves = self.topology.current().owners(*partition) != next.owners(*partition) && phase != Phase::New;
-            let handovers = self.topology.handovers(*partition);
+            let phase = self.topology().placement(*partition, self.topology().n()).phase;
+            let moves = self.topology().current().owners(*partition) != next.owners(*partition) && phase != Phase::New;
+            let handovers = self.topology().handovers(*partition);
             let needed = handovers.iter().flat_map(|handover| handover.sources.iter().chain([&handover.receiver]));
             moves && needed.into_iter().all(|id| self.is_running(*id))
         };
@@ -73,8 +84,8 @@ impl World {
 
     /// Returns the members that leave or were lost, unless they still need a node that is down.
     fn leaving(&self) -> Vec<usize> {
-        let is_blocked = self.topology.next().is_some() && self.stuck().is_empty();
-        let leaving = self.topology.members().iter().filter(|member| member.role != Role::Normal && !is_blocked);
+        let is_blocked = self.topology().next().is_some() && self.stuck().is_empty();
+        let leaving = self.topology().members().iter().filter(|member| member.role != Role::Normal && !is_blocked);
         leaving.map(|member| self.index_of(member.id)).collect()
     }
 
@@ -84,81 +95,92 @@ impl World {
         for (node, process) in self.running() {
             let rows = self.nodes[node].disk.engine.scan(Keyspace::Objects, &[], None, usize::MAX).unwrap_or_default();
             let keys = rows.into_iter().filter_map(|(row, _)| Key::from_row(row).ok());
-            let mut held: Vec<PartitionId> =
-                keys.map(|key| self.topology.current().partition_of(key.token())).collect();
-            held.dedup();
-            let owns = |partition: &PartitionId| {
+            for key in keys.filter(|key| {
+                self.setup.buckets.iter().any(|it| it.name == key.bucket()) && process.service.view().is_some()
+            }) {
+                let partition = self.topology().current().partition_of(key.token());
                 // A node that has restarted does not know which buckets it had in an earlier place.
-                let n = if self.history.is_calm { self.replication_now() } else { self.topology.n().into() };
-                let placement = self.topology.placement(*partition, n);
-                placement.takes_writes(self.nodes[node].id)
-            };
-            let is_strange = |partition: &PartitionId| !owns(partition) && process.view.is_some();
-            strange.extend(held.into_iter().filter(is_strange).map(|partition| (node, partition)));
+                let n = if self.history.is_calm {
+                    self.replication(self.setup.bucket(&key))
+                } else {
+                    self.topology().n().into()
+                };
+                if !self.topology().placement(partition, n).takes_writes(process.service.node_id()) {
+                    strange.push((node, partition));
+                }
+            }
         }
         strange
     }
 
-    pub(crate) fn running(&self) -> impl Iterator<Item = (usize, &Process)> {
-        self.nodes.iter().enumerate().filter_map(|(node, n)| Some((node, n.process.as_ref()?)))
+    /// The hints that are left, except those for nodes that stay away.
+    pub(crate) fn kept_hints(&self) -> Vec<(usize, NodeId, u64)> {
+        let is_away = |target| self.nodes[self.index_of(target)].presence == Presence::Away;
+        let all = self.running().flat_map(|(node, it)| {
+            it.store.hint_counts().into_iter().map(move |(target, kept)| (node, target, kept.count))
+        });
+        all.filter(|&(_, target, count)| count > 0 && !is_away(target)).collect()
     }
 
-    /// Returns whether nothing is left to move, to copy, to remove or to refill, no node is on its way in or out, and
-    /// no change is requested.
-    pub(crate) fn is_at_rest(&self) -> bool {
-        let is_there = |node: &Node| node.presence != Presence::Here || node.process.is_some();
-        let is_done = |(_, process): (usize, &Process)| {
-            let Some(chain) = &process.membership.chain else { return false };
-            let epoch = self.topology.epoch();
-            chain.installation.installed == epoch
-                && !chain.reports.has_requests()
-                && process.transfers.machine.has_left(epoch)
-                && !process.membership.departure.is_over()
-                && process.store.untrusted().is_empty()
+    /// Returns the nodes that are on their way in or out, or that have something to install, to refill or to remove.
+    fn restless(&self) -> Vec<usize> {
+        let is_done = |Process { service, store, .. }: &Process| {
+            let is_current = |view: Arc<View>| {
+                view.topology().epoch() == self.topology().epoch()
+                    && view.topology().member(view.this()).is_some()
+                    && view
+                        .topology()
+                        .members()
+                        .iter()
+                        .all(|member| !self.is_running(member.id) || view.liveness(member.id) == Liveness::Up)
+            };
+            service.view().is_some_and(is_current)
+                && store.untrusted().is_empty()
+                && service.own_transfers().leaving.is_empty()
         };
-        let is_settled =
-            self.stuck().is_empty() && self.leaving().is_empty() && !self.has_requests() && !self.awaits_resize();
-        let is_quiet = self.strange_rows().is_empty() && self.kept_hints().is_empty();
-        is_settled
-            && is_quiet
+        let rests = |node: &Node| match &node.process {
+            Some(process) => node.is_answering(self.now) && is_done(process),
+            None => node.presence != Presence::Here,
+        };
+        (0..self.nodes.len()).filter(|&node| !rests(&self.nodes[node])).collect()
+    }
+
+    /// Returns whether nothing is left to move, to copy, to remove or to refill, and no change is requested.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.now >= self.requested_until
+            && self.restless().is_empty()
+            && self.stuck().is_empty()
+            && self.leaving().is_empty()
+            && self.setup.buckets.iter().all(|bucket| bucket.exists && self.has_owners(bucket))
+            && self.kept_hints().is_empty()
             && !self.awaits_upgrade()
-            && self.nodes.iter().all(is_there)
-            && self.running().all(is_done)
+            && self.strange_rows().is_empty()
     }
 
     /// Checks where the data is at the end of the run.
     pub(crate) fn judge_moves(&mut self) {
-        let (stuck, leaving, strange) = (self.stuck(), self.leaving(), self.strange_rows());
-        let mut stuck: Vec<String> = stuck.into_iter().map(|partition| self.describe_move(partition)).collect();
-        stuck.extend(self.awaits_resize().then(|| format!("the bucket, with {:?}", self.replication_now())));
+        let (leaving, strange) = (self.leaving(), self.strange_rows());
+        let describe =
+            |partition| format!("{partition:?} {:?}", self.topology().placement(partition, self.topology().n()));
+        let mut stuck: Vec<String> = self.stuck().into_iter().map(describe).collect();
+        let unfinished = self.setup.buckets.iter().filter(|bucket| !self.has_owners(bucket));
+        stuck.extend(unfinished.map(|bucket| format!("{}, with {:?}", bucket.name, self.replication(bucket))));
         moves::in_the_end(&mut self.history, &stuck, &leaving, self.now);
         ownership::in_the_end(&mut self.history, &strange, self.now);
-    }
-}
-
-impl World {
-    /// Says how far a partition has moved, and what its receivers wait for.
-    fn describe_move(&self, partition: PartitionId) -> String {
-        let placement = self.topology.placement(partition, self.topology.n());
-        let receivers = self.topology.handovers(partition).into_iter().filter_map(|handover| {
-            let node = self.index_of(handover.receiver);
-            let process = self.nodes[node].process.as_ref()?;
-            let receiving = process.transfers.machine.progress(self.nodes[node].clock(self.now)).receiving;
-            let progress = receiving.into_iter().find(|progress| progress.partition == partition);
-            let Some(chain) = &process.membership.chain else {
-                return Some(format!("node {node} waits for {}", process.membership.bootstrap.waiting_for()));
-            };
-            let installed = chain.installation.installed.0;
-            Some(format!("node {node} has installed {installed} and copies {progress:?}"))
-        });
-        format!("{partition:?} {placement:?}: {}", receivers.collect::<Vec<_>>().join(", "))
+        for node in self.restless() {
+            let state = self.nodes[node]
+                .process
+                .as_ref()
+                .map(|it| (it.service.readiness(), it.store.untrusted(), it.service.own_transfers()));
+            self.violated(moves::NAME, [format!("node {node} does not come to rest: {state:?}")]);
+        }
     }
 }
 
 /// The members of a topology and how far its partitions have moved, for the trace.
 fn describe(topology: &Topology) -> String {
     let members: Vec<String> =
-        topology.members().iter().map(|member| format!("{}:{:?}", member.id.0 - 1, member.role)).collect();
+        topology.members().iter().map(|member| format!("{}:{:?}", member.name, member.role)).collect();
     let phases = (0..topology.current().partitions().get()).map(PartitionId);
     let phase = |partition| match topology.placement(partition, topology.n()).phase {
         Phase::Old => 'o',
@@ -167,6 +189,6 @@ fn describe(topology: &Topology) -> String {
         Phase::New => 'n',
     };
     let phases: String = phases.map(phase).collect();
-    let n = topology.resized(BUCKET).map(|n| format!(" n {} to {}", n.before.get(), n.after.get())).unwrap_or_default();
-    format!("epoch {} {members:?} voters {:?} {phases}{n}", topology.epoch().0, topology.voters().len())
+    let (n, resized) = (topology.n().get(), Vec::from_iter(topology.resized_buckets()));
+    format!("epoch {} {members:?} voters {:?} {phases} n {n} {resized:?}", topology.epoch().0, topology.voters().len())
 }

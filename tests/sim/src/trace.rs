@@ -1,52 +1,60 @@
 //! The events of a run, in order: as a hash to compare two runs, and as text to read one.
 
-use std::time::Duration;
+use std::io;
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use rondo_ring::{Random, simulation};
+use tracing::subscriber::DefaultGuard;
+
+use crate::facts::Logged;
+use crate::history::At;
 
 /// Records every event of a run. Equal runs have equal hashes. The text is kept only on request.
 #[derive(Debug, Default)]
-pub struct Trace {
-    hash: u64,
-    events: u64,
-    lines: Option<Vec<String>>,
+pub(crate) struct Trace {
+    pub(crate) hash: u64,
+    pub(crate) lines: Vec<String>,
+    is_readable: bool,
 }
 
 impl Trace {
-    /// Creates a trace. `readable` says whether it keeps the text.
-    #[must_use]
-    pub fn new(readable: bool) -> Self {
-        Self { hash: 0, events: 0, lines: readable.then(Vec::new) }
+    pub(crate) fn new(is_readable: bool) -> Self {
+        Self { is_readable, ..Self::default() }
     }
 
     /// Records an event at `node`. `number` distinguishes it from other events of its kind.
-    pub fn event(&mut self, at: Duration, node: usize, kind: &'static str, number: u64, line: impl FnOnce() -> String) {
-        let mut bytes = [0; 24];
-        bytes[..8].copy_from_slice(&(at.as_micros() as u64).to_le_bytes());
-        bytes[8..16].copy_from_slice(&number.to_le_bytes());
-        bytes[16..].copy_from_slice(&(node as u64).to_le_bytes());
-        self.hash = xxh3_64_with_seed(kind.as_bytes(), xxh3_64_with_seed(&bytes, self.hash));
-        self.events += 1;
-        if let Some(lines) = &mut self.lines {
-            lines.push(format!("{:>10.6} n{node} {kind}: {}", at.as_secs_f64(), line()));
+    pub(crate) fn event(&mut self, at: At, node: usize, kind: &str, number: u64, line: impl FnOnce() -> String) {
+        self.note(at, node, number);
+        if self.is_readable {
+            self.line(at, node, &format!("{kind}: {}", line()));
         }
     }
 
-    /// Returns the hash of all events so far.
-    #[must_use]
-    pub fn hash(&self) -> u64 {
-        self.hash
+    /// Adds an event to the hash only.
+    pub(crate) fn note(&mut self, at: At, node: usize, number: u64) {
+        self.hash = [at.as_millis() as u64, node as u64, number].into_iter().fold(self.hash, Random::nth);
     }
 
-    /// Returns the number of events.
-    #[must_use]
-    pub fn events(&self) -> u64 {
-        self.events
+    /// Adds a line to the text only.
+    pub(crate) fn line(&mut self, at: At, node: usize, line: &str) {
+        self.lines.push(format!("{:>7.3} n{node} {}", at.as_secs_f64(), line.trim()));
+    }
+}
+
+/// Turns what nodes log on this thread into facts, until the result is dropped.
+pub(crate) fn collect_logs() -> DefaultGuard {
+    let log = tracing_subscriber::fmt().without_time().with_target(false).with_max_level(tracing::Level::DEBUG);
+    tracing::subscriber::set_default(log.with_writer(|| LogWriter).finish())
+}
+
+struct LogWriter;
+
+impl io::Write for LogWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        simulation::tell::<Logged>(|| String::from_utf8_lossy(line).into());
+        Ok(line.len())
     }
 
-    /// Returns the events as text. Empty if the trace does not keep it.
-    #[must_use]
-    pub fn lines(&self) -> &[String] {
-        self.lines.as_deref().unwrap_or_default()
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -1,19 +1,16 @@
-//! An operator replaces the releases of nodes, goes back, and holds and finishes the upgrade (G18 to G20). Nodes take the
-//! steps of `node/server/src/membership/upgrade.rs`.
+//! An operator replaces the releases of nodes, goes back, and holds and finishes the upgrade (G18 to G20). A node of
+//! the previous release is one of this release that offers only the previous cluster version.
 
 use std::time::Duration;
 
-use rondo_gossip::Message;
-use rondo_gossip::upgrade::{NOT_UNDERSTOOD, Question};
 use rondo_ring::topology::Role;
-use rondo_ring::{ClusterVersion, Liveness, Topology};
+use rondo_ring::{ClusterVersion, Topology};
+use rondo_server::UpgradeCommand;
 use rondo_storage::engine::memory::CrashLoss;
 
 use crate::fault_plan::Fault;
-use crate::faults::HEALS_AT;
-use crate::mutant::Mutant;
-use crate::node::Presence;
-use crate::world::{Event, World};
+use crate::process::Presence;
+use crate::world::World;
 
 /// Name of the invariant G18.
 pub const KNOWN_BY_ALL: &str = "every member knows the cluster version";
@@ -24,89 +21,40 @@ pub const ENDS: &str = "an upgrade ends";
 const PAUSE_MAX: Duration = Duration::from_millis(1_500);
 
 impl World {
-    pub(crate) fn tick_upgrade(&mut self, node: usize) {
-        if self.nodes[node].release.is_first() {
-            return;
-        }
-        let (now, this) = (self.clock(node), self.nodes[node].id);
-        let Some(topology) = self.chain(node).map(|chain| chain.in_force.clone()) else { return };
-        let members = topology.members().iter().map(|member| member.id);
-        let down = members.filter(|&id| self.liveness_seen_by(node, id) == Liveness::Down).collect();
-        let membership = &mut self.nodes[node].running().membership;
-        let Some(chain) = &mut membership.chain else { return };
-        for (to, question) in membership.upgrade.tick(&mut chain.decisions, &down, now) {
-            if to == this {
-                self.answer_version(node, question, move |world, node, answer| {
-                    world.nodes[node].running().membership.upgrade.reply(to, &answer);
-                });
-            } else {
-                self.call_member(node, to, Message::AskVersion(question));
-            }
-        }
-    }
-
-    /// Answers a question about the cluster version, once the pledge in the answer is durable.
-    pub(crate) fn answer_version(
-        &mut self,
-        node: usize,
-        question: Question,
-        then: impl FnOnce(&mut Self, usize, Message) + 'static,
-    ) {
-        if self.nodes[node].release.is_first() {
-            return then(self, node, Message::Declined(NOT_UNDERSTOOD.into()));
-        }
-        let membership = &mut self.nodes[node].running().membership;
-        let Some(chain) = &mut membership.chain else {
-            return then(self, node, Message::Declined("not a member of a formed cluster".into()));
-        };
-        let answer = Message::Version(membership.upgrade.handle(question, &mut chain.decisions));
-        if self.mutant == Mutant::PledgesTooEarly {
-            return then(self, node, answer);
-        }
-        self.once_topology_is_durable(node, |world, node, is_written| {
-            then(world, node, if is_written { answer } else { Message::Declined("the disk fails".into()) });
-        });
-    }
-
     /// The operator's next step. When the faults end, all nodes have the new release.
     pub(crate) fn steer_upgrade(&mut self) {
         let pause = self.random.duration(Duration::ZERO, PAUSE_MAX);
-        self.at(self.now + pause, Event::Upgrade);
+        self.after(pause, Self::steer_upgrade);
         let here: Vec<usize> =
             (0..self.nodes.len()).filter(|&node| self.nodes[node].presence == Presence::Here).collect();
         let old: Vec<usize> = here.iter().copied().filter(|&node| self.nodes[node].release.is_first()).collect();
         let Some(&any) = self.random.pick(&here) else { return };
-        if self.now + PAUSE_MAX >= HEALS_AT {
+        if self.now + PAUSE_MAX >= self.setup.heals_at {
             old.into_iter().for_each(|node| self.replace_release(node, ClusterVersion::HIGHEST));
-            return self.order_finish(any);
+            return self.order(any, UpgradeCommand::Finish);
         }
         match (self.random.below(20), self.random.pick(&old)) {
-            (0, _) => self.order_hold(any),
-            (1..=3, _) => self.order_finish(any),
+            (0..=1, _) => self.order(any, UpgradeCommand::Hold),
+            (2..=3, _) => self.order(any, UpgradeCommand::Finish),
             (6.., Some(&node)) => self.replace_release(node, ClusterVersion::HIGHEST),
             (4..=10, _) => self.go_back(any),
             _ => {}
         }
     }
 
-    fn order_hold(&mut self, node: usize) {
-        if let Some(process) = &mut self.nodes[node].process
-            && let Some(chain) = &process.membership.chain
-            && process.membership.upgrade.hold(&chain.decisions)
-        {
-            self.history.count("upgrades held");
+    fn order(&mut self, node: usize, command: UpgradeCommand) {
+        if self.nodes[node].is_answering(self.now) && !self.nodes[node].release.is_first() {
+            self.ask(
+                node,
+                move |service| async move { service.command_upgrade(command, "operator").await },
+                move |world, answer| {
+                    world.history.add("upgrades held", (command == UpgradeCommand::Hold && answer.is_ok()).into());
+                },
+            );
         }
     }
 
-    fn order_finish(&mut self, node: usize) {
-        let now = self.clock(node);
-        if let Some(process) = &mut self.nodes[node].process {
-            process.membership.upgrade.finish(now);
-        }
-    }
-
-    /// Tries the previous release on a member. An old copy of a disk would let it start, and only the handshake, which is not
-    /// simulated, would refuse it.
+    /// Tries the previous release on a member. An old copy of a disk would let it start although it has pledged.
     fn go_back(&mut self, node: usize) {
         if self.nodes[node].is_answering(self.now) && !self.setup.plan.has(Fault::OldDisk) {
             self.replace_release(node, ClusterVersion::FIRST);
@@ -129,12 +77,12 @@ impl World {
 
     /// The version without which a release does not start on this node's disk.
     fn version_needed(&self, node: usize) -> ClusterVersion {
-        self.nodes[node].disk.files.topology.as_ref().map(|state| state.version_needed()).unwrap_or_default()
+        self.nodes[node].disk.votes.as_ref().map(|state| state.version_needed()).unwrap_or_default()
     }
 
     /// Checks a topology that has just been decided.
     pub(crate) fn check_version(&mut self, decided: &Topology) {
-        let (before, version) = (self.topology.cluster_version(), decided.cluster_version());
+        let (before, version) = (self.topology().cluster_version(), decided.cluster_version());
         if version < before {
             self.history.violated(ENDS, self.now, format!("the cluster version falls to {version}"));
         } else if version > before {
@@ -153,7 +101,7 @@ impl World {
     pub(crate) fn awaits_upgrade(&self) -> bool {
         let is_here = |id| self.nodes[self.index_of(id)].presence == Presence::Here;
         self.setup.upgrade.is_some()
-            && self.topology.cluster_version() < ClusterVersion::HIGHEST
-            && self.topology.members().iter().all(|member| is_here(member.id))
+            && self.topology().cluster_version() < ClusterVersion::HIGHEST
+            && self.topology().members().iter().all(|member| is_here(member.id))
     }
 }

@@ -93,6 +93,8 @@ fn tests_do_not_sleep() {
     // peer tests.
     let not_the_harness = |path: &str, text: &str| match path {
         "tests/src/wait.rs" | "node/peers/tests/sockets/support.rs" => Vec::new(),
+        // The time of the simulator is virtual.
+        _ if path.starts_with("tests/sim/src/") => Vec::new(),
         _ if path.contains("/tests/") || path.starts_with("tests/") => code::sleeps(text),
         _ => code::sleeps(code::tests_of(text)),
     };

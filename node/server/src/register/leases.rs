@@ -70,7 +70,7 @@ impl Driver {
             votes.on_reply(owner, &result);
         }
         if votes.decision() == Some(true) {
-            store.begin_lease(group, round, asked_at + LEASE * if mutant("stretches leases") { 10 } else { 0 });
+            store.begin_lease(group, round, asked_at + LEASE * if mutant("stretches leases") { 50 } else { 0 });
         }
     }
 }

@@ -7,7 +7,8 @@ use rondo_storage::versions::{CausalContext, Object};
 use super::name;
 use crate::history::{Acknowledged, At, History, KeyHistory, Label};
 
-const NAME: &str = "no acknowledged write is lost";
+/// Name of the invariant.
+pub const NAME: &str = "no acknowledged write is lost";
 
 /// Checks the merged objects of all owners at the end of the run.
 pub fn in_the_end(history: &mut History, key: &Key, merged: &Object, at: At) {

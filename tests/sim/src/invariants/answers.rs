@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::history::{At, History, Op};
 
-const NAME: &str = "every request is answered by its deadline, once";
+/// Name of the invariant.
+pub const NAME: &str = "every request is answered by its deadline, once";
 
 /// Largest rounding error between the world's time and a node's clock.
 const ROUNDING: Duration = Duration::from_millis(1);

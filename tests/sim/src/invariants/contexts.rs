@@ -4,7 +4,8 @@ use rondo_storage::versions::Object;
 
 use crate::history::{At, History, ReadRecord};
 
-const NAME: &str = "the context of a read is honoured";
+/// Name of the invariant.
+pub const NAME: &str = "the context of a read is honoured";
 
 /// Checks a successful read.
 pub fn on_read(history: &mut History, asked: &ReadRecord, object: &Object, at: At) {

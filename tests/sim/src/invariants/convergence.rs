@@ -8,7 +8,8 @@ use rondo_storage::versions::Object;
 
 use crate::history::{At, History};
 
-const NAME: &str = "replicas become equal";
+/// Name of the invariant.
+pub const NAME: &str = "replicas become equal";
 
 /// Checks what each owner holds at the end of the run. `held` has the owners' indexes.
 pub fn in_the_end(history: &mut History, key: &Key, held: &[(usize, Stored)], at: At) {

@@ -9,10 +9,9 @@ use rondo_storage::versions::{CausalContext, Object};
 use super::name;
 use crate::history::{At, Coordinated, History, Label};
 
-const NAME: &str = "a dot is never used twice";
+/// Name of the invariant.
+pub const NAME: &str = "a dot is never used twice";
 const UNSEEN: &str = "a write covers only what it knows";
-/// Longest time that an accepted write takes to reach the disk or fail.
-const QUEUED_MAX: At = At::from_secs(1);
 
 /// Checks and records a client's write that a store has carried out. `replaces` is what the client had seen, or `None`
 /// if the write replaces everything that the store held.
@@ -39,6 +38,7 @@ pub fn on_update(
 pub fn on_overwrite(history: &mut History, key: &Key, envelope: &Bytes) {
     let object = Object::decode(envelope).unwrap_or_default();
     let of_key = history.key(key);
+    of_key.claimed.join(&object.context);
     let labels: Vec<Label> = object.dots().filter_map(|dot| of_key.dots.get(&dot).cloned()).collect();
     of_key.overwritten.extend(labels.into_iter().map(|label| (label, object.context.clone())));
 }
@@ -65,36 +65,6 @@ pub fn coordinated(history: &mut History, key: &Key, made: Coordinated, at: At) 
 /// Returns what a blind write has replaced: everything that its object covers and does not hold.
 fn all_but(object: &Object, updated: &Updated) -> CausalContext {
     object.answer_context(&CausalContext::default(), updated.dot)
-}
-
-/// Records what an envelope covers. No new write may use such a dot.
-pub fn on_envelope(history: &mut History, key: &Key, envelope: &Bytes) {
-    if let Ok(object) = Object::decode(envelope) {
-        history.key(key).claimed.join(&object.context);
-    }
-}
-
-/// Objects that one process has accepted recently. Its store may not have published them yet.
-#[derive(Debug, Default)]
-pub struct AcceptedHints(Vec<(At, Key, Object)>);
-
-impl AcceptedHints {
-    /// Adds an object, and removes those that are no longer recent.
-    pub fn push(&mut self, key: &Key, envelope: &Bytes, at: At) {
-        self.0.retain(|(since, ..)| *since + QUEUED_MAX > at);
-        self.0.extend(Object::decode(envelope).ok().map(|object| (at, key.clone(), object)));
-    }
-
-    /// Returns what a write may cover when a fallback coordinates it for absent owners: the hints, what the client has
-    /// seen, and the recently accepted objects.
-    #[must_use]
-    pub fn known(&self, key: &Key, kept: &Object, seen: Option<&CausalContext>) -> CausalContext {
-        let taken = self.0.iter().filter(|(_, of, _)| of == key).map(|(.., object)| &object.context);
-        taken.chain(seen).fold(kept.context.clone(), |mut known, context| {
-            known.join(context);
-            known
-        })
-    }
 }
 
 /// Checks a client's write that a fallback has carried out. A write that it covers without knowing it would be lost.

@@ -6,7 +6,8 @@ use rondo_storage::versions::Object;
 use super::name;
 use crate::history::{At, History};
 
-const NAME: &str = "no false sibling";
+/// Name of the invariant.
+pub const NAME: &str = "no false sibling";
 
 /// Checks an object that a client reads.
 pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {

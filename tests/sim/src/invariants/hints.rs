@@ -4,7 +4,8 @@ use rondo_ring::NodeId;
 
 use crate::history::{At, History};
 
-const NAME: &str = "hints are drained";
+/// Name of the invariant.
+pub const NAME: &str = "hints are drained";
 
 /// Checks the hints at the end of the run. `kept` has the node, the target and the number of hints.
 pub fn in_the_end(history: &mut History, kept: &[(usize, NodeId, u64)], at: At) {

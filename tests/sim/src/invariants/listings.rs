@@ -9,7 +9,8 @@ use rondo_storage::Key;
 use super::read_your_writes;
 use crate::history::{At, History, ListRecord};
 
-const NAME: &str = "a listing is complete";
+/// Name of the invariant.
+pub const NAME: &str = "a listing is complete";
 
 /// Returns those of `keys` that a listing from R owners must contain if it begins now. The keys are never deleted.
 pub fn must_have(history: &mut History, keys: &[Key], r: u8) -> BTreeSet<String> {

@@ -7,7 +7,8 @@ use rondo_storage::versions::Object;
 use super::{is_dropped, is_not_applied, name};
 use crate::history::{At, History, WriteRecord};
 
-const NAME: &str = "no phantom";
+/// Name of the invariant.
+pub const NAME: &str = "no phantom";
 
 /// Records a failed write.
 pub fn on_failed_write(history: &mut History, asked: &WriteRecord, failure: &Failure) {

@@ -6,7 +6,8 @@ use rondo_storage::versions::{Object, Sibling};
 use super::name;
 use crate::history::{Acknowledged, At, Coordinated, History, KeyHistory, Label, ReadRecord};
 
-const NAME: &str = "no resurrection";
+/// Name of the invariant.
+pub const NAME: &str = "no resurrection";
 
 /// Checks an object that a client reads.
 pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {

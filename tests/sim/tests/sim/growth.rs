@@ -6,22 +6,20 @@ use std::time::Duration;
 
 use rondo_sim::fault_plan::FaultPlan;
 use rondo_sim::member_plan::{MemberChange, MemberPlan};
-use rondo_sim::setup::{BUCKET, Setup};
-use rondo_sim::{Mutant, run};
-use rondo_storage::Key;
+use rondo_sim::{BucketPlan, Setup, kinds, run};
 
 #[test]
 fn doubling_twice_copies_half_of_all_bytes_each_time() {
     let joins = |count, second| vec![(Duration::from_secs(second), MemberChange::Join); count];
     let members =
         MemberPlan { changes: [joins(3, 6), joins(6, 25)].concat(), nodes_max: Some(12), ..MemberPlan::default() };
-    let keys = (0..1_000).map(|number| Key::new(BUCKET, &format!("key-{number}")).expect("a valid key")).collect();
-    let mut setup = Setup { keys, members, plan: FaultPlan::default(), ..Setup::draw(1) };
-    (setup.nodes, setup.zones, setup.n, setup.n_max) = (3, 1, 3, 3);
-    (setup.clients, setup.think, setup.sloppy) = (8, Duration::from_millis(20), 0);
+    let buckets = vec![BucketPlan::new("fruit", 3, 1_000)];
+    let mut setup = Setup { buckets, members, plan: FaultPlan::default(), ..kinds::fixed(1) };
+    (setup.nodes, setup.zones, setup.n, setup.partitions) = (3, 1, 3, 64);
+    (setup.clients, setup.think, setup.sloppy, setup.deletes) = (8, Duration::from_millis(20), 0, 0);
     (setup.writes, setup.writes_until) = (1_000, Some(Duration::from_secs(5)));
 
-    let report = run::run_of(setup, Mutant::None, false);
+    let report = run(setup);
     assert!(report.violations.is_empty(), "{}", report.complaint());
     // The new half of the nodes must get half of all copies, twice.
     let (copied, least) = (report.happened["bytes copied"], report.happened["bytes stored"]);

@@ -1,12 +1,6 @@
 //! Tests of simulated clusters.
 
-mod fallbacks;
 mod growth;
-mod moving;
 mod mutants;
-mod reaping;
-mod registers;
-mod restored;
-mod search;
+mod scenes;
 mod seeds;
-mod upgrading;

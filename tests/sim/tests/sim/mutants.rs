@@ -1,191 +1,106 @@
-//! Tests of the checkers: each breaks one invariant on purpose and expects its checker to notice.
+//! Each test gives the nodes a defect, and expects the checker of an invariant to notice. The name of a mutant leads to its
+//! place in the code.
 //!
 //! A voter that forgets its votes is not here. It does harm only if two members propose at once, which they hardly ever do
 //! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the owners is tested beside
 //! `antientropy/src/stability.rs`.
 
-use rondo_sim::invariants::{moves, ownership, planned, read_your_writes, reaping, successors};
-use rondo_sim::run::run_kind;
-use rondo_sim::{Kind, Mutant};
+#![allow(clippy::print_stdout, reason = "shows which seed found a mutant")]
 
-use crate::search::find;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-/// Runs the mutant in clusters whose members stay the same, until a run violates the invariant.
-#[track_caller]
-fn is_found(mutant: Mutant, invariant: &str) {
-    is_found_in(Kind::Fixed, mutant, invariant);
+use parking_lot::Mutex;
+use rondo_sim::invariants::*;
+use rondo_sim::kinds::Kind;
+use rondo_sim::{Setup, catalogue, modes, registers, run, upgrades};
+
+use crate::scenes;
+
+/// Most runs until a checker must have noticed. Any change of the node's timing changes what a seed does.
+const TRIES: u64 = 100;
+
+/// Whether the real code passes. Mutants with the same scene and seed share that run.
+fn passes(scene: &'static str, setup: Setup) -> bool {
+    type Verdict = Arc<OnceLock<bool>>;
+    static VERDICTS: Mutex<BTreeMap<(&str, u64), Verdict>> = Mutex::new(BTreeMap::new());
+    let verdict = VERDICTS.lock().entry((scene, setup.seed)).or_default().clone();
+    *verdict.get_or_init(|| run(setup).violations.is_empty())
 }
 
-/// Runs the mutant in clusters whose members change, until a run violates the invariant.
-#[track_caller]
-fn is_found_while_moving(mutant: Mutant, invariant: &str) {
-    is_found_in(Kind::Moving, mutant, invariant);
+/// Runs the mutant from the seed `first` on, until it violates the invariant. The real code must pass with that seed.
+fn find(mutant: &'static str, (scene, kind): (&'static str, Kind), first: u64, invariant: &'static str) {
+    let shortened = |seed| Setup { rests_within: Duration::from_secs(12), ..kind(seed) };
+    let violates = |setup| run(setup).violations.iter().any(|violation| violation.invariant == invariant);
+    for seed in
+        (first..first + TRIES).filter(|&seed| violates(Setup { mutant, ends_with: invariant, ..shortened(seed) }))
+    {
+        if passes(scene, shortened(seed)) {
+            return println!("{mutant:?}: seed {seed}");
+        }
+        // The cluster may only need more time to come to rest. Then this seed says nothing of the mutant.
+        let real = run(Setup { is_readable: true, ..kind(seed) });
+        assert!(real.violations.is_empty(), "{}\n{scene} {seed}: {:#?}", real.lines.join("\n"), real.violations);
+    }
+    panic!("{mutant:?} was not found in {TRIES} runs");
 }
 
-/// Runs the mutant in clusters whose members change all the time, until a run violates the invariant.
-#[track_caller]
-fn is_found_in_a_rush(mutant: Mutant, invariant: &str) {
-    is_found_in(Kind::Rushed, mutant, invariant);
+macro_rules! mutants {
+    ($($test:ident: $mutant:literal, $kind:ident $seed:literal, $invariant:path;)*) => {$(
+        #[test]
+        fn $test() {
+            find($mutant, (stringify!($kind), scenes::$kind), $seed, $invariant);
+        }
+    )*};
 }
 
-#[track_caller]
-fn is_found_in(kind: Kind, mutant: Mutant, invariant: &str) {
-    is_found_from(0, kind, mutant, invariant);
-}
-
-/// Begins with a later seed, for defects that do harm in few runs. If a change of the simulator makes this fail, look for
-/// another seed.
-#[track_caller]
-fn is_found_from(first: u64, kind: Kind, mutant: Mutant, invariant: &str) {
-    find(first, mutant, invariant, |seed, mutant| run_kind(kind, seed, mutant, false));
-}
-
-#[test]
-fn acknowledgements_before_the_disk_has_it_lose_writes() {
-    is_found(Mutant::AcknowledgesTooEarly, "no acknowledged write is lost");
-}
-
-#[test]
-fn a_storage_instance_that_forgot_reuses_dots() {
-    is_found(Mutant::ReusesDots, "a dot is never used twice");
-}
-
-#[test]
-fn tombstones_filtered_before_the_merge_bring_deleted_values_back() {
-    is_found(Mutant::FiltersTombstones, "no resurrection");
-}
-
-#[test]
-fn objects_without_their_history_have_false_siblings() {
-    is_found(Mutant::ForgetsWhatWasReplaced, "no false sibling");
-}
-
-#[test]
-fn one_vote_is_no_quorum() {
-    is_found(Mutant::ReadsOne, "R + W > N means read-your-writes");
-}
-
-#[test]
-fn a_context_that_is_not_looked_at_is_seen() {
-    is_found(Mutant::IgnoresContexts, "the context of a read is honoured");
-}
-
-#[test]
-fn values_of_other_keys_are_phantoms() {
-    is_found(Mutant::MixesUpKeys, "no phantom");
-}
-
-#[test]
-fn a_write_that_is_said_to_be_nowhere_is_a_phantom() {
-    is_found(Mutant::DeniesWrites, "no phantom");
-}
-
-#[test]
-fn an_answer_that_never_comes_is_missed() {
-    is_found(Mutant::SwallowsAnswers, "every request is answered by its deadline, once");
-}
-
-#[test]
-fn an_answer_that_comes_twice_is_seen() {
-    is_found(Mutant::AnswersTwice, "every request is answered by its deadline, once");
-}
-
-#[test]
-fn replicas_that_are_never_repaired_stay_different() {
-    is_found(Mutant::NeverHeals, "replicas become equal");
-}
-
-#[test]
-fn a_page_without_its_last_key_makes_a_listing_incomplete() {
-    is_found(Mutant::ListsTooLittle, "a listing is complete");
-}
-
-#[test]
-fn hints_that_are_never_delivered_are_left_over() {
-    is_found(Mutant::KeepsHints, "hints are drained");
-}
-
-#[test]
-fn a_voter_that_is_counted_twice_decides_two_successors() {
-    is_found_while_moving(Mutant::CountsVotesTwice, successors::NAME);
-}
-
-#[test]
-fn a_write_that_only_the_old_owners_have_is_missed_after_the_move() {
-    is_found_in_a_rush(Mutant::OldOwnersSuffice, read_your_writes::NAME);
-}
-
-#[test]
-fn a_receiver_that_has_not_copied_everything_lacks_writes() {
-    is_found_while_moving(Mutant::CompletesTooEarly, read_your_writes::NAME);
-}
-
-#[test]
-fn an_owner_that_has_given_up_a_partition_does_not_know_new_writes() {
-    is_found_in_a_rush(Mutant::ServesOldReaders, read_your_writes::NAME);
-}
-
-#[test]
-fn a_write_that_has_passed_the_fence_before_it_is_counted_is_missed() {
-    is_found_in_a_rush(Mutant::ComparesFenceFirst, read_your_writes::NAME);
-}
-
-#[test]
-fn an_epoch_that_the_request_was_not_planned_with_passes_the_fence() {
-    is_found_in_a_rush(Mutant::StampsWhenSending, read_your_writes::NAME);
-}
-
-#[test]
-fn one_member_that_is_away_stops_a_move_that_waits_for_all() {
-    is_found_while_moving(Mutant::WaitsForEverybody, moves::NAME);
-}
-
-#[test]
-fn a_planned_change_fails_requests_if_replicas_do_not_name_the_present_owners() {
-    is_found_while_moving(Mutant::RefusesMoved, planned::NAME);
-}
-
-#[test]
-fn anti_entropy_of_all_partitions_gives_nodes_what_they_do_not_own() {
-    is_found_while_moving(Mutant::CopiesEverything, ownership::NAME);
-}
-
-#[test]
-fn a_source_that_never_removes_its_rows_holds_what_it_does_not_own() {
-    is_found_while_moving(Mutant::NeverRemoves, ownership::NAME);
-}
-
-#[test]
-fn an_owner_that_takes_what_was_replaced_brings_it_back() {
-    is_found_from(936, Kind::Reaping, Mutant::TakesWhatWasReplaced, "no resurrection");
-}
-
-#[test]
-fn owners_that_do_not_compare_their_data_lose_writes() {
-    is_found_from(1_818, Kind::Reaping, Mutant::SkipsRounds, "no acknowledged write is lost");
-}
-
-#[test]
-fn owners_that_never_agree_keep_dead_rows() {
-    is_found_while_moving(Mutant::NeverSettles, reaping::NAME);
-}
-
-#[test]
-fn a_refilled_owner_that_was_told_nothing_brings_old_values_back() {
-    is_found_from(182, Kind::Reaping, Mutant::TellsNothing, "no resurrection");
-}
-
-#[test]
-fn a_new_owner_with_an_old_context_throws_away_what_it_is_sent() {
-    is_found_from(626, Kind::Moving, Mutant::KeepsOldContexts, "no acknowledged write is lost");
-}
-
-#[test]
-fn a_resize_whose_owners_copy_nothing_loses_writes() {
-    is_found_from(178, Kind::Resizing, Mutant::CompletesTooEarly, "no acknowledged write is lost");
-}
-
-#[test]
-fn former_owners_that_never_shed_keep_what_is_not_theirs() {
-    is_found_in(Kind::Resizing, Mutant::NeverSheds, ownership::NAME);
+mutants! {
+    acknowledges_failed_writes: "acknowledges failed writes", failing_commits 0, acknowledged::NAME;
+    reuses_instances: "reuses instances", cut_off 0, dots::NAME;
+    filters_tombstones: "filters tombstones", cut_off 0, resurrection::NAME;
+    forgets_what_was_replaced: "forgets what was replaced", cut_off 0, false_siblings::NAME;
+    reads_one: "reads one", cut_off 0, read_your_writes::NAME;
+    ignores_contexts: "ignores contexts", slow_replicas 0, contexts::NAME;
+    mixes_up_keys: "mixes up keys", cut_off 0, phantoms::NAME;
+    denies_writes: "denies writes", cut_off 0, phantoms::NAME;
+    swallows_answers: "swallows answers", cut_off 0, answers::NAME;
+    answers_twice: "answers twice", cut_off 0, answers::NAME;
+    lists_too_little: "lists too little", cut_off 0, listings::NAME;
+    keeps_hints: "keeps hints", cut_off 0, hints::NAME;
+    never_refills: "never refills", old_disks 0, convergence::NAME;
+    believes_its_disk: "believes its disk", old_disks 0, read_your_writes::NAME;
+    counts_votes_twice: "counts votes twice", split_voters 3, successors::NAME;
+    copies_nothing: "copies nothing", join 0, read_your_writes::NAME;
+    waits_for_everybody: "waits for everybody", join_during_an_absence 0, moves::NAME;
+    names_no_new_owners: "names no new owners", busy_leave 1, planned::NAME;
+    copies_everything: "copies everything", join 0, ownership::NAME;
+    never_removes: "never removes", join 0, ownership::NAME;
+    never_settles: "never settles", join 0, reaping::NAME;
+    keeps_old_contexts: "keeps old contexts", slow_join 0, acknowledged::NAME;
+    old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 0, read_your_writes::NAME;
+    serves_old_readers: "serves old readers", hurried_moves_of_one_owner 0, read_your_writes::NAME;
+    compares_the_fence_first: "compares the fence first", hurried_moves 2, read_your_writes::NAME;
+    stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 1, read_your_writes::NAME;
+    takes_what_was_replaced: "takes what was replaced", late_writes 2, resurrection::NAME;
+    skips_rounds: "skips rounds", missed_writes 0, acknowledged::NAME;
+    tells_nothing: "tells nothing", old_disks_after_reaping 2, resurrection::NAME;
+    copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
+    never_sheds: "never sheds", shrinking 0, ownership::NAME;
+    promises_at_once: "promises at once", rival_leaders 0, registers::NAME;
+    judges_alone: "judges alone", rival_leaders 0, registers::NAME;
+    stretches_leases: "stretches leases", leaders_cut_off 0, registers::NAME;
+    accepts_from_any_leader: "accepts from any leader", rival_leaders 1, registers::NAME;
+    pledges_too_early: "pledges too early", upgrade 0, upgrades::KNOWN_BY_ALL;
+    copies_one_owner_for_a_wider_set: "copies one owner for a wider set", wider_table 1, registers::NAME;
+    awaits_lost_members: "awaits lost members", double_loss 0, moves::NAME;
+    gives_up_majorities: "gives up majorities", removal_of_an_only_owner 0, read_your_writes::NAME;
+    forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 1, resurrection::NAME;
+    writes_below_reaped_registers: "writes below reaped registers", reaped_registers 4, registers::NAME;
+    gossips_the_catalogue: "gossips the catalogue", rival_operators 2, catalogue::NAME;
+    looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
+    ignores_the_fence_of_a_bucket: "ignores the fence of a bucket", new_modes 0, modes::NAME;
+    keeps_the_generation: "keeps the generation", new_modes 0, modes::NAME;
+    drops_late_writes: "drops late writes", new_modes 1, modes::NAME;
+    keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 0, modes::NAME;
 }

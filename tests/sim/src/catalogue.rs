@@ -1,0 +1,165 @@
+//! An operator who sets the properties of buckets, and creates and revokes access tokens.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rondo_config::AccessToken;
+use rondo_host::simulated;
+use rondo_server::{Grant, Scope, Service};
+use serde_json::{Value, json};
+
+use crate::history::At;
+use crate::setup::BucketPlan;
+use crate::world::World;
+
+/// Name of the invariant.
+pub const NAME: &str = "no acknowledged change of the catalogue is lost";
+
+/// Something that the operator sets. No client depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    /// A numeric property of a bucket.
+    Field(&'static str, &'static str),
+    /// Whether the token with this number is valid.
+    Token(u64),
+}
+
+#[derive(Debug)]
+struct Assignment {
+    value: Value,
+    began: At,
+    acknowledged: Option<At>,
+}
+
+/// What the operator has tried to set.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogueHistory(BTreeMap<Subject, Vec<Assignment>>);
+
+/// Changes properties of a bucket. Returns whether that was acknowledged.
+pub(crate) async fn set_bucket(service: &Service, name: &str, fields: Value) -> bool {
+    service.set_bucket(name, fields.as_object().cloned()).await.is_ok()
+}
+
+impl Subject {
+    async fn set(self, service: &Service, value: Value) -> bool {
+        match self {
+            Self::Field(bucket, field) => set_bucket(service, bucket, json!({ field: value })).await,
+            Self::Token(number) if value == true => {
+                let (scopes, buckets, name) = (vec![Scope::Read], vec!["*".into()], format!("t{number}"));
+                let grant = Grant { scopes, buckets, created_s: 0, expires_s: None, limits: Default::default() };
+                matches!(service.create_access_token(&name, &AccessToken::given(&name), grant).await, Ok(true))
+            }
+            Self::Token(number) => matches!(service.revoke_access_token(&format!("t{number}")).await, Ok(true)),
+        }
+    }
+
+    fn get(self, service: &Service) -> Value {
+        match self {
+            Self::Field(bucket, field) => json!(*service.bucket(bucket))[field].take(),
+            Self::Token(number) => service.sender(&format!("t{number}")).is_ok().into(),
+        }
+    }
+}
+
+impl World {
+    /// Whether a node shows the bucket as the plan wants it now.
+    pub(crate) fn shows(&self, node: usize, plan: &BucketPlan) -> bool {
+        let bucket = self.process(node).service.bucket(plan.name);
+        bucket.n.get() == plan.wanted_n(self.now) && bucket.is_linearizable() == plan.is_linearizable
+    }
+
+    /// Gives an empty bucket its first properties, and repeats that until it is acknowledged.
+    pub(crate) fn create_bucket(&mut self, index: usize) {
+        let BucketPlan { name, n, is_linearizable, leases, exists, .. } = self.setup.buckets[index];
+        if exists {
+            return;
+        }
+        self.after(Duration::from_secs(2), move |world| world.create_bucket(index));
+        let Some(node) = self.any_answering() else { return };
+        let mode = if is_linearizable { "linearizable" } else { "eventual" };
+        let fields = json!({ "n": n, "mode": mode, "lease_reads": leases });
+        self.trace.event(self.now, node, "creates", 0, || format!("{name} {fields}"));
+        self.ask(
+            node,
+            move |service| async move { set_bucket(&service, name, fields).await },
+            move |world, is_set| {
+                world.setup.buckets[index].exists |= is_set;
+            },
+        );
+    }
+
+    /// Asks for the N of the plan, whenever a node shows another one.
+    pub(crate) fn resize_bucket(&mut self, index: usize) {
+        self.after(Duration::from_millis(500), move |world| world.resize_bucket(index));
+        let Some(node) = self.any_answering() else { return };
+        let plan = &self.setup.buckets[index];
+        if !self.shows(node, plan) {
+            let (name, fields) = (plan.name, json!({ "n": plan.wanted_n(self.now) }));
+            self.trace.event(self.now, node, "resizes", 0, || format!("{name} {fields}"));
+            self.ask(node, move |service| async move { set_bucket(&service, name, fields).await }, |_, _| ());
+        }
+    }
+
+    /// Changes a property or a token through any node. Changes often overlap.
+    pub(crate) fn change_catalogue(&mut self) {
+        if self.is_healed() {
+            return;
+        }
+        let mean = Duration::from_millis(if self.random.chance(400) { 5 } else { 2_500 });
+        let pause = self.random.around(mean);
+        self.after(pause, Self::change_catalogue);
+        let Some(node) = self.any_answering() else { return };
+        let (subject, value) = self.draw_assignment();
+        self.trace.event(self.now, node, "sets", 0, || format!("{subject:?} to {value}"));
+        let earlier = self.catalogue.0.entry(subject).or_default();
+        let index = earlier.len();
+        earlier.push(Assignment { value: value.clone(), began: self.now, acknowledged: None });
+        self.ask(
+            node,
+            move |service| async move { subject.set(&service, value).await },
+            move |world, is_set| {
+                world.trace.event(world.now, node, "has set", is_set.into(), || format!("{subject:?}: {is_set}"));
+                world.history.count(if is_set {
+                    "changes of the catalogue"
+                } else {
+                    "failed changes of the catalogue"
+                });
+                world.catalogue.0.entry(subject).or_default()[index].acknowledged = is_set.then_some(world.now);
+            },
+        );
+    }
+
+    fn draw_assignment(&mut self) -> (Subject, Value) {
+        if self.random.chance(400) {
+            let token = Subject::Token(self.random.below(4));
+            return (token, (!self.catalogue.0.contains_key(&token)).into());
+        }
+        let plan = &self.setup.buckets[self.random.index(self.setup.buckets.len())];
+        let field = if plan.is_linearizable || self.random.chance(500) { "ttl" } else { "max_siblings" };
+        (Subject::Field(plan.name, field), (101 + self.random.below(900)).into())
+    }
+
+    /// Describes where nodes differ, or show something that an acknowledged change has replaced.
+    pub(crate) fn lost_changes(&self) -> Vec<String> {
+        let mut lost = Vec::new();
+        for (subject, all) in &self.catalogue.0 {
+            let get =
+                |(_, it): (_, &crate::process::Process)| simulated::on(it.machine.clone(), || subject.get(&it.service));
+            let mut shown: Vec<Value> = self.running().map(get).collect();
+            shown.dedup();
+            let last_began = all.iter().filter(|one| one.acknowledged.is_some()).map(|one| one.began).max();
+            let may_be_last = |one: &&Assignment| one.acknowledged.is_none() || one.acknowledged >= last_began;
+            let is_explained = last_began.is_none() || all.iter().filter(may_be_last).any(|one| one.value == shown[0]);
+            if shown.len() > 1 || !is_explained {
+                lost.push(format!("{subject:?} is {shown:?} after {all:?}"));
+            }
+        }
+        for plan in &self.setup.buckets {
+            let wrong = self.running().find(|(node, _)| !self.shows(*node, plan));
+            lost.extend(
+                wrong.map(|(node, it)| format!("node {node} has {}: {:?}", plan.name, it.service.bucket(plan.name))),
+            );
+        }
+        lost
+    }
+}

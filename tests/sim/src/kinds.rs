@@ -1,0 +1,261 @@
+//! The kinds of run. Each draws a setup from a seed.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use rondo_gossip::upgrade::UpgradeOptions;
+use rondo_ring::Random;
+
+use crate::fault_plan::{Fault, FaultPlan, Rates};
+use crate::history::At;
+use crate::member_plan::{MemberChange, MemberPlan};
+use crate::setup::{BucketPlan, Setup};
+
+/// A kind of run.
+pub type Kind = fn(u64) -> Setup;
+
+/// All kinds. Their setups have their names.
+pub const ALL: [Kind; 11] =
+    [mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, upgrading];
+
+fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
+    random.duration(Duration::from_millis(low), Duration::from_millis(high))
+}
+
+/// The members stay the same.
+#[must_use]
+pub fn fixed(seed: u64) -> Setup {
+    let mut random = Random::new(seed);
+    let nodes = 3 + [0, 0, 0, 1, 2, 2, 3, 4, 6][random.index(9)];
+    let n = match random.below(8) {
+        0 if nodes >= 5 => 5,
+        1 => 2,
+        _ => 3,
+    };
+    Setup {
+        kind: "fixed",
+        seed,
+        mutant: "",
+        ends_with: "",
+        compare_interval: Duration::from_secs(2),
+        is_readable: false,
+        nodes,
+        partitions: 16,
+        zones: 1 + random.index(3),
+        n,
+        reap_interval: Duration::from_secs(4),
+        buckets: vec![BucketPlan::new("fruit", n, 3 + random.index(10))],
+        clients: 3 + random.index(6),
+        think: millis(&mut random, 30, 250),
+        writes: 250 + random.below(600),
+        deletes: random.below(300),
+        sloppy: [0, 0, 200, 600][random.index(4)],
+        writes_until: None,
+        reads_back: 0,
+        changes_catalogue: false,
+        races: None,
+        plan: FaultPlan::draw(&mut random, nodes),
+        members: MemberPlan::default(),
+        upgrade: None,
+        heals_at: Duration::from_secs(45),
+        rests_within: Duration::from_secs(300),
+    }
+}
+
+/// Disks are put back, lost and damaged while other nodes die. There are few writes, so that an old value stays for a while.
+#[must_use]
+pub fn disks(seed: u64) -> Setup {
+    let loss = [Fault::OldDisk, Fault::DiskLoss, Fault::Damage][seed as usize % 3];
+    let faults = vec![(Fault::Crash, Duration::from_secs(12)), (loss, Duration::from_secs(1))];
+    let plan = FaultPlan { faults, away_max: 2, ..FaultPlan::default() };
+    Setup { kind: "disks", plan, writes: 80, think: Duration::from_millis(200), ..fixed(seed) }
+}
+
+/// The only owner of a key is cut off again and again. A fallback takes its writes, delivers them, forgets them, and then takes
+/// writes for the same key once more.
+#[must_use]
+pub fn fallbacks(seed: u64) -> Setup {
+    let plan = FaultPlan { faults: vec![(Fault::Partition, Duration::from_secs(1))], ..FaultPlan::default() };
+    let (buckets, think) = (vec![BucketPlan::new("fruit", 1, 3)], Duration::from_millis(60));
+    Setup {
+        kind: "fallbacks",
+        nodes: 4,
+        n: 3,
+        buckets,
+        clients: 4,
+        think,
+        writes: 800,
+        sloppy: 900,
+        plan,
+        ..fixed(seed)
+    }
+}
+
+/// The members change. A third of these setups have only planned changes, and no faults.
+#[must_use]
+pub fn moving(seed: u64) -> Setup {
+    let (mut random, mut drawn) = (Random::new(seed ^ 0x0e1a_571c), fixed(seed));
+    let nodes = 3 + random.index(4);
+    let n = if nodes > 5 && random.chance(200) { 5 } else { 3 };
+    drawn.buckets[0].n = [1, 2, n, n, n, n][random.index(6)];
+    let plan = if random.below(3) == 0 { FaultPlan::default() } else { FaultPlan::draw_moving(&mut random, nodes) };
+    let members = MemberPlan::draw(&mut random, &plan, nodes > usize::from(n) && drawn.buckets[0].n == n);
+    Setup { kind: "moving", nodes, n, think: millis(&mut random, 80, 400), plan, members, ..drawn }
+}
+
+/// One member after the other is lost with its disk, and some nodes sleep through several decisions.
+#[must_use]
+pub fn losing(seed: u64) -> Setup {
+    let change = [MemberChange::Remove, MemberChange::Replace][seed as usize % 2];
+    let members = MemberPlan { changes: vec![(At::from_secs(1), change); 4], naps: 12, ..MemberPlan::default() };
+    let (nodes, plan) = ([6, 4][seed as usize % 2], FaultPlan { away_max: 2, ..FaultPlan::default() });
+    let (buckets, think) = (vec![BucketPlan::new("fruit", 3, 12)], Duration::from_millis(400));
+    Setup { kind: "losing", nodes, partitions: 8, clients: 3, n: 3, buckets, think, plan, members, ..fixed(seed) }
+}
+
+/// Partitions move all the time while many requests are late. A key has one or two owners, so that each of them counts.
+#[must_use]
+pub fn rushed(seed: u64) -> Setup {
+    let (mut random, mut drawn) = (Random::new(seed ^ 0x0d0d_ca11), fixed(seed));
+    let rates = Rates { slow_requests: 200, slow_max: Duration::from_millis(1_900), ..Rates::default() };
+    drawn.buckets[0].n = [1, 2, 2][random.index(3)];
+    Setup {
+        kind: "rushed",
+        nodes: 4 + random.index(3),
+        n: 3,
+        clients: 8,
+        think: Duration::from_millis(25),
+        writes: 500,
+        sloppy: 0,
+        reads_back: 700,
+        members: MemberPlan::draw_rushed(&mut random),
+        plan: FaultPlan { rates, ..FaultPlan::default() },
+        ..drawn
+    }
+}
+
+/// The bucket gets another N every few seconds, while the members change as well. It begins with 3, as the table does.
+#[must_use]
+pub fn resizing(seed: u64) -> Setup {
+    let mut random = Random::new(seed ^ 0x04e5_12e5);
+    let mut drawn = if seed % 4 == 3 { rushed(seed) } else { moving(seed) };
+    let n_min = if drawn.plan.loses_disks() || random.chance(200) { 3 } else { 1 };
+    let n_max = if n_min == 3 || random.chance(300) { 5 } else { 3 };
+    // With an N below 3, a member that is lost may have the only copy of a write.
+    let is_allowed = |change: MemberChange| change.is_planned() || n_min >= 3 && change.loses_a_disk();
+    drawn.members.changes.retain(|(_, change)| is_allowed(*change) && random.chance(500));
+    (drawn.buckets[0].n, drawn.buckets[0].resizes) = (3, resizes(&mut random, n_min..=n_max, At::from_secs(36)));
+    Setup { kind: "resizing", nodes: drawn.nodes.max(n_max.into()), n: 3, reads_back: 500, ..drawn }
+}
+
+fn resizes(random: &mut Random, factors: RangeInclusive<u8>, until: At) -> Vec<(At, u8)> {
+    let (mut at, factors, mut resizes) = (millis(random, 1_000, 8_000), Vec::from_iter(factors), Vec::new());
+    while at < until {
+        resizes.extend(random.pick(&factors).map(|&n| (at, n)));
+        at += millis(random, 500, 10_000);
+    }
+    resizes
+}
+
+/// Of few requests, many are deletes. So deleted objects leave the disks soon, while hints, late messages and old disks may
+/// still have what they had replaced.
+#[must_use]
+pub fn reaping(seed: u64) -> Setup {
+    let mut random = Random::new(seed ^ 0x5ca1_ab1e);
+    let rates = Rates { late_requests: [0, 100, 300][random.index(3)], loss: random.below(5), ..Rates::default() };
+    let kinds = [Fault::Crash, Fault::Pause, Fault::Partition, Fault::OldDisk, Fault::DiskLoss];
+    let draw = |kind| random.chance(350).then(|| (kind, millis(&mut random, 6_000, 15_000)));
+    let faults = kinds.into_iter().filter_map(draw).collect();
+    Setup {
+        kind: "reaping",
+        nodes: 3 + random.index(3),
+        n: 3,
+        reap_interval: millis(&mut random, 1_000, 4_000),
+        buckets: vec![BucketPlan::new("fruit", 3, 36)],
+        clients: 8,
+        think: millis(&mut random, 300, 1_500),
+        writes: 500,
+        deletes: 550,
+        sloppy: [0, 500][random.index(2)],
+        reads_back: 200,
+        partitions: 8,
+        plan: FaultPlan { rates, faults, away_max: 1 },
+        ..fixed(seed)
+    }
+}
+
+/// The clients use registers. In half of these setups the members change.
+#[must_use]
+pub fn registers(seed: u64) -> Setup {
+    let mut drawn = if seed.is_multiple_of(2) { fixed(seed) } else { moving(seed) };
+    let mut random = Random::new(seed ^ 0x10c5);
+    if !drawn.plan.is_calm() && random.chance(300) {
+        // Replies that come while their request is at another step.
+        let rates = &mut drawn.plan.rates;
+        (rates.slow, rates.slow_commits, rates.slow_max) = (100, 300, Duration::from_millis(500));
+    }
+    // Without a second copy, a lost disk loses acknowledged writes.
+    let n = drawn.buckets[0].n.max(if drawn.plan.is_calm() { 1 } else { 2 });
+    let buckets = vec![linearizable(&mut random, "locks", n)];
+    Setup { kind: "registers", buckets, think: millis(&mut random, 20, 150), ..drawn }
+}
+
+fn linearizable(random: &mut Random, name: &'static str, n: u8) -> BucketPlan {
+    BucketPlan { is_linearizable: true, leases: random.chance(500), ..BucketPlan::new(name, n, 1 + random.index(5)) }
+}
+
+/// The nodes get a new release, and some go back, while the members change.
+#[must_use]
+pub fn upgrading(seed: u64) -> Setup {
+    let upgrade = UpgradeOptions { settle_s: (seed % 3) as u32, hold: false };
+    Setup { kind: "upgrading", upgrade: Some(upgrade), think: Duration::from_millis(500), ..moving(seed) }
+}
+
+/// A random subset of all features and faults (Groce et al., "Swarm Testing", 2012).
+#[must_use]
+pub fn mixed(seed: u64) -> Setup {
+    let random = &mut Random::new(seed ^ 0x0005_3a43);
+    let (nodes, heals_at) = ([1, 2, 3, 3, 3, 3, 4, 4, 4, 5, 5, 6][random.index(12)], Duration::from_secs(25));
+    let mut plan = if random.chance(100) { FaultPlan::default() } else { FaultPlan::draw_mixed(random, nodes) };
+    let mut members = MemberPlan::draw(random, &plan, false);
+    let share = [0, 0, 400, 900][random.index(4)];
+    members.changes.retain(|(at, _)| *at < heals_at && random.chance(share));
+    // Only a write with a second copy survives a loss.
+    let has_losses = nodes >= 3 && random.chance(700);
+    plan.faults.retain(|(fault, _)| has_losses || !fault.loses_a_disk());
+    members.changes.retain(|(_, change)| has_losses || !change.loses_a_disk());
+    members.changes.extend((nodes..3).map(|_| (millis(random, 1_000, 12_000), MemberChange::Join)));
+    if has_losses && random.chance(80) {
+        members.changes.push((millis(random, 2_000, 15_000), MemberChange::DoubleLoss));
+    }
+    members.nodes_max = Some(7);
+    let factors = (1 + u8::from(has_losses))..=nodes.clamp(3, 5) as u8;
+    let names = &["fruit", "locks", "nuts"][..1 + random.index(3)];
+    Setup {
+        kind: "mixed",
+        nodes,
+        partitions: 8,
+        n: if random.chance(300) { *factors.start() } else { 3 },
+        reap_interval: Duration::from_secs([4, 6, 60][random.index(3)]),
+        buckets: names.iter().map(|name| any_bucket(random, name, factors.clone(), heals_at)).collect(),
+        think: millis(random, 100, 700),
+        deletes: random.below(600),
+        reads_back: [0, 500][random.index(2)],
+        changes_catalogue: random.chance(500),
+        races: random.chance(300).then_some(Duration::from_secs(2)),
+        plan,
+        members,
+        heals_at,
+        ..fixed(seed)
+    }
+}
+
+fn any_bucket(random: &mut Random, name: &'static str, factors: RangeInclusive<u8>, until: At) -> BucketPlan {
+    let n = if random.chance(400) { 3 } else { factors.start() + random.index(factors.len()) as u8 };
+    if random.chance(400) {
+        let created_at = random.chance(400).then(|| random.duration(At::ZERO, until / 2));
+        return BucketPlan { created_at, ..linearizable(random, name, n) };
+    }
+    let resizes = if random.chance(300) { resizes(random, factors, until) } else { Vec::new() };
+    BucketPlan { resizes, is_watched: random.chance(200), ..BucketPlan::new(name, n, [3, 8, 24][random.index(3)]) }
+}

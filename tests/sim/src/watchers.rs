@@ -1,0 +1,79 @@
+//! Clients that watch a bucket. One whose node dies goes on at another node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_server::WatchEvent;
+use rondo_storage::Key;
+use rondo_storage::versions::Object;
+use std::collections::BTreeMap;
+
+use crate::history::At;
+use crate::machine::Machine;
+use crate::world::World;
+
+/// Name of the invariant.
+pub const NAME: &str = "a watcher learns of writes, and of nothing else";
+
+/// A subscription at one process.
+pub(crate) struct Watcher {
+    machine: Arc<Machine>,
+    bucket: &'static str,
+    /// All that was reported of each key.
+    seen: BTreeMap<Key, Object>,
+}
+
+impl World {
+    /// Subscribes, whenever the bucket has no watcher while the clients are at work.
+    pub(crate) fn watch(&mut self, bucket: &'static str) {
+        if self.clients_are_stopped() {
+            return;
+        }
+        self.after(Duration::from_secs(3), move |world| world.watch(bucket));
+        let is_watched = self.watchers.iter().any(|watcher| watcher.bucket == bucket && watcher.machine.is_alive());
+        let Some(node) = self.any_answering().filter(|_| !is_watched) else { return };
+        let machine = self.process(node).machine.clone();
+        self.ask(
+            node,
+            move |service| async move { service.watch(bucket).await },
+            move |world, subscribed| {
+                let (Ok(mut subscription), index) = (subscribed, world.watchers.len()) else { return };
+                world.watchers.push(Watcher { machine: machine.clone(), bucket, seen: BTreeMap::new() });
+                let here = machine.clone();
+                let reading = async move {
+                    while let Ok(event) = subscription.next().await {
+                        here.emit(move |world| world.on_watch_event(index, &event));
+                    }
+                };
+                machine.call(reading, |_, ()| ());
+            },
+        );
+    }
+
+    fn on_watch_event(&mut self, index: usize, event: &WatchEvent) {
+        let watcher = &mut self.watchers[index];
+        let Ok(key) = Key::new(watcher.bucket, &event.key) else { return self.history.count("gaps in watches") };
+        self.history.count("events of watches");
+        let of_key = self.history.key(&key);
+        let is_written = |dot: &_| of_key.dots.get(dot).is_some_and(|label| !of_key.not_applied.contains(label));
+        let strange = event.object.dots().find(|dot| !is_written(dot));
+        if let Some(dot) = strange {
+            self.history.violated(NAME, self.now, format!("{key:?}: no client has written {dot:?}"));
+        }
+        watcher.seen.entry(key).or_default().merge(event.object.clone());
+    }
+
+    /// Describes the writes since this time that a watcher has not learnt of.
+    pub(crate) fn unwatched(&self, since: At) -> Vec<String> {
+        let mut missed = Vec::new();
+        for watcher in self.watchers.iter().filter(|watcher| watcher.machine.is_alive()) {
+            for (key, of_key) in self.history.keys.iter().filter(|(key, _)| key.bucket() == watcher.bucket) {
+                let seen = watcher.seen.get(key).cloned().unwrap_or_default();
+                let writes = of_key.acknowledged.iter().filter(|write| write.began >= since);
+                let unknown = writes.filter(|write| !of_key.is_known(&seen, write.dot));
+                missed.extend(unknown.map(|write| format!("{key:?}: no event for {:?}", write.dot)));
+            }
+        }
+        missed
+    }
+}

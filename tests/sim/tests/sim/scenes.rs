@@ -1,0 +1,227 @@
+//! Short runs in which one situation is frequent. Most seeds of a scene find its mutants, also after a change of the node.
+
+use std::time::Duration;
+
+use rondo_sim::fault_plan::{Fault, FaultPlan, Rates};
+use rondo_sim::member_plan::MemberChange::{self, Absence, DoubleLoss, Join, Leave, Return, Weight};
+use rondo_sim::{BucketPlan, Setup, kinds};
+
+fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+/// No faults, and one bucket with this N and this many keys.
+fn quiet(seed: u64, nodes: usize, (n, keys): (u8, usize), seconds: u64) -> Setup {
+    Setup {
+        kind: "scene",
+        nodes,
+        zones: 1,
+        n: 3,
+        partitions: 8,
+        buckets: vec![BucketPlan::new("fruit", n, keys)],
+        clients: 8,
+        think: ms(200),
+        writes: 500,
+        deletes: 300,
+        sloppy: 0,
+        reads_back: 500,
+        plan: FaultPlan { away_max: 1, ..FaultPlan::default() },
+        heals_at: Duration::from_secs(seconds),
+        ..kinds::fixed(seed)
+    }
+}
+
+/// Adds faults that follow each other closely.
+fn with_faults(mut setup: Setup, faults: &[Fault], rates: Rates) -> Setup {
+    (setup.plan.faults, setup.plan.rates) = (faults.iter().map(|&fault| (fault, ms(1_000))).collect(), rates);
+    setup
+}
+
+/// Adds changes of the members at this interval.
+fn with_changes(mut setup: Setup, changes: &[MemberChange], interval_ms: u64) -> Setup {
+    setup.members.changes = (0..).map(|step| ms(1_000 + step * interval_ms)).zip(changes.iter().copied()).collect();
+    setup
+}
+
+fn slow_requests(per_mille: u64) -> Rates {
+    Rates { slow_requests: per_mille, slow_max: ms(1_500), ..Rates::default() }
+}
+
+pub(crate) fn cut_off(seed: u64) -> Setup {
+    let setup = Setup { think: ms(60), ..quiet(seed, 4, (3, 6), 6) };
+    with_faults(setup, &[Fault::Partition], Rates { broken: 100, ..Rates::default() })
+}
+
+pub(crate) fn slow_replicas(seed: u64) -> Setup {
+    with_faults(
+        Setup { clients: 30, think: ms(30), deletes: 0, reads_back: 0, writes: 300, ..quiet(seed, 3, (3, 3), 5) },
+        &[],
+        slow_requests(300),
+    )
+}
+
+pub(crate) fn failing_commits(seed: u64) -> Setup {
+    with_faults(quiet(seed, 3, (1, 90), 5), &[], Rates { disk: 100, ..Rates::default() })
+}
+
+pub(crate) fn restarts(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 2, ..quiet(seed, 3, (3, 6), 35) };
+    setup.plan.away_max = 2;
+    with_faults(
+        setup,
+        &[Fault::PowerLoss, Fault::Restart, Fault::Pause, Fault::ClockJump, Fault::BlockedFile],
+        Rates::default(),
+    )
+}
+
+pub(crate) fn resizes(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 2, ..quiet(seed, 3, (3, 12), 36) };
+    setup.buckets[0].resizes = (1..24).map(|step| (ms(1_500 * step), [3, 1, 3, 2][step as usize % 4])).collect();
+    setup
+}
+
+pub(crate) fn old_disks(seed: u64) -> Setup {
+    with_faults(Setup { writes: 200, ..quiet(seed, 3, (2, 40), 15) }, &[Fault::OldDisk], Rates::default())
+}
+
+pub(crate) fn join(seed: u64) -> Setup {
+    with_changes(Setup { think: ms(100), ..quiet(seed, 3, (1, 40), 5) }, &[Join], 0)
+}
+
+pub(crate) fn slow_join(seed: u64) -> Setup {
+    let mut setup = with_changes(
+        Setup { think: ms(60), writes: 900, deletes: 0, reads_back: 0, ..quiet(seed, 3, (1, 200), 5) },
+        &[Join, Join],
+        0,
+    );
+    setup.members.slow_pages = 1_000;
+    with_faults(setup, &[], Rates { slow_commits: 5, ..Rates::default() })
+}
+
+pub(crate) fn busy_leave(seed: u64) -> Setup {
+    with_changes(Setup { think: ms(12), writes: 20, ..quiet(seed, 4, (1, 20), 2) }, &[Leave], 0)
+}
+
+pub(crate) fn join_during_an_absence(seed: u64) -> Setup {
+    with_changes(Setup { clients: 1, partitions: 16, ..quiet(seed, 5, (3, 6), 12) }, &[Absence, Join], 8_000)
+}
+
+pub(crate) fn split_voters(seed: u64) -> Setup {
+    let setup = with_changes(Setup { clients: 1, ..quiet(seed, 3, (3, 3), 30) }, &[Weight; 60], 500);
+    with_faults(setup, &[Fault::Partition], Rates::default())
+}
+
+pub(crate) fn hurried_moves(seed: u64) -> Setup {
+    let setup = Setup { clients: 40, think: ms(150), deletes: 0, reads_back: 1_000, ..quiet(seed, 3, (2, 60), 12) };
+    with_faults(with_changes(setup, &[Join, Leave, Join, Leave], 2_500), &[], slow_requests(150))
+}
+
+pub(crate) fn hurried_moves_of_one_owner(seed: u64) -> Setup {
+    Setup { buckets: vec![BucketPlan::new("fruit", 1, 60)], ..hurried_moves(seed) }
+}
+
+pub(crate) fn shrinking(seed: u64) -> Setup {
+    let mut setup = quiet(seed, 3, (3, 20), 4);
+    setup.buckets[0].resizes = vec![(ms(2_000), 1)];
+    setup
+}
+
+pub(crate) fn widening(seed: u64) -> Setup {
+    let mut setup = Setup { think: ms(50), deletes: 0, writes_until: Some(ms(2_000)), ..quiet(seed, 3, (1, 200), 4) };
+    (setup.buckets[0].resizes, setup.members.slow_pages) = (vec![(ms(2_000), 3)], 1_000);
+    with_faults(setup, &[], Rates { slow_commits: 5, ..Rates::default() })
+}
+
+pub(crate) fn late_writes(seed: u64) -> Setup {
+    let setup = Setup { clients: 30, think: ms(1_000), writes: 1_000, deletes: 600, ..quiet(seed, 3, (3, 18), 22) };
+    let setup = Setup { reads_back: 0, writes_until: Some(ms(7_000)), reap_interval: ms(1_000), ..setup };
+    with_faults(setup, &[], Rates { late_requests: 80, ..Rates::default() })
+}
+
+pub(crate) fn missed_writes(seed: u64) -> Setup {
+    let setup = Setup {
+        clients: 30,
+        deletes: 0,
+        reap_interval: ms(1_000),
+        compare_interval: ms(8_000),
+        ..quiet(seed, 3, (3, 200), 8)
+    };
+    with_faults(Setup { reads_back: 0, ..setup }, &[], Rates { slow_max: ms(1_900), ..slow_requests(500) })
+}
+
+pub(crate) fn old_disks_after_reaping(seed: u64) -> Setup {
+    let setup = Setup {
+        heals_at: ms(24_000),
+        clients: 20,
+        buckets: vec![BucketPlan::new("fruit", 3, 40)],
+        ..late_writes(seed)
+    };
+    with_faults(setup, &[Fault::OldDisk], Rates::default())
+}
+
+pub(crate) fn rival_leaders(seed: u64) -> Setup {
+    let mut setup = Setup { think: ms(20), ..quiet(seed, 3, (3, 1), 20) };
+    setup.buckets[0].is_linearizable = true;
+    with_faults(setup, &[], Rates { slow: 50, slow_max: ms(800), slow_commits: 400, broken: 100, ..Rates::default() })
+}
+
+pub(crate) fn leaders_cut_off(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 100, think: ms(500), partitions: 64, ..quiet(seed, 3, (3, 20), 8) };
+    (setup.buckets[0].is_linearizable, setup.buckets[0].leases) = (true, true);
+    with_faults(setup, &[Fault::Partition], Rates::default())
+}
+
+pub(crate) fn upgrade(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 1, upgrade: kinds::upgrading(0).upgrade, ..quiet(seed, 4, (3, 3), 20) };
+    setup.members.slow_files = 300;
+    setup
+}
+
+pub(crate) fn wider_table(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 120, think: ms(300), compare_interval: ms(8_000), ..quiet(seed, 5, (5, 100), 8) };
+    (setup.buckets[0].is_linearizable, setup.buckets[0].created_at) = (true, Some(ms(0)));
+    with_faults(setup, &[], Rates { broken: 60, late_requests: 100, ..Rates::default() })
+}
+
+pub(crate) fn double_loss(seed: u64) -> Setup {
+    let mut setup = with_changes(Setup { clients: 1, ..quiet(seed, 3, (3, 4), 12) }, &[DoubleLoss], 0);
+    setup.buckets[0].is_linearizable = true;
+    setup
+}
+
+pub(crate) fn removal_of_an_only_owner(seed: u64) -> Setup {
+    with_changes(
+        Setup { writes_until: Some(ms(1_000)), writes: 1_000, deletes: 0, ..quiet(seed, 4, (1, 40), 14) },
+        &[Return],
+        0,
+    )
+}
+
+pub(crate) fn old_disks_after_a_resize(seed: u64) -> Setup {
+    let mut setup = old_disks_after_reaping(seed);
+    let resizes = vec![(ms(12_000), 3)];
+    setup.buckets.push(BucketPlan::new("nuts", 2, 20));
+    setup.buckets[1].resizes = resizes;
+    setup
+}
+
+pub(crate) fn reaped_registers(seed: u64) -> Setup {
+    let mut setup = Setup { think: ms(100), ..quiet(seed, 3, (3, 20), 16) };
+    setup.buckets.push(BucketPlan::new("nuts", 2, 20));
+    setup.buckets.iter_mut().for_each(|bucket| bucket.is_linearizable = true);
+    with_faults(setup, &[], Rates { broken: 20, ..Rates::default() })
+}
+
+pub(crate) fn rival_operators(seed: u64) -> Setup {
+    let setup = Setup { clients: 1, changes_catalogue: true, ..quiet(seed, 3, (3, 3), 12) };
+    with_faults(setup, &[Fault::Partition, Fault::ClockJump], Rates::default())
+}
+
+pub(crate) fn new_modes(seed: u64) -> Setup {
+    let setup = Setup { clients: 1, races: Some(ms(150)), ..quiet(seed, 3, (3, 3), 10) };
+    with_faults(setup, &[Fault::Partition], Rates::default())
+}
+
+pub(crate) fn interrupted_new_modes(seed: u64) -> Setup {
+    with_faults(Setup { heals_at: ms(6_000), ..new_modes(seed) }, &[Fault::Crash], slow_requests(200))
+}
