@@ -172,6 +172,8 @@ impl HintDelivery {
                 let sent = if result.is_ok() { SendResult::Stored } else { SendResult::Failed };
                 let _ = later.send(HandoffEvent::Sent(target, row, sent));
             });
+            // As on another owner: without a plan, the store takes a hint of an ended generation as a late write.
+            let planned = if store.is_open_for(&key, &object) { planned } else { Epoch::ANY };
             if store.merge(&key, &object, Durability::Fsync, planned, IoMode::Blocking, |_| Some(done)).is_err() {
                 let _ = events.send(HandoffEvent::Sent(target, key.row().clone(), SendResult::Failed));
             }
