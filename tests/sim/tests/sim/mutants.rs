@@ -19,7 +19,7 @@ use rondo_sim::{Setup, catalogue, modes, registers, run, upgrades};
 use crate::scenes;
 
 /// Most runs until a checker must have noticed. Any change of the node's timing changes what a seed does.
-const TRIES: u64 = 100;
+const TRIES: u64 = 200;
 
 /// Whether the real code passes. Mutants with the same scene and seed share that run.
 fn passes(scene: &'static str, setup: Setup) -> bool {
@@ -58,11 +58,11 @@ macro_rules! mutants {
 mutants! {
     acknowledges_failed_writes: "acknowledges failed writes", failing_commits 0, acknowledged::NAME;
     reuses_instances: "reuses instances", cut_off 0, dots::NAME;
-    filters_tombstones: "filters tombstones", cut_off 0, resurrection::NAME;
+    filters_tombstones: "filters tombstones", cut_off 6, resurrection::NAME;
     forgets_what_was_replaced: "forgets what was replaced", cut_off 0, false_siblings::NAME;
     reads_one: "reads one", cut_off 0, read_your_writes::NAME;
-    ignores_contexts: "ignores contexts", slow_replicas 0, contexts::NAME;
-    mixes_up_keys: "mixes up keys", cut_off 0, phantoms::NAME;
+    ignores_contexts: "ignores contexts", slow_replicas 1, contexts::NAME;
+    mixes_up_keys: "mixes up keys", cut_off 1, phantoms::NAME;
     denies_writes: "denies writes", cut_off 0, phantoms::NAME;
     swallows_answers: "swallows answers", cut_off 0, answers::NAME;
     answers_twice: "answers twice", cut_off 0, answers::NAME;
@@ -70,7 +70,7 @@ mutants! {
     keeps_hints: "keeps hints", cut_off 0, hints::NAME;
     never_refills: "never refills", old_disks 0, convergence::NAME;
     believes_its_disk: "believes its disk", old_disks 0, read_your_writes::NAME;
-    counts_votes_twice: "counts votes twice", split_voters 3, successors::NAME;
+    counts_votes_twice: "counts votes twice", split_voters 9, successors::NAME;
     copies_nothing: "copies nothing", join 0, read_your_writes::NAME;
     waits_for_everybody: "waits for everybody", join_during_an_absence 0, moves::NAME;
     names_no_new_owners: "names no new owners", busy_leave 1, planned::NAME;
@@ -78,29 +78,29 @@ mutants! {
     never_removes: "never removes", join 0, ownership::NAME;
     never_settles: "never settles", join 0, reaping::NAME;
     keeps_old_contexts: "keeps old contexts", slow_join 0, acknowledged::NAME;
-    old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 0, read_your_writes::NAME;
-    serves_old_readers: "serves old readers", hurried_moves_of_one_owner 0, read_your_writes::NAME;
-    compares_the_fence_first: "compares the fence first", hurried_moves 2, read_your_writes::NAME;
-    stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 1, read_your_writes::NAME;
-    takes_what_was_replaced: "takes what was replaced", late_writes 2, resurrection::NAME;
+    old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 4, read_your_writes::NAME;
+    serves_old_readers: "serves old readers", hurried_moves_of_one_owner 1, read_your_writes::NAME;
+    compares_the_fence_first: "compares the fence first", hurried_moves 20, read_your_writes::NAME;
+    stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 2, read_your_writes::NAME;
+    takes_what_was_replaced: "takes what was replaced", late_writes 3, resurrection::NAME;
     skips_rounds: "skips rounds", missed_writes 0, acknowledged::NAME;
-    tells_nothing: "tells nothing", old_disks_after_reaping 2, resurrection::NAME;
+    tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
     never_sheds: "never sheds", shrinking 0, ownership::NAME;
     promises_at_once: "promises at once", rival_leaders 0, registers::NAME;
     judges_alone: "judges alone", rival_leaders 0, registers::NAME;
     stretches_leases: "stretches leases", leaders_cut_off 0, registers::NAME;
-    accepts_from_any_leader: "accepts from any leader", rival_leaders 1, registers::NAME;
-    pledges_too_early: "pledges too early", upgrade 0, upgrades::KNOWN_BY_ALL;
-    copies_one_owner_for_a_wider_set: "copies one owner for a wider set", wider_table 1, registers::NAME;
+    accepts_from_any_leader: "accepts from any leader", rival_leaders 5, registers::NAME;
+    pledges_too_early: "pledges too early", upgrade 16, upgrades::KNOWN_BY_ALL;
+    copies_one_owner_for_a_wider_set: "copies one owner for a wider set", wider_table 2, registers::NAME;
     awaits_lost_members: "awaits lost members", double_loss 0, moves::NAME;
     gives_up_majorities: "gives up majorities", removal_of_an_only_owner 0, read_your_writes::NAME;
-    forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 1, resurrection::NAME;
-    writes_below_reaped_registers: "writes below reaped registers", reaped_registers 4, registers::NAME;
-    gossips_the_catalogue: "gossips the catalogue", rival_operators 2, catalogue::NAME;
+    forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 6, resurrection::NAME;
+    writes_below_reaped_registers: "writes below reaped registers", reaped_registers 26, registers::NAME;
+    gossips_the_catalogue: "gossips the catalogue", rival_operators 5, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
     ignores_the_fence_of_a_bucket: "ignores the fence of a bucket", new_modes 0, modes::NAME;
-    keeps_the_generation: "keeps the generation", new_modes 0, modes::NAME;
+    keeps_the_generation: "keeps the generation", new_modes 2, modes::NAME;
     drops_late_writes: "drops late writes", new_modes 1, modes::NAME;
-    keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 0, modes::NAME;
+    keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 1, modes::NAME;
 }

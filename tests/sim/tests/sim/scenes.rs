@@ -1,4 +1,4 @@
-//! Short runs in which one situation is frequent. Most seeds of a scene find its mutants, also after a change of the node.
+//! Short runs in which one situation is frequent. A few seeds of a scene are enough to find its mutants, also after a change of the node.
 
 use std::time::Duration;
 

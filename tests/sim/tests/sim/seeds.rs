@@ -10,7 +10,7 @@ use crate::scenes;
 const SEEDS: [(Kind, u64); 14] = [
     (kinds::mixed, 16),
     (kinds::fixed, 2),
-    (kinds::disks, 6),
+    (kinds::disks, 11),
     (kinds::fallbacks, 1),
     (kinds::moving, 3),
     (kinds::losing, 14),
