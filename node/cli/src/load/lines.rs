@@ -107,9 +107,10 @@ impl Lines {
         Err(Failure::Failed(message.join("\n")))
     }
 
-    /// Refuses a second row with the same `--key`. Most likely a part of the key is missing, and a row would be lost.
+    /// Refuses a second row with the same key. Most likely a part of the key is missing, and a row would be lost.
     fn unique(&mut self, record: Record) -> Result<Record, String> {
-        if self.options.key.is_empty() || self.options.allow_duplicates {
+        let has_rows = !self.options.key.is_empty() || matches!(self.reader, Reader::Table(_));
+        if !has_rows || self.options.allow_duplicates {
             return Ok(record);
         }
         let hash = xxh3_64(record.key.as_bytes());

@@ -98,7 +98,10 @@ impl Header {
                 "the header has two delimiters; --delimiter names the right one".into()
             }
             Some(other) if !is_certain && first.may_be_title_of(other) => {
-                format!("this line and line {} can both be the header; remove the title", other.line)
+                format!("this line and line {} can both be the header; remove the title, or add --value", other.line)
+            }
+            _ if !is_certain && first.may_be_record(&rows, options) => {
+                "the rows above look like the same table; name its key column with --key, or remove them".into()
             }
             _ => return Ok(first.clone()),
         };
@@ -106,7 +109,16 @@ impl Header {
     }
 
     fn may_be_title_of(&self, other: &Self) -> bool {
-        other.has("value") || other.named().count() > self.named().count()
+        let repeats_a_name = self.names.iter().zip(&other.names).any(|(a, b)| !a.is_empty() && is_word(a, b));
+        let stands_on_it = other.line == self.line + 1 && !repeats_a_name;
+        other.has("value") || other.named().count() > self.named().count() || stands_on_it
+    }
+
+    /// Returns true if rows as wide as this one stand right above it. One of them can be a title, if the user has named the key.
+    fn may_be_record(&self, rows: &[Self], options: &ReadOptions) -> bool {
+        let is_alike = |row: &Self| row.delimiter == self.delimiter && row.named().count() >= self.named().count();
+        let is_full = |above: u64| rows.iter().any(|row| row.line + above == self.line && is_alike(row));
+        is_full(1) && (options.key.is_empty() || is_full(2))
     }
 
     fn first_rows(start: &[u8], delimiter: u8, options: &ReadOptions) -> Vec<Self> {
