@@ -191,6 +191,12 @@ impl Answer {
         self.headers.get(name).and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
     }
 
+    /// Returns true if the node does not serve, for example during its start, and so has done nothing.
+    fn is_not_ready(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+            && self.json::<serde_json::Value>().is_ok_and(|problem| problem["type"] == "urn:rondo:problem:not-ready")
+    }
+
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         let broken = |e| Failure::Failed(format!("the node's response has an unexpected format: {e}"));
         serde_json::from_slice(&self.body).map_err(broken)
@@ -271,12 +277,12 @@ impl Connection {
     }
 }
 
-/// Sends the request to the first endpoint that accepts a connection. A GET that gets no response is sent to the next
-/// one.
+/// Sends the request to the first endpoint that serves. A GET that gets no response is sent to the next one.
 pub(super) async fn call(endpoints: &[Endpoint], request: Request, patience: Duration) -> Result<Answer, Failure> {
-    let mut refusals = Vec::new();
+    let (mut refusals, mut not_ready) = (Vec::new(), None);
     for endpoint in endpoints {
         match Connection::new(endpoint.clone()).send(&request, patience).await {
+            Ok(answer) if answer.is_not_ready() && request.path.starts_with("/v1/") => not_ready = Some(answer),
             Ok(answer) => return Ok(answer),
             Err(CallError::Unsendable(why)) => return Err(Failure::Usage(format!("invalid request: {why}"))),
             Err(error @ CallError::Connect(_)) => refusals.push(format!("{endpoint}: {error}")),
@@ -288,7 +294,7 @@ pub(super) async fn call(endpoints: &[Endpoint], request: Request, patience: Dur
             }
         }
     }
-    Err(Failure::Unreachable(refusals.join("\n")))
+    not_ready.ok_or_else(|| Failure::Unreachable(refusals.join("\n")))
 }
 
 /// A response that is read line by line.
@@ -342,19 +348,20 @@ impl Lines {
     }
 }
 
-/// Sends the request to the first endpoint that accepts a connection, and returns the response as lines.
+/// Sends the request to the first endpoint that serves, and returns the response as lines.
 pub(super) async fn open(endpoints: &[Endpoint], request: &Request) -> Result<Lines, Failure> {
-    let mut refusals = Vec::new();
+    let (mut refusals, mut not_ready) = (Vec::new(), None);
     for endpoint in endpoints {
         match open_when_admitted(endpoint, request).await {
             Ok(Ok(lines)) => return Ok(lines),
+            Ok(Err(answer)) if answer.is_not_ready() => not_ready = Some(refusal(&answer)),
             Ok(Err(answer)) => return Err(refusal(&answer)),
             Err(error @ CallError::Unsendable(_)) => return Err(Failure::Usage(error.to_string())),
             Err(error @ CallError::Connect(_)) => refusals.push(format!("{endpoint}: {error}")),
             Err(error) => return Err(Failure::Unreachable(format!("{endpoint}: {error}"))),
         }
     }
-    Err(Failure::Unreachable(refusals.join("\n")))
+    Err(not_ready.unwrap_or_else(|| Failure::Unreachable(refusals.join("\n"))))
 }
 
 /// As [`open_one`], and asks again for some seconds while the node is too busy to begin.

@@ -38,14 +38,7 @@ pub(super) async fn get(args: &GetArgs) -> Result<(), Failure> {
             Err(Failure::Conflict("the key has siblings; write with the context to resolve them".into()))
         }
         StatusCode::CONFLICT => Err(siblings(&answer)),
-        StatusCode::NOT_FOUND if answer.header("Rondo-Acks").is_some() => {
-            if json {
-                let mut facts = facts(name, &answer);
-                facts.remove("content_type");
-                print_json(&facts.into())?;
-            }
-            Err(missing(name, &answer))
-        }
+        StatusCode::NOT_FOUND if answer.header("Rondo-Acks").is_some() => Err(missing(name, &answer)),
         _ if json => print_json(&as_json(name, &successful(answer)?)),
         _ => print_bytes(&successful(answer)?.body),
     }

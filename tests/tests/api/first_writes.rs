@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_tests::{Cluster, Node, eventually, holds, request, rondo};
-use serde_json::{Value, json};
+use serde_json::json;
 
 fn by_get(node: &Node, bucket: &str, key: &str) -> String {
     node.object("GET", bucket, key).send().expect(404).context()
@@ -20,10 +20,8 @@ fn by_batch(node: &Node, bucket: &str, key: &str) -> String {
 
 fn by_command(node: &Node, bucket: &str, key: &str) -> String {
     let shown = rondo(["get", &format!("{bucket}/{key}"), "--output", "json", "--endpoint", &node.url("")]).run();
-    let json: Value = serde_json::from_slice(&shown.stdout).unwrap();
-    let context = json["context"].as_str().unwrap();
-    shown.expect(5).says(&[&format!("context: {context}")]);
-    context.into()
+    assert!(shown.stdout.is_empty(), "scripts take any output for a value");
+    shown.expect(5).stderr.lines().find_map(|line| line.strip_prefix("context: ")).unwrap().into()
 }
 
 /// One of the four nodes does not own the key, and forwards its write.

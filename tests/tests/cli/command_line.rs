@@ -200,3 +200,12 @@ fn the_script_in_the_documentation_works() {
     let (shown, _) = script(&cluster(), block);
     assert_eq!(shown, "1\nnone, green");
 }
+
+#[test]
+fn a_node_that_is_still_starting_is_passed_over() {
+    let (cluster, starting) = (cluster(), Cluster::builder(1).expect(3).bind());
+    let both = format!("{},{}", starting.endpoints(), cluster.endpoints());
+    rondo(["put", "passed/k", "v", "--endpoint", &both]).run().expect(0);
+    assert_eq!(rondo(["ls", "passed", "--endpoint", &both]).run().expect(0).text(), "k\n");
+    rondo(["get", "passed/k", "--endpoint", &starting.endpoints()]).run().expect(7).says(&["not ready"]);
+}
