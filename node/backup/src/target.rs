@@ -131,7 +131,7 @@ impl Target {
             let (store, at, file) = (store.clone(), at.clone(), file.clone());
             // Some servers answer a range that is the whole file with 200, which the library refuses.
             let options =
-                GetOptions { range: (piece != (0..size)).then(|| GetRange::Bounded(piece)), ..GetOptions::default() };
+                GetOptions { range: (piece != (0..size)).then_some(GetRange::Bounded(piece)), ..GetOptions::default() };
             async move { store.get_opts(&at, options).await?.bytes().await }
                 .map_err(|error| Error::storage(file, error))
         };

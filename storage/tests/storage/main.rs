@@ -1,5 +1,7 @@
 //! Tests of versions, the engine and the store.
 
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
 mod engine_conformance;
 mod engine_copies;
 mod engine_damage;
