@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 const VALUE_BYTES: usize = 512 << 10;
 const TEXT_BYTES: usize = 16 << 10;
-/// What a node may take meanwhile for other things: code that is paged in, and the large pages of its allocator.
-const SLACK_BYTES: usize = 24 << 20;
+/// What a node may take meanwhile for other things: code that is paged in, and the reserves of its allocator.
+const SLACK_BYTES: usize = 16 << 20;
 
 const OF_VERSION: &str = "text base64 content_type content_encoding meta expires";
 const OF_LINE: &str = "op bucket key siblings context ttl if_match if_none_match r w end unknown";
@@ -20,7 +20,9 @@ struct Capped {
 
 impl Capped {
     fn start() -> Self {
-        let cluster = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_LIMITS__VALUE_BYTES", VALUE_BYTES).start();
+        // With huge pages, the first use of a few bytes would count as 2 MiB.
+        let builder = Cluster::builder(1).env("MIMALLOC_ALLOW_THP", 0);
+        let cluster = builder.env("RONDO_N", 1).env("RONDO_LIMITS__VALUE_BYTES", VALUE_BYTES).start();
         Self { before: cluster[0].peak_bytes(), cluster, largest: 0 }
     }
 
