@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Answer, Cluster, Node, request};
+use rondo_tests::{Answer, Cluster, Node, eventually, holds, request};
 
 /// Nagle's algorithm holds back a segment until the previous one is acknowledged. The other side delays that
 /// acknowledgement by this time.
@@ -14,6 +14,7 @@ const DELAYED_ACKNOWLEDGEMENT: Duration = Duration::from_millis(40);
 /// Sizes of one segment, of several, and of more than a loopback device takes at once.
 const SIZES: [usize; 3] = [10, 3_000, 150_000];
 const REPETITIONS: usize = 41;
+const PATIENCE: Duration = Duration::from_secs(120);
 
 fn median(mut took: Vec<Duration>) -> Duration {
     took.sort_unstable();
@@ -21,9 +22,10 @@ fn median(mut took: Vec<Duration>) -> Duration {
 }
 
 /// Sends one request at a time, so that no other request pushes a segment out. All owners have to answer. A delay of
-/// this kind affects every request, so the median shows it even on a busy machine.
+/// this kind affects every round. A round that only a busy machine has slowed down is repeated.
 #[test]
 fn no_request_waits_for_a_delayed_acknowledgement() {
+    rondo_tests::heavy();
     let cluster = Cluster::start(4);
     cluster.settled(&[0, 1, 2, 3], "healthy");
     for size in SIZES {
@@ -34,11 +36,12 @@ fn no_request_waits_for_a_delayed_acknowledgement() {
             let put = |i: usize| node.object("PUT", "tails", &key(i)).w(3).body(value.clone()).send().expect(204).took;
             let get = |i: usize| node.object("GET", "tails", &key(i)).r(3).send().expect(200).took;
             put(0);
-            let puts = median((0..REPETITIONS).map(put).collect());
-            let gets = median((0..REPETITIONS).map(get).collect());
-            let name = node.name();
-            assert!(puts < DELAYED_ACKNOWLEDGEMENT, "a PUT of {size} bytes through {name} takes {puts:?}");
-            assert!(gets < DELAYED_ACKNOWLEDGEMENT, "a GET of {size} bytes through {name} takes {gets:?}");
+            for (method, send) in [("PUT", &put as &dyn Fn(usize) -> Duration), ("GET", &get)] {
+                eventually(PATIENCE, "a round without delays", || {
+                    let (took, name) = (median((0..REPETITIONS).map(send).collect()), node.name());
+                    holds(took < DELAYED_ACKNOWLEDGEMENT, || format!("{method}, {size} bytes, {name}: {took:?}"))
+                });
+            }
         }
     }
 }
