@@ -147,14 +147,20 @@ impl Iterator for Lines {
 }
 
 impl Reader {
-    /// Chooses by the first character. Lines of JSON from a slow pipe are then stored as they come.
+    /// Chooses by the first characters. Lines of JSON from a slow pipe are then stored as they come.
     fn open(mut text: Text, options: &ReadOptions) -> Result<Self, Broken> {
-        let start = up_to_first_character(&mut text).map_err(|error| Broken::unreadable(1, error))?;
+        let mut next = || up_to_first_character(&mut text).map_err(|error| Broken::unreadable(1, error));
+        let mut start = next()?;
+        if start.ends_with(b"[") {
+            start.extend(next()?);
+        }
         let is_table = match (start.trim_ascii(), options.format) {
             // The command that wrote the file has failed. Success would look as if everything was loaded.
             ([], _) => return Err(Broken { line: 1, what: "the file is empty: there are no lines".into() }),
             (_, Some(format)) => matches!(format, Format::Csv | Format::Tsv),
-            (first, None) => options.delimiter.is_some() || !matches!(first, b"{" | b"["),
+            // An array begins with a record, unlike the title `[Draft] Prices`.
+            ([b'{' | b'['] | [b'[', .., b'{' | b'[' | b']' | b'"'], None) => options.delimiter.is_some(),
+            (_, None) => true,
         };
         let text = Box::new(Cursor::new(start).chain(text));
         Ok(if is_table {

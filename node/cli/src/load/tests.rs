@@ -144,6 +144,8 @@ fn a_table_is_the_same_however_it_was_saved() {
     for text in [
         "key,value\n007,\" a,;\"\"\r\nb\"\nB,",
         "\u{feff}sep=;\r\nAll keys, sorted;;\r\n;;\r\n Key ;VALUE;\r\n007;\" a,;\"\"\r\nb\";\r\n\r\n;;\r\nB;;\r\n",
+        "[Draft] Prices\nkey,value\n007,\" a,;\"\"\r\nb\"\nB,",
+        "[2026] Prices,\nkey,value\n007,\" a,;\"\"\r\nb\"\nB,",
         "\tvalue\tkey\r\t\" a,;\"\"\r\nb\"\t007\r\t\tB\r",
     ] {
         assert_eq!(read(text, ""), [r#"007="text":" a,;\"\r\nb"}"#, r#"B="text":""}"#], "{text}");
