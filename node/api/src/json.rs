@@ -18,6 +18,8 @@ pub const FIELDS_MAX: usize = 64;
 pub const NAME_BYTES_MAX: usize = 255;
 /// Number of bytes that a message quotes.
 const SHOWN_BYTES_MAX: usize = 100;
+/// A part up to this size is copied, so that it does not keep a far larger text in memory.
+const COPIED_BYTES_MAX: usize = 1 << 20;
 
 /// The text of a JSON value. The parts that [`fields`](Self::fields) and [`items`](Self::items) return have valid syntax.
 #[derive(Clone, Debug)]
@@ -68,6 +70,23 @@ impl Json {
         }
         let text: String = serde_json::from_slice(&self.0).map_err(|error| JsonError::Syntax(error.to_string()))?;
         if text.len() > bytes_max { Err(too_long) } else { Ok(text) }
+    }
+
+    /// The value as it was written, to be kept beyond the text around it.
+    pub fn to_bytes(&self) -> Bytes {
+        self.kept(&self.0)
+    }
+
+    /// Like [`text`](Self::text), for a part of valid JSON that is kept beyond the text around it.
+    pub fn text_bytes(&self, bytes_max: usize) -> Result<Bytes, JsonError> {
+        match self.raw() {
+            [b'"', inner @ .., b'"'] if inner.len() <= bytes_max && !inner.contains(&b'\\') => Ok(self.kept(inner)),
+            _ => self.text(bytes_max).map(Bytes::from),
+        }
+    }
+
+    fn kept(&self, part: &[u8]) -> Bytes {
+        if part.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(part) } else { self.0.slice_ref(part) }
     }
 
     /// Reads an object with [`FIELDS_MAX`] and [`NAME_BYTES_MAX`]. A name may occur twice.
@@ -174,6 +193,17 @@ mod tests {
             assert_eq!(json(written).text(text.len() - 1), Err(JsonError::Limit(text.len() - 1, "bytes")));
         }
         assert_eq!(json("7").text(9), Err(JsonError::Type("a string")));
+    }
+
+    #[test]
+    fn only_a_large_text_shares_the_memory_around_it() {
+        for (bytes, is_shared) in [(COPIED_BYTES_MAX, false), (COPIED_BYTES_MAX + 1, true)] {
+            let written = Bytes::from(format!("\"{}\"", "x".repeat(bytes)));
+            let text = Json::new(&written).text_bytes(bytes).unwrap();
+            assert_eq!((text.len(), written.is_unique()), (bytes, !is_shared));
+            assert_eq!(Json::new(&written).text_bytes(bytes - 1), Err(JsonError::Limit(bytes - 1, "bytes")));
+        }
+        assert_eq!(json(r#""a\nb""#).text_bytes(3).unwrap(), "a\nb");
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub struct Version(pub(super) Json);
 /// A checked version.
 #[derive(Clone, Debug)]
 pub struct Content {
-    /// The bytes to store. They do not keep the batch in memory.
+    /// The bytes to store.
     pub value: Bytes,
     /// What a plain request has in its headers.
     pub metadata: Metadata,
@@ -55,9 +55,9 @@ impl Version {
 
 impl Content {
     pub(super) fn read(fields: &Fields, bytes_max: usize) -> Result<Self, LineError> {
-        let copy = |json: &Json| (json.raw().len() <= bytes_max).then(|| Bytes::copy_from_slice(json.raw()));
+        let raw = |json: &Json| (json.raw().len() <= bytes_max).then(|| json.to_bytes());
         let (value, default_type) = match ["value", "text", "base64"].map(|name| fields.get(name)) {
-            [Some(json), None, None] => (copy(json), "application/json"),
+            [Some(json), None, None] => (raw(json), "application/json"),
             [None, Some(json), None] => (text("text", json, bytes_max)?, "text/plain"),
             [None, None, Some(json)] => (decoded("base64", json, bytes_max)?, DEFAULT_TYPE),
             _ => return Err(LineError::NoValue),
@@ -116,8 +116,8 @@ fn header(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<B
 
 /// Reads a string. `None` if it is too long.
 fn text(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<Bytes>, LineError> {
-    match json.text(bytes_max) {
-        Ok(text) => Ok(Some(text.into())),
+    match json.text_bytes(bytes_max) {
+        Ok(text) => Ok(Some(text)),
         Err(JsonError::Limit(..)) => Ok(None),
         Err(error) => Err(LineError::unread(field, json, &error)),
     }

@@ -79,7 +79,8 @@ impl Writer {
             next: None,
             log_before: 0,
             group: Vec::with_capacity(GROUP_BATCHES_MAX),
-            buffer: Vec::new(),
+            // Unused room takes no memory, but each buffer that is outgrown stays resident for a while.
+            buffer: Vec::with_capacity(BUFFER_BYTES_KEPT),
             last_failure: stale(),
         }
     }
