@@ -1,6 +1,6 @@
 # `make` lists the targets.
 .DEFAULT_GOAL := help
-.PHONY: help check fmt lint doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
+.PHONY: help check fmt lint lint-python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 
@@ -22,6 +22,9 @@ fmt:
 
 lint:
 	cargo clippy --workspace --all-targets --profile test -- -D warnings
+
+lint-python: ## lints the Python scripts (needs ruff)
+	ruff check --no-cache
 
 doc:
 	RUSTDOCFLAGS="-D warnings" cargo doc --profile test --workspace --no-deps --quiet

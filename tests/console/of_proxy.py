@@ -4,9 +4,8 @@ import contextlib
 import subprocess
 import urllib.request
 
-from playwright.sync_api import expect
-
 from cluster import eventually, free_ports
+from playwright.sync_api import expect
 
 
 @contextlib.contextmanager
