@@ -1,6 +1,6 @@
 # `make` lists the targets.
 .DEFAULT_GOAL := help
-.PHONY: help check fmt lint lint-python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
+.PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 
@@ -23,7 +23,7 @@ fmt:
 lint:
 	cargo clippy --workspace --all-targets --profile test -- -D warnings
 
-lint-python: ## lints the Python scripts (needs ruff)
+lint-python: ## lints the Python code (needs ruff)
 	ruff check --no-cache
 
 doc:
@@ -158,6 +158,9 @@ schemathesis: ## searches for responses that differ from /openapi.json (SEED=7 E
 
 clients: ## tests clients that two generators make from /openapi.json (needs python3)
 	tests/clients/run.sh
+
+python: ## checks the types of the Python client, and tests it against real nodes (needs python3)
+	node/client/python/tests/run.sh
 
 k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs kubectl and python3)
 	tests/k8s/validate.sh

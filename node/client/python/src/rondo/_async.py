@@ -1,0 +1,123 @@
+"""The client for asyncio."""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager
+from typing import Self, Unpack, cast
+
+import httpx
+
+from . import _calls as calls
+from ._calls import DeleteOptions, Level, PutOptions
+from ._locks import Holder, Lock
+from ._nodes import Nodes, Plan, Reply, Result, Settings, T
+from ._values import Entry, Version
+from ._watch import SILENCE_SECONDS, Event, Watch
+
+
+class AsyncClient:
+    """A connection to a cluster, which tasks can share."""
+
+    def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
+        self._nodes = Nodes(endpoints, settings)
+        self._http = httpx.AsyncClient(verify=self._nodes.tls, trust_env=False)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        await self._http.aclose()
+
+    async def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None) -> Entry:
+        """Reads a key. With `after`, the result is not older than that version."""
+        return await self._run(calls.get(self._nodes, bucket, key, r, after))
+
+    async def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
+        """Stores bytes, text, a `Value`, or anything else as JSON."""
+        return await self._run(calls.put(self._nodes, bucket, key, value, options))
+
+    async def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Version:
+        """Deletes a key. It need not exist."""
+        return await self._run(calls.delete(self._nodes, bucket, key, options))
+
+    async def update(self, bucket: str, key: str, change: Callable[[Entry], object]) -> Entry:
+        """Stores what `change` makes of the key. Calls it again if another client has written meanwhile."""
+        return await self._run(calls.update(self._nodes, bucket, key, change))
+
+    async def add(self, bucket: str, key: str, amount: int = 1) -> int:
+        """Adds to a number in a linearizable bucket, and returns the sum."""
+        return await self._run(calls.add(self._nodes, bucket, key, amount))
+
+    async def keys(self, bucket: str, prefix: str = "", *, r: Level = None) -> AsyncIterator[str]:
+        """Lists keys in byte order, a page at a time."""
+        cursor: str | None = ""
+        while cursor is not None:
+            keys, cursor = await self._run(calls.page(self._nodes, bucket, prefix, r, cursor))
+            for key in keys:
+                yield key
+
+    async def watch(
+        self, bucket: str, prefix: str = "", *, after: str | None = None, silence: float = SILENCE_SECONDS
+    ) -> AsyncGenerator[Event, None]:
+        """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
+        watch = Watch(self._nodes, bucket, prefix, after, silence)
+        while True:
+            result: Result = None
+            try:
+                async with aclosing(await self._http.send(watch.request(), stream=True)) as response:
+                    if response.is_success:
+                        async for piece in response.aiter_bytes():
+                            for event in watch.read(piece):
+                                yield event
+                    else:
+                        result = Reply(response.status_code, response.headers, await response.aread())
+            except httpx.TransportError as error:
+                result = error
+            await asyncio.sleep(watch.attempts.fail(result))
+
+    @asynccontextmanager
+    async def lock(self, name: str, *, ttl: int = 30, wait: float = 0, bucket: str = "locks") -> AsyncIterator[Lock]:
+        """Holds a lock during a block. Raises `Locked` after `wait` seconds, and `LockLost` at the end of the block."""
+        holder, ended = Holder(self._nodes, name, ttl, bucket), asyncio.Event()
+
+        async def renew() -> None:
+            while not ended.is_set():
+                try:
+                    await asyncio.wait_for(ended.wait(), holder.interval)
+                except TimeoutError:
+                    await self._run(holder.renew())
+
+        await self._run(holder.take(wait))
+        renewing = asyncio.create_task(renew())
+        try:
+            yield holder.lock
+            holder.check()
+        finally:
+            ended.set()
+            await renewing
+            await self._run(holder.free())
+
+    async def _run(self, plan: Plan[T]) -> T:
+        result: Result = None
+        while True:
+            try:
+                step = plan.send(result)
+            except StopIteration as end:
+                return cast(T, end.value)
+            if isinstance(step, httpx.Request):
+                result = await self._send(step)
+            else:
+                await asyncio.sleep(step)
+
+    async def _send(self, request: httpx.Request) -> Result:
+        try:
+            async with aclosing(await self._http.send(request, stream=True)) as response:
+                # A value that was stored with a Content-Encoding stays encoded.
+                return Reply(
+                    response.status_code, response.headers, b"".join([piece async for piece in response.aiter_raw()])
+                )
+        except httpx.TransportError as error:
+            return error

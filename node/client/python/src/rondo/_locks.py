@@ -1,0 +1,83 @@
+"""Locks with a lifetime and a fencing number, as plans."""
+
+import contextlib
+import socket
+import time
+
+from . import _calls as calls
+from ._errors import ConditionFailed, Locked, LockLost, RondoError
+from ._nodes import Nodes, Plan, backoff
+from ._values import Version
+
+# The clocks of two nodes can differ by this much, so a lock can seem to expire early.
+CLOCK_SECONDS = 2
+TTL_SECONDS_MIN = 6
+FENCES = "fences/"
+
+
+class Lock:
+    """A lock that this client has taken. `fence` is higher than that of every earlier holder."""
+
+    def __init__(self) -> None:
+        self.fence = 0
+        self._until = 0.0
+
+    @property
+    def held(self) -> bool:
+        """False once another client can have the lock."""
+        return time.monotonic() < self._until
+
+
+class Holder:
+    """Takes, renews and frees a lock."""
+
+    def __init__(self, nodes: Nodes, name: str, ttl: int, bucket: str) -> None:
+        if ttl < TTL_SECONDS_MIN:
+            raise ValueError(f"the ttl of a lock is at least {TTL_SECONDS_MIN} s")
+        if name.startswith(FENCES):
+            raise ValueError(f"the name of a lock cannot begin with {FENCES}, where the fencing numbers are")
+        self.nodes, self.name, self.ttl, self.bucket = nodes, name, ttl, bucket
+        self.lock, self.version = Lock(), Version(None, None)
+        self.interval = (ttl - CLOCK_SECONDS) / 4
+
+    def take(self, wait: float) -> Plan[None]:
+        deadline, failures = time.monotonic() + wait, 0
+        bucket = (yield from self.nodes.send("GET", f"/v1/buckets/{calls.escaped(self.bucket)}")).json()
+        # With a ttl, the fencing numbers would expire and begin again.
+        if bucket.get("mode") != "linearizable" or bucket.get("ttl"):
+            raise RondoError(f"a lock needs the bucket {self.bucket} to be linearizable and without a ttl")
+        while True:
+            with contextlib.suppress(ConditionFailed):
+                self.version = Version(None, None)
+                yield from self.write(self.nodes.timeout)
+                self.lock.fence = yield from calls.add(self.nodes, self.bucket, FENCES + self.name, 1)
+                # If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.
+                return (yield from self.write(self.ttl - CLOCK_SECONDS - self.interval))
+            if (left := deadline - time.monotonic()) <= 0:
+                raise Locked(f"another client has the lock {self.name!r}")
+            yield min(left, backoff(failures))
+            failures += 1
+
+    def write(self, timeout: float) -> Plan[None]:
+        began, text = time.monotonic(), f"{socket.gethostname()} {self.lock.fence}"
+        options: calls.PutOptions = {"if_unchanged": self.version, "ttl": self.ttl}
+        self.version = yield from calls.put(self.nodes, self.bucket, self.name, text, options, timeout)
+        self.lock._until = began + self.ttl - CLOCK_SECONDS
+
+    def renew(self) -> Plan[None]:
+        try:
+            if self.lock.held:
+                yield from self.write(self.lock._until - time.monotonic())
+        except RondoError:
+            self.lock._until = 0.0
+
+    def check(self) -> None:
+        if not self.lock.held:
+            raise LockLost(f"the lock {self.name!r} could not be renewed")
+
+    def free(self) -> Plan[None]:
+        self.lock._until = 0.0
+        # A lock that cannot be deleted expires.
+        with contextlib.suppress(RondoError):
+            timeout = min(self.ttl, self.nodes.timeout)
+            yield from calls.delete(self.nodes, self.bucket, self.name, {"if_unchanged": self.version}, timeout)

@@ -1,0 +1,147 @@
+"""Failover and retries, without I/O. A plan yields requests and pauses, and each of the two clients carries them out."""
+
+import json
+import os
+import random
+import ssl
+import time
+import uuid
+from collections.abc import Generator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, TypedDict, TypeVar
+
+import httpx
+
+from ._errors import ConditionFailed, RondoError, Unavailable
+
+BATCH = "/v1/batch"
+PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
+RETRYABLE = {408, 429, 502, 503, 504, 507}
+NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+
+
+class Settings(TypedDict, total=False):
+    token: str
+    ca_file: str
+    timeout: float
+    attempt_timeout: float
+
+
+@dataclass(frozen=True)
+class Reply:
+    status: int
+    headers: httpx.Headers
+    body: bytes
+
+    def json(self) -> dict[str, Any]:
+        """The body if it is a JSON object. A proxy's error page is none."""
+        try:
+            parsed = json.loads(self.body)
+        except ValueError:
+            return {}
+        return parsed if isinstance(parsed, dict) else {}
+
+    def of_line(self) -> "Reply":
+        """The reply to the only line of a batch."""
+        line = self.json()
+        return Reply(line.get("status", 502), self.headers, json.dumps(line.get("error", line)).encode())
+
+
+T = TypeVar("T")
+Result = Reply | httpx.TransportError | None
+Plan = Generator[httpx.Request | float, Result, T]
+
+
+def backoff(failures: int) -> float:
+    return random.uniform(0.5, 1) * min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN * 2.0 ** min(failures, 16))
+
+
+class Nodes:
+    """The endpoints of a cluster. Requests go to one until it fails."""
+
+    def __init__(self, endpoints: str | Sequence[str] | None, settings: Settings) -> None:
+        if unknown := settings.keys() - Settings.__optional_keys__:
+            raise TypeError(f"unknown settings: {', '.join(sorted(unknown))}")
+        if endpoints is None:
+            endpoints = os.environ.get("RONDO_ENDPOINT") or "http://127.0.0.1:7700"
+        listed = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        self.urls = [url.strip().rstrip("/") for url in listed if url.strip()]
+        if not self.urls or not all(url.lower().startswith(("http://", "https://")) for url in self.urls):
+            raise ValueError(f"endpoints must begin with http:// or https://: {endpoints!r}")
+        self.current = 0
+        self.timeout = settings.get("timeout", 30.0)
+        self.attempt_timeout = settings.get("attempt_timeout", 6.0)
+        self.tls = ssl.create_default_context(cafile=settings.get("ca_file") or os.environ.get("RONDO_CA_FILE") or None)
+        # Python 3.13 would refuse certificates without key identifiers, which nodes and curl accept.
+        self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        self.token = settings.get("token", os.environ.get("RONDO_TOKEN", "")).strip()
+
+    def send(
+        self,
+        method: str,
+        path: str,
+        headers: Mapping[str, str | int | None] | None = None,
+        body: bytes = b"",
+        timeout: float | None = None,
+    ) -> Plan[Reply]:
+        """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success."""
+        attempts = Attempts(self, method, self.timeout if timeout is None else timeout)
+        headers = {**(headers or {}), "Idempotency-Key": None if method == "GET" else uuid.uuid4().hex}
+        while True:
+            # A node that hangs must leave time for another one.
+            seconds = min(self.attempt_timeout, attempts.seconds_left() / min(2, len(self.urls)))
+            result = yield attempts.request(path, headers, body, httpx.Timeout(max(seconds, PAUSE_SECONDS_MIN)))
+            if isinstance(result, Reply) and path == BATCH and result.status == 200:
+                result = result.of_line()
+            if isinstance(result, Reply) and result.status < 300:
+                return result
+            yield attempts.fail(result)
+
+
+class Attempts:
+    """The attempts of one request."""
+
+    def __init__(self, nodes: Nodes, method: str, timeout: float) -> None:
+        self.nodes, self.method, self.deadline = nodes, method, time.monotonic() + timeout
+        self.node, self.failures, self.maybe_applied = nodes.current, 0, False
+        self.not_before = [0.0] * len(nodes.urls)
+
+    def seconds_left(self) -> float:
+        return self.deadline - time.monotonic()
+
+    def request(
+        self, path: str, headers: Mapping[str, str | int | None], body: bytes, timeout: httpx.Timeout
+    ) -> httpx.Request:
+        headers = {**headers, "Authorization": f"Bearer {self.nodes.token}" if self.nodes.token else None}
+        sent = {name: str(value) for name, value in headers.items() if value is not None}
+        url, extensions = self.nodes.urls[self.node] + path, {"timeout": timeout.as_dict()}
+        return httpx.Request(self.method, url, headers=sent, content=body, extensions=extensions)
+
+    def fail(self, result: Result) -> float:
+        """Turns to the next node, and returns the seconds to wait. Raises if there is no next attempt."""
+        pause, problem = backoff(self.failures // len(self.not_before)), {}
+        if isinstance(result, Reply):
+            problem = {"context": result.headers.get("Rondo-Context"), **result.json(), "status": result.status}
+            problem.setdefault("etag", result.headers.get("ETag", "").removeprefix("W/").strip('"') or None)
+            cause = f"{result.status} {problem.get('detail', httpx.codes.get_reason_phrase(result.status))}"
+            is_unknown = problem.get("outcome", "unknown" if result.status >= 500 else None) == "unknown"
+            is_retryable = result.status in RETRYABLE
+            if (asked := result.headers.get("Retry-After", "")).isdecimal():
+                pause += int(asked)
+            elif result.status == 429:
+                # The line of a batch has no headers.
+                pause += 1
+        else:
+            cause, is_unknown = repr(result), not isinstance(result, NOT_SENT)
+            is_retryable = not isinstance(result, httpx.LocalProtocolError) and "CERTIFICATE_VERIFY" not in cause
+        self.maybe_applied |= is_unknown and self.method != "GET"
+        cause = f"{self.nodes.urls[self.node]}: {cause}"
+        if not is_retryable:
+            raise (ConditionFailed if problem.get("status") == 412 else RondoError)(cause, problem, self.maybe_applied)
+        self.failures += 1
+        self.not_before[self.node] = time.monotonic() + pause
+        self.node = self.nodes.current = self.not_before.index(min(self.not_before))
+        pause = max(0.0, self.not_before[self.node] - time.monotonic())
+        if pause >= self.seconds_left():
+            raise Unavailable(cause, problem, self.maybe_applied)
+        return pause

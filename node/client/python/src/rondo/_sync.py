@@ -1,0 +1,118 @@
+"""The client for threads."""
+
+import threading
+import time
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Self, Unpack, cast
+
+import httpx
+
+from . import _calls as calls
+from ._calls import DeleteOptions, Level, PutOptions
+from ._locks import Holder, Lock
+from ._nodes import Nodes, Plan, Reply, Result, Settings, T
+from ._values import Entry, Version
+from ._watch import SILENCE_SECONDS, Event, Watch
+
+
+class Client:
+    """A connection to a cluster, which threads can share."""
+
+    def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
+        self._nodes = Nodes(endpoints, settings)
+        self._http = httpx.Client(verify=self._nodes.tls, trust_env=False)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._http.close()
+
+    def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None) -> Entry:
+        """Reads a key. With `after`, the result is not older than that version."""
+        return self._run(calls.get(self._nodes, bucket, key, r, after))
+
+    def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
+        """Stores bytes, text, a `Value`, or anything else as JSON."""
+        return self._run(calls.put(self._nodes, bucket, key, value, options))
+
+    def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Version:
+        """Deletes a key. It need not exist."""
+        return self._run(calls.delete(self._nodes, bucket, key, options))
+
+    def update(self, bucket: str, key: str, change: Callable[[Entry], object]) -> Entry:
+        """Stores what `change` makes of the key. Calls it again if another client has written meanwhile."""
+        return self._run(calls.update(self._nodes, bucket, key, change))
+
+    def add(self, bucket: str, key: str, amount: int = 1) -> int:
+        """Adds to a number in a linearizable bucket, and returns the sum."""
+        return self._run(calls.add(self._nodes, bucket, key, amount))
+
+    def keys(self, bucket: str, prefix: str = "", *, r: Level = None) -> Iterator[str]:
+        """Lists keys in byte order, a page at a time."""
+        cursor: str | None = ""
+        while cursor is not None:
+            keys, cursor = self._run(calls.page(self._nodes, bucket, prefix, r, cursor))
+            yield from keys
+
+    def watch(
+        self, bucket: str, prefix: str = "", *, after: str | None = None, silence: float = SILENCE_SECONDS
+    ) -> Generator[Event, None, None]:
+        """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
+        watch = Watch(self._nodes, bucket, prefix, after, silence)
+        while True:
+            result: Result = None
+            try:
+                with closing(self._http.send(watch.request(), stream=True)) as response:
+                    if response.is_success:
+                        for piece in response.iter_bytes():
+                            yield from watch.read(piece)
+                    else:
+                        result = Reply(response.status_code, response.headers, response.read())
+            except httpx.TransportError as error:
+                result = error
+            time.sleep(watch.attempts.fail(result))
+
+    @contextmanager
+    def lock(self, name: str, *, ttl: int = 30, wait: float = 0, bucket: str = "locks") -> Iterator[Lock]:
+        """Holds a lock during a block. Raises `Locked` after `wait` seconds, and `LockLost` at the end of the block."""
+        holder, ended = Holder(self._nodes, name, ttl, bucket), threading.Event()
+
+        def renew() -> None:
+            while not ended.wait(holder.interval):
+                self._run(holder.renew())
+
+        self._run(holder.take(wait))
+        renewing = threading.Thread(target=renew, daemon=True)
+        renewing.start()
+        try:
+            yield holder.lock
+            holder.check()
+        finally:
+            ended.set()
+            renewing.join()
+            self._run(holder.free())
+
+    def _run(self, plan: Plan[T]) -> T:
+        result: Result = None
+        while True:
+            try:
+                step = plan.send(result)
+            except StopIteration as end:
+                return cast(T, end.value)
+            if isinstance(step, httpx.Request):
+                result = self._send(step)
+            else:
+                time.sleep(step)
+
+    def _send(self, request: httpx.Request) -> Result:
+        try:
+            with closing(self._http.send(request, stream=True)) as response:
+                # A value that was stored with a Content-Encoding stays encoded.
+                return Reply(response.status_code, response.headers, b"".join(response.iter_raw()))
+        except httpx.TransportError as error:
+            return error

@@ -1,0 +1,86 @@
+"""Runs each scenario with both clients, against real nodes with TLS and tokens."""
+
+import asyncio
+import contextlib
+import inspect
+import os
+import threading
+import uuid
+
+import pytest
+from cluster import ADMIN_TOKEN, Cluster
+
+import rondo
+
+
+class Blocking:
+    """An `AsyncClient` behind the calls of a `Client`."""
+
+    def __init__(self, loop, client):
+        self.loop, self.client = loop, client
+
+    def wait(self, awaitable):
+        async def run():
+            return await awaitable
+
+        return asyncio.run_coroutine_threadsafe(run(), self.loop).result()
+
+    def items(self, generator):
+        try:
+            while (item := self.wait(anext(generator, None))) is not None:
+                yield item
+        finally:
+            self.wait(generator.aclose())
+
+    @contextlib.contextmanager
+    def lock(self, *arguments, **options):
+        manager = self.client.lock(*arguments, **options)
+        with contextlib.ExitStack() as stack:
+            lock = self.wait(manager.__aenter__())
+            stack.push(lambda *error: self.wait(manager.__aexit__(*error)))
+            yield lock
+
+    def __getattr__(self, name):
+        def call(*arguments, **options):
+            result = getattr(self.client, name)(*arguments, **options)
+            return self.items(result) if inspect.isasyncgen(result) else self.wait(result)
+
+        return call
+
+
+@pytest.fixture(scope="session")
+def loop():
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    return loop
+
+
+@pytest.fixture(scope="session")
+def cluster():
+    with Cluster(os.environ["RONDO_TEST_BINARY"], "abc", is_secure=True) as cluster:
+        for bucket in ("locks", "counters"):
+            assert cluster.send("PUT", f"/v1/buckets/{bucket}", b'{"mode":"linearizable"}').status == 200
+        yield cluster
+
+
+@pytest.fixture(params=["threads", "asyncio"])
+def connect(request, cluster, loop):
+    def connect(endpoints=None, **settings):
+        endpoints = endpoints or [cluster.url(node) for node in cluster.zones]
+        settings = {"token": ADMIN_TOKEN, "ca_file": f"{cluster.folder}/certs/ca.pem"} | settings
+        if request.param == "threads":
+            return stack.enter_context(rondo.Client(endpoints, **settings))
+        return stack.enter_context(contextlib.closing(Blocking(loop, rondo.AsyncClient(endpoints, **settings))))
+
+    with contextlib.ExitStack() as stack:
+        yield connect
+
+
+@pytest.fixture
+def db(connect):
+    return connect()
+
+
+@pytest.fixture
+def name():
+    return uuid.uuid4().hex

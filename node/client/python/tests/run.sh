@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# Checks the types of the package, installs its wheel, and tests that against real nodes. Arguments go to pytest.
+set -euo pipefail
+cd "$(dirname "$0")/../../../.."
+
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+[ -n "${RONDO_TEST_BINARY:-}" ] || cargo build --quiet
+RONDO_TEST_BINARY=$(realpath "${RONDO_TEST_BINARY:-$target/debug/rondo}")
+export RONDO_TEST_BINARY PYTHONDONTWRITEBYTECODE=1
+cd node/client/python
+
+venv=$target/python-client
+[ -d "$venv" ] || python3 -m venv "$venv"
+"$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --requirement tests/requirements.txt .
+"$venv/bin/mypy" --cache-dir "$venv/mypy" src
+"$venv/bin/pytest" --quiet -p no:cacheprovider --timeout 180 "$@"

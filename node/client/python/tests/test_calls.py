@@ -1,0 +1,102 @@
+"""Each call on a healthy cluster."""
+
+import gzip
+import json
+import re
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from cluster import ADMIN_TOKEN, eventually
+
+from rondo import ConditionFailed, Conflict, Locked, LockLost, RondoError, Value
+
+KEYS = ["..", ".", "a/../b", "/", "a b+c?d#e%2F", "é\u2028\x85\n"]
+
+
+def test_keys_and_values_stay_byte_for_byte(db, name):
+    events = db.watch(name)
+    assert next(events).kind == "watching"
+    value = Value(gzip.compress(b"x"), "text/csv", "gzip", {"by": "Zoë"})
+    for key in KEYS:
+        written = db.put(name, key, value)
+        assert db.get(name, key, r=1, after=written).value == value
+        assert key in (event.key for event in events)
+    assert list(db.keys(name)) == sorted(KEYS)
+    assert list(db.keys(name, "a b+")) == [KEYS[4]]
+    db.delete(name, "..")
+    assert not db.get(name, "..")
+
+
+def test_a_listing_has_several_pages(cluster, db, name):
+    keys = [f"{number:04}" for number in range(1001)]
+    lines = (json.dumps({"op": "put", "bucket": name, "key": key, "text": ""}) for key in keys)
+    cluster.send("POST", "/v1/batch", "\n".join(lines).encode())
+    assert list(db.keys(name)) == keys
+
+
+def test_concurrent_writes_are_kept_until_an_update_merges_them(db, name):
+    nothing = db.get(name, "cart")
+    db.put(name, "cart", ["tea"], after=nothing)
+    db.put(name, "cart", ["figs"], after=nothing)
+    with pytest.raises(Conflict):
+        db.get(name, "cart").value.json()
+    db.update(name, "cart", lambda cart: sorted(item for value in cart.values for item in value.json()))
+    assert db.get(name, "cart").value.json() == ["figs", "tea"]
+
+
+@pytest.mark.parametrize("bucket", ["eventual", "counters"])
+def test_updates_lose_nothing_and_keep_type_metadata_and_lifetime(db, bucket, name):
+    db.put(bucket, name, Value(b"0", "text/x-count", meta={"a": "b"}), ttl="1h")
+    before = db.get(bucket, name).value
+
+    def count(number):
+        db.update(bucket, name, lambda old: max(value.json() for value in old.values) + 1)
+
+    list(ThreadPoolExecutor(4 if bucket == "counters" else 1).map(count, range(12)))
+    assert before.expires and db.get(bucket, name).value == replace(before, data=b"12")
+
+
+def test_conditions_and_mistakes_change_nothing(connect, db, name):
+    first = db.put(name, "k", "1", if_absent=True)
+    db.put(name, "k", "2", if_unchanged=first)
+    for error, cause, call in [
+        (ConditionFailed, "412", lambda: db.put(name, "k", "3", if_absent=True)),
+        (ConditionFailed, "412", lambda: db.delete(name, "k", if_unchanged=first)),
+        (TypeError, "if_match", lambda: db.put(name, "k", "3", if_match="x")),
+        (TypeError, "None", lambda: db.update(name, "k", lambda _: None)),
+        (RondoError, "400 .*9", lambda: db.put(name, "k", "3", w=9)),
+        (RondoError, "401", lambda: connect(token="wrong").delete(name, "k")),
+        (RondoError, "401", lambda: next(connect(token="wrong").watch(name))),
+        (RondoError, "CERTIFICATE", lambda: connect(ca_file="").delete(name, "k")),
+        (RondoError, "linearizable", lambda: db.lock("k", bucket=name).__enter__()),
+        (ValueError, "http://", lambda: connect("127.0.0.1:1")),
+    ]:
+        with pytest.raises(error, match=cause):
+            call()
+    assert db.get(name, "k").value.text == "2"
+
+
+def test_a_lock_has_one_holder_and_tells_when_it_is_lost(db, name):
+    with db.lock(name, ttl=10) as first:
+        expires = db.get("locks", name).value.expires
+        eventually("a renewal", lambda: db.get("locks", name).value.expires > expires)
+        with pytest.raises(Locked), db.lock(name, wait=0.1):
+            pass
+        assert first.held
+    with pytest.raises(LockLost), db.lock(name, ttl=10) as second:
+        assert second.fence > first.fence and not first.held
+        db.put("locks", name, "another holder")
+        eventually("the loss", lambda: not second.held)
+    assert db.get("locks", name).value.text == "another holder"
+
+
+def test_the_example_of_the_manual(cluster, monkeypatch):
+    page = (Path(__file__).parents[4] / "docs/python.md").read_text()
+    code = re.sub(r'"http://.*?"', repr(cluster.url()), page.split("```python")[1].split("```")[0])
+    monkeypatch.setenv("RONDO_TOKEN", ADMIN_TOKEN)
+    monkeypatch.setenv("RONDO_CA_FILE", f"{cluster.folder}/certs/ca.pem")
+    assert subprocess.check_output([sys.executable, "-c", code]) == b"ann ['tea', 'figs']\nholder number 1\n"

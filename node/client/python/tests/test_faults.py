@@ -1,0 +1,98 @@
+"""Nodes that are killed or paused, and proxies that fail."""
+
+import contextlib
+import signal
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from cluster import eventually
+
+from rondo import ConditionFailed, RondoError, Unavailable
+
+
+@contextlib.contextmanager
+def killed(cluster):
+    cluster.kill("n1")
+    cluster.processes["n1"].wait()
+    try:
+        yield
+    finally:
+        cluster.start("n1")
+        eventually("the node to be back", lambda: cluster.is_ready("n1"))
+
+
+@contextlib.contextmanager
+def paused(cluster):
+    cluster.processes["n1"].send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        cluster.processes["n1"].send_signal(signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def proxy(status, headers=(), before=lambda request, body: None):
+    """Answers every request with an error page. Gives its address and the times of the requests."""
+    times = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            times.append(time.monotonic())
+            before(self, self.rfile.read(int(self.headers.get("Content-Length", 0))))
+            self.send_response(status)
+            for header in headers:
+                self.send_header(*header)
+            self.end_headers()
+            self.wfile.write(b"<html>")
+
+        do_POST = do_GET
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}", times
+        server.shutdown()
+
+
+@pytest.mark.parametrize("fault", [killed, paused])
+def test_calls_locks_and_watches_go_on_at_another_node(cluster, connect, name, fault):
+    db, events = connect(attempt_timeout=1), connect().watch(name, silence=2)
+    assert next(events).kind == "watching"
+    with contextlib.ExitStack() as stack, db.lock(name):
+        stack.enter_context(fault(cluster))
+        assert [db.add("counters", f"{name}/sum", amount) for amount in (10, -3)] == [10, 7]
+        db.update(name, "k", lambda _: "v")
+        assert ("put", "k") in ((event.kind, event.key) for event in events)
+        assert list(db.keys(name)) == ["k"]
+    assert db.get("counters", f"{name}/sum").value.json() == 7
+    assert not db.get("locks", name)
+
+
+def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
+    def forward(request, body):
+        key = request.headers["Idempotency-Key"]
+        assert cluster.send("POST", request.path, body, "n2", Idempotency_Key=key).status == 200
+
+    def forward_and_replace(request, body):
+        forward(request, body)
+        db.put(name, "later", "2", w="all")
+
+    with proxy(502, before=forward) as (url, times):
+        assert connect([url, cluster.url()]).add("counters", name) == 1
+        connect([url, cluster.url()]).put(name, "k", "1", if_absent=True)
+        assert len(times) == 2 and db.get(name, "k").value.text == "1"
+    with proxy(502, before=forward_and_replace) as (url, _), pytest.raises(ConditionFailed) as raised:
+        connect([url, cluster.url()]).put(name, "later", "1", if_absent=True)
+    assert raised.value.maybe_applied
+
+
+def test_retry_after_is_obeyed(connect):
+    with proxy(429, [("Retry-After", "60")]) as (url, times), pytest.raises(Unavailable) as raised:
+        connect(url).put("b", "k", "v")
+    assert len(times) == 1 and not raised.value.maybe_applied
+
+
+def test_the_404_of_a_proxy_is_no_missing_key(connect):
+    with proxy(404) as (url, _), pytest.raises(RondoError, match="404"):
+        connect(url).get("b", "k")
