@@ -1,7 +1,7 @@
 # `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
-	bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
+	bench-backup bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 
 # The suite starts the two programs that are built before it.
@@ -69,6 +69,9 @@ bench-memory: ## measures the memory of an idle node with a million objects, and
 
 bench-listing: ## lists a million keys through one node: time and memory (BENCH_OBJECTS)
 	$(BENCH_SUITE) listing
+
+bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS)
+	$(BENCH_SUITE) backup
 
 bench-linearizable: ## compares linearizable buckets with eventual ones, and with etcd if that is installed
 	$(BENCH_SUITE) linearizable

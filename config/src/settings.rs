@@ -139,6 +139,8 @@ pub struct Settings {
     pub public_metrics: bool,
     /// Folder or `s3://BUCKET/PREFIX` for the backups that this node writes when it is asked to.
     pub backup_target: Option<String>,
+    /// Public keys of age, separated by commas, to which this node encrypts these backups.
+    pub backup_encrypt_to: Option<String>,
     /// Hours without a complete backup after which `rondo status` and an alert say so. 0: the cluster needs no backups.
     pub backup_age_hours: u32,
     /// Allows listening beyond loopback without TLS, and without access tokens.
@@ -204,6 +206,7 @@ impl Default for Settings {
             require_tokens: None,
             public_metrics: false,
             backup_target: None,
+            backup_encrypt_to: None,
             backup_age_hours: 26,
             insecure: false,
             cors_origins: Vec::new(),

@@ -19,6 +19,8 @@ impl ClusterVersion {
     pub const UPGRADES: Self = Self(7);
     /// Release 0.2.0: the voters decide on bucket properties and tokens, and objects have generations.
     pub const CATALOGUE: Self = Self(7);
+    /// Release 0.2.0: tokens can have the scope `backup`.
+    pub const BACKUP_SCOPE: Self = Self(7);
 
     /// The lowest version in which this release works: that of the previous release.
     pub const LOWEST: Self = Self::FIRST;

@@ -131,8 +131,10 @@ backup:
   schedule: "30 * * * *"
   destination: s3://my-bucket/rondo
   keep: 48
-  # Secret with RONDO_TOKEN, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and for other stores AWS_ENDPOINT_URL. The
-  # default is the release's full name with "-backup".
+  # Public keys of age to which the backups are encrypted.
+  encryptTo: []
+  # Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and for other stores AWS_ENDPOINT_URL. The default is the
+  # release's full name with "-backup". It also needs RONDO_TOKEN, unless `tokens` has {backup: {scopes: [backup]}}.
   existingSecret: ""
   # An account of its own, for example for a role at a cloud.
   serviceAccount: {create: false, name: "", annotations: {}}

@@ -205,6 +205,7 @@ fn the_shipped_file_shows_every_default() {
         advertise: None,
         advertise_client: None,
         backup_target: None,
+        backup_encrypt_to: None,
         bootstrap_expect: None,
         tls_ca_file: None,
         peer_cert_file: None,

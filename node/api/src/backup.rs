@@ -6,6 +6,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 /// Media type of a [`PageRequest`] and a [`Page`].
 pub const PAGE_TYPE: &str = "application/vnd.rondo.backup";
@@ -79,13 +80,33 @@ impl LiveCount {
     }
 }
 
+/// `GET /v1/admin/backup/definitions`: what a backup has beside the rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definitions {
+    /// The properties that differ from the cluster's defaults, of each bucket that has some.
+    pub buckets: BTreeMap<String, Map<String, Value>>,
+    /// The access tokens. `None` if the node is of a release that does not tell them.
+    pub tokens: Option<Vec<SavedToken>>,
+}
+
+/// An access token without its text. `POST /v1/admin/tokens` takes it back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedToken {
+    /// The name of the token.
+    pub name: String,
+    /// The hash of its text, 64 hex digits.
+    pub hash: String,
+    /// What it allows, and until when. Only nodes read this.
+    pub grant: Value,
+}
+
 /// `POST /v1/admin/backup`: a complete backup, which the cluster notes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FinishedBackup {
     /// Name of the backup in its folder.
     pub name: String,
-    /// The folder, or `s3://bucket/prefix`.
+    /// The folder, or `s3://bucket/prefix`. Empty for a client that may not make backups.
     pub target: String,
     /// When it began, RFC 3339. It has every value that was acknowledged before.
     pub started: String,

@@ -1,5 +1,4 @@
-//! A key with its versions as a line of a dump. `POST /v1/batch` takes it back. `rondo restore` makes the same lines
-//! from a backup.
+//! A key with its versions as a line of a dump. `POST /v1/batch` takes it back.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +45,7 @@ pub fn dump_line(key: &Key, object: &Object, conflict: Conflict, blind_put: Blin
 }
 
 /// Appends the fields of a version. Only those that it has, except for the content type.
-fn push_version(out: &mut Vec<u8>, version: &Sibling) {
+pub fn push_version(out: &mut Vec<u8>, version: &Sibling) {
     let Metadata { content_encoding, user, expires_us, .. } = &version.metadata;
     push_exact(out, version.value.as_deref().unwrap_or_default(), &content_type(&version.metadata));
     out.push(b',');

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Advice, Check};
-pub use dump_line::{DEFAULT_TYPE, content_type, dump_line, is_json, push, rfc3339, timestamp};
+pub use dump_line::{DEFAULT_TYPE, content_type, dump_line, is_json, push, push_version, rfc3339, timestamp};
 
 /// `GET /v1/cluster`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

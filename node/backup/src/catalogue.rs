@@ -23,8 +23,8 @@ const CONTINUED_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 /// The state of a backup.
 #[derive(Debug)]
 pub enum State {
-    /// The backup is complete.
-    Whole(Box<Manifest>),
+    /// The backup has a manifest. Only a [`Verifier`](crate::Verifier) can tell whether it is whole.
+    Complete(Box<Manifest>),
     /// The backup has no manifest. It is running, or was interrupted. `None`: its plan cannot be read.
     Interrupted(Option<Plan>),
     /// The manifest cannot be used.
@@ -59,12 +59,12 @@ impl Catalogue {
 
     /// The last complete backup.
     pub fn latest(&self) -> Option<&Manifest> {
-        self.whole().next_back()
+        self.complete().next_back()
     }
 
-    fn whole(&self) -> impl DoubleEndedIterator<Item = &Manifest> {
+    pub(crate) fn complete(&self) -> impl DoubleEndedIterator<Item = &Manifest> {
         self.backups.values().filter_map(|state| match state {
-            State::Whole(manifest) => Some(&**manifest),
+            State::Complete(manifest) => Some(&**manifest),
             State::Interrupted(_) | State::Unreadable(_) => None,
         })
     }
@@ -72,7 +72,7 @@ impl Catalogue {
     /// Refuses a target in which a backup of this cluster would be out of place.
     pub fn check_place(&self, cluster: &str) -> Result<(), Error> {
         let refused = |why| Err(Error::Target { target: self.target.to_string(), why });
-        if let Some(other) = self.whole().find(|manifest| manifest.cluster != cluster) {
+        if let Some(other) = self.complete().find(|manifest| manifest.cluster != cluster) {
             let why = format!("this is the place of another cluster's backups ({}); choose another one", other.cluster);
             return refused(why);
         }
@@ -89,8 +89,10 @@ impl Catalogue {
         let mut next = Some(name.clone());
         while let Some(name) = next {
             let manifest = match self.backups.get(&name) {
-                Some(State::Whole(manifest)) => manifest,
+                Some(State::Complete(manifest)) => manifest,
                 Some(State::Interrupted(_)) | None => return Err(Error::Missing { file: file(&name) }),
+                Some(State::Unreadable(Error::Missing { .. })) => return Err(Error::Missing { file: file(&name) }),
+                Some(State::Unreadable(Error::Damaged { file, what })) => return Err(Error::damaged(file, what)),
                 Some(State::Unreadable(error)) => return Err(Error::damaged(file(&name), error.to_string())),
             };
             // An older name each time, so that there is no circle.
@@ -101,6 +103,20 @@ impl Catalogue {
             chain.push(Manifest::clone(manifest));
         }
         Ok(chain)
+    }
+
+    /// What is left of a [`chain`](Self::chain). Copies stand in for damaged manifests, and it ends where both are lost.
+    pub async fn remains(&self, name: &BackupName) -> Vec<Manifest> {
+        let (mut chain, mut next) = (Vec::new(), Some(name.clone()));
+        while let Some(name) = next {
+            let manifest = match self.backups.get(&name) {
+                Some(State::Complete(manifest)) => Some(Manifest::clone(manifest)),
+                _ => copy(&self.target, &name).await,
+            };
+            next = manifest.as_ref().and_then(|manifest| manifest.builds_on.clone()).filter(|next| *next < name);
+            chain.extend(manifest);
+        }
+        chain
     }
 
     /// Whether a further backup may build on this one.
@@ -118,30 +134,30 @@ impl Catalogue {
 
     /// The backups to remove if the last `keep` complete ones are kept, with those that they build on. Interrupted ones
     /// are among them if a complete one followed, and if they are too old to be continued.
-    pub fn expendable(&self, keep: usize, now: Timestamp) -> Vec<BackupName> {
+    pub(crate) fn expendable(&self, keep: usize, now: Timestamp) -> Vec<BackupName> {
         let Some(latest) = self.latest() else { return Vec::new() };
         let is_open =
             |name: &BackupName| *name > latest.name || now.duration_since(name.started()) <= CONTINUED_AGE_MAX;
         let (mut needed, mut unclear) =
-            (self.whole().rev().take(keep).map(|kept| &kept.name).collect::<Vec<_>>(), None);
+            (self.complete().rev().take(keep).map(|kept| &kept.name).collect::<Vec<_>>(), None);
         for (name, state) in &self.backups {
             match state {
                 State::Interrupted(Some(plan)) if is_open(name) => needed.extend(&plan.builds_on),
                 State::Interrupted(None) if is_open(name) => unclear = Some(name),
                 State::Unreadable(_) => unclear = Some(name),
-                State::Whole(_) | State::Interrupted(_) => {}
+                State::Complete(_) | State::Interrupted(_) => {}
             }
         }
         let mut kept = BTreeSet::new();
         while let Some(name) = needed.pop() {
-            if let Some(State::Whole(manifest)) = self.backups.get(name).filter(|_| kept.insert(name)) {
+            if let Some(State::Complete(manifest)) = self.backups.get(name).filter(|_| kept.insert(name)) {
                 needed.extend(&manifest.builds_on);
             }
         }
         let is_expendable = |(name, state): &(&BackupName, &State)| match state {
             // An unreadable backup may build on any earlier one. It may be of a later release.
             _ if unclear.is_some_and(|unclear| *name <= unclear) => false,
-            State::Whole(_) => !kept.contains(name),
+            State::Complete(_) => !kept.contains(name),
             State::Interrupted(_) => !is_open(name),
             State::Unreadable(_) => false,
         };
@@ -149,10 +165,23 @@ impl Catalogue {
     }
 }
 
+/// The copy of a backup's manifest, if it can be read.
+async fn copy(target: &Target, name: &BackupName) -> Option<Manifest> {
+    let bytes = target.read(&format!("{name}/{}", manifest::COPY), manifest::BYTES_MAX).await.ok()?;
+    Manifest::decode(manifest::COPY, &bytes).ok().filter(|manifest| manifest.name == *name)
+}
+
 async fn state(target: &Target, name: &BackupName) -> Result<State, Error> {
     let path = format!("{name}/{}", manifest::FILE);
     let manifest = match target.read(&path, manifest::BYTES_MAX).await {
         Ok(bytes) => Manifest::decode(&target.shown(&path), &bytes),
+        // The copy is written after the manifest, which may have appeared just now.
+        Err(Error::Missing { .. }) if copy(target, name).await.is_some() => {
+            match target.read(&path, manifest::BYTES_MAX).await {
+                Err(error) if !error.is_damage() => return Err(error),
+                read => read.and_then(|bytes| Manifest::decode(&target.shown(&path), &bytes)),
+            }
+        }
         Err(Error::Missing { .. }) => {
             let begun = target.read(&format!("{name}/{}", plan::FILE), plan::BYTES_MAX).await.ok();
             let begun: Option<Begun> = begun.and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -162,7 +191,7 @@ async fn state(target: &Target, name: &BackupName) -> Result<State, Error> {
         Err(error) => return Err(error),
     };
     Ok(match manifest {
-        Ok(manifest) if manifest.name == *name => State::Whole(Box::new(manifest)),
+        Ok(manifest) if manifest.name == *name => State::Complete(Box::new(manifest)),
         Ok(manifest) => {
             let what = format!("it belongs to the backup {}; rename the folder back", manifest.name);
             State::Unreadable(Error::damaged(target.shown(&path), what))
@@ -181,14 +210,14 @@ mod tests {
     }
 
     fn plan() -> Plan {
-        Plan { cluster: "c".into(), partitions: 16, builds_on: None }
+        Plan { cluster: "c".into(), partitions: 16, builds_on: None, encrypted_to: None }
     }
 
     /// A complete backup for each hour, which builds on that of another hour, and interrupted ones.
     fn catalogue(whole: &[(usize, Option<usize>)], interrupted: &[usize]) -> Catalogue {
         let whole = whole.iter().map(|&(hour, on)| {
             let on = on.map(|on| name(on).to_string());
-            (name(hour), State::Whole(Box::new(manifest(&name(hour).to_string(), on.as_deref()))))
+            (name(hour), State::Complete(Box::new(manifest(&name(hour).to_string(), on.as_deref()))))
         });
         let interrupted = interrupted.iter().map(|&hour| (name(hour), State::Interrupted(Some(plan()))));
         let target = Arc::new(Target::open(".").unwrap());

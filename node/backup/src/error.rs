@@ -14,6 +14,15 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
+    /// The backup to build on does not exist, or is incomplete.
+    #[error("there is no complete backup {0}")]
+    NoSuchBackup(crate::BackupName),
+    /// A backup is encrypted, and none of its private keys was given.
+    #[error("the backup is encrypted, and needs the private key of {0}")]
+    Encrypted(crate::Recipients),
+    /// A node has sent something that is no page.
+    #[error("a node sends pages of another release; use `rondo backup` of the same release")]
+    UnknownPage,
     /// The disk of the target is full.
     #[error("{file} cannot be written: the disk is full")]
     Full {
@@ -55,6 +64,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether a file is damaged or missing. Other errors say nothing about the backup.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Missing { .. })
+    }
+
     pub(crate) fn damaged(file: impl Into<String>, what: impl Into<String>) -> Self {
         Self::Damaged { file: file.into(), what: what.into() }
     }
@@ -69,7 +83,7 @@ impl Error {
 }
 
 /// The message of an error, with its first cause unless it has that already.
-fn told(error: &object_store::Error) -> String {
+pub(crate) fn told(error: &object_store::Error) -> String {
     let mut first: &dyn std::error::Error = error;
     while let Some(cause) = first.source() {
         first = cause;

@@ -2,15 +2,18 @@
 //! nodes write and read them. This crate neither asks a cluster nor prints anything.
 //!
 //! A [`Target`] holds many backups, each in a folder with its [`BackupName`]. For each partition, a backup has the rows
-//! that no earlier one has, and an index of all rows. A [`Catalogue`] knows the backups of a target, [`BackupWriter`]
-//! makes one, and [`BackupReader`] reads one.
+//! that no earlier one has, and an index of all rows. A [`Catalogue`] knows the backups of a target, [`copy`]
+//! makes one from a [`Source`], a [`Verifier`] checks it, and a [`BackupReader`] reads it.
 //!
 //! - **B1** A backup counts only if it has a manifest. The manifest is written last, and removed first.
 //! - **B2** Each byte of a backup is covered by a checksum.
 //! - **B3** The index of a partition lists exactly the rows that the partition had. A backup that builds on another one
 //!   takes from it only the rows that its own index lists. So a deleted key does not come back.
+//! - **B4** A backup is removed only after those that are kept in its place were read and found whole.
 
 mod catalogue;
+mod copy;
+mod encryption;
 mod error;
 mod file;
 #[doc(hidden)]
@@ -18,19 +21,26 @@ pub mod fuzzing;
 mod index;
 mod manifest;
 mod name;
+mod pace;
 mod plan;
 mod reader;
 mod rows;
 mod s3;
+mod source;
 mod target;
+mod verifier;
 mod writer;
 
 pub use catalogue::{Catalogue, State};
+pub use copy::{CopyOptions, Since, copy};
+pub use encryption::{Identities, Recipients};
 pub use error::Error;
 pub use file::{Checksum, FileInfo};
 pub use manifest::{BackupBucket, Manifest};
 pub use name::BackupName;
 pub use plan::Plan;
-pub use reader::{BackupReader, PartitionReader};
+pub use reader::{BackupReader, Damage, Objects};
+pub use source::{PageError, Source};
 pub use target::Target;
+pub use verifier::{Depth, Pruned, Verifier};
 pub use writer::{BackupWriter, PartitionWriter};

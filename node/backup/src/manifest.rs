@@ -2,21 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use rondo_api::backup::LiveCount;
+use rondo_api::backup::{FinishedBackup, LiveCount};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
+use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::file::{Checksum, FileInfo};
 use crate::name::BackupName;
 use crate::plan::Part;
 
 /// The latest format that this release knows.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
+/// The format of a backup that is not encrypted. Release 0.1.0 reads it.
+pub(crate) const PLAIN_FORMAT: u32 = 1;
 /// The name of the file.
 pub(crate) const FILE: &str = "manifest.json";
-/// Its maximum size. That of 65,536 partitions and 100,000 buckets has less.
+/// A file with the same bytes, so that damage to one file does not cost the whole backup.
+pub(crate) const COPY: &str = "manifest.copy";
+/// The name of the file with the access tokens begins like this, and ends with the run.
+pub(crate) const TOKENS: &str = "tokens.";
+/// Maximum size of a manifest. That of 65,536 partitions and 100,000 buckets has less.
 pub(crate) const BYTES_MAX: u64 = 128 << 20;
 
 /// What a complete backup has.
@@ -34,6 +41,9 @@ pub struct Manifest {
     pub partitions: u16,
     /// The backup that has the rows which this one leaves out. `None`: it has all rows itself.
     pub builds_on: Option<BackupName>,
+    /// The public keys to which rows and tokens are encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted_to: Option<Recipients>,
     /// The buckets that hold data or have properties.
     pub buckets: BTreeMap<String, BackupBucket>,
     /// All other files, by name.
@@ -79,6 +89,17 @@ impl Manifest {
         let mut all = LiveCount::default();
         self.buckets.values().for_each(|bucket| all.add(bucket.live));
         all
+    }
+
+    /// What the cluster notes of this backup.
+    pub fn note(&self, target: String) -> FinishedBackup {
+        let (name, started, live) = (self.name.to_string(), self.name.started().to_string(), self.live());
+        FinishedBackup { name, target, started, keys: live.keys, bytes: live.bytes }
+    }
+
+    /// When the backup was complete.
+    pub fn finished_at(&self) -> jiff::Timestamp {
+        self.finished.parse().unwrap_or_else(|_| self.name.started())
     }
 
     /// Size of the files in bytes.
@@ -128,6 +149,7 @@ pub(crate) mod tests {
             cluster: "c".into(),
             finished: "2026-12-22T17:06:00Z".into(),
             partitions: 16,
+            encrypted_to: None,
             builds_on: builds_on.map(|name| name.parse().unwrap()),
             buckets: BTreeMap::from([("b".to_owned(), bucket)]),
             files: BTreeMap::from([(Part::Index.file(0, 1), FileInfo::of(b"x"))]),
@@ -161,6 +183,6 @@ pub(crate) mod tests {
     #[test]
     fn a_later_format_is_not_called_damage() {
         let later = Manifest { format: FORMAT + 1, ..manifest("2026-12-22T17-05-00Z", None) };
-        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 2, known: 1, .. })));
+        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 3, known: 2, .. })));
     }
 }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::encryption::Recipients;
 use crate::name::BackupName;
 
 /// The name of the file with the plan.
@@ -18,6 +19,9 @@ pub struct Plan {
     pub partitions: u16,
     /// The backup that it builds on.
     pub builds_on: Option<BackupName>,
+    /// The public keys to which rows and tokens are encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted_to: Option<Recipients>,
 }
 
 /// The file: the plan, and the run that carries it out.

@@ -2,10 +2,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
 
 use crate::error::Error;
-use crate::file::{FileInfo, FileWriter};
+use crate::file::{FileInfo, FileWriter, Pieces};
 
 /// The beginning of the file: what it is, and its format.
 pub(crate) const MAGIC: &[u8; 12] = b"RONDOROW\x01\0\0\0";
@@ -46,16 +45,16 @@ impl RowsWriter {
     }
 }
 
-/// Reads rows from a file. It checks the form only. The file must have been compared with its checksum before.
+/// Reads rows from a file. It checks the form only.
 pub(crate) struct RowsReader {
     file: String,
-    stream: BoxStream<'static, Result<Bytes, Error>>,
+    stream: Pieces,
     rest: BytesMut,
     begun: bool,
 }
 
 impl RowsReader {
-    pub(crate) fn new(file: String, stream: BoxStream<'static, Result<Bytes, Error>>) -> Self {
+    pub(crate) fn new(file: String, stream: Pieces) -> Self {
         Self { file, stream, rest: BytesMut::new(), begun: false }
     }
 

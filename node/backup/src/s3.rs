@@ -5,21 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Uri;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::{Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
 
-/// How often a request to S3 is repeated, and for how long.
+use crate::error::told;
+
+/// How often a request to S3 is repeated.
 const RETRIES_MAX: usize = 8;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the server may send nothing. A download has no other time limit.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The server is silent during an upload. Four parts of 8 MiB share the link, so this is enough for 1 Mbit/s.
+const UPLOAD_MAX: Duration = Duration::from_secs(300);
 /// Longest `BUCKET/PREFIX` or address, in bytes. No key in S3 is longer.
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// Opens `BUCKET/PREFIX`. Does not connect yet.
+/// Opens `BUCKET/PREFIX`. Does not connect yet. The second client is for uploads.
 #[allow(deprecated, reason = "the provider `ring` lacks post-quantum algorithms, but has far less C code to compile")]
-pub(crate) fn open(place: &str) -> Result<Arc<dyn ObjectStore>, String> {
+pub(crate) fn open(place: &str) -> Result<[Arc<dyn ObjectStore>; 2], String> {
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     // Ceph has `tenant:bucket`.
     if !bucket.split(':').all(is_name) {
@@ -33,16 +38,59 @@ pub(crate) fn open(place: &str) -> Result<Arc<dyn ObjectStore>, String> {
     let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
     // An error means that there is one already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    // The address in `AWS_ENDPOINT_URL` says whether the connection is encrypted.
-    let builder = from_environment()?.with_bucket_name(bucket).with_allow_http(true).with_retry(retry);
-    let store = builder.build().map_err(|error| error.to_string())?;
-    Ok(Arc::new(PrefixStore::new(store, prefix)))
+    refuse_profile()?;
+    let options = authorities()?.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate);
+    let client = |patience: Duration| -> Result<Arc<dyn ObjectStore>, String> {
+        let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: 2 * patience, ..RetryConfig::default() };
+        let builder = from_environment(options.clone().with_timeout_disabled().with_read_timeout(patience))?;
+        // The address in `AWS_ENDPOINT_URL` says whether the connection is encrypted.
+        let store = build(builder.with_bucket_name(bucket).with_allow_http(true).with_retry(retry));
+        Ok(Arc::new(PrefixStore::new(store.map_err(|error| told(&error))?, prefix.clone())))
+    };
+    Ok([client(SILENCE_MAX)?, client(UPLOAD_MAX)?])
+}
+
+/// The client insists on root certificates of the system, which a server without TLS does not need.
+fn build(builder: AmazonS3Builder) -> object_store::Result<impl ObjectStore> {
+    let endpoint = [Setting::S3Endpoint, Setting::Endpoint].iter().find_map(|key| builder.get_config_value(key));
+    match builder.clone().build() {
+        Err(_) if endpoint.is_some_and(|address| address.starts_with("http://")) => {
+            builder.with_config(Setting::Client(ClientConfigKey::NoSystemCertificates), "true").build()
+        }
+        built => built,
+    }
+}
+
+/// The value of a variable, unless it is empty.
+fn variable(name: &str) -> Option<String> {
+    Some(rondo_text::trim(&std::env::var_os(name)?.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
+}
+
+/// The client reads no profiles, and would act with the role of the machine. Keys in variables precede a profile anyway.
+fn refuse_profile() -> Result<(), String> {
+    match ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find(|name| variable(name).is_some()) {
+        Some(name) if variable("AWS_ACCESS_KEY_ID").is_none() => Err(format!(
+            "{name} is not supported: unset it, or set the variables of `aws configure export-credentials --format env`"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// The authorities that are trusted beside those of the system.
+fn authorities() -> Result<Vec<Certificate>, String> {
+    let Some(file) = variable("AWS_CA_BUNDLE") else { return Ok(Vec::new()) };
+    let text = rondo_text::read_pem(file.as_ref()).map_err(|error| format!("AWS_CA_BUNDLE: {file}: {error}"))?;
+    let found = Certificate::from_pem_bundle(text.as_bytes()).ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| format!("AWS_CA_BUNDLE: {file}: certificates in PEM format are needed"))
 }
 
 /// An error names the variable, but not its value, which may be a secret.
-fn from_environment() -> Result<AmazonS3Builder, String> {
-    let mut builder = AmazonS3Builder::new();
+fn from_environment(options: ClientOptions) -> Result<AmazonS3Builder, String> {
+    let mut builder = AmazonS3Builder::new().with_client_options(options);
+    // A bucket with Object Lock refuses an upload without a checksum.
+    if !variable("AWS_REQUEST_CHECKSUM_CALCULATION").is_some_and(|when| rondo_text::is_word(&when, "when_required")) {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     for (name, value) in std::env::vars_os() {
         let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_")) else { continue };
         let Ok(setting) = name.to_ascii_lowercase().parse() else { continue };

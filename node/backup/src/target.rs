@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -15,7 +15,7 @@ use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::task::spawn_blocking;
 
 use crate::error::Error;
-use crate::file::FileWriter;
+use crate::file::{FileInfo, FileWriter, Pieces};
 use crate::name::BackupName;
 use crate::{manifest, s3};
 
@@ -30,6 +30,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 #[derive(Clone, Debug)]
 pub struct Target {
     store: Arc<dyn ObjectStore>,
+    /// The same place, with more time for a request.
+    uploads: Arc<dyn ObjectStore>,
     /// As it was given.
     location: String,
     /// `None` for S3.
@@ -49,7 +51,7 @@ impl Target {
     /// address of the server: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`, `AWS_ENDPOINT_URL`.
     pub fn open(location: &str) -> Result<Self, Error> {
         let refused = |why: String| Error::Target { target: location.into(), why };
-        let (store, folder): (Arc<dyn ObjectStore>, _) = match location.strip_prefix(S3) {
+        let ([store, uploads], folder): ([Arc<dyn ObjectStore>; 2], _) = match location.strip_prefix(S3) {
             Some(rest) => (s3::open(rest).map_err(refused)?, None),
             None if location.contains("://") => {
                 return Err(refused("a folder or s3://BUCKET/PREFIX is needed".into()));
@@ -62,10 +64,11 @@ impl Target {
                     return Err(refused(why.into()));
                 }
                 let store = LocalFileSystem::new_with_prefix(&folder).map_err(|error| refused(error.to_string()))?;
-                (Arc::new(store.with_fsync(true)), Some(folder))
+                let store = Arc::new(store.with_fsync(true));
+                ([store.clone(), store], Some(folder))
             }
         };
-        Ok(Self { store, location: location.into(), folder })
+        Ok(Self { store, uploads, location: location.into(), folder })
     }
 
     /// Like [`open`](Self::open), but creates the folder. The folder around it must exist: if it does not, a disk may
@@ -122,8 +125,8 @@ impl Target {
         Ok(bytes.freeze())
     }
 
-    /// Reads a file with a request for each piece. S3 requests have a time limit, and large files take longer.
-    pub(crate) async fn stream(&self, path: &str) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+    /// Reads a file with a request for each piece. So no connection waits for a slow reader.
+    pub(crate) async fn stream(&self, path: &str) -> Result<Pieces, Error> {
         let (store, at, file) = (self.store.clone(), Path::from(path), self.shown(path));
         let size = store.head(&at).await.map_err(|error| Error::storage(file.clone(), error))?.size;
         let pieces = (0..size).step_by(PIECE_BYTES).map(move |begin| begin..size.min(begin + PIECE_BYTES as u64));
@@ -138,15 +141,25 @@ impl Target {
         Ok(stream::iter(pieces).then(read).boxed())
     }
 
+    /// Reads a file, and fails at its end if it is not the expected one.
+    pub(crate) async fn stream_checked(&self, path: &str, expected: FileInfo) -> Result<Pieces, Error> {
+        Ok(expected.checking(self.shown(path), self.stream(path).await?))
+    }
+
+    /// Reads a file and compares it with its checksum (B2).
+    pub(crate) async fn check(&self, path: &str, expected: FileInfo) -> Result<(), Error> {
+        self.stream_checked(path, expected).await?.try_for_each(|_| async { Ok(()) }).await
+    }
+
     pub(crate) async fn write(&self, path: &str, bytes: impl Into<Bytes>) -> Result<(), Error> {
-        let written = self.store.put(&Path::from(path), bytes.into().into()).await;
+        let written = self.uploads.put(&Path::from(path), bytes.into().into()).await;
         written.map(drop).map_err(|error| Error::storage(self.shown(path), error))
     }
 
     /// Writes a file that must not exist yet. Returns false if there is another one.
     pub(crate) async fn write_new(&self, path: &str, bytes: impl Into<Bytes>) -> Result<bool, Error> {
         let bytes = bytes.into();
-        let created = self.store.put_opts(&Path::from(path), bytes.clone().into(), PutMode::Create.into()).await;
+        let created = self.uploads.put_opts(&Path::from(path), bytes.clone().into(), PutMode::Create.into()).await;
         let is_taken = match created {
             Ok(_) => return Ok(true),
             Err(error) => matches!(error, object_store::Error::AlreadyExists { .. }),
@@ -164,18 +177,20 @@ impl Target {
     }
 
     pub(crate) fn writer(&self, path: &str) -> FileWriter {
-        FileWriter::new(self.store.clone(), Path::from(path), self.shown(path))
+        FileWriter::new(self.uploads.clone(), Path::from(path), self.shown(path))
     }
 
     /// Removes a backup, its manifest first (B1).
-    pub async fn remove(&self, backup: &BackupName) -> Result<(), Error> {
+    pub(crate) async fn remove(&self, backup: &BackupName) -> Result<(), Error> {
         let shown = self.shown(&backup.to_string());
         if let Some(folder) = &self.folder {
             let backup = folder.join(backup.to_string());
             let removing = spawn_blocking(move || {
-                match fs::remove_file(backup.join(manifest::FILE)) {
-                    Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-                    _ => fs::File::open(&backup)?.sync_all()?,
+                for file in [manifest::COPY, manifest::FILE] {
+                    match fs::remove_file(backup.join(file)) {
+                        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+                        _ => fs::File::open(&backup)?.sync_all()?,
+                    }
                 }
                 fs::remove_dir_all(backup)
             });
@@ -185,9 +200,11 @@ impl Target {
         }
         let path = Path::from(backup.to_string());
         let removed = async {
-            match self.store.delete(&path.clone().join(manifest::FILE)).await {
-                Err(error) if !matches!(error, object_store::Error::NotFound { .. }) => return Err(error),
-                _ => {}
+            for file in [manifest::COPY, manifest::FILE] {
+                match self.store.delete(&path.clone().join(file)).await {
+                    Err(error) if !matches!(error, object_store::Error::NotFound { .. }) => return Err(error),
+                    _ => {}
+                }
             }
             let files = self.store.list(Some(&path)).map_ok(|file| file.location).boxed();
             self.store.delete_stream(files).try_for_each(|_| async { Ok(()) }).await

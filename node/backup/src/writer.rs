@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rondo_api::backup::{LiveCount, Page, PageRow};
+use rondo_api::backup::{Definitions, LiveCount, Page, PageRow};
 use rondo_storage::versions::Object;
 
+use crate::encryption::Recipients;
 use crate::error::Error;
 use crate::file::FileInfo;
 use crate::index::{Index, Summary};
@@ -41,6 +42,7 @@ pub struct PartitionWriter {
     partition: u16,
     /// The path of the file of rows.
     path: String,
+    encrypted_to: Option<Recipients>,
     /// `None` until there is a new row.
     rows: Option<RowsWriter>,
     index: Index,
@@ -65,8 +67,13 @@ impl BackupWriter {
             let bytes = target.read(&path, size).await?;
             // A damaged partition is copied again.
             let Ok(Index { summary, .. }) = Index::decode(&path, &bytes) else { continue };
-            let stored = files.get(&Part::Rows.file(partition, run));
-            if partition < begun.plan.partitions && summary.rows.is_none_or(|rows| stored == Some(&rows.bytes)) {
+            if let Some(rows) = summary.rows {
+                match target.check(&format!("{name}/{}", Part::Rows.file(partition, run)), rows).await {
+                    Err(error) if error.is_damage() => continue,
+                    checked => checked?,
+                }
+            }
+            if partition < begun.plan.partitions {
                 done.insert(partition, Done { run, summary, index: FileInfo::of(&bytes) });
             }
         }
@@ -96,7 +103,8 @@ impl BackupWriter {
     pub async fn partition(&self, partition: u16) -> Result<PartitionWriter, Error> {
         self.check_run().await?;
         let path = self.path(&Part::Rows.file(partition, self.begun.run));
-        Ok(PartitionWriter { target: self.target.clone(), partition, path, rows: None, index: Index::default() })
+        let (target, encrypted_to) = (self.target.clone(), self.begun.plan.encrypted_to.clone());
+        Ok(PartitionWriter { target, partition, path, encrypted_to, rows: None, index: Index::default() })
     }
 
     fn path(&self, file: &str) -> String {
@@ -130,16 +138,20 @@ impl BackupWriter {
         Ok(())
     }
 
-    /// Completes the backup (B1). All partitions must be complete. `buckets` has the properties of the buckets, and
-    /// `finished` is the time, RFC 3339.
-    pub async fn finish(
-        &self,
-        mut buckets: BTreeMap<String, BackupBucket>,
-        finished: String,
-    ) -> Result<Manifest, Error> {
+    /// Completes the backup (B1). All partitions must be complete. `finished` is the time, RFC 3339.
+    pub async fn finish(&self, definitions: Definitions, finished: String) -> Result<Manifest, Error> {
         assert!(self.missing().is_empty(), "invariant: all partitions are complete");
         self.check_run().await?;
+        let Plan { cluster, partitions, builds_on, encrypted_to } = self.begun.plan.clone();
+        let bucket = |(name, properties)| (name, BackupBucket { properties, ..BackupBucket::default() });
+        let mut buckets: BTreeMap<_, _> = definitions.buckets.into_iter().map(bucket).collect();
         let mut files = BTreeMap::new();
+        if let Some(tokens) = definitions.tokens {
+            let name = format!("{}{:016x}", manifest::TOKENS, self.begun.run);
+            let mut file = self.target.writer(&self.path(&name)).encrypted(encrypted_to.as_ref());
+            file.put(serde_json::to_vec(&tokens).expect("tokens have string keys and plain values").into()).await?;
+            files.insert(name, file.finish().await?);
+        }
         for (&partition, Done { run, summary, index }) in &*self.done.lock() {
             files.insert(Part::Index.file(partition, *run), *index);
             files.extend(summary.rows.map(|rows| (Part::Rows.file(partition, *run), rows)));
@@ -147,9 +159,10 @@ impl BackupWriter {
                 buckets.entry(name.clone()).or_default().live.add(*live);
             }
         }
-        let Plan { cluster, partitions, builds_on } = self.begun.plan.clone();
-        let (format, name) = (manifest::FORMAT, self.name.clone());
-        let manifest = Manifest { format, name, cluster, finished, partitions, builds_on, buckets, files };
+        let format = if encrypted_to.is_some() { manifest::FORMAT } else { manifest::PLAIN_FORMAT };
+        let name = self.name.clone();
+        let manifest =
+            Manifest { format, name, cluster, finished, partitions, builds_on, encrypted_to, buckets, files };
         self.target.sweep(&self.name);
         if let Some(base) = &manifest.builds_on {
             // Another run with `--keep` may have removed it.
@@ -157,7 +170,11 @@ impl BackupWriter {
         }
         // A later backup may build on the manifest of another run already.
         let is_new = self.target.write_new(&self.path(manifest::FILE), manifest.encode()).await?;
-        if is_new { Ok(manifest) } else { Err(self.taken_over()) }
+        if !is_new {
+            return Err(self.taken_over());
+        }
+        self.target.write(&self.path(manifest::COPY), manifest.encode()).await?;
+        Ok(manifest)
     }
 }
 
@@ -174,7 +191,8 @@ impl PartitionWriter {
                     let (Some(token), Some(digest)) = (row.first_chunk(), Object::digest(&envelope)) else {
                         return Err(Error::damaged("a page of the cluster", "a row is too short"));
                     };
-                    let rows = self.rows.get_or_insert_with(|| RowsWriter::new(self.target.writer(&self.path)));
+                    let file = || self.target.writer(&self.path).encrypted(self.encrypted_to.as_ref());
+                    let rows = self.rows.get_or_insert_with(|| RowsWriter::new(file()));
                     rows.put(&row, &envelope).await?;
                     (u64::from_be_bytes(*token), digest)
                 }

@@ -2,14 +2,17 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_api::backup::{Page, PageRow, RowId};
-use rondo_backup::{BackupName, BackupReader, BackupWriter, Catalogue, Error, Plan, Target};
+use rondo_api::backup::{Definitions, Page, PageRequest, PageRow, RowId, encode};
+use rondo_backup::{
+    BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, PageError, Plan, Source, Target,
+    Verifier, copy,
+};
 use rondo_storage::Key;
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object, Sibling};
 
@@ -38,12 +41,12 @@ fn target(folder: &Path) -> Arc<Target> {
 }
 
 async fn begin(folder: &Path, hour: u8, on: Option<u8>, run: u64) -> BackupWriter {
-    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: on.map(name) };
+    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: on.map(name), encrypted_to: None };
     BackupWriter::begin(target(folder), name(hour), plan, run).await.unwrap().unwrap()
 }
 
 async fn resume(folder: &Path, hour: u8, run: u64) -> BackupWriter {
-    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None };
+    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None, encrypted_to: None };
     BackupWriter::resume(target(folder), name(hour), plan, run).await.unwrap()
 }
 
@@ -58,7 +61,7 @@ async fn write(writer: &BackupWriter, partition: u16, rows: &[Row], known: &[Row
 }
 
 async fn finish(writer: BackupWriter) {
-    writer.finish(BTreeMap::new(), "2026-12-22T23:00:00Z".into()).await.unwrap();
+    writer.finish(Definitions::default(), "2026-12-22T23:00:00Z".into()).await.unwrap();
 }
 
 async fn reader(folder: &Path, hour: u8) -> BackupReader {
@@ -68,19 +71,25 @@ async fn reader(folder: &Path, hour: u8) -> BackupReader {
 }
 
 async fn read(backup: &BackupReader, partition: u16) -> Vec<Row> {
-    let (mut rows, mut all) = (backup.partition(partition).await.unwrap(), Vec::new());
-    while let Some(row) = rows.next().await.unwrap() {
-        all.push(row);
+    let (mut rows, mut all) = (backup.objects(partition..partition + 1), Vec::new());
+    while let Some((key, object)) = rows.next().await.unwrap() {
+        all.push((key.row().clone(), object.encode()));
     }
     all.sort();
     all
 }
 
-async fn is_whole(backup: &BackupReader) -> Result<(), Error> {
-    for (path, info) in backup.files() {
-        backup.check(&path, &info).await?;
-    }
-    Ok(())
+async fn is_whole(folder: &Path, hour: u8, depth: Depth) -> bool {
+    let catalogue = Catalogue::read(target(folder)).await.unwrap();
+    Verifier::new(target(folder), drop).damage(&catalogue, &name(hour), depth).await.unwrap().is_empty()
+}
+
+/// Flips a bit in the rows that the first run has written for the first partition.
+fn spoil(folder: &Path, hour: u8) {
+    let file = folder.join(format!("{}/p0000.0000000000000001.rows", name(hour)));
+    let mut bytes = fs::read(&file).unwrap();
+    bytes[20] ^= 1;
+    fs::write(file, bytes).unwrap();
 }
 
 #[tokio::test]
@@ -116,7 +125,7 @@ async fn a_backup_has_the_rows_of_its_time_from_all_that_it_builds_on() {
         (3, vec![kept, old, added]),
     ] {
         let backup = reader(folder.path(), hour).await;
-        is_whole(&backup).await.unwrap();
+        assert!(is_whole(folder.path(), hour, Depth::Content).await);
         assert_eq!(read(&backup, 0).await, sorted(expected), "{hour}");
         assert_eq!(read(&backup, 1).await, []);
     }
@@ -128,7 +137,7 @@ async fn a_backup_is_not_complete_without_the_one_that_it_builds_on() {
     let writer = begin(folder.path(), 2, Some(1), 1).await;
     write(&writer, 0, &[], &[]).await;
     write(&writer, 1, &[], &[]).await;
-    let refused = writer.finish(BTreeMap::new(), "2026-12-22T23:00:00Z".into()).await.unwrap_err();
+    let refused = writer.finish(Definitions::default(), "2026-12-22T23:00:00Z".into()).await.unwrap_err();
     assert!(matches!(&refused, Error::Missing { file } if file.contains("T01-")), "{refused}");
 }
 
@@ -140,27 +149,97 @@ async fn any_damaged_or_missing_byte_of_any_file_is_found() {
     write(&writer, 1, &[row("c", "3")], &[]).await;
     finish(writer).await;
     let backup = reader(folder.path(), 1).await;
-    assert_eq!(backup.files().len(), 4);
-    for (path, info) in backup.files() {
-        let file = folder.path().join(&path);
+    assert_eq!(backup.manifest().files.len(), 4);
+    let all = [read(&backup, 0).await, read(&backup, 1).await].concat();
+    for path in backup.manifest().files.keys() {
+        let file = folder.path().join(format!("{}/{path}", name(1)));
         let before = fs::read(&file).unwrap();
-        backup.check_sizes().await.unwrap();
-        fs::write(&file, &before[1..]).unwrap();
-        assert!(matches!(backup.check_sizes().await, Err(Error::Damaged { .. })), "{path}");
         for at in 0..before.len() {
             let mut damaged = before.clone();
             damaged[at] ^= 1;
             for content in [&damaged[..], &before[..at]] {
                 fs::write(&file, content).unwrap();
-                assert!(matches!(backup.check(&path, &info).await, Err(Error::Damaged { .. })), "{path}, byte {at}");
+                assert!(!is_whole(folder.path(), 1, Depth::Content).await, "{path}, byte {at}");
+                let (mut objects, mut intact) = (backup.objects(0..PARTITIONS), 0);
+                while let Some((key, object)) = objects.next().await.unwrap() {
+                    assert!(all.contains(&(key.row().clone(), object.encode())), "{path}, byte {at}");
+                    intact += 1;
+                }
+                let found = (objects.damage.files.len(), objects.damage.partitions.len());
+                assert_eq!(found, (1, usize::from(intact < all.len())), "{path}, byte {at}");
             }
         }
+        assert!(!is_whole(folder.path(), 1, Depth::Sizes).await);
         fs::remove_file(&file).unwrap();
-        assert!(matches!(backup.check(&path, &info).await, Err(Error::Missing { .. })));
-        assert!(matches!(backup.check_sizes().await, Err(Error::Missing { .. })));
+        assert!(!is_whole(folder.path(), 1, Depth::Sizes).await && !is_whole(folder.path(), 1, Depth::Content).await);
         fs::write(&file, before).unwrap();
-        backup.check(&path, &info).await.unwrap();
+        assert!(is_whole(folder.path(), 1, Depth::Sizes).await && is_whole(folder.path(), 1, Depth::Content).await);
     }
+}
+
+/// B4.
+#[tokio::test]
+async fn only_whole_backups_count_among_those_that_are_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    for (hour, on) in [(1, None), (2, None), (3, None), (4, Some(3)), (5, None)] {
+        let writer = begin(folder.path(), hour, on, 1).await;
+        write(&writer, 0, &[row("a", "1")], &[]).await;
+        write(&writer, 1, &[], &[]).await;
+        finish(writer).await;
+    }
+    let prune = async |keep| Verifier::new(target(folder.path()), drop).prune(keep).await;
+    spoil(folder.path(), 3);
+    let pruned = prune(2).await.unwrap();
+    assert_eq!((pruned.removed, pruned.warnings.len()), (1, 2));
+    spoil(folder.path(), 5);
+    assert!(prune(1).await.unwrap_err().is_damage());
+    assert!(is_whole(folder.path(), 2, Depth::Content).await);
+}
+
+#[tokio::test]
+async fn a_partition_that_was_damaged_during_an_interruption_is_copied_again() {
+    let folder = tempfile::tempdir().unwrap();
+    write(&begin(folder.path(), 1, None, 1).await, 0, &[row("a", "1")], &[]).await;
+    spoil(folder.path(), 1);
+    assert_eq!(resume(folder.path(), 1, 2).await.missing(), [0, 1]);
+}
+
+/// A partition of two pages, whose owner fails after the first one. A bucket gets properties meanwhile.
+#[derive(Default)]
+struct Failing {
+    failures: Cell<u8>,
+}
+
+impl Source for Failing {
+    type Error = Error;
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    async fn page(&self, _: usize, _: u16, request: &PageRequest) -> Result<Bytes, PageError<Error>> {
+        if request.source.is_some() {
+            self.failures.update(|failures| failures + 1);
+            return Err(PageError::Unavailable(Error::UnknownPage));
+        }
+        let (key, envelope) = row(if request.after.is_empty() { "a" } else { "b" }, "1");
+        let next = request.after.is_empty().then(|| key.clone());
+        Ok(encode(&Page { rows: vec![PageRow::New(key, envelope)], next, ..Page::default() }).into())
+    }
+
+    async fn definitions(&self) -> Result<Definitions, Error> {
+        Ok(Definitions { buckets: [(format!("b{}", self.failures.get()), Default::default())].into(), tokens: None })
+    }
+
+    fn notice(&self, _: &str) {}
+}
+
+#[tokio::test]
+async fn a_copy_continues_behind_the_last_page_with_another_owner() {
+    let (folder, options) = (tempfile::tempdir().unwrap(), CopyOptions { partitions: 1, ..CopyOptions::default() });
+    let manifest = copy(&Failing::default(), &mut Verifier::new(target(folder.path()), drop), options).await.unwrap();
+    assert_eq!(Vec::from_iter(manifest.buckets.keys()), ["b0", "b1"]);
+    assert_eq!(read(&BackupReader::new(target(folder.path()), vec![manifest]), 0).await.len(), 2);
 }
 
 #[tokio::test]
@@ -180,7 +259,7 @@ async fn another_run_continues_with_what_is_missing_and_stops_the_first() {
     stalled.add(Page { rows: vec![PageRow::New(key, envelope)], ..Page::default() }).await.unwrap();
     first.complete(stalled).await.unwrap();
     let backup = reader(folder.path(), 1).await;
-    is_whole(&backup).await.unwrap();
+    assert!(is_whole(folder.path(), 1, Depth::Content).await);
     assert_eq!((read(&backup, 0).await, read(&backup, 1).await.len()), (vec![row("b", "2")], 1));
 }
 
@@ -188,7 +267,7 @@ async fn another_run_continues_with_what_is_missing_and_stops_the_first() {
 async fn two_runs_neither_begin_nor_complete_the_same_backup() {
     let folder = tempfile::tempdir().unwrap();
     let first = begin(folder.path(), 1, None, 1).await;
-    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None };
+    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None, encrypted_to: None };
     assert!(BackupWriter::begin(target(folder.path()), name(1), plan, 2).await.unwrap().is_none());
     write(&first, 0, &[], &[]).await;
     write(&first, 1, &[], &[]).await;
@@ -196,6 +275,6 @@ async fn two_runs_neither_begin_nor_complete_the_same_backup() {
     finish(second).await;
     // The first run has checked that it is alone before the second one began.
     resume(folder.path(), 1, 1).await;
-    let refused = first.finish(BTreeMap::new(), "2026-12-22T23:30:00Z".into()).await.unwrap_err();
+    let refused = first.finish(Definitions::default(), "2026-12-22T23:30:00Z".into()).await.unwrap_err();
     assert!(refused.to_string().contains("run one at a time"), "{refused}");
 }

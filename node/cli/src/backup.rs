@@ -5,18 +5,19 @@ pub(super) mod arguments;
 mod copy;
 mod last;
 mod ls;
-mod pages;
+mod source;
 mod verify;
 
 use std::sync::Arc;
 
-use rondo_backup::{BackupName, BackupReader, Catalogue, Error, Manifest, State, Target};
+use rondo_backup::{BackupName, Catalogue, Error, State, Target, Verifier};
 
 use self::arguments::{BackupArgs, BackupCommand};
 use super::failure::Failure;
+use super::progress::Progress;
 
 pub(super) use last::LastBackup;
-pub(super) use verify::check;
+pub(super) use source::definitions;
 
 pub(super) async fn run(args: &BackupArgs) -> Result<(), Failure> {
     match (&args.command, &args.folder) {
@@ -28,23 +29,33 @@ pub(super) async fn run(args: &BackupArgs) -> Result<(), Failure> {
 }
 
 /// The error for a backup that cannot be written or read, with what to do about it.
-pub(super) fn failed(error: Error) -> Failure {
-    let advice = match &error {
-        Error::Full { .. } => {
-            "\nthe backup is incomplete: free some space, then run the same command again to continue it"
-        }
-        Error::Damaged { .. } | Error::Missing { .. } => {
-            "\n`rondo backup verify` finds all damaged files, and `rondo backup ls` lists the other backups"
-        }
-        Error::Target { .. } | Error::Newer { .. } | Error::Storage { .. } => "",
-    };
-    Failure::Failed(format!("{error}{advice}"))
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let advice = match &error {
+            Error::Full { .. } => {
+                "\nthe backup is incomplete: free some space, then run the same command again to continue it"
+            }
+            Error::Damaged { .. } | Error::Missing { .. } => {
+                "\n`rondo backup verify` finds all damaged files, and `rondo backup ls` lists the other backups"
+            }
+            Error::NoSuchBackup(_) => return Self::NotFound(format!("--since: {error}")),
+            Error::Encrypted(_) => "\nname the file with that key: --identity FILE",
+            Error::UnknownPage | Error::Target { .. } | Error::Newer { .. } | Error::Storage { .. } => "",
+        };
+        Self::Failed(format!("{error}{advice}"))
+    }
+}
+
+/// A verifier that shows its progress until it is dropped.
+fn verifier(target: Arc<Target>) -> Verifier {
+    let mut progress = Progress::new(None, "files checked");
+    Verifier::new(target, move |files| progress.set(files, None))
 }
 
 /// Opens a folder that must have backups.
-async fn open(folder: &str) -> Result<(Arc<Target>, Catalogue), Failure> {
-    let target = Arc::new(Target::open(folder).map_err(failed)?);
-    let catalogue = Catalogue::read(target.clone()).await.map_err(failed)?;
+pub(super) async fn open(folder: &str) -> Result<(Arc<Target>, Catalogue), Failure> {
+    let target = Arc::new(Target::open(folder)?);
+    let catalogue = Catalogue::read(target.clone()).await?;
     if !catalogue.backups().is_empty() {
         return Ok((target, catalogue));
     }
@@ -56,26 +67,16 @@ async fn open(folder: &str) -> Result<(Arc<Target>, Catalogue), Failure> {
     Err(Failure::NotFound(format!("{folder}: {why}")))
 }
 
-/// Opens a complete backup: the one with this name, or the last one.
-pub(super) async fn open_one(folder: &str, name: Option<&BackupName>) -> Result<BackupReader, Failure> {
-    let (target, catalogue) = open(folder).await?;
-    let name = match name {
-        Some(name) => name,
-        None => &latest(&catalogue, folder)?.name,
-    };
+/// Refuses the name of a backup that does not exist, or that never had a manifest.
+pub(super) fn check_name(catalogue: &Catalogue, folder: &str, name: &BackupName) -> Result<(), Failure> {
+    let why = "this backup was interrupted, and is never restored; run the same `rondo backup` again to complete it";
     match catalogue.backups().get(name) {
-        Some(State::Interrupted(_)) => {
-            let why =
-                "this backup was interrupted, and is never restored; run the same `rondo backup` again to complete it";
-            return Err(Failure::Failed(format!("{folder}/{name}: {why}")));
-        }
-        None => return Err(Failure::NotFound(format!("{folder}: there is no backup {name}"))),
-        Some(State::Whole(_) | State::Unreadable(_)) => {}
+        Some(State::Interrupted(_)) => Err(Failure::Failed(format!("{folder}/{name}: {why}"))),
+        None => Err(Failure::NotFound(format!("{folder}: there is no backup {name}"))),
+        Some(State::Complete(_) | State::Unreadable(_)) => Ok(()),
     }
-    Ok(BackupReader::new(target, catalogue.chain(name).map_err(failed)?))
 }
 
-fn latest<'a>(catalogue: &'a Catalogue, folder: &str) -> Result<&'a Manifest, Failure> {
-    let none = || Failure::NotFound(format!("{folder}: there is no complete backup (`rondo backup ls` shows why)"));
-    catalogue.latest().ok_or_else(none)
+pub(super) fn none_complete(folder: &str) -> Failure {
+    Failure::NotFound(format!("{folder}: there is no complete backup (`rondo backup ls` shows why)"))
 }

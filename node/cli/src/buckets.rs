@@ -17,7 +17,7 @@ use super::problem::successful;
 pub(super) struct Buckets {
     pub(super) buckets: Vec<Bucket>,
     #[serde(default)]
-    defaults: Map<String, Value>,
+    pub(super) defaults: Map<String, Value>,
     #[serde(default)]
     pub(super) incomplete: bool,
 }
@@ -53,11 +53,6 @@ impl Buckets {
         self.buckets.iter().find(|bucket| bucket.name == name).map_or(&self.defaults, |bucket| &bucket.properties)
     }
 
-    /// Whether a bucket has other properties than the cluster's defaults.
-    pub(super) fn has_own_properties(&self, name: &str) -> bool {
-        *self.properties(name) != self.defaults
-    }
-
     /// The properties of a bucket that differ from the cluster's defaults.
     pub(super) fn changed<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = (&'a String, &'a Value)> {
         bucket.properties.iter().filter(|(name, value)| self.defaults.get(*name) != Some(*value))
@@ -87,7 +82,6 @@ mod tests {
         let own = buckets.own_properties();
         assert_eq!(own.keys().collect::<Vec<_>>(), ["b"]);
         assert_eq!(own["b"], *json!({"n": 1}).as_object().unwrap());
-        assert_eq!(["a", "b", "c"].map(|name| buckets.has_own_properties(name)), [false, true, false]);
         let listing = json!({"buckets": [{"name": "a", "properties": {"n": 3, "r": "one", "w": 3}}],
             "defaults": {"n": 3, "r": "one", "w": "quorum"}});
         let of_w: Buckets = serde_json::from_value(listing).unwrap();

@@ -32,6 +32,7 @@ mod man;
 mod members;
 mod object;
 mod output;
+mod pool;
 mod problem;
 mod progress;
 mod repair;

@@ -73,6 +73,8 @@ pub(super) enum Scope {
     Write,
     /// Change buckets
     Admin,
+    /// Make backups of all buckets
+    Backup,
 }
 
 pub(super) async fn run(command: &TokenCommand) -> Result<(), Failure> {

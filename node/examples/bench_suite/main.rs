@@ -3,6 +3,7 @@
 //! `make bench` and the other targets that begin with `bench-` run it. The variables in `sizes.rs` set the sizes.
 #![allow(clippy::print_stdout, reason = "prints tables")]
 
+mod backup;
 mod bench;
 mod compare;
 mod copy;
@@ -28,6 +29,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 fn main() -> ExitCode {
     let name = std::env::args().nth(1).unwrap_or_default();
     let result = Sizes::from_environment().and_then(|sizes| match name.as_str() {
+        "backup" => backup::run(&sizes),
         "compare" => compare::run(&sizes),
         "growth" => growth::run(&sizes),
         "join" => join::run(&sizes),
@@ -37,7 +39,9 @@ fn main() -> ExitCode {
         "overload" => overload::run(&sizes),
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),
-        _ => Err("expected compare, growth, join, linearizable, listing, memory, overload, six or steady".into()),
+        _ => {
+            Err("expected backup, compare, growth, join, linearizable, listing, memory, overload, six or steady".into())
+        }
     });
     match result {
         Ok(table) => {

@@ -35,6 +35,13 @@ impl Running {
         Ok(Self(command.spawn()?))
     }
 
+    /// Returns the most memory that the process has had so far, in MiB. `None` once it has ended.
+    pub(crate) fn peak_mib(&self) -> Option<f64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).ok()?;
+        let kib: f64 = status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse().ok()?;
+        Some(kib / 1_024.0)
+    }
+
     /// Returns whether the process has ended. If it has failed, the error is what it wrote to its log.
     pub(crate) fn has_succeeded(&mut self, log: &Path) -> Result<bool> {
         match self.0.try_wait()? {

@@ -26,6 +26,8 @@ pub(crate) struct Sizes {
     pub(crate) keys_many: u64,
     /// `BENCH_OBJECTS`: number of objects in `memory` and `listing`.
     pub(crate) objects: u64,
+    /// `BENCH_BACKUP_KEYS`: the large number of keys in `backup`. The small one is a tenth of it.
+    pub(crate) backup_keys: u64,
     /// `BENCH_JOIN_GIB`: size of the data on each node in `join`, in GiB. Fractions are allowed.
     pub(crate) join_gib: f64,
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
@@ -49,6 +51,7 @@ impl Sizes {
             keys: read("BENCH_KEYS", "10000")?,
             keys_many: read("BENCH_KEYS_MANY", "10000000")?,
             objects: read("BENCH_OBJECTS", "1000000")?,
+            backup_keys: read("BENCH_BACKUP_KEYS", "2000000")?,
             join_gib: read("BENCH_JOIN_GIB", "2")?,
             parts: read("BENCH_PARTS", "60")?,
             port: read("BENCH_PORT", "17700")?,

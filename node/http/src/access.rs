@@ -41,6 +41,8 @@ enum Need {
     Bucket(&'static [Scope], String),
     /// Changes of the cluster.
     Cluster,
+    /// Copies of all data.
+    Backups,
 }
 
 impl Need {
@@ -68,8 +70,10 @@ impl Need {
             of_bucket(rest, ADMIN)
         } else if let Some(rest) = path.strip_prefix("/v1/buckets/") {
             of_bucket(rest, if is_read { READ } else { ADMIN })
+        } else if path.strip_prefix("/v1/admin/backup").is_some_and(|rest| !rest.is_empty() || !is_read) {
+            Self::Backups
         } else if path.starts_with("/v1/tokens")
-            || ["/v1/admin/log", "/v1/admin/backups"].contains(&path)
+            || path == "/v1/admin/log"
             || path.starts_with("/v1/admin/") && !is_read
         {
             Self::Cluster
@@ -95,6 +99,11 @@ impl Client {
 
     pub(crate) fn sender(&self) -> Option<&Sender> {
         self.0.as_deref()
+    }
+
+    /// Whether the client may know where the backups are.
+    pub(crate) fn sees_backups(&self) -> bool {
+        self.sender().is_none_or(|sender| sender.grant.allows_backups())
     }
 
     /// Whether this is an access token that has no other request in flight.
@@ -129,6 +138,8 @@ pub(crate) fn check<B>(state: &HttpState, request: &Request<B>) -> Result<Option
     match need {
         Need::Nothing | Need::Token => {}
         Need::Bucket(scopes, bucket) => scopes.iter().try_for_each(|scope| require(&sender, *scope, &bucket))?,
+        Need::Backups if sender.grant.allows_backups() => {}
+        Need::Backups => return Err(forbidden(&sender, Scope::Backup, "all buckets (*)")),
         Need::Cluster if sender.grant.allows(Scope::Admin, None) => {}
         Need::Cluster => return Err(forbidden(&sender, Scope::Admin, "all buckets (*)")),
     }
@@ -220,9 +231,9 @@ mod tests {
         assert_eq!((need("GET", "/v1/tokens"), need("DELETE", "/v1/tokens/a")), (Need::Cluster, Need::Cluster));
         assert_eq!(
             (need("POST", "/v1/admin/leave"), need("POST", "/v1/admin/backup/7")),
-            (Need::Cluster, Need::Cluster)
+            (Need::Cluster, Need::Backups)
         );
-        assert_eq!((need("GET", "/v1/admin/log"), need("GET", "/v1/admin/backups")), (Need::Cluster, Need::Cluster));
+        assert_eq!((need("GET", "/v1/admin/log"), need("GET", "/v1/admin/backups")), (Need::Cluster, Need::Backups));
         assert_eq!((need("GET", "/v1/replicas/b/k"), need("GET", "/v1/nodes")), (of(ADMIN, "b"), Need::Token));
         assert_eq!((need("GET", "/v1/admin/backup"), need("GET", "/v1/cluster")), (Need::Token, Need::Token));
         assert_eq!(

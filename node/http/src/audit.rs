@@ -81,7 +81,10 @@ impl Drop for AuditNote<'_> {
         if !is_noted {
             return;
         }
-        let is_admin = sender.is_some_and(|sender| sender.grant.scopes.contains(&Scope::Admin)) && *status != Some(403);
+        // Only these entries of the scope `backup` are too few to push out those of administrators.
+        let copies = |sender: &Sender| request.kind == Audited::Page && sender.grant.allows_backups();
+        let is_trusted = |sender: &Sender| sender.grant.scopes.contains(&Scope::Admin) || copies(sender);
+        let is_admin = sender.is_some_and(is_trusted) && *status != Some(403);
         service.audit(&AuditEntry {
             client: &request.client.to_string(),
             token: sender.map(|sender| &*sender.name),

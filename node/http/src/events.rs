@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use rondo_server::Event;
+use rondo_server::{Event, EventKind};
 use serde::Serialize;
 
+use crate::access::Client;
 use crate::problem::Problem;
 use crate::query::{Query, SupportedParams};
 use crate::router::json;
@@ -44,7 +45,16 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
     let limit = query.get("limit").map(limit).transpose()?.unwrap_or(LIMIT_DEFAULT);
     let before = query.get("before").map(before).transpose()?;
     // One event more than the page has shows whether there is a next page.
-    Ok(json(&page(state.service().events(before, limit + 1), limit)))
+    let mut events = state.service().events(before, limit + 1);
+    if !Client::of(request.extensions()).sees_backups() {
+        events.iter_mut().filter(|event| event.kind == EventKind::Backup).for_each(hide_target);
+    }
+    Ok(json(&page(events, limit)))
+}
+
+/// The detail of a backup is `NAME with COUNT keys in TARGET`.
+fn hide_target(Event { detail, .. }: &mut Event) {
+    detail.truncate(detail.find(" in ").unwrap_or(detail.len()));
 }
 
 fn page(mut events: Vec<Event>, limit: usize) -> Page {

@@ -212,7 +212,7 @@ struct Route(&'static str, &'static str, MethodRouter<Arc<HttpState>>);
 const READ: &str = "GET, HEAD";
 
 /// All routes except `/v1/kv`, `/v1/terraform` and `/v1/batch`. `openapi.json` describes each of them.
-fn routes() -> [Route; 42] {
+fn routes() -> [Route; 44] {
     let bucket = get(buckets::read).put(buckets::set).delete(buckets::reset);
     [
         Route("/", READ, get(index::page)),
@@ -250,6 +250,8 @@ fn routes() -> [Route; 42] {
         Route("/v1/admin/recover", "POST", post(admin::recover)),
         Route("/v1/admin/backup", "GET, HEAD, POST", get(admin::backup::last).post(admin::backup::note)),
         Route("/v1/admin/backup/{partition}", "POST", post(admin::backup::page)),
+        Route("/v1/admin/backup/definitions", "GET, HEAD", get(admin::backup::definitions)),
+        Route("/v1/admin/tokens", "POST", post(tokens::restore)),
         Route("/v1/admin/backups", "GET, HEAD, POST", get(admin::backup::list).post(admin::backup::begin)),
         // The first two of each kind have no key. The handlers refuse them with a 400.
         Route("/v1/local/{bucket}", READ, get(local::read)),

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::StatusCode;
+use rondo_api::backup::SavedToken;
 use rondo_api::{AccessToken, AccessTokens, NewAccessToken};
 use rondo_config::is_name;
 use rondo_coordinator::TrafficLimits;
+use rondo_ring::ClusterVersion;
 use rondo_server::{Grant, Scope, Sender};
 use rondo_storage::key::check_bucket;
 use rondo_storage::store::Ttl;
@@ -72,6 +74,7 @@ pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request
     let mut wanted = parse::<Wanted>(&sent, ALLOWED)?;
     let given = wanted.token.take();
     let (name, grant) = wanted.checked(state.service().wall_us() / 1_000_000)?;
+    check_version(&state, &grant)?;
     if let Some(token) = given {
         return set(&state, name, token, grant).await;
     }
@@ -107,6 +110,44 @@ async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -
     Ok(response)
 }
 
+/// Refuses a token that a member of an earlier release would neither accept, nor list, nor revoke.
+fn check_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
+    if grant.scopes.contains(&Scope::Backup) && state.view()?.cluster_version() < ClusterVersion::BACKUP_SCOPE {
+        return Err(Problem::parameter("scopes", "backup", "read, write and admin, until the upgrade is finished"));
+    }
+    Ok(())
+}
+
+/// `POST /v1/admin/tokens`: brings back a token of a backup. It replaces none, and the request can be repeated.
+pub(crate) async fn restore(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let (parts, incoming) = request.into_parts();
+    let saved: SavedToken = parse(&json_body::read(&state, &parts, incoming).await?, "a token of a backup")?;
+    let (name, grant) = checked_saved(&saved)?;
+    check_version(&state, &grant)?;
+    let (service, mut response) = (state.service(), json(&described(name.clone(), &grant)));
+    let exists = |name: &str| Problem::new(Kind::TokenExists, format!("there is another access token {name}"));
+    if let Some(known) = service.access_tokens().iter().find(|known| known.saved().hash == saved.hash) {
+        return if known.name == name && known.grant == grant { Ok(response) } else { Err(exists(&known.name)) };
+    }
+    let created = service.restore_access_token(&name, saved.hash, grant).await.map_err(|error| failed(&error))?;
+    *response.status_mut() = StatusCode::CREATED;
+    if created { Ok(response) } else { Err(exists(&name)) }
+}
+
+/// Applies the rules for a new token, but keeps the times.
+fn checked_saved(SavedToken { name, hash, grant }: &SavedToken) -> Result<(String, Grant), Problem> {
+    if hash.len() != 64 || !hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        return Err(Problem::parameter("hash", "…", "64 hex digits in lower case"));
+    }
+    let grant = Grant::deserialize(grant).map_err(|error| Problem::new(Kind::BadRequest, format!("grant: {error}")))?;
+    let Grant { scopes, buckets, created_s, expires_s, limits } = grant;
+    let (name, buckets) = (name.clone(), Some(buckets));
+    let wanted = Wanted { name, token: None, scopes, buckets, expires: None, limits: Value::Null };
+    wanted.checked(created_s).map(|(name, grant)| (name, Grant { expires_s, limits, ..grant }))
+}
+
 /// `DELETE /v1/tokens/{name}`: revokes a token on every node.
 pub(crate) async fn revoke(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &SupportedParams::NONE)?;
@@ -136,7 +177,7 @@ impl Wanted {
         scopes.sort_unstable();
         scopes.dedup();
         if scopes.is_empty() {
-            return Err(Problem::parameter("scopes", "[]", "one or more of read, write, admin"));
+            return Err(Problem::parameter("scopes", "[]", "one or more of read, write, admin, backup"));
         }
         let buckets = buckets.unwrap_or_else(|| vec!["*".into()]);
         let is_pattern = |text: &&String| {
@@ -150,6 +191,9 @@ impl Wanted {
         if buckets.is_empty() || buckets.len() > BUCKETS_MAX || bytes > BUCKETS_BYTES_MAX {
             let allowed = format!("1 to {BUCKETS_MAX} buckets, whose names have {BUCKETS_BYTES_MAX} bytes together");
             return Err(Problem::parameter("buckets", &buckets.len().to_string(), allowed));
+        }
+        if scopes.contains(&Scope::Backup) && !buckets.iter().any(|pattern| pattern == "*") {
+            return Err(Problem::parameter("buckets", &buckets.join(","), "* with the scope backup, which copies all"));
         }
         let lifetime = |value: Value| {
             let ttl = value.as_str().map_or_else(|| value.as_u64().map(Ttl::new), |text| Some(text.parse()));
@@ -170,7 +214,7 @@ fn shown(sender: &Sender) -> AccessToken {
 }
 
 pub(crate) fn described(name: String, grant: &Grant) -> AccessToken {
-    let time = |seconds: u64| rfc3339(seconds * 1_000_000);
+    let time = |seconds: u64| rfc3339(seconds.saturating_mul(1_000_000));
     AccessToken {
         name,
         scopes: grant.scopes.iter().map(|scope| scope.name().into()).collect(),

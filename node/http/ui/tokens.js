@@ -5,7 +5,7 @@ import { openDialog, tell } from "./dialog.js";
 import { badge, button, el, empty, field, table } from "./dom.js";
 import { ago, bytes, duration, number, secondsUntil } from "./format.js";
 
-const SCOPES = ["read", "write", "admin"];
+const SCOPES = ["read", "write", "admin", "backup"];
 const COLUMNS = { Name: 9, Scopes: 12, Buckets: 9, Created: 7, Expires: 7, Limits: 9, Change: 6 };
 
 export async function tokensPart(page) {

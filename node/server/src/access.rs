@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use rondo_api::backup::SavedToken;
 use rondo_config::AccessToken;
 use rondo_coordinator::{Now, TrafficLimits};
 use rondo_gossip::catalogue::{Entries, Writes};
@@ -33,6 +34,8 @@ pub enum Scope {
     Write,
     /// Change buckets, and with access to all buckets also members and tokens.
     Admin,
+    /// Make backups, with access to all buckets.
+    Backup,
 }
 
 impl Scope {
@@ -42,6 +45,7 @@ impl Scope {
             Self::Read => "read",
             Self::Write => "write",
             Self::Admin => "admin",
+            Self::Backup => "backup",
         }
     }
 }
@@ -67,6 +71,11 @@ impl Grant {
     pub fn allows(&self, scope: Scope, bucket: Option<&str>) -> bool {
         let has_all = || self.buckets.iter().any(|pattern| pattern == "*");
         self.scopes.contains(&scope) && bucket.map_or_else(has_all, |bucket| self.has_bucket(bucket))
+    }
+
+    /// Whether the token may make backups, and know where they are.
+    pub fn allows_backups(&self) -> bool {
+        self.allows(Scope::Backup, None) || self.allows(Scope::Admin, None)
     }
 
     /// Whether the token is for this bucket.
@@ -130,6 +139,11 @@ impl Sender {
         let rate = RateLimits::new(&grant.limits);
         let (is_revoked, in_flight, noted_us) = Default::default();
         Arc::new(Self { name, grant, hash, is_revoked, rate, in_flight, noted_us })
+    }
+
+    /// The token as a backup has it.
+    pub fn saved(&self) -> SavedToken {
+        SavedToken { name: self.name.clone(), hash: hex(&self.hash), grant: serde_json::json!(self.grant) }
     }
 
     /// Whether the audit log should note that this sender reads a page of a backup. Once a minute is enough: a backup has
@@ -285,8 +299,15 @@ impl TokenChange {
         Self::Set { name: name.into(), value: Self::value(name, token, grant) }
     }
 
+    pub(crate) fn restore(name: &str, hash: String, grant: Grant) -> Self {
+        Self::Create { name: name.into(), value: Self::value_with_hash(name, hash, grant) }
+    }
+
     fn value(name: &str, token: &AccessToken, grant: Grant) -> String {
-        let hash = AccessToken::hash(token.as_str()).iter().map(|byte| format!("{byte:02x}")).collect();
+        Self::value_with_hash(name, hex(&AccessToken::hash(token.as_str())), grant)
+    }
+
+    fn value_with_hash(name: &str, hash: String, grant: Grant) -> String {
         let stored = Stored { name: name.into(), hash, grant };
         serde_json::to_string(&stored).expect("invariant: a grant can be encoded as JSON")
     }
@@ -327,6 +348,10 @@ fn tokens_in(entries: &dyn Entries) -> impl Iterator<Item = (&str, &str)> {
 
 fn key(hash: &[u8; 32]) -> u64 {
     u64::from_le_bytes(*hash.first_chunk().expect("invariant: a hash has 32 bytes"))
+}
+
+fn hex(hash: &[u8; 32]) -> String {
+    hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn unhex(digits: &str) -> Option<[u8; 32]> {

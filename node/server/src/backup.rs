@@ -24,6 +24,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::Service;
+use crate::access::AccessTokens;
 use crate::anti_entropy::AntiEntropy;
 use crate::buckets::Buckets;
 use crate::control::PeerControl;
@@ -141,6 +142,10 @@ pub(crate) struct BackupParts {
     pub(crate) clock: Clock,
     /// Where this node writes backups itself.
     pub(crate) target: Option<String>,
+    /// The public keys to which it encrypts them.
+    pub(crate) encrypt_to: Option<String>,
+    /// The access tokens.
+    pub(crate) access: Arc<AccessTokens>,
     /// The longest time without a backup. Zero if none is needed.
     pub(crate) age_max: Duration,
 }

@@ -295,6 +295,11 @@ impl Service {
         self.change_token(TokenChange::set(name, token, grant)).await
     }
 
+    /// Creates an access token from the hash of its text, 64 hex digits. Returns false if there is one of this name.
+    pub async fn restore_access_token(&self, name: &str, hash: String, grant: Grant) -> Result<bool, BucketError> {
+        self.change_token(TokenChange::restore(name, hash, grant)).await
+    }
+
     /// Revokes an access token on every node. Returns false if there is none of this name.
     pub async fn revoke_access_token(&self, name: &str) -> Result<bool, BucketError> {
         self.change_token(TokenChange::Revoke(name.into())).await

@@ -222,6 +222,8 @@ impl Server {
             history: history.clone(),
             clock,
             target: settings.backup_target.clone(),
+            encrypt_to: settings.backup_encrypt_to.clone(),
+            access: access.clone(),
             age_max: Duration::from_secs(3_600 * u64::from(settings.backup_age_hours)),
         };
         let backups = Backups::new(parts, registry);

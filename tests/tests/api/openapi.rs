@@ -373,6 +373,14 @@ fn backups_are_answered_as_it_says() {
     document.check("POST", PAGE, page("3", binary).expect(200));
     document.check("POST", PAGE, page("60000", binary).expect(400));
     document.check("POST", PAGE, page("3", "text/plain").expect(415));
+    const DEFINITIONS: &str = "/v1/admin/backup/definitions";
+    const TOKENS: &str = "/v1/admin/tokens";
+    for (hash, status) in [("a", 201), ("a", 200), ("b", 409), ("x", 400)] {
+        let grant = json!({"scopes": ["backup"], "buckets": ["*"], "created_s": 1, "expires_s": u64::MAX});
+        let body = json!({"name": "cron", "hash": hash.repeat(64), "grant": grant}).to_string();
+        document.check("POST", TOKENS, request("POST", &cluster[0].url(TOKENS)).body(body).send().expect(status));
+    }
+    assert_eq!(document.get(&cluster, DEFINITIONS, DEFINITIONS, 200).json()["tokens"][0]["name"], "cron");
     const OWN: &str = "/v1/admin/backups";
     let begin = |cluster: &Cluster| request("POST", &cluster[0].url(OWN)).send();
     document.get(&cluster, OWN, OWN, 200);

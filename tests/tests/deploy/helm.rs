@@ -296,3 +296,15 @@ fn each_value_reaches_its_object() {
     let without = rendered("rondo", &["networkPolicy.enabled=false", "podDisruptionBudget.enabled=false"]);
     assert!(!without.contains_key("NetworkPolicy rondo") && !without.contains_key("PodDisruptionBudget rondo"));
 }
+
+#[test]
+#[cfg_attr(not(has = "helm"), ignore = "needs helm")]
+fn the_cron_job_has_a_token_for_backups_only() {
+    let key = age::x25519::Identity::generate().to_public().to_string();
+    let all = rendered("rondo", &["tokens.backup.scopes={backup}", &format!("backup.encryptTo={{{key}}}")]);
+    let container = &all["CronJob rondo-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0];
+    let token = container["env"].as_array().unwrap().iter().find(|variable| variable["name"] == "RONDO_TOKEN").unwrap();
+    assert!(secrets_job(&all).contains(&token["valueFrom"]["secretKeyRef"]["name"].as_str().unwrap()));
+    assert!(all["ConfigMap rondo-apply"]["data"]["apply.json"].as_str().unwrap().contains(r#""scopes":["backup"]"#));
+    assert!(container["args"].as_array().unwrap().ends_with(&["--encrypt-to".into(), key.into()]));
+}

@@ -44,6 +44,7 @@ fn a_new_cluster_begins_with_the_highest_version() {
 fn an_operator_finishes_once_all_members_are_there_and_no_request_fails() {
     let mut cluster = Cluster::builder(3).env(HOLD, true).env(SETTLE, 0).start();
     wait_for(&cluster[0], "held");
+    run(&cluster[0], "token create cron --scope backup").expect(1).says(&["until the upgrade is finished"]);
     cluster[2].kill();
     cluster.settled(&[0], "degraded");
     run(&cluster[0], "upgrade finish").expect(6).says(&["n3 is down"]);

@@ -53,7 +53,8 @@ spec:
           containers:
             - name: rondo
               image: {{ include "rondo.image" . }}
-              args: [backup, {{ .Values.backup.destination | quote }}, --since, latest, --keep, {{ .Values.backup.keep | quote }}]
+              args: [backup, {{ .Values.backup.destination | quote }}, --since, latest, --keep, {{ .Values.backup.keep | quote }}
+                {{- range .Values.backup.encryptTo }}, --encrypt-to, {{ quote . }}{{ end }}]
               env:
                 # The service leads to any node that is ready.
                 - name: RONDO_ENDPOINT
@@ -61,6 +62,12 @@ spec:
                 {{- if .Values.tls.enabled }}
                 - name: RONDO_CA_FILE
                   value: /etc/rondo-tls/ca.crt
+                {{- end }}
+                {{- $token := get (.Values.tokens | default dict) "backup" | default dict }}
+                {{- if and $token (not $token.revoked) }}
+                - name: RONDO_TOKEN
+                  valueFrom:
+                    secretKeyRef: {name: {{ $token.existingSecret | default (printf "%s-token-backup" $name) }}, key: token}
                 {{- end }}
               envFrom:
                 - secretRef: {name: {{ .Values.backup.existingSecret | default (printf "%s-backup" $name) }}}

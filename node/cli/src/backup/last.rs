@@ -33,16 +33,14 @@ impl LastBackup {
             return "there is no backup yet: rondo backup DIR".into();
         };
         let ago = started.parse().map_or_else(|_| format!("of {started}"), |time| format!("{} ago", age(time, now)));
-        format!("last backup {ago}: {keys} keys ({}) in {target}", bytes(*size))
+        let place = if target.is_empty() { String::new() } else { format!(" in {target}") };
+        format!("last backup {ago}: {keys} keys ({}){place}", bytes(*size))
     }
 }
 
 /// Tells the cluster of a complete backup.
 pub(super) async fn note(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
-    let (live, started) = (manifest.live(), manifest.name.started().to_string());
-    let backup =
-        FinishedBackup { name: manifest.name.to_string(), target, started, keys: live.keys, bytes: live.bytes };
-    successful(call(endpoints, admin("backup", &json!(backup)), PATIENCE).await?).map(drop)
+    successful(call(endpoints, admin("backup", &json!(manifest.note(target))), PATIENCE).await?).map(drop)
 }
 
 #[cfg(test)]

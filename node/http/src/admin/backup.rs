@@ -13,6 +13,7 @@ use rondo_server::BackupError;
 use serde::Deserialize;
 
 use super::command::Command;
+use crate::access::Client;
 use crate::body::{self, BodyLimits};
 use crate::problem::{Kind, Problem};
 use crate::query::{Query, SupportedParams};
@@ -35,7 +36,18 @@ const AHEAD_MAX: u64 = 3_600;
 pub(crate) async fn last(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &SupportedParams::NONE)?;
     state.view()?;
-    Ok(json(&LastBackup { last: state.service().last_backup().await }))
+    let mut last = state.service().last_backup().await;
+    if !Client::of(request.extensions()).sees_backups() {
+        last.iter_mut().for_each(|backup| backup.target.clear());
+    }
+    Ok(json(&LastBackup { last }))
+}
+
+/// `GET /v1/admin/backup/definitions`
+pub(crate) async fn definitions(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    Ok(json(&state.service().backup_definitions()))
 }
 
 /// `POST /v1/admin/backup`: notes a complete backup, unless a later one is noted already.

@@ -1,13 +1,13 @@
 //! A backup that a node writes itself, to the target in its settings. A client cannot name another one: that would let it
 //! write anywhere with the rights of the node.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
-use rondo_api::backup::{BackupList, FinishedBackup, ListedBackup, Page, PageRequest, decode};
-use rondo_backup::{BackupBucket, BackupName, BackupWriter, Catalogue, Plan, State, Target};
+use bytes::Bytes;
+use rondo_api::backup::{BackupList, Definitions, ListedBackup, PageRequest};
+use rondo_backup::{
+    BackupBucket, BackupName, Catalogue, CopyOptions, PageError, Source, State, Target, Verifier, copy,
+};
 use rondo_coordinator::Bucket;
 use rondo_host::spawn_blocking;
 use rondo_ring::PartitionId;
@@ -18,8 +18,6 @@ use super::{BackupError, Backups, Noted};
 use crate::Service;
 use crate::panics::{Panicked, contained_call};
 
-/// After each page the backup rests for as long as the page took, so that clients do not wait. This is the longest rest.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The number of backups that are listed.
 const LISTED_MAX: usize = 100;
 
@@ -32,15 +30,12 @@ pub enum BackupJobError {
     /// The node writes a backup already.
     #[error("this node writes a backup already")]
     Running,
-    /// The target has a backup whose name is not earlier than the present second.
-    #[error("there is a backup {0} already: try again later, or correct the clock of this node")]
-    TooEarly(BackupName),
+    /// The setting is invalid.
+    #[error("backup_encrypt_to: {0}")]
+    Recipients(String),
     /// The owners of a partition do not send its rows.
     #[error(transparent)]
     Page(#[from] BackupError),
-    /// An owner sends pages of another release, or this node is stopping.
-    #[error("partition {0}: there is no page that this release can read")]
-    NoPage(u16),
     /// The target cannot be read or written.
     #[error(transparent)]
     Target(#[from] rondo_backup::Error),
@@ -101,61 +96,30 @@ impl Backups {
     }
 
     async fn write(self: &Arc<Self>, target: &str, by: String) -> Result<(), BackupJobError> {
-        let writer = self.writer(Arc::new(Target::create(target)?)).await?;
-        for partition in writer.missing() {
-            self.copy(&writer, partition).await?;
-        }
-        let manifest = writer.finish(self.own_properties(), Timestamp::now().strftime("%FT%TZ").to_string()).await?;
-        let (name, started, live) = (manifest.name.to_string(), manifest.name.started().to_string(), manifest.live());
-        let backup = FinishedBackup { name, target: target.into(), started, keys: live.keys, bytes: live.bytes };
-        self.keep(Some(Noted { backup, by })).await;
+        let cluster = self.parts.membership.now().founding.as_ref().map(|founding| founding.cluster);
+        let encrypt_to = self.parts.encrypt_to.as_deref().map(str::parse).transpose();
+        let options = CopyOptions {
+            cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),
+            partitions: self.view()?.partitions().get(),
+            encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
+            ..CopyOptions::default()
+        };
+        let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
+        let manifest = copy(&ThisNode(self), &mut verifier, options).await?;
+        self.keep(Some(Noted { backup: manifest.note(target.into()), by })).await;
         // The backup is complete, even if this node stops before the others know it.
         drop(self.control.spawn(rondo_host::task(self.clone().last())).await);
         Ok(())
     }
 
-    /// Begins a backup that has all rows itself, or continues an interrupted one.
-    async fn writer(&self, target: Arc<Target>) -> Result<BackupWriter, BackupJobError> {
-        let cluster = self.parts.membership.now().founding.as_ref().map(|founding| founding.cluster);
-        let cluster = format!("{:032x}", cluster.ok_or(BackupError::NotServing)?);
-        let catalogue = Catalogue::read(target.clone()).await?;
-        catalogue.check_place(&cluster)?;
-        let plan = Plan { cluster, partitions: self.view()?.partitions().get(), builds_on: None };
-        let (now, run) =
-            (Timestamp::now(), getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?);
-        if let Some(name) = catalogue.to_continue(&plan, now) {
-            return Ok(BackupWriter::resume(target, name.clone(), plan, run).await?);
-        }
-        let name = BackupName::of(now);
-        if let Some(last) = catalogue.backups().keys().next_back().filter(|last| **last >= name) {
-            return Err(BackupJobError::TooEarly(last.clone()));
-        }
-        BackupWriter::begin(target, name.clone(), plan, run).await?.ok_or(BackupJobError::TooEarly(name))
-    }
-
-    async fn copy(self: &Arc<Self>, writer: &BackupWriter, partition: u16) -> Result<(), BackupJobError> {
-        let mut rows = writer.partition(partition).await?;
-        let mut wanted = Some(PageRequest::default());
-        while let Some(request) = wanted {
-            let began = Instant::now();
-            let asked = self.control.spawn(rondo_host::task(self.clone().page(PartitionId(partition), request))).await;
-            let page = asked.ok().transpose()?.and_then(|bytes| decode::<Page>(&bytes));
-            let page = page.ok_or(BackupJobError::NoPage(partition))?;
-            let next = |after| PageRequest { source: Some(page.source), after, ..PageRequest::default() };
-            wanted = page.next.clone().map(next);
-            rows.add(page).await?;
-            tokio::time::sleep(began.elapsed().min(PAUSE_MAX)).await;
-        }
-        Ok(writer.complete(rows).await?)
-    }
-
-    fn own_properties(&self) -> BTreeMap<String, BackupBucket> {
+    fn definitions(&self) -> Definitions {
         let defaults = properties(&self.parts.buckets.defaults());
         let own = |(name, bucket): (String, Arc<Bucket>)| {
             let properties = BackupBucket::own_properties(&properties(&bucket), &defaults);
-            (!properties.is_empty()).then(|| (name, BackupBucket { properties, ..BackupBucket::default() }))
+            (!properties.is_empty()).then_some((name, properties))
         };
-        self.parts.buckets.all().into_iter().filter_map(own).collect()
+        let tokens = self.parts.access.all().iter().map(|sender| sender.saved()).collect();
+        Definitions { buckets: self.parts.buckets.all().into_iter().filter_map(own).collect(), tokens: Some(tokens) }
     }
 
     async fn list(self: Arc<Self>) -> BackupList {
@@ -167,6 +131,34 @@ impl Backups {
         let running = state == JobState::Running;
         let failure = if let JobState::Failed(why) = state { Some(why) } else { listed.as_ref().err().cloned() };
         BackupList { target, running, failure, backups: listed.unwrap_or_default() }
+    }
+}
+
+/// The cluster, as this node reaches it.
+struct ThisNode<'a>(&'a Arc<Backups>);
+
+impl Source for ThisNode<'_> {
+    type Error = BackupJobError;
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    async fn page(&self, _: usize, partition: u16, request: &PageRequest) -> Result<Bytes, PageError<BackupJobError>> {
+        let page = self.0.clone().page(PartitionId(partition), request.clone());
+        match self.0.control.spawn(rondo_host::task(page)).await {
+            Ok(page) => page.map_err(|error| PageError::Unavailable(error.into())),
+            // This node is stopping.
+            Err(_) => Err(PageError::Refused(BackupError::NotServing.into())),
+        }
+    }
+
+    async fn definitions(&self) -> Result<Definitions, BackupJobError> {
+        Ok(self.0.definitions())
+    }
+
+    fn notice(&self, text: &str) {
+        tracing::info!("{text}");
     }
 }
 
@@ -186,7 +178,7 @@ async fn listed(target: String) -> Result<Vec<ListedBackup>, BackupJobError> {
 
 fn shown(name: &BackupName, state: &State) -> ListedBackup {
     let (state, manifest) = match state {
-        State::Whole(manifest) => ("complete", Some(manifest)),
+        State::Complete(manifest) => ("complete", Some(manifest)),
         State::Interrupted(_) => ("incomplete", None),
         State::Unreadable(_) => ("unreadable", None),
     };
@@ -200,6 +192,11 @@ fn shown(name: &BackupName, state: &State) -> ListedBackup {
 }
 
 impl Service {
+    /// What a backup has beside the rows.
+    pub fn backup_definitions(&self) -> Definitions {
+        self.shared.backups.definitions()
+    }
+
     /// Begins a backup to this node's `backup_target`. `by` names who asked, for the event history.
     pub fn begin_backup(&self, by: String) -> Result<(), BackupJobError> {
         self.shared.backups.begin_job(by)

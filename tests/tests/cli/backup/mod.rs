@@ -3,7 +3,12 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod any_state;
+mod damage;
+mod encryption;
+mod plans;
 mod s3;
+mod s3_settings;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,12 +16,50 @@ use std::time::Duration;
 
 use rondo_tests::manifest::object;
 use rondo_tests::{
-    Child, Cluster, Disk, Load, Node, Output, binary, command, eventually, holds, request, rondo, workspace,
+    Builder, Child, Cluster, Disk, Load, Node, Output, binary, command, eventually, holds, request, rondo, workspace,
 };
 use serde_json::{Value, json};
 
 /// Longest wait for a part of a backup. A backup takes seconds; the rest allows for a busy machine.
 const SOON: Duration = Duration::from_secs(60);
+
+/// A cluster whose backups have few files.
+fn small(nodes: usize) -> Builder {
+    Cluster::builder(nodes).env("RONDO_PARTITIONS", 4)
+}
+
+/// One node, and the place for its backups.
+fn single() -> (Cluster, PathBuf) {
+    let cluster = small(1).start();
+    let folder = cluster.directory().join("backups");
+    (cluster, folder)
+}
+
+fn put(cluster: &Cluster, path: &str, value: &str) {
+    request("PUT", &cluster[0].url(&format!("/v1/kv/{path}"))).body(value).send().expect(204);
+}
+
+fn value(cluster: &Cluster, path: &str) -> Option<String> {
+    let answer = cluster[0].get(&format!("/v1/kv/{path}")).expect_any(&[200, 404]);
+    (answer.status == 200).then(|| answer.text())
+}
+
+/// Flips a bit near the end of a file.
+fn spoil(file: &Path) {
+    let mut bytes = fs::read(file).unwrap();
+    *bytes.iter_mut().nth_back(9).unwrap() ^= 1;
+    fs::write(file, bytes).unwrap();
+}
+
+/// Lets a node write a backup, and waits for its success.
+fn backup_by(node: &Node) {
+    request("POST", &node.url("/v1/admin/backups")).send().expect(202);
+    let failure = eventually(SOON, "the end of the backup", || {
+        let list = node.get("/v1/admin/backups").expect(200).json();
+        holds(list["running"] == false, || list.to_string()).map(|()| list["failure"].clone())
+    });
+    assert_eq!(failure, Value::Null);
+}
 
 /// Arguments of a command, with the nodes that it talks to.
 fn args<'a>(command: &[&'a str], endpoints: &'a str) -> Vec<&'a str> {
@@ -143,7 +186,7 @@ fn a_backup_of_three_nodes_comes_back_in_one() {
 
 #[test]
 fn a_later_backup_has_only_what_is_new_and_forgets_what_was_deleted() {
-    let cluster = Cluster::start(3);
+    let cluster = small(3).start();
     let folder = cluster.directory().join("backups");
     fill(&cluster[0], "b", 1_000, 1_000);
     // There is nothing to build on yet.
@@ -212,7 +255,7 @@ fn an_interrupted_backup_does_not_look_whole_and_is_continued() {
 
 #[test]
 fn damage_and_wrong_folders_are_named() {
-    let cluster = Cluster::start(1);
+    let cluster = small(1).start();
     let (folder, node) = (cluster.directory().join("backups"), &cluster[0]);
     fill(node, "b", 200, 100);
     backup(&cluster, &folder, &[]).expect(0);
@@ -321,13 +364,14 @@ fn too_few_owners_are_an_error_that_names_the_others() {
 /// The page has two scripts. Only the addresses of the nodes are others.
 #[test]
 fn the_commands_in_the_documentation_work() {
-    let cluster = Cluster::start(3);
-    fill(&cluster[0], "fruit", 10, 10);
+    let cluster = small(3).start();
+    fill(&cluster[0], "fruit", 9, 10);
+    put(&cluster, "fruit/apple", "red");
     let page = fs::read_to_string(workspace().join("docs/backup.md")).unwrap();
     let scripts: Vec<&str> = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let scripts = scripts.join("\n");
     let addresses = "http://127.0.0.1:7700,http://127.0.0.1:7710,http://127.0.0.1:7720";
-    assert_eq!((scripts.matches("rondo ").count(), scripts.matches(addresses).count()), (7, 1), "{scripts}");
+    assert_eq!((scripts.matches("rondo ").count(), scripts.matches(addresses).count()), (9, 1), "{scripts}");
     let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
     let mut shell = command(Path::new("sh"));
     shell.args(["-ec", &scripts.replace(addresses, &cluster.endpoints())]);

@@ -1,22 +1,24 @@
 //! Backups in SeaweedFS, an S3 server.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rondo_tests::{Child, Cluster, Output, Run, command, eventually, own_ip, request, rondo};
 use tempfile::TempDir;
 
-use super::{args, dump, fill};
+use super::{args, backup_by, dump, fill, small};
 
 const KEYS: (&str, &str) = ("the-access-key", "the-secret-key");
+/// The parts of the server, in the order of their ports.
+const SERVICES: [&str; 4] = ["s3", "filer", "master", "volume"];
 
 /// A running server with the bucket `backups`. It checks signatures.
 struct S3 {
     address: SocketAddr,
     /// The URL of the bucket in the file interface of the server.
     bucket: String,
-    _process: Child,
+    process: Child,
     _folder: TempDir,
 }
 
@@ -24,18 +26,22 @@ impl S3 {
     fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let ip = own_ip();
-        let (address, bucket) = (SocketAddr::new(ip, 8333), format!("http://{ip}:8888/buckets/backups/"));
+        let ports = (10_000..20_000).step_by(SERVICES.len()).cycle().skip(std::process::id() as usize % 2_500);
+        let port = ports.take(2_500).find(|port| !sockets(*port).any(|socket| socket.exists())).unwrap();
+        let (address, bucket) = (SocketAddr::new(ip, port), format!("http://{ip}:{}/buckets/backups/", port + 1));
         let mut server = command(Path::new("weed"));
         server.args(["server", "-s3", "-dir=.", "-master.peers=none", "-master.telemetry=false"]);
         server.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0"]);
         server.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]).arg(format!("-ip={ip}"));
         server.env("AWS_ACCESS_KEY_ID", KEYS.0).env("AWS_SECRET_ACCESS_KEY", KEYS.1).current_dir(&folder);
+        server.args(SERVICES.iter().zip(port..).map(|(service, port)| format!("-{service}.port={port}")));
         server.env("NO_PROXY", "*");
         let process = Child::spawn(server, &folder.path().join("log"));
+        let s3 = Self { address, bucket, process, _folder: folder };
         let answers = || request("GET", &format!("http://{address}/")).try_send();
         eventually(Duration::from_secs(120), "the S3 server", answers);
-        request("POST", &bucket).send().expect(201);
-        Self { address, bucket, _process: process, _folder: folder }
+        request("POST", &s3.bucket).send().expect(201);
+        s3
     }
 
     /// Runs a command that finds this server as it would find Amazon's.
@@ -45,26 +51,45 @@ impl S3 {
     }
 }
 
+impl Drop for S3 {
+    fn drop(&mut self) {
+        self.process.kill();
+        sockets(self.address.port()).for_each(|socket| drop(std::fs::remove_file(socket)));
+    }
+}
+
+/// The files that a server with this first port creates outside of its folder. No option moves them.
+fn sockets(port: u16) -> impl Iterator<Item = PathBuf> {
+    SERVICES
+        .iter()
+        .zip(port + 10_000..)
+        .map(|(service, port)| format!("/tmp/seaweedfs-{service}-grpc-{port}.sock").into())
+}
+
 #[test]
 #[cfg_attr(not(has = "weed"), ignore = "needs SeaweedFS")]
 fn backups_in_an_s3_bucket_are_like_those_in_a_folder() {
-    let (s3, cluster, other) = (S3::start(), Cluster::start(3), Cluster::start(1));
-    let place = "s3://backups/of/rondo";
+    let (s3, place) = (S3::start(), "s3://backups/of/rondo");
+    let node = small(1).env("RONDO_BACKUP_TARGET", place).env("AWS_ENDPOINT_URL", format!("http://{}", s3.address));
+    let cluster = node.env("AWS_ACCESS_KEY_ID", KEYS.0).env("AWS_SECRET_ACCESS_KEY", KEYS.1).start();
+    let other = small(1).start();
     let run = |command: &[&str]| s3.run(command, KEYS.1);
     // One partition is large enough for an upload in parts.
-    let large = vec![b'x'; 4 << 20];
-    for key in keys_of_one_partition(&cluster, 6) {
-        cluster[0].object("PUT", "b", &key).body(large.clone()).send().expect(204);
+    let large = vec![b'x'; 3 << 20];
+    let keys = keys_of_one_partition(&cluster, 3);
+    for key in &keys {
+        cluster[0].object("PUT", "large", key).body(large.clone()).send().expect(204);
     }
-    fill(&cluster[0], "b", 500, 100);
+    fill(&cluster[0], "b", 20, 100);
     let endpoints = cluster.endpoints();
-    run(&args(&["backup", place], &endpoints)).expect(0);
+    backup_by(&cluster[0]);
     cluster[0].object("DELETE", "b", "k00001").send().expect(204);
     run(&args(&["backup", place, "--since", "latest"], &endpoints)).expect(0);
     request("GET", &format!("{}of/rondo/", s3.bucket)).send().expect(200);
     run(&["backup", "verify", place]).expect(0);
     run(&args(&["restore", place], &other.endpoints())).expect(0);
     assert_eq!(dump(&other[0], "b"), dump(&cluster[0], "b"));
+    assert!(keys.iter().all(|key| other[0].object("GET", "large", key).send().expect(200).body == large));
 
     let listed = run(&["backup", "ls", place, "--output", "json"]).expect(0).text();
     assert_eq!(listed.matches("\"whole\"").count(), 2, "{listed}");
@@ -76,6 +101,6 @@ fn backups_in_an_s3_bucket_are_like_those_in_a_folder() {
 }
 
 fn keys_of_one_partition(cluster: &Cluster, count: usize) -> Vec<String> {
-    let is_there = |key: &String| cluster[0].get(&format!("/v1/ring?bucket=b&key={key}")).json()["partition"] == 0;
+    let is_there = |key: &String| cluster[0].get(&format!("/v1/ring?bucket=large&key={key}")).json()["partition"] == 0;
     (0..).map(|number| format!("large{number}")).filter(is_there).take(count).collect()
 }

@@ -63,6 +63,19 @@ fn backups_are_restored() {
 }
 
 #[test]
+fn backups_take_increments() {
+    for (fixture, empty) in copies() {
+        let upgraded = start(&fixture);
+        let rondo = |on: &Cluster, line| run(binary(), &fixture.path(""), &on.endpoints(), line);
+        rondo(&upgraded, "put odd/later upgraded");
+        assert!(rondo(&upgraded, "backup backups --since latest --keep 1").contains("builds on"));
+        rondo(&empty, "restore backups");
+        sample::check_content(&empty[0], &fixture.seen);
+        assert_eq!(rondo(&empty, "get odd/later"), "upgraded");
+    }
+}
+
+#[test]
 fn dumps_are_loaded() {
     for (fixture, cluster) in copies() {
         for (bucket, properties) in fixture.seen["properties"].as_object().unwrap() {

@@ -1,0 +1,111 @@
+//! What a restore does with a cluster that has data.
+
+use rondo_tests::{Cluster, request};
+use serde_json::{Value, json};
+
+use super::{backup, fill, listed, put, restore, single, small, value};
+
+fn properties(cluster: &Cluster, bucket: &str) -> Value {
+    cluster[0].get(&format!("/v1/buckets/{bucket}")).json()
+}
+
+#[test]
+fn a_dry_run_shows_the_plan_and_an_odd_bucket_stops_no_other() {
+    let ((lost, folder), new) = (single(), small(1).start());
+    for bucket in ["filled", "limited"] {
+        lost.make_linearizable(bucket);
+    }
+    lost[0].set_bucket("siblings", &json!({"blind_put": "sibling"})).expect(200);
+    for path in ["filled/k", "limited/k", "plain/new", "plain/equal", "plain/other", "siblings/k", "siblings/k"] {
+        put(&lost, path, "saved");
+    }
+    backup(&lost, &folder, &[]).expect(0);
+    new[0].set_bucket("limited", &json!({"limits": {"requests_per_second": 2000}})).expect(200);
+    new[0].set_bucket("siblings", &json!({"conflict": "lww"})).expect(200);
+    for (path, value) in [("filled/k", "mine"), ("plain/equal", "saved"), ("plain/other", "mine")] {
+        put(&new, path, value);
+    }
+    let said = ["filled is left out: it was linearizable", "siblings is left out", "limited keeps limits"];
+    let plan = restore(&new, &folder, &["--dry-run", "--output", "json"]).expect(6).says(&said).text();
+    let plan: Value = serde_json::from_str(&plan).unwrap();
+    assert_eq!((&plan["keys"], &plan["buckets"][1]["properties"]["mode"]), (&json!(4), &json!("linearizable")));
+    assert_eq!(plan["buckets"][2]["comparison"], json!({"new": 1, "replaced": 1, "equal": 1}));
+    assert_eq!((value(&new, "plain/new"), &properties(&new, "limited")["mode"]), (None, &json!("eventual")));
+
+    restore(&new, &folder, &[]).expect(6).says(&said);
+    let values = ["filled/k", "limited/k", "plain/other"].map(|path| value(&new, path).unwrap());
+    assert_eq!(values, ["mine", "saved", "saved"]);
+    let limited = properties(&new, "limited");
+    assert!(limited["mode"] == "linearizable" && limited["limits"]["requests_per_second"] == 2000, "{limited}");
+}
+
+#[test]
+fn live_registers_are_set_back_only_at_the_word_of_the_operator() {
+    let (cluster, folder) = single();
+    cluster.make_linearizable("locks");
+    let take = || request("POST", &cluster[0].url("/v1/kv/locks/fence?add=1")).send().expect(200).text();
+    take();
+    put(&cluster, "locks/door", "former");
+    backup(&cluster, &folder, &[]).expect(0);
+    let etag = || cluster[0].get("/v1/kv/locks/door").etag();
+    let before = etag();
+    restore(&cluster, &folder, &[]).expect(0);
+    assert_eq!(etag(), before, "equal registers are not touched");
+
+    cluster[0].object("DELETE", "locks", "door").send().expect(204);
+    restore(&cluster, &folder, &[]).expect(6).says(&["locks", "--overwrite-registers"]);
+    assert_eq!(value(&cluster, "locks/door"), None, "a released lock stays free");
+    restore(&cluster, &folder, &["--key", "locks/door"]).expect(0);
+    take();
+    restore(&cluster, &folder, &[]).expect(6);
+    restore(&cluster, &folder, &["--key", "locks/fence"]).expect(6);
+    assert_eq!(take(), "3\n");
+    restore(&cluster, &folder, &["--overwrite-registers"]).expect(0).says(&["fencing numbers"]);
+    assert_eq!(take(), "2\n");
+}
+
+#[test]
+fn one_key_comes_back_as_it_was_at_a_time() {
+    let (cluster, folder) = single();
+    let paths = ["b/k", "b/k/1", "b/k2", "b/l", "b/m", "c/k"];
+    for day in ["monday", "tuesday", "wednesday"] {
+        paths.iter().for_each(|path| put(&cluster, path, day));
+        backup(&cluster, &folder, &["--since", "latest"]).expect(0);
+    }
+    // Two backups can end in one second, but not three.
+    let all = listed(&folder);
+    let (at, day) = (&all[0]["finished"], if all[1]["finished"] == all[0]["finished"] { "tuesday" } else { "monday" });
+    for path in paths {
+        assert_eq!(value(&cluster, path).unwrap(), "wednesday");
+        restore(&cluster, &folder, &["--key", path, "--at", at.as_str().unwrap()]).expect(0);
+        assert_eq!(value(&cluster, path).unwrap(), day);
+    }
+    restore(&cluster, &folder, &["--bucket", "b", "--key", "k/1", "--as", "copy"]).expect(0);
+    assert_eq!(value(&cluster, "copy/k/1").unwrap(), "wednesday");
+    restore(&cluster, &folder, &["--key", "b/never"]).expect(5).says(&["has no value"]);
+    restore(&cluster, &folder, &["--at", "1d ago"]).expect(5).says(&["no backup was complete"]);
+}
+
+#[test]
+fn lines_above_the_rate_of_a_bucket_are_repeated_and_written_once() {
+    let (cluster, folder) = single();
+    fill(&cluster[0], "b", 30, 1);
+    backup(&cluster, &folder, &[]).expect(0);
+    cluster[0].set_bucket("slow", &json!({"blind_put": "sibling", "limits": {"requests_per_second": 15}})).expect(200);
+    restore(&cluster, &folder, &["--bucket", "b", "--as", "slow"]).expect(0);
+    cluster[0].set_bucket("slow", &json!({"limits": null})).expect(200);
+    (0..30).for_each(|key| assert_eq!(value(&cluster, &format!("slow/k{key:05}")).unwrap(), "x"));
+}
+
+#[test]
+fn a_restore_goes_on_without_a_node_and_without_a_bucket_that_needs_it() {
+    let ((lost, folder), mut new) = (single(), small(3).start());
+    lost[0].set_bucket("all", &json!({"w": "all"})).expect(200);
+    put(&lost, "all/k", "v");
+    put(&lost, "most/k", "v");
+    backup(&lost, &folder, &[]).expect(0);
+    new[1].kill();
+    new.settled(&[0, 2], "degraded");
+    restore(&new, &folder, &["--retry-for", "3"]).expect(1).says(&["bucket all is incomplete"]);
+    assert_eq!(value(&new, "most/k").unwrap(), "v");
+}
