@@ -45,10 +45,15 @@ impl Catalogue {
         let listing = target.list().await?;
         let read = stream::iter(listing.backups).map(|name| {
             let target = target.clone();
-            async move { state(&target, &name).await.map(|state| (name, state)) }
+            async move {
+                let state = state(&target, &name).await?;
+                // A store with versions can still list the folder of a backup that was removed.
+                let is_gone = matches!(state, State::Interrupted(None)) && target.files(&name).await?.is_empty();
+                Ok((!is_gone).then_some((name, state)))
+            }
         });
         let read: Vec<_> = read.buffered(READS_MAX).collect().await;
-        let backups = read.into_iter().collect::<Result<_, _>>()?;
+        let backups = read.into_iter().filter_map(Result::transpose).collect::<Result<_, Error>>()?;
         Ok(Self { target, backups, others: listing.others })
     }
 

@@ -10,7 +10,7 @@ use super::nodes::Nodes;
 use crate::client::encoded;
 use crate::failure::Failure;
 
-/// A limit that is lifted. Nobody chooses this number, so it shows the next restore that one was interrupted.
+/// A limit that is lifted. The odd number shows the next restore that one was interrupted.
 const LIFTED: Option<NonZeroU64> = NonZeroU64::new(4_000_000_001);
 
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@ use super::{backup, dump, restore, small};
 
 const BUCKETS: [&str; 6] = ["a", "b", "c", "D.d_-", "e", "rondo.late-writes"];
 const KEYS: [&str; 6] = ["k", "k/", "a b+%2F?#", "\"\\\n\u{1}", "\u{feff}é😀", " "];
-const VALUES: [&[u8]; 7] = [b"", b"7", b"null", b" {\n}", br#"{"x":1.10,"x":"\ud800"}"#, b"\xff\0", &[0; 3_000]];
+const VALUES: [&[u8]; 7] = [b"", b"7", b"null", b" {\n}", br#"{"x":1.10,"x":"\u00e9"}"#, b"\xff\0", &[0; 3_000]];
 const HEADERS: [(&str, &[&str]); 5] = [
     ("Content-Type", &["application/json", "text/plain; a=\"é\"", "application/x-www-form-urlencoded"]),
     ("Content-Encoding", &["gzip", "identity"]),

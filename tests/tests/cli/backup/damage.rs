@@ -19,8 +19,9 @@ fn a_damaged_backup_is_not_whole_and_nothing_builds_on_it() {
         .expect(1)
         .says(&["nothing was removed"]);
     backup(&cluster, &folder, &["--since", "latest", "--keep", "2"]).expect(0).says(&["copies everything"]);
+    fs::create_dir(folder.join("2020-01-01T00-00-00Z")).unwrap();
     let states: Vec<_> = listed(&folder).iter().map(|backup| backup["state"].clone()).collect();
-    assert_eq!(states, ["whole", "damaged", "damaged", "whole"]);
+    assert_eq!(states, ["whole", "damaged", "damaged", "whole"], "an empty folder is no backup");
 }
 
 #[test]

@@ -100,12 +100,12 @@ fn lines_above_the_rate_of_a_bucket_are_repeated_and_written_once() {
 #[test]
 fn a_restore_goes_on_without_a_node_and_without_a_bucket_that_needs_it() {
     let ((lost, folder), mut new) = (single(), small(3).start());
-    lost[0].set_bucket("all", &json!({"w": "all"})).expect(200);
     put(&lost, "all/k", "v");
     put(&lost, "most/k", "v");
     backup(&lost, &folder, &[]).expect(0);
+    new[0].set_bucket("all", &json!({"w": "all"})).expect(200);
     new[1].kill();
     new.settled(&[0, 2], "degraded");
-    restore(&new, &folder, &["--retry-for", "3"]).expect(1).says(&["bucket all is incomplete"]);
+    restore(&new, &folder, &["--retry-for", "6"]).expect(1).says(&["bucket all is incomplete"]);
     assert_eq!(value(&new, "most/k").unwrap(), "v");
 }

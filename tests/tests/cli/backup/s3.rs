@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rondo_tests::{Child, Cluster, Output, Run, command, eventually, own_ip, request, rondo};
+use rondo_tests::{Child, Cluster, Output, Run, command, eventually, holds, own_ip, request, rondo};
 use tempfile::TempDir;
 
 use super::{args, backup_by, dump, fill, small};
@@ -41,6 +41,11 @@ impl S3 {
         let answers = || request("GET", &format!("http://{address}/")).try_send();
         eventually(Duration::from_secs(120), "the S3 server", answers);
         request("POST", &s3.bucket).send().expect(201);
+        // Without a volume, the first upload waits until the master has warmed up.
+        let grow = format!("http://{ip}:{}/vol/grow?collection=backups&count=1", port + 2);
+        eventually(Duration::from_secs(120), "a volume", || {
+            request("GET", &grow).try_send().and_then(|answer| holds(answer.status == 200, || answer.text()))
+        });
         s3
     }
 

@@ -1,5 +1,7 @@
 //! What the client of S3 makes of its environment, against a server that has no files and refuses uploads.
 
+#![allow(deprecated, reason = "the provider `ring`, as in the binary")]
+
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
