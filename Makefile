@@ -112,7 +112,7 @@ sim: ## shows one simulated run (SEED=7, or 0..100 for many; KIND=mixed; MUTANT)
 	@cargo run --quiet --profile test -p rondo-sim -- $(or $(KIND),mixed) $(or $(SEED),0) "$(MUTANT)"
 
 sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0; KINDS)
-	for kind in $(or $(KINDS),mixed fixed disks fallbacks moving losing rushed resizing reaping registers upgrading); do \
+	for kind in $(or $(KINDS),mixed fixed disks fallbacks moving losing rushed resizing reaping registers links upgrading); do \
 		cargo run --release --quiet -p rondo-sim -- $$kind $(or $(FROM),0)..$(or $(SEEDS),5000) || exit 1; \
 	done
 

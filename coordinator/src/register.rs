@@ -17,6 +17,8 @@
 //!   Unless all copies are the same, it writes the greatest version again as its own.
 //! - **L3** A request is carried out at most once, although several nodes may be asked to do so.
 //! - **L4** `not-applied` is reported only if no owner can have the write.
+//! - **L5** While a partition is copied, the leader also asks a majority of its new owners. A receiver counts only together
+//!   with its sources. Otherwise copies could give a majority, and so readers, a version that the leader has passed over.
 
 mod agreement;
 mod election;
@@ -24,10 +26,12 @@ mod forwarding;
 mod leading;
 mod lease;
 mod messages;
+mod witnesses;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Consulted, Operation, Proposal, Proposed, StoreError, Stored};
@@ -41,7 +45,7 @@ use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
 use crate::plan::{Plan, Purpose};
 use crate::put::Origin;
-use crate::quorum::Quorum;
+use crate::quorum::{Decision, Quorum};
 use agreement::Agreement;
 use forwarding::Forwarding;
 use leading::Leading;
@@ -52,6 +56,8 @@ pub use messages::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterR
 
 /// The pause before a request is planned anew.
 const PAUSE: Now = Now::from_millis(10);
+/// How often a request begins again although no owner could carry it out.
+const RETRIES_MAX: u32 = 6;
 
 /// A client's request on a register.
 #[derive(Clone, Debug)]
@@ -179,6 +185,8 @@ pub struct Register {
     has_moved: bool,
     /// Whether this node has written a version for the request.
     has_proposed: bool,
+    /// How often the request has begun again.
+    retries: u32,
     /// Nodes that were asked to carry out the write and have not answered, each with the time until which it may begin.
     rivals: SmallVec<[(NodeId, Now); 1]>,
 }
@@ -221,6 +229,7 @@ impl Register {
             cannot_lead: false,
             has_moved: false,
             has_proposed: false,
+            retries: 0,
             rivals: SmallVec::new(),
         };
         let mut actions = RegisterActions::new();
@@ -290,6 +299,23 @@ impl Register {
         self.has_moved = false;
         let until = now + PAUSE * (1 + further);
         actions.push(RegisterAction::WakeAt(until.min(self.request.deadline)));
+    }
+
+    /// Whether a request that has failed is worth another attempt: a majority seems to be up, so two leaders may have
+    /// outvoted each other. They do so for as long as one cannot reach the other.
+    fn may_retry(&self) -> bool {
+        let mut votes = self.empty_quorum();
+        self.plan.write_set().filter(|owner| owner.liveness == Liveness::Up).for_each(|owner| votes.ack(owner.node));
+        matches!(self.request.origin, Origin::Client { .. })
+            && self.retries < RETRIES_MAX
+            && votes.decision() == Decision::Satisfied
+            && !mutant("yields to rival leaders")
+    }
+
+    /// Begins again, each time after a longer pause.
+    fn retry(&mut self, now: Now, actions: &mut RegisterActions) {
+        self.retries += 1;
+        self.pause(now, self.retries, actions);
     }
 
     fn time_out(&mut self, actions: &mut RegisterActions) {

@@ -4,7 +4,7 @@
 //! and takes over. Every request has an id, which its key remembers for a while. So an owner recognises what another one
 //! has carried out already (L3).
 
-use rondo_ring::NodeId;
+use rondo_ring::{Liveness, NodeId};
 use rondo_storage::versions::Round;
 use smallvec::SmallVec;
 
@@ -15,6 +15,7 @@ use super::{
 use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::message::{ReplicaError, ReplicaReply};
+use crate::plan::Plan;
 
 /// The nodes that were asked to lead.
 #[derive(Debug)]
@@ -37,6 +38,13 @@ impl Forwarding {
     pub(super) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
+
+    /// Whether the owners that seem to be up have all failed, the last one for lack of votes.
+    fn is_exhausted(&self, plan: &Plan) -> bool {
+        let mut up = plan.read_set.iter().filter(|owner| owner.liveness == Liveness::Up);
+        matches!(self.failure, Some(Failure::Unavailable { .. }))
+            && !up.any(|owner| self.candidates.contains(&owner.node) || self.waiting.contains(&owner.node))
+    }
 }
 
 impl Register {
@@ -58,6 +66,15 @@ impl Register {
     }
 
     fn ask_next(&mut self, now: Now, actions: &mut RegisterActions) {
+        if let Step::Forwarding(forwarding) = &self.step
+            && forwarding.is_exhausted(&self.plan)
+            && self.may_retry()
+        {
+            if forwarding.is_waiting() {
+                self.note_attempt(self.request.reached);
+            }
+            return self.retry(now, actions);
+        }
         let Step::Forwarding(forwarding) = &mut self.step else { return };
         // What the next owner answers is final. So no other one may begin the write after that.
         self.rivals.retain(|(_, until)| *until > now);

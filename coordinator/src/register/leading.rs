@@ -9,17 +9,19 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::{Consulted, Judgement, Operation, Proposal, Proposed, StoreError};
 use rondo_storage::versions::{Object, Round};
 
+use super::witnesses::Witnesses;
 use super::{
     Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage, RegisterReply, Step,
     awaits_only_suspects, candidates, plan,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
-use crate::consistency_level::ConsistencyLevel;
 use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaValue};
-use crate::plan::Purpose;
 use crate::put::Origin;
 use crate::quorum::{Decision, Quorum};
+
+/// Further pauses before a source that has failed is consulted again.
+const PAUSES_FOR_A_SOURCE: u32 = 9;
 
 /// How far the leader has come.
 #[derive(Debug)]
@@ -41,6 +43,7 @@ pub(super) enum Leading {
 /// What the owners hold of a key that the leader touches for the first time in its round.
 #[derive(Debug)]
 pub(super) struct Consultation {
+    witnesses: Box<Witnesses>,
     quorum: Quorum,
     round: Round,
     /// The digest of the leader's own copy.
@@ -100,7 +103,10 @@ impl Register {
                 if self.plan.owns() { self.propose(None, actions) } else { self.pause(now, 0, actions) }
             }
             (Leading::Electing, RegisterEvent::Elected(Err(Failure::Moved(_)))) => self.pause(now, 0, actions),
-            (Leading::Electing, RegisterEvent::Elected(Err(_))) => self.fail(now, actions),
+            (Leading::Electing, RegisterEvent::Elected(Err(_))) => {
+                self.plan = plan(&self.request, view);
+                if self.may_retry() { self.retry(now, actions) } else { self.fail(now, actions) }
+            }
             (Leading::Consulting(consultation), RegisterEvent::Wake) => {
                 consultation.is_late = true;
                 self.on_consulted(now, actions);
@@ -178,17 +184,19 @@ impl Register {
 
     /// Asks the owners what they have of the key.
     fn consult(&mut self, round: Round, digest: Option<u64>, now: Now, actions: &mut RegisterActions) {
-        let mut quorum = self.plan.anew(Purpose::Read(ConsistencyLevel::Quorum)).quorum;
+        let witnesses = Box::new(Witnesses::of(&self.plan));
+        let plan = &witnesses.plan;
+        let mut quorum = plan.quorum.clone();
         quorum.ack(self.plan.this);
         self.enter(Step::Pausing);
-        for to in self.plan.reachable_in_read_set() {
+        for to in plan.reachable_in_write_set() {
             quorum.ask(to);
             let (key, n) = (self.request.key.clone(), self.request.n);
             self.send(to, RegisterMessage::Consult { key, n, round, digest }, actions);
         }
-        let down = self.plan.read_set.iter().filter(|owner| !quorum.is_asked(owner.node));
-        down.map(|owner| owner.node).collect::<Vec<_>>().into_iter().for_each(|owner| quorum.fail(owner));
-        let consultation = Consultation { quorum, round, digest, greatest: None, agree: true, is_late: false };
+        plan.down_in_write_set().into_iter().for_each(|owner| quorum.fail(owner));
+        let consultation =
+            Consultation { witnesses, quorum, round, digest, greatest: None, agree: true, is_late: false };
         self.step = Step::Leading(Leading::Consulting(consultation));
         if self.settles() {
             actions.push(RegisterAction::WakeAt((now + self.options.hedge_after()).min(self.request.deadline)));
@@ -240,7 +248,7 @@ impl Register {
 
     fn on_consulted(&mut self, now: Now, actions: &mut RegisterActions) {
         let Step::Leading(Leading::Consulting(consultation)) = &self.step else { return };
-        match consultation.quorum.decision() {
+        match consultation.witnesses.decision(&consultation.quorum) {
             Decision::Undecided => {}
             // Every owner is to have the same in the end.
             Decision::Satisfied if self.settles() && !consultation.is_late && self.awaits_copies() => {}
@@ -251,6 +259,12 @@ impl Register {
                     agree_with: consultation.agree.then_some(consultation.digest),
                 };
                 self.propose(Some(consulted), actions);
+            }
+            // A source has failed. Another round would not help, but the voters soon take the move back.
+            Decision::Impossible
+                if consultation.quorum.decision() != Decision::Impossible && self.outvoted_by <= consultation.round =>
+            {
+                self.pause(now, PAUSES_FOR_A_SOURCE, actions);
             }
             Decision::Impossible => {
                 self.outvoted_by = self.outvoted_by.max(consultation.round);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_ring::NodeId;
+use rondo_ring::simulation::mutant;
 
 use super::edition::Draft;
 use super::{Entries, Page, Request, Writes};
@@ -57,6 +58,7 @@ impl Takeover {
     pub(super) fn fill(&self, draft: &mut Draft<'_>) {
         let differing = self.merged.values().filter(|entry| draft.value(&entry.name) != entry.value.as_deref());
         let mut writes: Writes = differing.map(|entry| (entry.name.clone(), entry.value.clone())).collect();
+        writes.retain(|_| !mutant("takes over no registry"));
         while draft.has_room()
             && let Some(write) = writes.pop()
         {

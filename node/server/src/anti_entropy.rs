@@ -229,6 +229,9 @@ impl AntiEntropy {
         self.totals.exchanges.fetch_add(1, Ordering::Relaxed);
         if outcome.keys_differing > 0 {
             reached("exchanges that found differences");
+            (0..outcome.keys_differing)
+                .filter(|_| outcome.succeeded)
+                .for_each(|_| reached("keys repaired by exchanges"));
             let (keys, leaves) = (outcome.keys_differing, outcome.leaves);
             tracing::info!(%peer, keys, leaves, succeeded = outcome.succeeded, "keys differed and were exchanged");
         }

@@ -173,7 +173,8 @@ impl HintDelivery {
                 let _ = later.send(HandoffEvent::Sent(target, row, sent));
             });
             // As on another owner: without a plan, the store takes a hint of an ended generation as a late write.
-            let planned = if store.is_open_for(&key, &object) { planned } else { Epoch::ANY };
+            let is_open = store.is_open_for(&key, &object) || mutant("keeps its own hints of ended generations");
+            let planned = if is_open { planned } else { Epoch::ANY };
             if store.merge(&key, &object, Durability::Fsync, planned, IoMode::Blocking, |_| Some(done)).is_err() {
                 let _ = events.send(HandoffEvent::Sent(target, key.row().clone(), SendResult::Failed));
             }

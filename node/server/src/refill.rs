@@ -32,7 +32,7 @@ pub(crate) async fn run(
         pass(store, anti_entropy, clock).await?;
         if store.untrusted().is_empty() {
             tracing::info!(partitions, "refilled");
-            reached("refills");
+            (0..partitions).for_each(|_| reached("partitions refilled"));
             return Ok(partitions);
         }
         tokio::time::sleep(RETRY_AFTER).await;

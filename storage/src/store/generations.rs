@@ -71,7 +71,7 @@ impl Gate {
             Writer::Leader(n) => is_open && (registers == Some(n) || !self.is_decided),
             Writer::Background => sent <= Some(generation),
         };
-        if is_allowed {
+        if is_allowed || !is_fenced && mutant("takes writes of other modes") {
             return Ok(());
         }
         reached("writes of other generations refused");

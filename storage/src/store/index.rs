@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use rondo_ring::Token;
+use rondo_ring::simulation::mutant;
 use smallvec::SmallVec;
 
 use crate::engine::{Batch, Keyspace, Write};
@@ -21,7 +22,10 @@ pub(super) type Counters = SmallVec<[(ActorId, u64); 2]>;
 /// The counters of an object that the owners are to agree on. That of a register counts only once it has no value: an agreement
 /// on it can cost an election.
 pub(super) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
-    object.context.actors().filter(|(actor, _)| *actor != ActorId::REGISTER || !object.has_value())
+    object
+        .context
+        .actors()
+        .filter(|(actor, _)| *actor != ActorId::REGISTER || !(object.has_value() || mutant("keeps deleted registers")))
 }
 
 /// What a row holds.

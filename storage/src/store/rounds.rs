@@ -304,6 +304,7 @@ impl Store {
         let (session, now_us) = (self.inner.session(), self.inner.clock.now_us());
         let (generation, sequence) =
             (session.generation, (xxh3_64_with_seed(&now_us.to_le_bytes(), session.actor.0) >> 33) as u32);
+        let sequence = if mutant("begins each round at zero") { 0 } else { sequence };
         let rounds = &mut serving.rounds.of(group.partition)[place(group)];
         if rounds.promised == round {
             let leased_until = Duration::ZERO;

@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_antientropy::transfer::Progress;
 use rondo_antientropy::{OldestHint, OldestHintAge};
+use rondo_api::Advice;
 use rondo_api::backup::{FinishedBackup, LiveCount, Page, PageRequest, PageRow};
-use rondo_api::reports::{BackupShare, Drain, KeyCopy, NodeReport, PeerReport, Question, Seen};
+use rondo_api::reports::{BackupShare, Drain, Findings, KeyCopy, NodeReport, PeerReport, Question, Seen};
 use rondo_ring::Token;
 use rondo_storage::store::{DiskRecord, StableContext};
 use rondo_storage::versions::{ActorId, Dot};
@@ -27,6 +28,7 @@ pub fn control(bytes: &[u8]) {
     check::<Page>(bytes);
     check::<FinishedBackup>(bytes);
     check::<Question>(bytes);
+    check::<Findings>(bytes);
     check::<NodeReport>(bytes);
     check::<Option<KeyCopy>>(bytes);
 }
@@ -46,7 +48,14 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 2, bytes: 9 })]);
     let page = Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets };
     let asked = PageRequest { source: Some(1), after: Bytes::from("key"), known: vec![(1, 2)], known_upto: None };
-    [vec![encoded(&record), encoded(&stable), encoded(&progress), encoded(&page), encoded(&asked)], reports()].concat()
+    [vec![encoded(&record), encoded(&stable), encoded(&progress), encoded(&page), encoded(&asked)], reports(), checks()]
+        .concat()
+}
+
+fn checks() -> Vec<Vec<u8>> {
+    let [check, severity, problem, remedy] = ["disk", "warning", "full", "add a node"].map(String::from);
+    let findings = Findings { advice: vec![Advice { check, severity, problem, remedy }], untrusted: vec![3] };
+    vec![encoded(&Question::Checks), encoded(&findings)]
 }
 
 fn reports() -> Vec<Vec<u8>> {

@@ -14,6 +14,7 @@
 #![allow(clippy::expect_used, reason = "a panic is a finding")]
 
 mod backup;
+mod catalogue;
 mod control;
 mod engine;
 mod http_body;

@@ -4,17 +4,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rondo_gossip::bootstrap::{FoundingOptions, Request};
-use rondo_gossip::decisions::{AcceptorState, Decisions, Position, Reports};
+use rondo_gossip::decisions::{AcceptorState, Decided, Decisions, Position, Reports};
+use rondo_gossip::upgrade::{Pledge, Question, Upgrade, UpgradeOptions};
 use rondo_gossip::{
     Bootstrap, Entry, EntryVersion, Exchange, FoundingState, Gossip, GossipOptions, Message, NodeInfo, Registry, Update,
 };
-use rondo_ring::{NodeId, Topology};
+use rondo_ring::{ClusterVersion, NodeId, Topology};
 
-use crate::check_recoding;
 use crate::machines::{n, view};
+use crate::{catalogue, check_recoding};
 
-const FROM: NodeId = NodeId(2);
-const NOW: Duration = Duration::from_secs(1);
+pub(crate) const FROM: NodeId = NodeId(2);
+pub(crate) const NOW: Duration = Duration::from_secs(1);
 
 /// A message of another member.
 pub fn membership(bytes: &[u8]) {
@@ -41,12 +42,20 @@ pub fn membership(bytes: &[u8]) {
             let facts = [NOW, 4 * NOW].map(|now| reports.facts(topology, [].into(), now));
             drop(facts.map(|facts| topology.advance(&facts)));
         }
+        Message::Catalogue(request) => catalogue::request(*request),
+        Message::CatalogueAnswer(answer) => catalogue::answer(&answer),
+        Message::AskVersion(question) => check_message(&Message::Version(upgrade().handle(question, &mut decisions()))),
+        Message::Version(_) => {
+            let mut upgrade = upgrade();
+            upgrade.reply(FROM, &message);
+            drop(upgrade.status(view().topology(), &[].into(), NOW));
+        }
         _ => {}
     }
 }
 
 /// What a machine sends must be understood.
-fn check_message(message: &Message) {
+pub(crate) fn check_message(message: &Message) {
     assert_eq!(Message::decode(&message.encode()).as_ref(), Ok(message));
 }
 
@@ -86,12 +95,19 @@ fn gossip(message: Message) {
     gossip.take_requests().iter().for_each(|request| check_message(&request.message));
 }
 
-fn member() -> Gossip {
+pub(crate) fn registry() -> Registry {
     let version = EntryVersion { time_us: 1, node: NodeId(1) };
-    let registry = Registry::restore(vec![Entry { name: "fruit".into(), value: Some("{}".into()), version }]);
+    Registry::restore(vec![Entry { name: "fruit".into(), value: Some("{}".into()), version }])
+}
+
+fn upgrade() -> Upgrade {
+    Upgrade::new(NodeId(1), ClusterVersion::HIGHEST, UpgradeOptions::default(), None)
+}
+
+fn member() -> Gossip {
     let known = (2..=5).map(info).collect();
     let seeds = vec!["10.0.0.9:7701".into()];
-    let mut gossip = Gossip::new(info(1), known, registry, seeds, GossipOptions::default(), Duration::ZERO, 7);
+    let mut gossip = Gossip::new(info(1), known, registry(), seeds, GossipOptions::default(), Duration::ZERO, 7);
     gossip.begin(1, 1);
     let zones = (1..=5).map(|id| (NodeId(id), "z".into())).collect();
     gossip.set_topology(Position::NONE, zones);
@@ -161,6 +177,13 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     }
     messages.push(Message::Report(Box::default()));
     messages.extend([exchange(info(3), 1), exchange(NodeInfo { incarnation: u64::MAX, ..info(1) }, u64::MAX)]);
+    let version = ClusterVersion::HIGHEST;
+    let pledge = Some(Pledge { after: decisions.known().position(), version });
+    for question in [None, Some(version)].map(|held| Question { held, pledge, is_ordered: held.is_none() }) {
+        messages.extend([Message::AskVersion(question), Message::Version(upgrade().handle(question, &mut decisions))]);
+    }
+    messages.push(Message::Join(Box::new(info(6)), version));
+    messages.extend(catalogue::seeds());
     let mut seeds: Vec<_> = messages.iter().map(Message::encode).collect();
     seeds.sort();
     seeds.dedup();

@@ -58,7 +58,8 @@ fn check_reads(object: &Object) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    sample_objects().iter().map(|object| object.encode().to_vec()).collect()
+    let later = sample_objects().map(|object| Object { generation: object.generation.next(), ..object });
+    sample_objects().iter().chain(&later).map(|object| object.encode().to_vec()).collect()
 }
 
 /// An object with all kinds of metadata, one with siblings and a tombstone, and a register.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rondo_config::AccessToken;
 use rondo_host::simulated;
-use rondo_server::{Grant, Scope, Service};
+use rondo_server::{BucketError, Grant, Scope, Service};
 use serde_json::{Value, json};
 
 use crate::history::At;
@@ -14,6 +14,8 @@ use crate::world::World;
 
 /// Name of the invariant.
 pub const NAME: &str = "no acknowledged change of the catalogue is lost";
+/// Name of the invariant that the catalogue does not fill up with what was removed.
+pub const HAS_ROOM: &str = "a bucket that was reset takes no room";
 
 /// Something that the operator sets. No client depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,12 +72,13 @@ impl World {
 
     /// Gives an empty bucket its first properties, and repeats that until it is acknowledged.
     pub(crate) fn create_bucket(&mut self, index: usize) {
-        let BucketPlan { name, n, is_linearizable, leases, exists, .. } = self.setup.buckets[index];
+        let BucketPlan { name, n, is_linearizable, leases, exists, created_at, .. } = self.setup.buckets[index];
         if exists {
             return;
         }
         self.after(Duration::from_secs(2), move |world| world.create_bucket(index));
-        let Some(node) = self.any_answering() else { return };
+        let node = if created_at.is_none() { self.any_answering() } else { self.any_with_catalogue() };
+        let Some(node) = node else { return };
         let mode = if is_linearizable { "linearizable" } else { "eventual" };
         let fields = json!({ "n": n, "mode": mode, "lease_reads": leases });
         self.trace.event(self.now, node, "creates", 0, || format!("{name} {fields}"));
@@ -91,7 +94,7 @@ impl World {
     /// Asks for the N of the plan, whenever a node shows another one.
     pub(crate) fn resize_bucket(&mut self, index: usize) {
         self.after(Duration::from_millis(500), move |world| world.resize_bucket(index));
-        let Some(node) = self.any_answering() else { return };
+        let Some(node) = self.any_with_catalogue() else { return };
         let plan = &self.setup.buckets[index];
         if !self.shows(node, plan) {
             let (name, fields) = (plan.name, json!({ "n": plan.wanted_n(self.now) }));
@@ -108,7 +111,7 @@ impl World {
         let mean = Duration::from_millis(if self.random.chance(400) { 5 } else { 2_500 });
         let pause = self.random.around(mean);
         self.after(pause, Self::change_catalogue);
-        let Some(node) = self.any_answering() else { return };
+        let Some(node) = self.any_with_catalogue() else { return };
         let (subject, value) = self.draw_assignment();
         self.trace.event(self.now, node, "sets", 0, || format!("{subject:?} to {value}"));
         let earlier = self.catalogue.0.entry(subject).or_default();
@@ -125,6 +128,31 @@ impl World {
                     "failed changes of the catalogue"
                 });
                 world.catalogue.0.entry(subject).or_default()[index].acknowledged = is_set.then_some(world.now);
+            },
+        );
+    }
+
+    /// Gives this many new buckets a property, and resets each before the next.
+    pub(crate) fn reset_buckets(&mut self, left: u32) {
+        if left == 0 || self.is_healed() {
+            return;
+        }
+        let Some(node) = self.any_with_catalogue() else {
+            return self.after(Duration::from_secs(1), move |world| world.reset_buckets(left));
+        };
+        let name = format!("reset{left}");
+        self.ask(
+            node,
+            |service| async move {
+                service.set_bucket(&name, json!({ "ttl": 100 }).as_object().cloned()).await?;
+                service.set_bucket(&name, None).await
+            },
+            move |world, answer| {
+                world.history.add("buckets reset", answer.is_ok().into());
+                if let Err(full @ BucketError::TooMany(_)) = answer {
+                    world.violated(HAS_ROOM, [full.to_string()]);
+                }
+                world.reset_buckets(left - 1);
             },
         );
     }

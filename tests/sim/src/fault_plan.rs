@@ -51,10 +51,12 @@ pub enum Fault {
     Restart,
     /// A file cannot be written for a while.
     BlockedFile,
+    /// The partition in which only the messages from one node to one other are lost. For runs without any other fault.
+    BrokenLink,
 }
 
 impl Fault {
-    /// All kinds of faults.
+    /// The kinds of faults that plans draw.
     pub const ALL: [Self; 10] = [
         Self::Crash,
         Self::PowerLoss,
@@ -75,6 +77,7 @@ impl Fault {
             Self::Pause => 50,
             Self::PowerLoss | Self::ClockJump | Self::Restart => 35,
             Self::DiskLoss | Self::OldDisk | Self::Damage | Self::BlockedFile => 25,
+            Self::BrokenLink => 0,
         }
     }
 

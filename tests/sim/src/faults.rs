@@ -81,12 +81,12 @@ impl World {
     }
 
     /// The name under which the history counts a fault.
-    fn name_of(fault: Fault) -> &'static str {
+    pub(crate) fn name_of(fault: Fault) -> &'static str {
         match fault {
             Fault::Crash => "crashes",
             Fault::PowerLoss => "power losses",
             Fault::Pause => "pauses",
-            Fault::Partition => "partitions",
+            Fault::Partition | Fault::BrokenLink => "partitions",
             Fault::ClockJump => "clock jumps",
             Fault::DiskLoss => "lost disks",
             Fault::OldDisk => "old disks",
@@ -105,7 +105,7 @@ impl World {
         let keeps_majority = !fault.loses_a_disk() || self.may_lose_votes_of(node);
         let away_is_allowed = self.may_go_away(node) && keeps_majority;
         match fault {
-            Fault::Partition => self.partition(),
+            Fault::Partition | Fault::BrokenLink => self.partition(fault),
             Fault::ClockJump => self.clock_jumps(node),
             Fault::Damage => self.damage(node),
             Fault::BlockedFile => self.block_file(node),
@@ -216,13 +216,13 @@ impl World {
     /// Cuts the network: one node from all others, all messages from a node, one direction between two nodes, two
     /// random halves, or the owners of a key from all other nodes. In the last case the other nodes act as fallbacks,
     /// and deliver their hints when the network is whole again.
-    fn partition(&mut self) -> bool {
+    fn partition(&mut self, fault: Fault) -> bool {
         if !self.cuts.is_empty() {
             return false;
         }
         let nodes = self.nodes.len();
         let (one, other) = (self.random.index(nodes), self.random.index(nodes));
-        let kind = self.random.below(6);
+        let kind = if fault == Fault::BrokenLink { 2 } else { self.random.below(6) };
         let key = &self.any_key();
         let owners = self.owners(key);
         let side: Vec<bool> = match kind {

@@ -15,8 +15,8 @@ use crate::setup::{BucketPlan, Setup};
 pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
-pub const ALL: [Kind; 11] =
-    [mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, upgrading];
+pub const ALL: [Kind; 12] =
+    [mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading];
 
 fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
     random.duration(Duration::from_millis(low), Duration::from_millis(high))
@@ -53,6 +53,7 @@ pub fn fixed(seed: u64) -> Setup {
         writes_until: None,
         reads_back: 0,
         changes_catalogue: false,
+        resets: 0,
         races: None,
         plan: FaultPlan::draw(&mut random, nodes),
         members: MemberPlan::default(),
@@ -200,6 +201,16 @@ pub fn registers(seed: u64) -> Setup {
     Setup { kind: "registers", buckets, think: millis(&mut random, 20, 150), ..drawn }
 }
 
+/// Clients contend for registers while the messages from one node to another are lost. No request may fail.
+#[must_use]
+pub fn links(seed: u64) -> Setup {
+    let mut random = Random::new(seed ^ 0x11c5);
+    let plan = FaultPlan { faults: vec![(Fault::BrokenLink, Duration::from_secs(60))], ..FaultPlan::default() };
+    let (nodes, buckets) = (3 + random.index(2), vec![linearizable(&mut random, "locks", 3)]);
+    let (think, heals_at) = (millis(&mut random, 5, 100), Duration::from_secs(8));
+    Setup { kind: "links", nodes, n: 3, partitions: 8, buckets, think, plan, heals_at, ..fixed(seed) }
+}
+
 fn linearizable(random: &mut Random, name: &'static str, n: u8) -> BucketPlan {
     BucketPlan { is_linearizable: true, leases: random.chance(500), ..BucketPlan::new(name, n, 1 + random.index(5)) }
 }
@@ -228,6 +239,9 @@ pub fn mixed(seed: u64) -> Setup {
     if has_losses && random.chance(80) {
         members.changes.push((millis(random, 2_000, 15_000), MemberChange::DoubleLoss));
     }
+    if nodes >= 3 && random.chance(150) {
+        members.changes.push((millis(random, 2_000, 15_000), MemberChange::Recover));
+    }
     members.nodes_max = Some(7);
     let factors = (1 + u8::from(has_losses))..=nodes.clamp(3, 5) as u8;
     let names = &["fruit", "locks", "nuts"][..1 + random.index(3)];
@@ -243,6 +257,8 @@ pub fn mixed(seed: u64) -> Setup {
         reads_back: [0, 500][random.index(2)],
         changes_catalogue: random.chance(500),
         races: random.chance(300).then_some(Duration::from_secs(2)),
+        resets: [0, 0, 4][random.index(3)],
+        upgrade: random.chance(150).then(|| UpgradeOptions { settle_s: random.below(3) as u32, hold: false }),
         plan,
         members,
         heals_at,

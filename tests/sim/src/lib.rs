@@ -12,6 +12,7 @@
 pub mod catalogue;
 mod client;
 mod clock;
+mod coverage;
 mod disk;
 mod facts;
 pub mod fault_plan;
@@ -26,6 +27,7 @@ mod members;
 pub mod modes;
 mod network;
 mod process;
+mod recovery;
 pub mod registers;
 mod run;
 mod setup;

@@ -7,6 +7,9 @@ use std::process::ExitCode;
 use rondo_sim::many::{Summary, run_all};
 use rondo_sim::{Setup, kinds, run};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let [kind, seeds, mutant] = [(); 3].map(|()| &*arguments.next().unwrap_or_default().leak());

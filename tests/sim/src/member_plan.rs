@@ -34,6 +34,10 @@ pub enum MemberChange {
     Return,
     /// A member stops, and stays away until the end of the run.
     Absence,
+    /// One or two members are lost with their disks, and given up by a recovery. Empty nodes get their names.
+    Recover,
+    /// All disks go back to snapshots of the same moment.
+    Restore,
 }
 
 impl MemberChange {
@@ -51,7 +55,7 @@ impl MemberChange {
     /// Returns whether the change loses the data of a member.
     #[must_use]
     pub fn loses_a_disk(self) -> bool {
-        Self::LOSING.contains(&self) || self == Self::DoubleLoss
+        Self::LOSING.contains(&self) || matches!(self, Self::DoubleLoss | Self::Recover | Self::Restore)
     }
 
     /// The name under which the history counts the change.
@@ -68,6 +72,8 @@ impl MemberChange {
             Self::Remove => "members removed",
             Self::Return => "absent members removed",
             Self::Absence => "members that stay away",
+            Self::Recover => "losses before a recovery",
+            Self::Restore => "restores",
         }
     }
 }

@@ -62,7 +62,9 @@ impl World {
                 self.history.losses += u64::from(may_go);
                 may_go && self.stop_for_good(node, Presence::Away)
             }
+            MemberChange::Restore => self.restore_all(),
             _ if !self.may_lose_a_member(node) => false,
+            MemberChange::Recover => self.lose_and_recover(member),
             // The cluster must refuse to give up the only owner of a key. So nothing is lost.
             _ if self.setup.buckets.iter().any(|bucket| bucket.n == 1) => self.remove_while_away(node, member),
             MemberChange::DoubleLoss => {
@@ -91,7 +93,7 @@ impl World {
         self.begin_request(Change::Remove(member))
     }
 
-    fn members_with(&self, role: Role) -> Vec<NodeId> {
+    pub(crate) fn members_with(&self, role: Role) -> Vec<NodeId> {
         self.topology().members().iter().filter(|member| member.role == role).map(|member| member.id).collect()
     }
 

@@ -132,7 +132,7 @@ impl World {
         }
         let (race, pause) = (self.races.len(), self.random.around(interval));
         self.after(pause, move |world| world.race(interval));
-        let Some(node) = self.any_answering() else { return };
+        let Some(node) = self.any_with_catalogue() else { return };
         self.races.push(Race::default());
         if self.random.chance(500) {
             return self.begin_race(race);
@@ -150,7 +150,7 @@ impl World {
     }
 
     fn begin_race(&mut self, race: usize) {
-        let Some(node) = self.any_answering().filter(|_| !self.is_healed()) else { return };
+        let Some(node) = self.any_with_catalogue().filter(|_| !self.is_healed()) else { return };
         let (name, fields) = (format!("race{race}"), json!({ "mode": "linearizable" }));
         self.ask(
             node,

@@ -165,6 +165,8 @@ impl World {
         settings.anti_entropy.reap_interval_ms = setup.reap_interval.as_millis() as u32;
         // Large enough that nothing is evicted, which would not follow from the seed.
         settings.store.recent_bytes = [0, 4 << 20][index % 2];
+        // A clock that jumps makes hints old.
+        settings.store.hint_age_s = 60;
         settings
     }
 

@@ -18,6 +18,10 @@ use crate::world::World;
 
 /// Name of the invariant.
 pub const NAME: &str = "linearizability";
+/// Name of the invariant that holds even if writes were lost.
+pub const UNIQUE_ETAGS: &str = "an ETag never names two values";
+/// Name of the invariant of runs whose only fault is a broken link.
+pub const SERVED: &str = "a connected majority fails no request";
 
 /// The effort for one history. Some with many unknown outcomes take much more, and stay undecided.
 const CHECK_STEPS_MAX: u64 = 200_000;
@@ -29,6 +33,8 @@ pub(crate) struct RegisterHistory {
     requests: BTreeMap<u64, (Key, Operation, usize)>,
     /// The ETag and the value that each client has seen last.
     seen: BTreeMap<(usize, Key), (ETag, String)>,
+    /// The value that was first seen with each ETag.
+    named: BTreeMap<(Key, String), String>,
     /// Requests that are known not to have happened.
     not_applied: Vec<u64>,
     /// Writes with the context of a 404. A tombstone refuses them too, so a refusal says nothing about the value.
@@ -160,7 +166,8 @@ impl World {
         // While a partition moves, requests may have to wait for the end of leases.
         let is_leased = self.setup.bucket(&key).leases;
         let longer = if is_leased { 5 * LEASE } else { Duration::ZERO };
-        let timeout = longer + if self.clients[client].is_last { LAST_TIMEOUT } else { self.timeout() };
+        let is_patient = self.clients[client].is_last || self.setup.has_only_broken_links();
+        let timeout = longer + if is_patient { LAST_TIMEOUT } else { self.timeout() };
         let (n, deadline) = self.n_and_deadline(node, &key, timeout);
         let (reached, origin) = (self.process(node).service.counter_reached(&key), Origin::Client { write_id });
         let request =
@@ -226,14 +233,23 @@ impl World {
         };
         let (key, node, shown) = (key.clone(), *node, format!("{key:?}: {operation}, {counted}"));
         self.trace.event(now, node, "answers", id, || format!("{shown} {:?}", answer.as_ref().err()));
+        if let Some(Some((etag, value))) = &seen {
+            let first = self.registers.named.entry((key.clone(), format!("{etag:?}"))).or_insert_with(|| value.clone());
+            if first != value {
+                self.history.violated(UNIQUE_ETAGS, now, format!("{shown}: {etag:?} was that of {first}"));
+            }
+        }
         match seen {
             Some(Some(version)) => drop(self.registers.seen.insert((client, key), version)),
             Some(None) => drop(self.registers.seen.remove(&(client, key))),
             None => {}
         }
         self.history.count(counted);
-        if self.history.is_calm && matches!(answer, Err(failure) if !matches!(failure, Failure::ConditionFailed { .. }))
-        {
+        let has_failed = matches!(answer, Err(failure) if !matches!(failure, Failure::ConditionFailed { .. }));
+        if has_failed && self.setup.has_only_broken_links() {
+            self.history.violated(SERVED, now, format!("{shown}: {answer:?} at node {node}"));
+        }
+        if has_failed && self.history.is_calm {
             self.history.violated("a planned change fails no request", now, format!("{answer:?}"));
         }
         if self.clients[client].is_last && answer.is_err() {

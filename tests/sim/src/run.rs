@@ -14,7 +14,7 @@ use crate::history::{History, Violation};
 use crate::invariants::{self, answers, convergence, hints, reaping};
 use crate::setup::{BucketPlan, Setup};
 use crate::world::World;
-use crate::{catalogue, trace, upgrades, watchers};
+use crate::{catalogue, coverage, trace, upgrades, watchers};
 
 /// Time after the end of the faults by which all nodes run, and no old message is on its way.
 const HEALING: Duration = Duration::from_secs(4);
@@ -32,6 +32,8 @@ pub struct Report {
     pub happened: BTreeMap<&'static str, u64>,
     /// Hash of all events.
     pub hash: u64,
+    /// Number of events in the hash.
+    pub events: u64,
     /// The events as text, if they were requested.
     pub lines: Vec<String>,
 }
@@ -52,7 +54,14 @@ pub fn run(setup: Setup) -> Report {
     world.end();
     let World { mut history, trace, setup, .. } = world;
     history.happened.extend(simulation::replace(None).into_iter().flat_map(|ended| ended.reached));
-    Report { setup, violations: history.violations, happened: history.happened, hash: trace.hash, lines: trace.lines }
+    Report {
+        setup,
+        violations: history.violations,
+        happened: history.happened,
+        hash: trace.hash,
+        events: trace.events,
+        lines: trace.lines,
+    }
 }
 
 impl World {
@@ -70,6 +79,7 @@ impl World {
             self.run_until(self.setup.rests_within, Self::is_at_rest).await;
         }
         self.judge();
+        self.violated(coverage::NAME, self.missing_events());
         if self.history.is_calm && self.setup.reap_interval < SETTLING {
             self.judge_reaping().await;
         }
@@ -131,6 +141,7 @@ impl World {
         if self.setup.changes_catalogue {
             self.change_catalogue();
         }
+        self.after(Duration::from_secs(2), |world| world.reset_buckets(world.setup.resets));
         if self.setup.upgrade.is_some() {
             self.after(Duration::from_secs(2), Self::steer_upgrade);
         }
@@ -182,7 +193,8 @@ impl World {
         let is_dead = |world: &Self, (node, key): &(usize, Key)| {
             Store::decode(&world.process(*node).store.stored(key)).is_some_and(|object| !object.has_value())
         };
-        let rows = self.running().flat_map(|(node, _)| self.setup.keys().into_iter().map(move |key| (node, key)));
+        let keys = || self.setup.buckets.iter().flat_map(|bucket| bucket.keys.clone());
+        let rows = self.running().flat_map(|(node, _)| keys().map(move |key| (node, key)));
         let mut dead: Vec<_> = rows.filter(|row| is_dead(self, row)).collect();
         self.run_until(2 * SETTLING, |world| !dead.iter().any(|row| is_dead(world, row))).await;
         dead.retain(|row| is_dead(self, row));

@@ -6,9 +6,9 @@ use rondo_gossip::upgrade::UpgradeOptions;
 use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
 
-use crate::fault_plan::FaultPlan;
+use crate::fault_plan::{Fault, FaultPlan};
 use crate::history::At;
-use crate::member_plan::MemberPlan;
+use crate::member_plan::{MemberChange, MemberPlan};
 
 /// The setup of one run.
 #[derive(Clone, Debug)]
@@ -53,6 +53,8 @@ pub struct Setup {
     pub reads_back: u64,
     /// Whether an operator changes properties and access tokens.
     pub changes_catalogue: bool,
+    /// Number of further buckets that get a property and are reset, one after the other.
+    pub resets: u32,
     /// Mean time between two new buckets whose mode changes while a client writes to them.
     pub races: Option<Duration>,
     /// The faults.
@@ -114,15 +116,29 @@ impl Setup {
         self.plan.is_calm() && self.upgrade.is_none() && self.members.is_planned() && self.is_moving()
     }
 
+    /// Returns whether each node always reaches a majority of the owners in time. Then no request on a register may fail.
+    pub(crate) fn has_only_broken_links(&self) -> bool {
+        matches!(self.plan.faults[..], [(Fault::BrokenLink, _)])
+    }
+
     /// Returns whether partitions change hands.
     pub(crate) fn is_moving(&self) -> bool {
         !self.members.changes.is_empty() || self.buckets.iter().any(|bucket| !bucket.resizes.is_empty())
     }
 
+    /// Returns whether any bucket ever has a single owner for each key.
+    pub(crate) fn has_only_copies(&self) -> bool {
+        self.factors().any(|n| n == 1)
+    }
+
     /// The greatest N that any bucket ever has.
     pub(crate) fn n_max(&self) -> u8 {
+        self.factors().fold(1, u8::max)
+    }
+
+    fn factors(&self) -> impl Iterator<Item = u8> {
         let all = self.buckets.iter().flat_map(|bucket| bucket.resizes.iter().map(|(_, n)| *n).chain([bucket.n]));
-        all.fold(self.n, u8::max)
+        all.chain([self.n])
     }
 
     pub(crate) fn bucket(&self, key: &Key) -> &BucketPlan {
@@ -142,7 +158,8 @@ impl Setup {
     /// The number of owners of a key, unless that changes.
     pub(crate) fn fixed_n(&self, key: &Key) -> Option<u8> {
         let bucket = self.bucket(key);
-        (bucket.resizes.is_empty() && usize::from(bucket.n) <= self.nodes).then_some(bucket.n)
+        let may_shrink = self.members.changes.iter().any(|(_, change)| *change == MemberChange::Recover);
+        (bucket.resizes.is_empty() && !may_shrink && usize::from(bucket.n) <= self.nodes).then_some(bucket.n)
     }
 
     /// Returns whether a key is never deleted and never expires. Once written, it must be in every listing.

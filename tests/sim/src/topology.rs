@@ -31,6 +31,10 @@ impl World {
         if self.has_faults && self.random.chance(self.setup.members.naps) && self.may_go_away(node) {
             self.history.count("naps during an installation");
             self.pause(node, Duration::from_secs(15));
+            let since = topology.epoch().version();
+            self.at(self.nodes[node].paused_until, move |world| {
+                world.history.add("naps of five decisions", (world.topology().epoch().version() >= since + 5).into());
+            });
         }
     }
 

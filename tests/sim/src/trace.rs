@@ -12,6 +12,7 @@ use crate::history::At;
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     pub(crate) hash: u64,
+    pub(crate) events: u64,
     pub(crate) lines: Vec<String>,
     is_readable: bool,
 }
@@ -31,6 +32,7 @@ impl Trace {
 
     /// Adds an event to the hash only.
     pub(crate) fn note(&mut self, at: At, node: usize, number: u64) {
+        self.events += 1;
         self.hash = [at.as_millis() as u64, node as u64, number].into_iter().fold(self.hash, Random::nth);
     }
 

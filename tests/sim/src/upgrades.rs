@@ -97,6 +97,14 @@ impl World {
         }
     }
 
+    /// Draws a node that knows the upgrade to be finished. Before that, buckets and tokens are gossiped, and their changes
+    /// are safe only without faults.
+    pub(crate) fn any_with_catalogue(&mut self) -> Option<usize> {
+        let node = self.any_answering()?;
+        let version = self.process(node).service.view()?.cluster_version();
+        (version >= ClusterVersion::CATALOGUE).then_some(node)
+    }
+
     /// Returns whether the upgrade is not finished although every member is there.
     pub(crate) fn awaits_upgrade(&self) -> bool {
         let is_here = |id| self.nodes[self.index_of(id)].presence == Presence::Here;

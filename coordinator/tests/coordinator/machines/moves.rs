@@ -441,3 +441,26 @@ fn a_sloppy_read_follows_too() {
     let answer = read_answer(&read.on_event(value(fallback, ReplicaValue::Missing), ms(3))).unwrap().unwrap();
     assert_eq!((answer.acks, answer.sloppy), (2, true));
 }
+
+/// The one owner that remains has voted before it copied the others.
+#[test]
+fn a_read_keeps_no_vote_if_n_changes() {
+    let moving = Move::new();
+    let owners = moving.view(moving.outsider, 0).owners(key().token(), n()).to_vec();
+    let (mut read, _) = get(&moving.view(moving.outsider, 0), 3, None);
+    read.on_event(value(owners[0], ReplicaValue::Missing), ms(1));
+    let one = Some(ReplicationFactor::new(1).unwrap().into());
+    let resized = MovedOwners { since: Epoch(10), n: one, ..*moving.refusal(0, read.planned()) };
+    let actions = read.on_event(reply(owners[1], ReplicaReply::Moved(Box::new(resized))), ms(2));
+    assert!(read_answer(&actions).is_none(), "{actions:?}");
+    assert!(matches!(sends(&actions)[..], [(to, _)] if to == owners[0]), "{actions:?}");
+}
+
+/// Its receiver may have copied the place of the key already.
+#[test]
+fn no_hint_goes_to_an_owner_that_hands_the_key_over() {
+    let moving = Move::new();
+    let takers = |step| sorted(moving.view(moving.outsider, step).lasting_owners(key().token(), n()).to_vec());
+    let with = |further: &[NodeId]| sorted([&moving.stays, further].concat());
+    assert_eq!([0, 1, 2].map(takers), [with(&[moving.source]), with(&[]), with(&[moving.receiver])]);
+}

@@ -34,6 +34,13 @@ fn all_done(topology: &Topology) -> Facts {
     }
 }
 
+/// A topology whose partitions are copied, because they get this many owners instead of three.
+pub(crate) fn widening(to: ReplicationFactor) -> Arc<Topology> {
+    let members = (1..=to.get().into()).map(member).collect();
+    let old = Topology::found(members, PartitionCount::new(8).unwrap(), n()).unwrap();
+    Arc::new(old.advance(&Facts { changes: vec![Requested::Owners(to)], ..all_done(&old) }).unwrap())
+}
+
 impl Move {
     pub(crate) fn new() -> Self {
         (4..).find_map(Self::after_join_to).unwrap()

@@ -1,4 +1,4 @@
-//! A leader whose rival is behind a broken link. Only the third owner answers.
+//! A leader that hears from only some of the owners.
 
 use rondo_coordinator::register::{
     Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterReply,
@@ -7,10 +7,24 @@ use rondo_coordinator::{Register, RegisterRequest};
 use rondo_storage::store::{Group, Judgement, Operation, Proposed};
 use rondo_storage::versions::Round;
 
+use super::moving_partition::{Move, widening};
 use super::*;
 
 fn outvoted() -> ReplicaReply {
     ReplicaReply::Register(RegisterReply::Outvoted(Round(2)))
+}
+
+fn leased_read() -> RegisterRequest {
+    RegisterRequest {
+        key: key(),
+        n: n(),
+        operation: Operation::Read,
+        reached: 0,
+        was_attempted: false,
+        is_leased: true,
+        deadline: DEADLINE,
+        origin: Origin::Client { write_id: NonZeroU64::MIN },
+    }
 }
 
 #[test]
@@ -20,17 +34,7 @@ fn an_outvoted_leader_does_not_wait_for_a_silent_owner() {
     let proposed =
         Proposed { judgement: Judgement::Read, object: Some(updated().object), is_decided: false, round: Round(1) };
     for decision in [Ok(proposed), Err(StoreError::FirstTouch { round: Round(1), digest: None })] {
-        let request = RegisterRequest {
-            key: key(),
-            n: n(),
-            operation: Operation::Read,
-            reached: 0,
-            was_attempted: false,
-            is_leased: true,
-            deadline: DEADLINE,
-            origin: Origin::Client { write_id: NonZeroU64::MIN },
-        };
-        let (mut register, actions) = Register::start(request, &view, &CoordinatorOptions::default(), ms(0));
+        let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
         let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
         register.on_event(step, RegisterEvent::Durable(true), &view, ms(0));
         let actions = register.on_event(step, RegisterEvent::Proposed(decision), &view, ms(0));
@@ -60,4 +64,42 @@ fn an_outvoted_candidate_does_not_wait_for_a_silent_owner() {
     assert!(election.on_event(ElectionEvent::Late(view)).is_empty(), "the owner may only be slow");
     let actions = election.on_event(ElectionEvent::Late(cut));
     assert!(matches!(actions[..], [ElectionAction::PromiseHere(Round(3))]), "{actions:?}");
+}
+
+/// Lets these nodes answer a leader that touches the key for the first time. Returns after how many it goes on.
+fn copies_needed(view: &Arc<View>, n: ReplicationFactor, answering: &[NodeId]) -> Option<usize> {
+    let origin = Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE };
+    let request = RegisterRequest { n, origin, ..leased_read() };
+    let (mut register, actions) = Register::start(request, view, &CoordinatorOptions::default(), ms(0));
+    let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
+    let untouched = RegisterEvent::Proposed(Err(StoreError::FirstTouch { round: Round(2), digest: None }));
+    let actions = register.on_event(step, untouched, view, ms(0));
+    let [RegisterAction::Send { step, .. }, ..] = actions[..] else { panic!("{actions:?}") };
+    let goes_on = |&from| {
+        let reply = RegisterEvent::Reply { from, result: Ok(ReplicaReply::Value(ReplicaValue::Missing)) };
+        matches!(register.on_event(step, reply, view, ms(1))[..], [RegisterAction::ProposeHere { .. }])
+    };
+    answering.iter().position(goes_on).map(|last| last + 1)
+}
+
+/// L5: the silent owner and the receiver may have a version that no other owner has. They are a majority after the move.
+#[test]
+fn a_new_leader_asks_a_majority_of_the_new_owners_too() {
+    let moving = Move::new();
+    let (view, other) = (moving.view(moving.stays[0], 1), moving.stays[1]);
+    assert_eq!(copies_needed(&view, n(), &[moving.source, other]), Some(2));
+    assert_eq!(copies_needed(&view, n(), &[other]), Some(1));
+}
+
+/// L5: both receivers copy what only the third owner has. Then three of five have it.
+#[test]
+fn a_receiver_counts_for_a_new_leader_only_with_its_sources() {
+    let five = ReplicationFactor::new(5).unwrap();
+    let topology = widening(five);
+    let placement = topology.placement(topology.current().partition_of(key().token()), five);
+    let (old, receivers) = (placement.read_set(), placement.sources_and_receivers().map(|handover| handover.receiver));
+    let view = Arc::new(View::new(old[0], topology.clone(), |_| Liveness::Up));
+    let answering: Vec<_> = receivers.chain([old[1], old[2]]).collect();
+    assert_eq!(copies_needed(&view, five, &answering), Some(4));
+    assert_eq!(copies_needed(&view, five, &old[1..]), Some(2));
 }

@@ -148,3 +148,17 @@ fn a_node_that_was_alone_helps_to_mark_a_lost_one_down() {
         assert!(took.is_some(), "seed {seed}: {:?} and {:?}", world.liveness(0, 1), world.liveness(2, 1));
     }
 }
+
+/// Both survivors accuse the lost node while hardly a message arrives. Neither may wait for the other's accusation for ever.
+#[test]
+fn accusations_whose_messages_were_lost_are_repeated() {
+    for seed in 0..200 {
+        let mut world = World::new(seed, 3, 1);
+        world.run(secs(2));
+        world.kill(1);
+        world.loss_percent = [60, 80, 100][seed as usize % 3];
+        world.run(ms(2_000 + seed * 30));
+        world.loss_percent = 0;
+        assert!(world.until(secs(60), |world| world.all_believe(1, Liveness::Down)).is_some(), "seed {seed}");
+    }
+}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rondo_coordinator::{Bucket, BucketState, FieldError};
 use rondo_gossip::catalogue::{Entries, Writes};
-use rondo_ring::simulation::{mutant, reached};
+use rondo_ring::simulation::{self, mutant, reached};
 use rondo_ring::{Replication, ReplicationFactor};
 use serde_json::{Map, Value};
 
@@ -13,6 +13,8 @@ use crate::buckets::{entry_fields, read_entry};
 
 /// No further bucket gets an entry in a catalogue with this many.
 const ENTRIES_MAX: usize = 65_536;
+/// The same in a simulation, so that a run can reach it.
+const SIMULATED_ENTRIES_MAX: usize = 128;
 /// The field in which the registry remembers the N that a bucket had while it was linearizable.
 const FORMER_N: &str = "register_n";
 
@@ -186,12 +188,14 @@ impl Change {
     }
 
     fn check_room(&self, entries: &dyn Entries) -> Result<(), BucketError> {
-        let has_room = entries.value(&self.name).is_some() || entries.count() < ENTRIES_MAX;
-        if has_room { Ok(()) } else { Err(BucketError::TooMany(ENTRIES_MAX)) }
+        let most = if simulation::is_running() { SIMULATED_ENTRIES_MAX } else { ENTRIES_MAX };
+        let has_room = entries.value(&self.name).is_some() || entries.count() < most;
+        if has_room { Ok(()) } else { Err(BucketError::TooMany(most)) }
     }
 
     fn write(&self, fields: Map<String, Value>, writes: &mut Writes) {
-        writes.push((self.name.clone(), (!fields.is_empty()).then(|| Value::Object(fields).to_string())));
+        let has_entry = !fields.is_empty() || mutant("keeps the entries of reset buckets");
+        writes.push((self.name.clone(), has_entry.then(|| Value::Object(fields).to_string())));
     }
 }
 

@@ -4,3 +4,6 @@ mod growth;
 mod mutants;
 mod scenes;
 mod seeds;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

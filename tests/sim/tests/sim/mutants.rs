@@ -103,4 +103,12 @@ mutants! {
     keeps_the_generation: "keeps the generation", new_modes 2, modes::NAME;
     drops_late_writes: "drops late writes", new_modes 1, modes::NAME;
     keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 1, modes::NAME;
+    takes_writes_of_other_modes: "takes writes of other modes", new_modes 0, modes::NAME;
+    keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 0, hints::NAME;
+    keeps_reset_buckets: "keeps the entries of reset buckets", resets 0, catalogue::HAS_ROOM;
+    takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
+    keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
+    begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
+    yields_to_rival_leaders: "yields to rival leaders", links 0, registers::SERVED;
+    awaits_silent_owners: "awaits silent owners when outvoted", links 0, registers::SERVED;
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rondo_sim::fault_plan::{Fault, FaultPlan, Rates};
-use rondo_sim::member_plan::MemberChange::{self, Absence, DoubleLoss, Join, Leave, Return, Weight};
+pub(crate) use rondo_sim::kinds::links;
+use rondo_sim::member_plan::MemberChange::{self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, Weight};
 use rondo_sim::{BucketPlan, Setup, kinds};
 
 fn ms(millis: u64) -> Duration {
@@ -224,4 +225,31 @@ pub(crate) fn new_modes(seed: u64) -> Setup {
 
 pub(crate) fn interrupted_new_modes(seed: u64) -> Setup {
     with_faults(Setup { heals_at: ms(6_000), ..new_modes(seed) }, &[Fault::Crash], slow_requests(200))
+}
+
+pub(crate) fn new_modes_and_a_loss(seed: u64) -> Setup {
+    let setup = Setup { races: Some(ms(100)), ..new_modes(seed) };
+    with_changes(with_faults(setup, &[], slow_requests(200)), &[Replace], 0)
+}
+
+pub(crate) fn restored_registers(seed: u64) -> Setup {
+    let mut setup = quiet(seed, 3, (3, 3), 4);
+    (setup.buckets[0].is_linearizable, setup.members.changes) = (true, vec![(ms(0), Restore)]);
+    setup
+}
+
+pub(crate) fn deleted_registers(seed: u64) -> Setup {
+    let mut setup = with_changes(quiet(seed, 3, (3, 30), 2), &[Weight], 0);
+    setup.buckets[0].is_linearizable = true;
+    setup
+}
+
+pub(crate) fn resets(seed: u64) -> Setup {
+    Setup { clients: 1, resets: 140, ..quiet(seed, 1, (3, 3), 12) }
+}
+
+pub(crate) fn upgraded_registers(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 2, upgrade: kinds::upgrading(0).upgrade, ..quiet(seed, 3, (3, 3), 4) };
+    setup.buckets[0].is_linearizable = true;
+    setup
 }

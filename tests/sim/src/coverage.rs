@@ -1,0 +1,28 @@
+//! A run proves nothing if a fault that it has drawn never happens, or if no request succeeds.
+
+use crate::world::World;
+
+/// Name of the invariant.
+pub(crate) const NAME: &str = "no run is vacuous";
+
+impl World {
+    /// Describes what the run has lacked so far. Of the faults that lose a disk one is enough: each waits until the last loss
+    /// is refilled. While members change, a fault may have to wait for too long.
+    pub(crate) fn missing_events(&self) -> Vec<String> {
+        let is_missing = |what: &&str| self.history.times(what) == 0;
+        let drawn = |loses: bool| {
+            let faults = self.setup.plan.faults.iter().map(|(fault, _)| *fault).filter(|_| !self.setup.is_moving());
+            faults.filter(move |fault| fault.loses_a_disk() == loses).map(Self::name_of)
+        };
+        let mut wanted: Vec<_> = drawn(false).collect();
+        if drawn(true).all(|what| is_missing(&what)) {
+            wanted.extend(drawn(true));
+        }
+        if !self.setup.keys().is_empty() {
+            wanted.extend(["writes acknowledged", "reads answered"]);
+        } else {
+            wanted.extend(["registers written", "registers read"]);
+        }
+        wanted.into_iter().filter(is_missing).map(|what| format!("the run had no {what}")).collect()
+    }
+}

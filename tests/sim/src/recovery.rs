@@ -1,0 +1,77 @@
+//! The operator after a disaster: gives up members with `recover`, or restores all disks from snapshots.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rondo_ring::NodeId;
+use rondo_ring::topology::{Change, Role};
+use rondo_storage::engine::memory::CrashLoss;
+
+use crate::process::Presence;
+use crate::world::World;
+
+/// Pause between two attempts at a recovery.
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+/// Age of the snapshots that are restored.
+const SNAPSHOT_AGE: Duration = Duration::from_secs(2);
+
+impl World {
+    /// Loses this member with its disk, and often a second one.
+    pub(crate) fn lose_and_recover(&mut self, member: NodeId) -> bool {
+        let members = self.members_with(Role::Normal);
+        if members.len() < 3 {
+            return false;
+        }
+        let second = self.random.pick(&members).copied().filter(|_| self.random.chance(700));
+        let lost: BTreeSet<NodeId> = second.into_iter().chain([member]).collect();
+        self.history.losses += 1;
+        self.history.has_double_loss |= lost.len() > 1 || self.setup.has_only_copies();
+        // An empty node that comes early waits for the recovery if it cannot simply take a member's place.
+        let are_early = self.random.chance(300);
+        for &id in &lost {
+            let node = self.index_of(id);
+            self.crash(node, CrashLoss::Process);
+            self.nodes[node].presence = Presence::Gone;
+            if are_early {
+                self.start_namesake(node, Duration::ZERO);
+            }
+        }
+        self.recover(lost, are_early);
+        true
+    }
+
+    /// Asks until the lost members are given up. Then empty nodes get their names, unless they have them already.
+    fn recover(&mut self, lost: BTreeSet<NodeId>, have_namesakes: bool) {
+        self.requested_until = self.now + 2 * RETRY_AFTER;
+        let left: BTreeSet<_> =
+            lost.iter().copied().filter(|&id| !self.topology().shows(&Change::Remove(id))).collect();
+        if left.is_empty() {
+            let waiting = lost.into_iter().filter(|_| !have_namesakes);
+            return waiting.for_each(|id| self.start_namesake(self.index_of(id), Duration::ZERO));
+        }
+        self.after(RETRY_AFTER, move |world| world.recover(lost, have_namesakes));
+        let Some(node) = self.any_answering() else { return };
+        self.ask(
+            node,
+            |service| async move { service.recover(left, "operator".into()).await.map(drop) },
+            move |world, answer| {
+                world.history.add("recoveries", answer.is_ok().into());
+                world.trace.event(world.now, node, "recovers", 0, || format!("{answer:?}"));
+            },
+        );
+    }
+
+    /// Takes snapshots of all disks at once, and goes back to them later. No node can notice that.
+    pub(crate) fn restore_all(&mut self) -> bool {
+        let snapshots: Vec<_> = self.nodes.iter().map(|node| node.disk.snapshot()).collect();
+        self.after(SNAPSHOT_AGE, move |world| {
+            world.history.has_double_loss = true;
+            for (node, snapshot) in snapshots.into_iter().enumerate() {
+                world.crash(node, CrashLoss::Process);
+                world.nodes[node].disk = snapshot;
+                world.start_later(node, Duration::from_millis(100));
+            }
+        });
+        true
+    }
+}
