@@ -158,6 +158,10 @@ impl Catalogue {
             Request::Decision(request) => Answer::Decision(self.learning(|decisions| decisions.handle(request))),
             Request::Base { of, after } => Answer::Base((of == self.base.of).then(|| self.base.page(&after))),
             Request::Registry { after } => Answer::Registry(takeover::page(registry, &after)),
+            Request::LacksVotes(after) => {
+                self.note_lost_votes(from, after);
+                Answer::Decision(self.decisions.handle(decisions::Request::Ask))
+            }
         }
     }
 

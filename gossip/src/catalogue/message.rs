@@ -26,6 +26,8 @@ pub enum Request {
         /// The name after which the page begins. Empty for the first page.
         after: String,
     },
+    /// Tells that the sender's disk may lack votes on the successor of this edition. The answer is that to a decision's `Ask`.
+    LacksVotes(Position),
 }
 
 /// The answer to a [`Request`].

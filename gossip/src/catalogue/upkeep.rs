@@ -1,18 +1,21 @@
 //! What a node asks and proposes without a client (G23).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rondo_ring::Epoch;
+use rondo_ring::{Epoch, NodeId};
 
 use super::edition::Draft;
-use super::{Catalogue, Situation};
-use crate::decisions::{Decided, driver, is_majority};
+use super::{Catalogue, Request, Situation};
+use crate::decisions::{Decided, Position, driver, is_majority};
 
 /// Interval at which a node repeats its questions to all members.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// A voter that has accepted an edition waits this long for the decision. Then it brings one about, so that an
 /// unconfirmed edit does not take effect much later. A node that does not vote waits as long (G14).
 const STALLED_MAX: Duration = Duration::from_secs(3);
+/// A voter whose disk lacks votes says so after this time. By then every ballot that could count those votes has ended.
+const LOST_VOTES_AFTER: Duration = Duration::from_secs(6);
 
 /// The timers.
 #[derive(Default)]
@@ -20,6 +23,8 @@ pub(super) struct Upkeep {
     next_round: Duration,
     /// The edition after which this node waits for a decision, and since when.
     stalled: Option<(Epoch, Duration)>,
+    /// The voters that have said so, and after which edition.
+    without_votes: Option<(Position, BTreeSet<NodeId>)>,
 }
 
 impl Catalogue {
@@ -28,10 +33,41 @@ impl Catalogue {
         is_majority(&voters.iter().copied().filter(|voter| !situation.down.contains(voter)).collect(), voters)
     }
 
-    /// Whether an operator has given up the voters: by a recovery, or by removing most of them.
+    /// Whether an operator has given up the voters: by a recovery, or by removing most of them. Or whether old disks have
+    /// left too few that can vote.
     pub(super) fn needs_recovery(&self, situation: &Situation<'_>) -> bool {
         let (then, now) = (self.known().topology, situation.topology.epoch());
         now > then && (now.recovery() > then.recovery() || !is_majority(&situation.members(), self.known().voters()))
+            || self.has_lost_most_votes()
+    }
+
+    /// Such voters vote again only after a decision, which the others cannot make. So none can compete with a recovery.
+    fn has_lost_most_votes(&self) -> bool {
+        let voters = self.known().voters();
+        self.upkeep.without_votes.as_ref().is_some_and(|(after, unable)| {
+            let able = voters.iter().copied().filter(|voter| !unable.contains(voter));
+            *after == self.known().position() && !is_majority(&able.collect(), voters)
+        })
+    }
+
+    pub(super) fn note_lost_votes(&mut self, voter: NodeId, after: Position) {
+        if after != self.known().position() || !self.known().voters().contains(&voter) || self.has_lost_most_votes() {
+            return;
+        }
+        self.upkeep.without_votes.take_if(|(earlier, _)| *earlier != after);
+        self.upkeep.without_votes.get_or_insert((after, BTreeSet::new())).1.insert(voter);
+        if self.has_lost_most_votes() {
+            self.decisions.withdraw();
+        }
+    }
+
+    /// Tells the node that would [recover](Self::recover).
+    fn tell_lost_votes(&mut self, situation: &Situation<'_>, now: Duration) {
+        let is_due = |(after, since)| after == self.known().epoch() && now >= since + LOST_VOTES_AFTER;
+        if self.state().lacks_votes && self.upkeep.stalled.is_some_and(is_due) {
+            let request = Request::LacksVotes(self.known().position());
+            self.requests.extend(situation.topology.voters().first().map(|&first| (first, request)));
+        }
     }
 
     pub(super) fn keep_up(&mut self, situation: &Situation<'_>, now: Duration) {
@@ -46,6 +82,7 @@ impl Catalogue {
         if now >= self.upkeep.next_round {
             self.upkeep.next_round = now + ROUND_INTERVAL;
             self.requests.extend(missing);
+            self.tell_lost_votes(situation, now);
             if !situation.is_serving {
                 self.decisions.ask(situation.members().difference(&self.informants).copied());
             }

@@ -227,3 +227,17 @@ fn the_registries_of_all_members_are_taken_over() {
     }
     world.edited(2).unwrap();
 }
+
+#[test]
+fn the_members_go_on_after_most_voters_had_old_disks() {
+    for old_disks in 1..=NODES {
+        let mut world = World::new(1, ClusterVersion::CATALOGUE);
+        world.edited(0).unwrap();
+        let voters = world.topology.voters().to_vec();
+        voters.iter().take(old_disks).for_each(|voter| world.nodes[voter.0 as usize].distrust_disk());
+        world.run(400);
+        world.edited(4).unwrap();
+        assert_eq!(world.entries(4)["log"], " 1 2");
+        assert_eq!(world.nodes[4].state().known.epoch().recovery(), u16::from(2 * old_disks > voters.len()));
+    }
+}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rondo_gossip::catalogue::{Answer, Catalogue, Edit, Edited, Edition, Entries, Page, Request, Situation, Writes};
-use rondo_gossip::decisions::{self, AcceptorState, Position};
+use rondo_gossip::decisions::{self, AcceptorState, Decided, Position};
 use rondo_gossip::{Message, Registry};
 use rondo_ring::NodeId;
 
@@ -71,5 +71,6 @@ pub(crate) fn seeds() -> Vec<Message> {
     exchange(FROM, &Request::Decision(decisions::Request::Ask));
     exchange(FROM, &Request::Base { of: Position::NONE, after: "a".into() });
     exchange(FROM, &Request::Registry { after: "a".into() });
+    exchange(FROM, &Request::LacksVotes(Edition::first(view().topology()).position()));
     messages
 }

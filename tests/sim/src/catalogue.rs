@@ -37,6 +37,13 @@ struct Assignment {
 #[derive(Debug, Default)]
 pub(crate) struct CatalogueHistory(BTreeMap<Subject, Vec<Assignment>>);
 
+impl CatalogueHistory {
+    /// Most voters are lost, and with them what only they had.
+    pub(crate) fn forget_acknowledgements(&mut self) {
+        self.0.values_mut().flatten().for_each(|assignment| assignment.acknowledged = None);
+    }
+}
+
 /// Changes properties of a bucket. Returns whether that was acknowledged.
 pub(crate) async fn set_bucket(service: &Service, name: &str, fields: Value) -> bool {
     service.set_bucket(name, fields.as_object().cloned()).await.is_ok()

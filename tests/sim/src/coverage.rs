@@ -7,11 +7,17 @@ pub(crate) const NAME: &str = "no run is vacuous";
 
 impl World {
     /// Describes what the run has lacked so far. Of the faults that lose a disk one is enough: each waits until the last loss
-    /// is refilled. While members change, a fault may have to wait for too long.
+    /// is refilled. While members or releases change, a fault may have to wait for too long.
     pub(crate) fn missing_events(&self) -> Vec<String> {
         let is_missing = |what: &&str| self.history.times(what) == 0;
         let drawn = |loses: bool| {
-            let faults = self.setup.plan.faults.iter().map(|(fault, _)| *fault).filter(|_| !self.setup.is_moving());
+            let faults = self
+                .setup
+                .plan
+                .faults
+                .iter()
+                .map(|(fault, _)| *fault)
+                .filter(|_| !self.setup.is_moving() && self.setup.upgrade.is_none());
             faults.filter(move |fault| fault.loses_a_disk() == loses).map(Self::name_of)
         };
         let mut wanted: Vec<_> = drawn(false).collect();
@@ -20,7 +26,7 @@ impl World {
         }
         if !self.setup.keys().is_empty() {
             wanted.extend(["writes acknowledged", "reads answered"]);
-        } else {
+        } else if self.setup.buckets.iter().any(|bucket| bucket.created_at.is_none()) {
             wanted.extend(["registers written", "registers read"]);
         }
         wanted.into_iter().filter(is_missing).map(|what| format!("the run had no {what}")).collect()

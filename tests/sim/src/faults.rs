@@ -135,6 +135,11 @@ impl World {
         for node in 0..self.nodes.len() {
             self.nodes[node].has_loss &= !self.is_refilled(node);
         }
+        // After a recovery, one member may be all that is left.
+        let topology = self.topology();
+        if topology.epoch().recovery() > 0 && (topology.voters().len() < 3 || topology.is_changing()) {
+            return false;
+        }
         let is_whole = |node: &Node| !node.has_loss;
         self.nodes.iter().all(|node| node.presence == Presence::Gone || is_whole(node)) && self.no_member_is_lost()
     }

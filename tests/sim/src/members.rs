@@ -144,7 +144,7 @@ impl World {
         may_go && self.all_disks_are_whole() && self.topology().next().is_none()
     }
 
-    /// Whether all other members can vote. If two could not, the next decision might make them two of three voters. Then only
+    /// Whether there is another voter, and all other members can vote. If two could not, the next decision might make them two of three voters. Then only
     /// an operator could continue the cluster.
     pub(crate) fn may_lose_votes_of(&self, node: usize) -> bool {
         let can_vote = |other: usize| {
@@ -153,7 +153,8 @@ impl World {
             voter.presence == Presence::Here && !lacks_votes
         };
         let members = self.topology().members().iter().map(|member| self.index_of(member.id));
-        members.filter(|&other| other != node).all(can_vote)
+        let is_only_voter = self.topology().voters().iter().all(|&voter| self.index_of(voter) == node);
+        !is_only_voter && members.filter(|&other| other != node).all(can_vote)
     }
 
     /// Whether the others have copied all that lost members had, and no request to remove a member is left. The topology

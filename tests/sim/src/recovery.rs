@@ -8,6 +8,7 @@ use rondo_ring::topology::{Change, Role};
 use rondo_storage::engine::memory::CrashLoss;
 
 use crate::process::Presence;
+use crate::setup::BucketPlan;
 use crate::world::World;
 
 /// Pause between two attempts at a recovery.
@@ -22,8 +23,20 @@ impl World {
         if members.len() < 3 {
             return false;
         }
-        let second = self.random.pick(&members).copied().filter(|_| self.random.chance(700));
+        // A survivor that has missed the properties of a bucket would go on with other ones than the clients expect.
+        let is_known = |plan: &BucketPlan| {
+            plan.exists
+                && members
+                    .iter()
+                    .map(|&id| self.index_of(id))
+                    .all(|node| self.nodes[node].is_answering(self.now) && self.shows(node, plan))
+        };
+        let may_be_two = self.setup.buckets.iter().all(is_known);
+        let second = self.random.pick(&members).copied().filter(|_| may_be_two && self.random.chance(850));
         let lost: BTreeSet<NodeId> = second.into_iter().chain([member]).collect();
+        if lost.len() > 1 {
+            self.catalogue.forget_acknowledgements();
+        }
         self.history.losses += 1;
         self.history.has_double_loss |= lost.len() > 1 || self.setup.has_only_copies();
         // An empty node that comes early waits for the recovery if it cannot simply take a member's place.

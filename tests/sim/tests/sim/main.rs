@@ -1,7 +1,9 @@
 //! Tests of simulated clusters.
 
+mod dense;
 mod growth;
 mod mutants;
+mod regressions;
 mod scenes;
 mod seeds;
 

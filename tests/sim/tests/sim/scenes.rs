@@ -7,12 +7,12 @@ pub(crate) use rondo_sim::kinds::links;
 use rondo_sim::member_plan::MemberChange::{self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, Weight};
 use rondo_sim::{BucketPlan, Setup, kinds};
 
-fn ms(millis: u64) -> Duration {
+pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
 /// No faults, and one bucket with this N and this many keys.
-fn quiet(seed: u64, nodes: usize, (n, keys): (u8, usize), seconds: u64) -> Setup {
+pub(crate) fn quiet(seed: u64, nodes: usize, (n, keys): (u8, usize), seconds: u64) -> Setup {
     Setup {
         kind: "scene",
         nodes,
@@ -33,18 +33,18 @@ fn quiet(seed: u64, nodes: usize, (n, keys): (u8, usize), seconds: u64) -> Setup
 }
 
 /// Adds faults that follow each other closely.
-fn with_faults(mut setup: Setup, faults: &[Fault], rates: Rates) -> Setup {
+pub(crate) fn with_faults(mut setup: Setup, faults: &[Fault], rates: Rates) -> Setup {
     (setup.plan.faults, setup.plan.rates) = (faults.iter().map(|&fault| (fault, ms(1_000))).collect(), rates);
     setup
 }
 
 /// Adds changes of the members at this interval.
-fn with_changes(mut setup: Setup, changes: &[MemberChange], interval_ms: u64) -> Setup {
+pub(crate) fn with_changes(mut setup: Setup, changes: &[MemberChange], interval_ms: u64) -> Setup {
     setup.members.changes = (0..).map(|step| ms(1_000 + step * interval_ms)).zip(changes.iter().copied()).collect();
     setup
 }
 
-fn slow_requests(per_mille: u64) -> Rates {
+pub(crate) fn slow_requests(per_mille: u64) -> Rates {
     Rates { slow_requests: per_mille, slow_max: ms(1_500), ..Rates::default() }
 }
 
@@ -63,22 +63,6 @@ pub(crate) fn slow_replicas(seed: u64) -> Setup {
 
 pub(crate) fn failing_commits(seed: u64) -> Setup {
     with_faults(quiet(seed, 3, (1, 90), 5), &[], Rates { disk: 100, ..Rates::default() })
-}
-
-pub(crate) fn restarts(seed: u64) -> Setup {
-    let mut setup = Setup { clients: 2, ..quiet(seed, 3, (3, 6), 35) };
-    setup.plan.away_max = 2;
-    with_faults(
-        setup,
-        &[Fault::PowerLoss, Fault::Restart, Fault::Pause, Fault::ClockJump, Fault::BlockedFile],
-        Rates::default(),
-    )
-}
-
-pub(crate) fn resizes(seed: u64) -> Setup {
-    let mut setup = Setup { clients: 2, ..quiet(seed, 3, (3, 12), 36) };
-    setup.buckets[0].resizes = (1..24).map(|step| (ms(1_500 * step), [3, 1, 3, 2][step as usize % 4])).collect();
-    setup
 }
 
 pub(crate) fn old_disks(seed: u64) -> Setup {

@@ -1,0 +1,63 @@
+//! Small clusters in which the rare events of a kind of run follow each other closely.
+
+use rondo_sim::fault_plan::{Fault, Rates};
+use rondo_sim::member_plan::MemberChange::{Join, Leave, Recover, Weight};
+use rondo_sim::{Setup, kinds};
+
+use crate::scenes::{ms, quiet, slow_requests, with_changes, with_faults};
+
+pub(crate) fn restarts(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 2, ..quiet(seed, 3, (3, 6), 35) };
+    setup.plan.away_max = 2;
+    with_faults(
+        setup,
+        &[Fault::PowerLoss, Fault::Restart, Fault::Pause, Fault::ClockJump, Fault::BlockedFile, Fault::Partition],
+        Rates::default(),
+    )
+}
+
+pub(crate) fn resizes(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 2, ..quiet(seed, 3, (3, 12), 36) };
+    setup.buckets[0].resizes = (1..24).map(|step| (ms(1_500 * step), [3, 1, 3, 2][step as usize % 4])).collect();
+    setup
+}
+
+fn disks(seed: u64) -> Setup {
+    Setup { clients: 3, ..quiet(seed, 3, (3, 6), 45) }
+}
+
+pub(crate) fn old_disks(seed: u64) -> Setup {
+    let mut setup = Setup { plan: kinds::disks(0).plan, writes: 80, ..disks(seed) };
+    setup.plan.faults[0].1 = ms(9_000);
+    setup
+}
+
+pub(crate) fn lost_disks(seed: u64) -> Setup {
+    Setup { plan: kinds::disks(1 + seed % 2).plan, clients: 2, ..disks(seed) }
+}
+
+pub(crate) fn joins_and_leaves(seed: u64) -> Setup {
+    with_changes(Setup { clients: 2, ..quiet(seed, 4, (2, 6), 40) }, &[[Join, Leave]; 10].concat(), 1_800)
+}
+
+pub(crate) fn rushed(seed: u64) -> Setup {
+    with_faults(Setup { clients: 8, think: ms(100), ..joins_and_leaves(seed) }, &[], slow_requests(200))
+}
+
+pub(crate) fn naps(seed: u64) -> Setup {
+    let mut setup = with_changes(Setup { clients: 1, ..quiet(seed, 5, (3, 6), 60) }, &[Weight; 26], 2_200);
+    setup.members.naps = 300;
+    setup
+}
+
+pub(crate) fn reaping(seed: u64) -> Setup {
+    let mut setup = Setup { nodes: 3, ..kinds::reaping(seed) };
+    let loss = [Fault::OldDisk, Fault::DiskLoss][seed as usize % 2];
+    (setup.kind, setup.plan.faults) = ("scene", vec![(Fault::Pause, ms(9_000)), (loss, ms(3_000))]);
+    setup
+}
+
+pub(crate) fn recoveries(seed: u64) -> Setup {
+    let n = [1, 3][seed as usize % 2];
+    with_changes(Setup { clients: 1, changes_catalogue: true, ..quiet(seed, 3, (n, 6), 70) }, &[Recover; 6], 0)
+}
