@@ -112,6 +112,7 @@ impl TransferDriver {
             let now = self.table.clock.now();
             let published = self.membership.now().clone();
             let view = published.view.as_ref().filter(|view| view.topology().epoch() == published.installed);
+            let view = view.filter(|_| !published.is_given_up);
             if let Some(view) = view.filter(|_| published.installed != installed || now >= next_check) {
                 (installed, next_check) = (published.installed, now + CHECK_INTERVAL);
                 self.table.machine.lock().update(&self.table.store, view, self.buckets.n_max());

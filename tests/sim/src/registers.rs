@@ -23,6 +23,9 @@ pub const UNIQUE_ETAGS: &str = "an ETag never names two values";
 /// Name of the invariant of runs whose only fault is a broken link.
 pub const SERVED: &str = "a connected majority fails no request";
 
+/// Less than the time after which a node gives up a silent connection. No request may wait for that.
+const BROKEN_LINK_TIMEOUT: Duration = Duration::from_millis(1_900);
+
 /// The effort for one history. Some with many unknown outcomes take much more, and stay undecided.
 const CHECK_STEPS_MAX: u64 = 200_000;
 
@@ -166,8 +169,12 @@ impl World {
         // While a partition moves, requests may have to wait for the end of leases.
         let is_leased = self.setup.bucket(&key).leases;
         let longer = if is_leased { 5 * LEASE } else { Duration::ZERO };
-        let is_patient = self.clients[client].is_last || self.setup.has_only_broken_links();
-        let timeout = longer + if is_patient { LAST_TIMEOUT } else { self.timeout() };
+        let timeout = longer
+            + match (self.clients[client].is_last, self.setup.has_only_broken_links()) {
+                (false, false) => self.timeout(),
+                (false, true) if !is_leased => BROKEN_LINK_TIMEOUT,
+                _ => LAST_TIMEOUT,
+            };
         let (n, deadline) = self.n_and_deadline(node, &key, timeout);
         let (reached, origin) = (self.process(node).service.counter_reached(&key), Origin::Client { write_id });
         let request =

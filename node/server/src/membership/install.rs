@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_gossip::decisions::Decided;
+use rondo_ring::simulation::mutant;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, PartitionId, Topology};
 use rondo_storage::store::{EarlierWrites, Fence};
@@ -19,6 +20,8 @@ use super::task::Task;
 
 /// Pause after a failed write.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long the connections to a member that has left stay open. Requests may still wait for its replies.
+const LAST_REPLIES: Duration = Duration::from_secs(1);
 
 /// How far this node has come with the latest topology.
 #[derive(Default)]
@@ -114,7 +117,17 @@ impl Task {
     fn forget_departed(&self, before: &Topology) {
         let Some(chain) = &self.chain else { return };
         let departed = before.members().iter().filter(|member| chain.in_force.member(member.id).is_none());
-        departed.for_each(|member| self.network.forget(member.id));
+        for (node, role) in departed.map(|member| (member.id, member.role)) {
+            if role != Role::Leaving || mutant("forgets leavers at once") {
+                self.network.forget(node);
+                continue;
+            }
+            let network = self.network.clone();
+            rondo_host::spawn(async move {
+                tokio::time::sleep(LAST_REPLIES).await;
+                network.forget(node);
+            });
+        }
     }
 
     /// Tells gossip and the connections to other nodes which topology this node uses.

@@ -36,6 +36,12 @@ impl Task {
         }
     }
 
+    /// Whether the cluster has given this node up with its data.
+    pub(super) fn is_given_up(&self) -> bool {
+        let member = self.topology().and_then(|topology| topology.member(self.this.id));
+        !self.departure.is_asked && member.is_none_or(|member| member.role == Role::Lost)
+    }
+
     /// Ends this process once it is no member any more and has nothing that others need. Must be called often.
     pub(super) fn tick_departure(&mut self, now: Duration) {
         let this = self.this.id;

@@ -400,6 +400,7 @@ impl Task {
             out_of_reach: Arc::new(self.out_of_reach().collect()),
             waiting_for: self.bootstrap.waiting_for(),
             installed: self.chain.as_ref().map(|chain| chain.installation.installed).unwrap_or_default(),
+            is_given_up: self.is_given_up(),
             upgrade: self.upgrade_status(),
             end: self.end.clone(),
         };

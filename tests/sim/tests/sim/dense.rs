@@ -1,7 +1,8 @@
 //! Small clusters in which the rare events of a kind of run follow each other closely.
 
+use rondo_gossip::upgrade::UpgradeOptions;
 use rondo_sim::fault_plan::{Fault, Rates};
-use rondo_sim::member_plan::MemberChange::{Join, Leave, Recover, Weight};
+use rondo_sim::member_plan::MemberChange::{Join, Leave, Recover, Remove, Replace, Weight};
 use rondo_sim::{Setup, kinds};
 
 use crate::scenes::{ms, quiet, slow_requests, with_changes, with_faults};
@@ -12,7 +13,7 @@ pub(crate) fn restarts(seed: u64) -> Setup {
     with_faults(
         setup,
         &[Fault::PowerLoss, Fault::Restart, Fault::Pause, Fault::ClockJump, Fault::BlockedFile, Fault::Partition],
-        Rates::default(),
+        Rates { disk: 20, ..Rates::default() },
     )
 }
 
@@ -37,15 +38,15 @@ pub(crate) fn lost_disks(seed: u64) -> Setup {
 }
 
 pub(crate) fn joins_and_leaves(seed: u64) -> Setup {
-    with_changes(Setup { clients: 2, ..quiet(seed, 4, (2, 6), 40) }, &[[Join, Leave]; 10].concat(), 1_800)
+    with_changes(Setup { clients: 2, ..quiet(seed, 3, (2, 6), 45) }, &[[Join, Leave]; 12].concat(), 1_800)
 }
 
 pub(crate) fn rushed(seed: u64) -> Setup {
-    with_faults(Setup { clients: 8, think: ms(100), ..joins_and_leaves(seed) }, &[], slow_requests(200))
+    with_faults(Setup { clients: 8, think: ms(200), ..joins_and_leaves(seed) }, &[], slow_requests(200))
 }
 
 pub(crate) fn naps(seed: u64) -> Setup {
-    let mut setup = with_changes(Setup { clients: 1, ..quiet(seed, 5, (3, 6), 60) }, &[Weight; 26], 2_200);
+    let mut setup = with_changes(Setup { clients: 1, ..quiet(seed, 4, (2, 6), 60) }, &[Weight; 26], 2_200);
     setup.members.naps = 300;
     setup
 }
@@ -53,11 +54,32 @@ pub(crate) fn naps(seed: u64) -> Setup {
 pub(crate) fn reaping(seed: u64) -> Setup {
     let mut setup = Setup { nodes: 3, ..kinds::reaping(seed) };
     let loss = [Fault::OldDisk, Fault::DiskLoss][seed as usize % 2];
-    (setup.kind, setup.plan.faults) = ("scene", vec![(Fault::Pause, ms(9_000)), (loss, ms(3_000))]);
+    (setup.kind, setup.plan.faults) = ("scene", vec![(Fault::Pause, ms(7_000)), (loss, ms(3_000))]);
     setup
 }
 
 pub(crate) fn recoveries(seed: u64) -> Setup {
     let n = [1, 3][seed as usize % 2];
-    with_changes(Setup { clients: 1, changes_catalogue: true, ..quiet(seed, 3, (n, 6), 70) }, &[Recover; 6], 0)
+    with_changes(Setup { clients: 1, changes_catalogue: true, ..quiet(seed, 3, (n, 6), 85) }, &[Recover; 6], 0)
+}
+
+pub(crate) fn losses(seed: u64) -> Setup {
+    let setup = Setup { clients: 1, think: ms(400), ..quiet(seed, 3, (3, 6), 135) };
+    match seed % 2 {
+        0 => with_changes(setup, &[Replace; 12], 0),
+        _ => with_changes(setup, &[[Join, Remove]; 12].concat(), 5_000),
+    }
+}
+
+pub(crate) fn missed_versions(seed: u64) -> Setup {
+    let mut setup = Setup { think: ms(50), ..quiet(seed, 3, (3, 100), 8) };
+    setup.buckets[0].is_linearizable = true;
+    with_faults(setup, &[Fault::Crash], Rates::default())
+}
+
+pub(crate) fn upgrade(seed: u64) -> Setup {
+    let upgrade = Some(UpgradeOptions { settle_s: [0, 30, 30][seed as usize % 3], hold: false });
+    let mut setup = Setup { clients: 1, upgrade, ..quiet(seed, 3, (3, 3), 22) };
+    setup.members.slow_files = 300;
+    setup
 }

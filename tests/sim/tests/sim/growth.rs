@@ -18,6 +18,7 @@ fn doubling_twice_copies_half_of_all_bytes_each_time() {
     (setup.nodes, setup.zones, setup.n, setup.partitions) = (3, 1, 3, 64);
     (setup.clients, setup.think, setup.sloppy, setup.deletes) = (8, Duration::from_millis(20), 0, 0);
     (setup.writes, setup.writes_until) = (1_000, Some(Duration::from_secs(5)));
+    setup.heals_at = Duration::from_secs(28);
 
     let report = run(setup);
     assert!(report.violations.is_empty(), "{}", report.complaint());

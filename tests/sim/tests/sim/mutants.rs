@@ -104,11 +104,21 @@ mutants! {
     drops_late_writes: "drops late writes", new_modes 1, modes::NAME;
     keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 1, modes::NAME;
     takes_writes_of_other_modes: "takes writes of other modes", new_modes 0, modes::NAME;
-    keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 0, hints::NAME;
+    keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 1, hints::NAME;
     keeps_reset_buckets: "keeps the entries of reset buckets", resets 0, catalogue::HAS_ROOM;
     takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
-    yields_to_rival_leaders: "yields to rival leaders", links 0, registers::SERVED;
-    awaits_silent_owners: "awaits silent owners when outvoted", links 0, registers::SERVED;
+    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 0, planned::NAME;
+    yields_to_rival_leaders: "yields to rival leaders", links 10, registers::SERVED;
+    awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 0, registers::SERVED;
+}
+
+/// The mutant lets `remove` give up the only copies, as a recovery does. They stay lost when their owner returns.
+#[test]
+fn a_member_that_was_given_up_brings_nothing_back() {
+    for seed in 0..2 {
+        let report = run(Setup { mutant: "gives up majorities", ..scenes::removal_of_an_only_owner(seed) });
+        assert!(report.violations.iter().any(|it| it.invariant == acknowledged::NAME), "{}", report.complaint());
+    }
 }

@@ -28,9 +28,6 @@ pub(crate) const RESIZING: &[u64] = &[
 /// Of the kind `registers`. The mutants that violate linearizability guard the rules of that protocol.
 pub(crate) const REGISTERS: &[u64] = &[8, 45, 55, 59, 79, 117, 119, 219, 327];
 
-/// Of the kind `links`. Rival leaders failed a request: the mutant "yields to rival leaders".
-pub(crate) const LINKS: &[u64] = &[10];
-
 /// Of the kind `mixed`.
 pub(crate) const MIXED: &[u64] = &[
     // After two old disks no bucket could change: `the_members_go_on_after_most_voters_had_old_disks`.

@@ -237,3 +237,13 @@ pub(crate) fn upgraded_registers(seed: u64) -> Setup {
     setup.buckets[0].is_linearizable = true;
     setup
 }
+
+pub(crate) fn leaders_behind_a_broken_link(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 40, think: ms(200), plan: links(seed).plan, ..quiet(seed, 3, (3, 12), 5) };
+    setup.buckets[0].is_linearizable = true;
+    setup
+}
+
+pub(crate) fn writes_during_a_leave(seed: u64) -> Setup {
+    with_changes(Setup { think: ms(10), writes: 1_000, reads_back: 0, ..quiet(seed, 3, (2, 200), 2) }, &[Leave], 0)
+}

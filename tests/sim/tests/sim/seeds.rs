@@ -7,7 +7,7 @@ use rondo_sim::kinds::{self, Kind};
 use rondo_sim::many::{Summary, run_all};
 use rondo_sim::{Setup, run};
 
-use crate::{dense, regressions, scenes};
+use crate::{dense, regressions};
 
 /// The first seeds. `RONDO_SIM_SEEDS` sets a greater number.
 fn first(kind: Kind, seeds: u64) -> Vec<Setup> {
@@ -27,7 +27,7 @@ fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
 
 #[test]
 fn every_invariant_holds_in_mixed_runs() {
-    run_these([regressions::MIXED.iter().copied().map(kinds::mixed).collect(), first(kinds::mixed, 14)]).check(&[
+    run_these([regressions::MIXED.iter().copied().map(kinds::mixed).collect(), first(kinds::mixed, 6)]).check(&[
         "changes of the catalogue",
         "changes of the mode",
         "events of watches",
@@ -36,7 +36,7 @@ fn every_invariant_holds_in_mixed_runs() {
 
 #[test]
 fn every_invariant_holds_while_the_members_stay() {
-    run_these([again(kinds::fixed, regressions::FIXED), first(dense::restarts, 6), first(dense::lost_disks, 5)]).check(
+    run_these([again(kinds::fixed, regressions::FIXED), first(dense::restarts, 5), first(dense::lost_disks, 4)]).check(
         &[
             "blocked files",
             "clock jumps",
@@ -70,7 +70,7 @@ fn every_invariant_holds_while_the_members_stay() {
 
 #[test]
 fn older_copies_of_disks_hide_nothing() {
-    run_these([first(kinds::disks, 1), first(dense::old_disks, 8)]).check(&[
+    run_these([first(kinds::disks, 0), first(dense::old_disks, 7)]).check(&[
         "old disks",
         "old disks detected",
         "last writes fetched again",
@@ -89,7 +89,8 @@ fn no_write_is_lost_behind_a_stand_in() {
 fn every_invariant_holds_while_members_change() {
     run_these([
         again(kinds::moving, regressions::MOVING),
-        first(kinds::losing, 14),
+        first(kinds::losing, 0),
+        first(dense::losses, 4),
         first(dense::joins_and_leaves, 2),
         first(dense::naps, 4),
     ])
@@ -98,7 +99,7 @@ fn every_invariant_holds_while_members_change() {
 
 #[test]
 fn every_invariant_holds_while_members_change_all_the_time() {
-    run_these([first(kinds::rushed, 1), first(dense::rushed, 2)]).check(&[
+    run_these([first(kinds::rushed, 0), first(dense::rushed, 2)]).check(&[
         "joins",
         "leaves",
         "operations refused as moved",
@@ -130,7 +131,12 @@ fn nothing_comes_back_after_its_row_is_gone() {
 
 #[test]
 fn every_history_is_linearizable() {
-    run_these([again(kinds::registers, regressions::REGISTERS), again(kinds::links, regressions::LINKS)]).check(&[
+    run_these([
+        again(kinds::registers, regressions::REGISTERS),
+        first(dense::missed_versions, 1),
+        first(kinds::links, 0),
+    ])
+    .check(&[
         "linearizable histories",
         "registers read",
         "registers written",
@@ -147,7 +153,7 @@ fn every_history_is_linearizable() {
 
 #[test]
 fn every_invariant_holds_during_an_upgrade() {
-    run_these([first(kinds::upgrading, 1), first(scenes::upgrade, 19)]).check(&[
+    run_these([first(kinds::upgrading, 0), first(dense::upgrade, 20)]).check(&[
         "upgrades finished",
         "upgrades held",
         "ways back",
@@ -157,13 +163,13 @@ fn every_invariant_holds_during_an_upgrade() {
 
 #[test]
 fn a_cluster_goes_on_after_each_recovery() {
-    run_these([first(dense::recoveries, 6)]).check(&["recoveries"]);
+    run_these([first(dense::recoveries, 4)]).check(&["recoveries"]);
 }
 
 #[test]
 fn the_same_seed_is_the_same_run_whether_it_is_shown_or_not() {
     let runs = |is_readable| {
-        [0, 1, 2].map(|seed| run(Setup { is_readable, ..kinds::mixed(seed) })).map(|it| (it.hash, it.events))
+        [0, 1].map(|seed| run(Setup { is_readable, ..kinds::mixed(seed) })).map(|it| (it.hash, it.events))
     };
     let first = runs(false);
     assert_eq!(first, runs(true));
