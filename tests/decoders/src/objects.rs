@@ -58,7 +58,8 @@ fn check_reads(object: &Object) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let later = sample_objects().map(|object| Object { generation: object.generation.next(), ..object });
+    let mut later = sample_objects();
+    later.iter_mut().for_each(|object| object.generation = object.generation.next());
     sample_objects().iter().chain(&later).map(|object| object.encode().to_vec()).collect()
 }
 

@@ -111,7 +111,7 @@ mutants! {
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 0, planned::NAME;
     yields_to_rival_leaders: "yields to rival leaders", links 10, registers::SERVED;
-    awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 0, registers::SERVED;
+    awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 1, registers::SERVED;
 }
 
 /// The mutant lets `remove` give up the only copies, as a recovery does. They stay lost when their owner returns.

@@ -245,5 +245,7 @@ pub(crate) fn leaders_behind_a_broken_link(seed: u64) -> Setup {
 }
 
 pub(crate) fn writes_during_a_leave(seed: u64) -> Setup {
-    with_changes(Setup { think: ms(10), writes: 1_000, reads_back: 0, ..quiet(seed, 3, (2, 200), 2) }, &[Leave], 0)
+    let mut setup = Setup { clients: 16, think: ms(10), writes: 1_000, reads_back: 0, ..quiet(seed, 4, (2, 8), 1) };
+    setup.members.changes = vec![(ms(0), Leave)];
+    setup
 }
