@@ -49,6 +49,7 @@
 //!   the voters has it.
 //! - **G22** A node has all entries of the edition that it knows. So a majority has everything that was decided.
 //! - **G23** The voters of the catalogue follow those of the topology, also through a recovery.
+//!   The catalogue also recovers, with the agreement of all members, if most of its voters lack votes (G14).
 //! - **G24** The catalogue replaces the registries only after it has the entries of every member.
 
 pub mod arrivals;

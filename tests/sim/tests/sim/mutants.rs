@@ -109,7 +109,7 @@ mutants! {
     takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
-    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 0, planned::NAME;
+    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 1, planned::NAME;
     yields_to_rival_leaders: "yields to rival leaders", links 10, registers::SERVED;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 1, registers::SERVED;
 }
