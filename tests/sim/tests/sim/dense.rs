@@ -72,8 +72,8 @@ pub(crate) fn losses(seed: u64) -> Setup {
 }
 
 pub(crate) fn missed_versions(seed: u64) -> Setup {
-    let mut setup = Setup { think: ms(50), ..quiet(seed, 3, (3, 100), 8) };
-    setup.buckets[0].is_linearizable = true;
+    let mut setup = Setup { think: ms(20), ..quiet(seed, 3, (3, 60), 8) };
+    (setup.buckets[0].is_linearizable, setup.buckets[0].leases) = (true, true);
     with_faults(setup, &[Fault::Crash], Rates::default())
 }
 
@@ -82,4 +82,8 @@ pub(crate) fn upgrade(seed: u64) -> Setup {
     let mut setup = Setup { clients: 1, upgrade, ..quiet(seed, 3, (3, 3), 22) };
     setup.members.slow_files = 300;
     setup
+}
+
+pub(crate) fn short_registers(seed: u64) -> Setup {
+    Setup { kind: "scene", heals_at: ms(25_000), ..kinds::registers(seed) }
 }

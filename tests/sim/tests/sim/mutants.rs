@@ -78,10 +78,10 @@ mutants! {
     never_removes: "never removes", join 0, ownership::NAME;
     never_settles: "never settles", join 0, reaping::NAME;
     keeps_old_contexts: "keeps old contexts", slow_join 0, acknowledged::NAME;
-    old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 4, read_your_writes::NAME;
+    old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 7, read_your_writes::NAME;
     serves_old_readers: "serves old readers", hurried_moves_of_one_owner 1, read_your_writes::NAME;
     compares_the_fence_first: "compares the fence first", hurried_moves 20, read_your_writes::NAME;
-    stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 2, read_your_writes::NAME;
+    stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 3, read_your_writes::NAME;
     takes_what_was_replaced: "takes what was replaced", late_writes 3, resurrection::NAME;
     skips_rounds: "skips rounds", missed_writes 0, acknowledged::NAME;
     tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;

@@ -6,7 +6,7 @@ pub(crate) const FIXED: &[u64] = &[
     // A fallback that answered twice no longer counted as one: `a_stand_in_counts_for_one_owner`.
     56, 270, // Hints waited for 30 s: `a_pass_that_found_nothing_for_a_node_that_is_there_is_repeated_soon`.
     133,
-    // A row that nobody read stayed damaged: `a_damaged_table_is_found_by_a_scrub_given_up_and_written_anew`.
+    // A row that no client read stayed damaged: `a_damaged_table_is_found_by_a_scrub_given_up_and_written_anew`.
     1037,
 ];
 

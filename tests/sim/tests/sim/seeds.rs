@@ -132,7 +132,7 @@ fn nothing_comes_back_after_its_row_is_gone() {
 #[test]
 fn every_history_is_linearizable() {
     run_these([
-        again(kinds::registers, regressions::REGISTERS),
+        again(dense::short_registers, regressions::REGISTERS),
         first(dense::missed_versions, 1),
         first(kinds::links, 0),
     ])
