@@ -7,17 +7,13 @@ pub(crate) const NAME: &str = "no run is vacuous";
 
 impl World {
     /// Describes what the run has lacked so far. Of the faults that lose a disk one is enough: each waits until the last loss
-    /// is refilled. While members or releases change, a fault may have to wait for too long.
+    /// is refilled. While members or releases change, a fault may have to wait for too long. A mixed run is too short
+    /// for all that it can draw.
     pub(crate) fn missing_events(&self) -> Vec<String> {
         let is_missing = |what: &&str| self.history.times(what) == 0;
+        let has_time = !self.setup.is_moving() && self.setup.upgrade.is_none() && self.setup.kind != "mixed";
         let drawn = |loses: bool| {
-            let faults = self
-                .setup
-                .plan
-                .faults
-                .iter()
-                .map(|(fault, _)| *fault)
-                .filter(|_| !self.setup.is_moving() && self.setup.upgrade.is_none());
+            let faults = self.setup.plan.faults.iter().map(|(fault, _)| *fault).filter(|_| has_time);
             faults.filter(move |fault| fault.loses_a_disk() == loses).map(Self::name_of)
         };
         let mut wanted: Vec<_> = drawn(false).collect();
