@@ -56,10 +56,12 @@ impl Pair<'_> {
         [self.peer, self.view.this()].into_iter().all(|node| self.takes_writes(node, partition, self.n_max))
     }
 
-    /// Whether a node is an owner in the table, before or after a move. It may own no keys yet, because the table is
-    /// widened before a bucket gets a greater N.
+    /// Whether a node is an owner in the table, before or after a move. It may own no keys, because the table is
+    /// widened before a bucket gets a greater N, and narrowed long after it has given that up.
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
-        self.takes_writes(node, partition, self.view.topology().n())
+        let topology = self.view.topology();
+        let before = if mutant("forgets the owners of a wider table") { topology.n() } else { topology.current().n() };
+        self.takes_writes(node, partition, before.max(topology.goal().n()).max(topology.n()))
     }
 
     /// Whether a node is an owner for a bucket with this N. False if there is no such partition.

@@ -20,6 +20,8 @@ use crate::{catalogue, coverage, trace, upgrades, watchers};
 const HEALING: Duration = Duration::from_secs(4);
 /// Time in which a cluster at rest answers requests, makes its replicas equal and spreads news.
 const SETTLING: Duration = Duration::from_secs(12);
+/// The time in which a table that is too wide begins to change.
+const NARROWING: Duration = Duration::from_secs(90);
 
 /// The result of a run.
 #[derive(Debug)]
@@ -76,6 +78,7 @@ impl World {
             self.everything_is_read();
             self.run_until(SETTLING, |world| world.is_answered() && world.has_converged()).await;
             // The table becomes narrower long after a resize.
+            self.run_until(NARROWING, Self::has_narrowest_table).await;
             self.run_until(self.setup.rests_within, Self::is_at_rest).await;
         }
         self.judge();

@@ -59,6 +59,12 @@ impl World {
         self.replication(bucket) == n.into() && self.topology().current().n() >= n
     }
 
+    /// Returns whether the table is to have no more owners than the buckets need.
+    pub(crate) fn has_narrowest_table(&self) -> bool {
+        let needed = self.setup.buckets.iter().map(|bucket| bucket.wanted_n(self.now)).fold(self.setup.n, u8::max);
+        self.topology().goal().n().get() <= needed
+    }
+
     /// Returns whether a node takes requests although the cluster has declared it lost.
     pub(crate) fn serves_although_lost(&self) -> bool {
         let is_lost = |id| self.topology().member(id).is_none_or(|member| member.role == Role::Lost);

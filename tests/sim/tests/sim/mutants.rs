@@ -86,6 +86,7 @@ mutants! {
     skips_rounds: "skips rounds", missed_writes 0, acknowledged::NAME;
     tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
+    forgets_a_wider_table: "forgets the owners of a wider table", narrower_table 0, moves::NAME;
     never_sheds: "never sheds", shrinking 0, ownership::NAME;
     promises_at_once: "promises at once", rival_leaders 0, registers::NAME;
     judges_alone: "judges alone", rival_leaders 0, registers::NAME;

@@ -111,6 +111,12 @@ pub(crate) fn shrinking(seed: u64) -> Setup {
     setup
 }
 
+pub(crate) fn narrower_table(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 2, ..quiet(seed, 4, (4, 20), 4) };
+    setup.buckets[0].resizes = vec![(ms(2_000), 3)];
+    setup
+}
+
 pub(crate) fn widening(seed: u64) -> Setup {
     let mut setup = Setup { think: ms(50), deletes: 0, writes_until: Some(ms(2_000)), ..quiet(seed, 3, (1, 200), 4) };
     (setup.buckets[0].resizes, setup.members.slow_pages) = (vec![(ms(2_000), 3)], 1_000);
