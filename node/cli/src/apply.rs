@@ -34,7 +34,7 @@ pub(super) struct ApplyArgs {
     target: Target,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a map with buckets and tokens")]
 struct Declared {
     #[serde(default)]
@@ -47,11 +47,22 @@ struct Declared {
 #[serde(deny_unknown_fields, expecting = "a map with token_file and scopes")]
 struct Token {
     token_file: Option<PathBuf>,
-    scopes: Option<Vec<String>>,
-    buckets: Option<Vec<String>>,
+    // No options, because a list that was left empty must not get the default.
+    #[serde(default = "read_and_write")]
+    scopes: Vec<String>,
+    #[serde(default = "all_buckets")]
+    buckets: Vec<String>,
     limits: Option<Map<String, Value>>,
     #[serde(default)]
     revoked: bool,
+}
+
+fn read_and_write() -> Vec<String> {
+    vec!["read".into(), "write".into()]
+}
+
+fn all_buckets() -> Vec<String> {
+    vec!["*".into()]
 }
 
 /// What one entry of the file asks for. The nodes check names and values.
@@ -107,9 +118,15 @@ fn parse(text: &str) -> Result<Declared, Box<dyn Error>> {
         _ => Some(depth),
     });
     depth.ok_or("its brackets are nested too deeply")?;
-    // Only this type refuses a name that occurs twice.
-    serde_yaml_ng::from_str::<serde_yaml_ng::Value>(text)?;
-    Ok(serde_yaml_ng::from_str(text)?)
+    let (documents, mut declared) = (|| serde_yaml_ng::Deserializer::from_str(text), None);
+    for (untyped, typed) in documents().zip(documents()) {
+        // Only this type refuses a name that occurs twice.
+        let is_empty = serde_yaml_ng::Value::deserialize(untyped)?.is_null();
+        if !is_empty && declared.replace(Declared::deserialize(typed)?).is_some() {
+            return Err("it has several documents: join them into one".into());
+        }
+    }
+    Ok(declared.unwrap_or_default())
 }
 
 impl Token {
@@ -119,9 +136,8 @@ impl Token {
         }
         let file = declared_in.with_file_name(self.token_file.ok_or("token_file is missing")?);
         let text = read_token(&file).map_err(|why| format!("{}: {why}", file.display()))?;
-        let scopes = self.scopes.unwrap_or_else(|| vec!["read".into(), "write".into()]);
         Ok(Goal::Token(
-            json!({"name": name, "token": text, "scopes": scopes, "buckets": self.buckets, "limits": self.limits}),
+            json!({"name": name, "token": text, "scopes": self.scopes, "buckets": self.buckets, "limits": self.limits}),
         ))
     }
 }

@@ -101,6 +101,7 @@ pub(crate) fn failed(error: &BucketError) -> Problem {
         BucketError::Refused(errors) => return refused(errors),
         BucketError::HoldsData { .. } | BucketError::Resized { .. } => Kind::BucketHoldsData,
         BucketError::TooMany(_) | BucketError::TooManyTokens(_) => Kind::TooManyBuckets,
+        BucketError::Revoked => Kind::TokenExists,
         BucketError::Undecided(EditError::Busy) | BucketError::Contended => Kind::Busy,
         BucketError::Undecided(EditError::NotInForce) | BucketError::Slow(_) => Kind::TimedOut,
         BucketError::Undecided(_) | BucketError::MayHoldData | BucketError::NotServing => Kind::Unavailable,

@@ -20,6 +20,9 @@ use crate::recent_size::RecentSize;
 
 /// The entry of a token has this before its number. No bucket has such a name.
 const ENTRY: &str = "token:";
+/// The entry with the beginnings of the hashes of declared tokens that were revoked, newest first, and how many it keeps.
+const REVOKED: &str = "tokens:revoked";
+const REVOKED_MAX: usize = 128;
 /// Maximum number of tokens.
 pub(crate) const TOKENS_MAX: usize = 1_024;
 const PAGES_NOTED_EVERY_US: u64 = 60_000_000;
@@ -95,8 +98,17 @@ struct Stored {
     name: String,
     /// The hash of the token, 64 hex digits.
     hash: String,
+    /// A client has chosen the text, and may send it again: `rondo apply` does so each time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_declared: bool,
     #[serde(flatten)]
     grant: Grant,
+}
+
+/// What is remembered of this entry after its revocation.
+fn fingerprint(entry: &str) -> Option<String> {
+    let stored = serde_json::from_str::<Stored>(entry).ok().filter(|stored| stored.is_declared)?;
+    stored.hash.get(..16).map(String::from)
 }
 
 /// The sender of a request, as its access token shows.
@@ -292,23 +304,19 @@ pub(crate) enum TokenChange {
 
 impl TokenChange {
     pub(crate) fn create(name: &str, token: &AccessToken, grant: Grant) -> Self {
-        Self::Create { name: name.into(), value: Self::value(name, token, grant) }
+        Self::restore(name, hex(&AccessToken::hash(token.as_str())), grant)
     }
 
     pub(crate) fn set(name: &str, token: &AccessToken, grant: Grant) -> Self {
-        Self::Set { name: name.into(), value: Self::value(name, token, grant) }
+        Self::Set { name: name.into(), value: Self::value(name, hex(&AccessToken::hash(token.as_str())), true, grant) }
     }
 
     pub(crate) fn restore(name: &str, hash: String, grant: Grant) -> Self {
-        Self::Create { name: name.into(), value: Self::value_with_hash(name, hash, grant) }
+        Self::Create { name: name.into(), value: Self::value(name, hash, false, grant) }
     }
 
-    fn value(name: &str, token: &AccessToken, grant: Grant) -> String {
-        Self::value_with_hash(name, hex(&AccessToken::hash(token.as_str())), grant)
-    }
-
-    fn value_with_hash(name: &str, hash: String, grant: Grant) -> String {
-        let stored = Stored { name: name.into(), hash, grant };
+    fn value(name: &str, hash: String, is_declared: bool, grant: Grant) -> String {
+        let stored = Stored { name: name.into(), hash, is_declared, grant };
         serde_json::to_string(&stored).expect("invariant: a grant can be encoded as JSON")
     }
 
@@ -318,7 +326,11 @@ impl TokenChange {
         let (Self::Create { name, .. } | Self::Set { name, .. } | Self::Revoke(name)) = self;
         let has_name = |text: &str| serde_json::from_str::<Stored>(text).is_ok_and(|stored| stored.name == *name);
         let mut named = tokens_in(entries).filter(|(_, text)| has_name(text)).peekable();
+        let revoked = || entries.value(REVOKED).unwrap_or_default().split_whitespace().map(String::from);
         match self {
+            Self::Set { value, .. } if fingerprint(value).is_some_and(|own| revoked().any(|other| other == own)) => {
+                Err(BucketError::Revoked)
+            }
             Self::Create { .. } if named.next().is_some() => Ok(Vec::new()),
             Self::Set { value, .. } if named.peek().is_some() => Ok(named
                 .filter(|(_, text)| text != value)
@@ -332,18 +344,24 @@ impl TokenChange {
                     .map(|name| vec![(name.clone(), Some(value.clone()))])
                     .ok_or(BucketError::TooManyTokens(TOKENS_MAX))
             }
-            Self::Revoke(_) => Ok(named.map(|(entry, _)| (entry.into(), None)).collect()),
+            Self::Revoke(_) => {
+                // An earlier release would take the entry for a bucket.
+                let own = named.peek().and_then(|(_, text)| fingerprint(text)).filter(|_| entries.are_decided());
+                let all = own.map(|own| Vec::from_iter([own].into_iter().chain(revoked()).take(REVOKED_MAX)));
+                let noted = all.map(|all| (REVOKED.into(), Some(all.join(" "))));
+                Ok(named.map(|(entry, _)| (entry.into(), None)).chain(noted).collect())
+            }
         }
     }
 }
 
-/// Whether the entry with this name is an access token, and not a bucket.
+/// Whether the entry with this name is about access tokens, and not a bucket.
 pub(crate) fn is_token(entry: &str) -> bool {
-    entry.starts_with(ENTRY)
+    entry.starts_with(ENTRY) || entry == REVOKED
 }
 
 fn tokens_in(entries: &dyn Entries) -> impl Iterator<Item = (&str, &str)> {
-    entries.values().filter(|(name, _)| is_token(name))
+    entries.values().filter(|(name, _)| name.starts_with(ENTRY))
 }
 
 fn key(hash: &[u8; 32]) -> u64 {

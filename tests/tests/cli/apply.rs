@@ -39,6 +39,9 @@ fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
         ("tokens: {app: {revoked: true}, z: {}}", 1, "tokens.z: token_file is missing"),
         ("tokens: {app: {token_file: short}}", 1, "32 to 256"),
         ("tokens: {app: {token_file: first, scopes: []}}", 1, "scopes"),
+        ("tokens:\n  app:\n    token_file: first\n    buckets:\n", 1, "buckets"),
+        ("tokens:\n  app:\n    token_file: first\n    scopes:\n", 1, "scopes"),
+        ("buckets: {a: {}}\n---\nbuckets: {b: {}}", 1, "several documents"),
         ("tokens: {twin: {token_file: second}}", 6, "app has this text"),
     ] {
         apply(wrong).expect(code).says(&[says]);
@@ -47,5 +50,10 @@ fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
     for result in ["changed", "unchanged"] {
         assert_eq!(apply("tokens: {app: {revoked: true}}").expect(0).text(), format!("token app: {result}\n"));
     }
+    for name in ["app", "renamed"] {
+        apply(&format!("tokens: {{{name}: {{token_file: second}}}}")).expect(6).says(&["was revoked"]);
+    }
     assert_eq!(put("other", &second), 401);
+    let framed = "---\nbuckets:\n  a: &short {ttl: 5}\n  2026: *short\n---\n";
+    assert_eq!(apply(framed).expect(0).text(), "bucket 2026: changed\nbucket a: changed\n");
 }

@@ -25,6 +25,8 @@ pub enum BucketError {
     TooMany(usize),
     #[error("there are {0} access tokens, which is the maximum")]
     TooManyTokens(usize),
+    #[error("the access token with this text was revoked: give it a new text, or declare it as revoked")]
+    Revoked,
     #[error(transparent)]
     Undecided(EditError),
     #[error("the properties could not be stored: {0}")]
