@@ -41,9 +41,13 @@ fn problems(cluster: &Cluster) -> Vec<Advice> {
     }
     for reason in cluster.reasons.iter().filter(|reason| !reason.ends_with("is down")) {
         let (check, remedy) = match reason.contains("n=") || reason.starts_with("n is") {
-            true => {
-                (Check::Owners, format!("Add nodes, or lower n: rondo bucket set BUCKET n={}", cluster.members.len()))
-            }
+            true => (
+                Check::Owners,
+                format!(
+                    "Add nodes, or lower the n of an eventual bucket: rondo bucket set BUCKET n={}",
+                    cluster.members.len()
+                ),
+            ),
             false => (Check::Member, "This usually ends by itself. rondo events shows what has happened".into()),
         };
         add(check, reason.clone(), remedy);

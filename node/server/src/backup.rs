@@ -37,7 +37,7 @@ use progress::AskedPartitions;
 use source::HintCursor;
 
 /// The record of the last complete backup in the data directory.
-const FILE: &str = "backup.json";
+pub(crate) const FILE: &str = "backup.json";
 /// Time limit for the first page of a partition. Its source may have to fetch much from the other owners before. What
 /// it has fetched stays, so another attempt needs less time.
 const FIRST_PAGE_LIMIT: Duration = Duration::from_secs(120);

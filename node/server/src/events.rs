@@ -152,6 +152,11 @@ impl EventLog {
         let _ = self.wake.try_send(());
     }
 
+    /// The time of the oldest event, in µs since 1970.
+    pub(crate) fn oldest_us(&self) -> Option<u64> {
+        self.history.lock().values().next().map(|event| event.at_us)
+    }
+
     /// The last events with a number below `before`, newest first, at most `count`.
     pub(crate) fn newest(&self, before: Option<u64>, count: usize) -> Vec<Event> {
         let end = before.map_or(Bound::Unbounded, Bound::Excluded);

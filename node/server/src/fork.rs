@@ -7,6 +7,7 @@ use rondo_gossip::{FoundingState, NodeInfo};
 use rondo_storage::store::{DataDirectory, SEEDS_FILE};
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::backup;
 use crate::files::{FOUNDING, MEMBERS, read_founding};
 
 /// The address of a member that has not started since the fork. No connection to port 0 succeeds.
@@ -34,6 +35,10 @@ pub fn fork(name: &str, path: &Path) -> Result<u128, Box<dyn Error>> {
     }
     directory.put_record(MEMBERS, &members)?;
     directory.put_record(SEEDS_FILE, &Vec::<String>::new())?;
+    // The backups of the original are none of the fork.
+    if path.join(backup::FILE).exists() {
+        std::fs::remove_file(path.join(backup::FILE))?;
+    }
     founding.cluster = cluster;
     directory.put_record(FOUNDING, &FoundingState::Formed(founding))?;
     Ok(cluster)

@@ -135,3 +135,16 @@ fn one_wrong_clock_is_named_and_gives_away_no_lock() {
     take(&cluster[1], "late", 412);
     all_right(&cluster[0]);
 }
+
+#[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
+fn neither_a_restart_nor_the_backup_of_an_original_hides_that_there_is_no_backup() {
+    let (mut cluster, folder) = (Cluster::builder(1).env("RONDO_N", 1).start(), tempfile::tempdir().unwrap());
+    rondo(["backup", folder.path().to_str().unwrap(), "--endpoint", &cluster.endpoints()]).run().expect(0);
+    cluster[0].terminate();
+    rondo(["fork", "staging", cluster[0].data_dir().to_str().unwrap()]).run().expect(0);
+    cluster[0].shift_clock(27 * 3_600);
+    cluster[0].start();
+    cluster[0].wait_ready();
+    says(&cluster[0], "no backup has ever succeeded");
+}

@@ -24,8 +24,11 @@ impl Backups {
     fn missing(&self) -> Option<Advice> {
         let (uptime, age_max) = (self.parts.clock.now(), self.parts.age_max);
         let began = Duration::from_secs(self.last_seconds() as u64);
-        let age = Duration::from_micros(self.parts.store.clock().now_us()).saturating_sub(began);
-        let is_first_due = uptime > age_max || self.asked.lock().is_interrupted(uptime);
+        let now = Duration::from_micros(self.parts.store.clock().now_us());
+        let age = now.saturating_sub(began);
+        // The history outlasts restarts.
+        let lifetime = now.saturating_sub(self.parts.history.oldest_us().map_or(now, Duration::from_micros));
+        let is_first_due = uptime.max(lifetime) > age_max || self.asked.lock().is_interrupted(uptime);
         if age_max.is_zero() {
             None
         } else if began.is_zero() {
