@@ -55,7 +55,8 @@ pub(super) fn run(args: &CertArgs) -> Result<(), Failure> {
 }
 
 fn names_of(node: &str) -> Result<Vec<String>, Failure> {
-    let names: Vec<String> = node.split(',').map(|name| rondo_text::trim(name).into()).collect();
+    let names: Vec<String> =
+        node.split(',').map(|name| rondo_text::trim(name).trim_matches(['[', ']']).into()).collect();
     let first = &names[0];
     if first.is_empty() || first.contains('/') {
         return Err(Failure::Usage(format!("{first:?} is neither a host name nor an IP address")));

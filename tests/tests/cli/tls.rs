@@ -89,6 +89,8 @@ fn an_authority_is_never_replaced() {
     let cert = |name| rondo(["cert", "--dir", folder.path().to_str().unwrap(), name]).run();
     cert("n1").expect(0);
     let before = std::fs::read(file("ca.pem")).unwrap();
+    cert("[::1]").expect(0);
+    assert!(file("::1.pem").exists(), "brackets are no part of an address");
     for name in ["ca", "ca-key"] {
         cert(name).expect(2).says(&["belongs to the authority"]);
     }

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::BucketError;
 use crate::buckets::{entry_fields, read_entry};
+use crate::late_writes::LATE_WRITES_BUCKET;
 
 /// No further bucket gets an entry in a catalogue with this many.
 const ENTRIES_MAX: usize = 65_536;
@@ -79,6 +80,11 @@ impl Change {
 
     pub(super) fn need(&self, current: &Bucket) -> Result<Need, BucketError> {
         let wanted = self.wanted(current)?;
+        if self.name == LATE_WRITES_BUCKET && wanted.is_linearizable() {
+            let (value, allowed) =
+                (r#""linearizable""#.into(), "eventual, because nodes store late writes here".into());
+            return Err(BucketError::Refused(vec![FieldError { field: "mode".into(), value, allowed }]));
+        }
         Ok(if wanted.mode != current.mode {
             Need::NoKey
         } else if wanted.n != current.n && current.state.resized_from.is_none() {

@@ -22,6 +22,7 @@ fn a_node_that_is_cut_off_changes_nothing_and_its_writes_are_kept_apart() {
     let (cluster, network, _) = start_cluster(3, &[]);
     let (near, far) = (&cluster[0], &cluster[2]);
     request("POST", &near.url("/v1/tokens")).body(r#"{"name":"leaked","scopes":["read"]}"#).send().expect(201);
+    near.set_bucket("rondo.late-writes", &json!({"mode": "linearizable"})).problem(400);
     network.isolate(2);
     cluster.settled(&[0, 1], "degraded");
     cluster.make_linearizable("locks");
