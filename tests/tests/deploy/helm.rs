@@ -308,3 +308,14 @@ fn the_cron_job_has_a_token_for_backups_only() {
     assert!(all["ConfigMap rondo-apply"]["data"]["apply.json"].as_str().unwrap().contains(r#""scopes":["backup"]"#));
     assert!(container["args"].as_array().unwrap().ends_with(&["--encrypt-to".into(), key.into()]));
 }
+
+#[test]
+#[cfg_attr(not(has = "helm"), ignore = "needs helm")]
+fn labels_and_the_choice_of_machines_reach_the_backup_job() {
+    let all = rendered("rondo", &[r"commonLabels.app\.kubernetes\.io/part-of=shop", "nodeSelector.pool=db"]);
+    let job = &all["CronJob rondo-backup"];
+    assert_eq!(job["metadata"]["labels"]["app.kubernetes.io/part-of"], "shop");
+    assert_eq!(job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["nodeSelector"]["pool"], "db");
+    let refused = output("helm", &["template", "rondo", CHART, "--set", r"commonLabels.app\.kubernetes\.io/name=x"]);
+    assert!(refused.unwrap_err().contains("belongs to the chart"));
+}

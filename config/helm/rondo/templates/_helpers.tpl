@@ -18,11 +18,12 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{- end }}
 
 {{- define "rondo.chart" -}}
-app.kubernetes.io/part-of: rondo
-app.kubernetes.io/instance: {{ .Release.Name }}
-app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
-{{- with .Values.commonLabels }}{{ toYaml . | nindent 0 }}{{ end }}
+{{- $own := dict "app.kubernetes.io/instance" .Release.Name "app.kubernetes.io/managed-by" .Release.Service "helm.sh/chart" (printf "%s-%s" .Chart.Name .Chart.Version) }}
+{{- $common := .Values.commonLabels | default dict }}
+{{- range append (keys $own) "app.kubernetes.io/name" }}
+{{- if hasKey $common . }}{{ fail (printf "commonLabels: %s belongs to the chart" .) }}{{ end }}
+{{- end }}
+{{- merge $own $common (dict "app.kubernetes.io/part-of" "rondo") | toYaml }}
 {{- end }}
 
 {{- define "rondo.image" -}}

@@ -38,8 +38,10 @@ spec:
           {{- end }}
           automountServiceAccountToken: false
           enableServiceLinks: false
-          {{- with .Values.imagePullSecrets }}
-          imagePullSecrets: {{- toYaml . | nindent 12 }}
+          {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+          {{- with index $.Values $field }}
+          {{ $field }}: {{ toJson . }}
+          {{- end }}
           {{- end }}
           securityContext:
             runAsNonRoot: true

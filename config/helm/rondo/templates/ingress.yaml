@@ -7,7 +7,9 @@ metadata:
   name: {{ include "rondo.name" . }}
   labels: {{- include "rondo.labels" . | nindent 4 }}
   {{- $protocol := dict "nginx.ingress.kubernetes.io/backend-protocol" (.Values.tls.enabled | ternary "HTTPS" "HTTP") }}
-  annotations: {{- merge dict ($ingress.annotations | default dict) $protocol | toYaml | nindent 4 }}
+  {{- /* The largest batch. The default of 1 MiB would refuse large values. */}}
+  {{- $size := dict "nginx.ingress.kubernetes.io/proxy-body-size" "64m" }}
+  annotations: {{- merge dict ($ingress.annotations | default dict) $protocol $size | toYaml | nindent 4 }}
 spec:
   {{- with $ingress.className }}
   ingressClassName: {{ . }}
