@@ -134,6 +134,7 @@ impl Builder {
     /// Starts the nodes and waits only until their ports are bound.
     #[track_caller]
     pub fn bind(self) -> Cluster {
+        crate::share::admit();
         let directory = tempfile::Builder::new().prefix("rondo-test-").tempdir_in(crate::scratch_directory());
         let directory = directory.expect("a temporary directory can be created");
         let ip = self.ip.unwrap_or_else(own_ip);

@@ -1,31 +1,83 @@
-//! Keeps tests that load the machine from running all at once.
+//! Lets as many tests run at once as this machine can serve. Nodes that get no CPU time look dead to each other.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
-static RUNNING: Mutex<usize> = Mutex::new(0);
+use crate::wait::ticks;
+
+/// The load is measured so many times, at this interval.
+const SAMPLES: usize = 8;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(25);
+/// A test begins after so many measurements in any case, because those that run may be waiting for it.
+const MEASUREMENTS_MAX: usize = 100;
+
+static ADMITTED: AtomicUsize = AtomicUsize::new(0);
+static HEAVY: Mutex<usize> = Mutex::new(0);
 static ENDED: Condvar = Condvar::new();
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The number of other threads that want a core. Only Linux tells it.
+fn runnable() -> Option<usize> {
+    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+    load.split([' ', '/']).nth(3)?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+fn is_busy() -> bool {
+    ticks(SAMPLES, SAMPLE_INTERVAL).filter_map(|_| runnable()).sum::<usize>() > SAMPLES * 2 * cores()
+}
+
+struct Admission;
+
+impl Admission {
+    fn wait() -> Self {
+        static QUEUE: Mutex<()> = Mutex::new(());
+        let _first = QUEUE.lock().unwrap_or_else(PoisonError::into_inner);
+        for _ in 0..MEASUREMENTS_MAX {
+            if ADMITTED.load(Ordering::Relaxed) < cores() || !is_busy() {
+                break;
+            }
+        }
+        ADMITTED.fetch_add(1, Ordering::Relaxed);
+        Self
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        ADMITTED.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Waits until the machine has room for another test with nodes. Only a test's first call waits.
+pub(crate) fn admit() {
+    thread_local!(static ADMISSION: Admission = Admission::wait());
+    ADMISSION.with(|_| ());
+}
 
 struct Share;
 
 impl Share {
     fn take() -> Self {
-        let most = std::thread::available_parallelism().map_or(1, usize::from) + 1;
-        let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-        *ENDED.wait_while(running, |running| *running >= most).unwrap_or_else(PoisonError::into_inner) += 1;
+        let running = HEAVY.lock().unwrap_or_else(PoisonError::into_inner);
+        *ENDED.wait_while(running, |running| *running > cores()).unwrap_or_else(PoisonError::into_inner) += 1;
         Self
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        *RUNNING.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        *HEAVY.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
         ENDED.notify_one();
     }
 }
 
 /// Marks the rest of this test as one that keeps a core busy, and waits while more such tests run than there are cores.
-/// Nodes that get no CPU time look dead to each other.
 pub fn heavy() {
     thread_local!(static SHARE: Share = Share::take());
     SHARE.with(|_| ());
+    admit();
 }

@@ -180,7 +180,10 @@ impl Sessions {
 #[test]
 fn a_session_never_goes_back_while_nodes_are_killed_or_paused() {
     let mut sessions = Sessions::start();
-    for victim in [0, 1] {
+    // An owner is behind only for a moment, so it can take more faults until a read meets one.
+    let stage = sessions.stage.clone();
+    let further = (2..12).map(|round| round % 4).take_while(|_| stage.stale.load(Ordering::Relaxed) == 0);
+    for victim in [0, 1].into_iter().chain(further) {
         sessions.proceed("without a fault");
         sessions.cluster[victim].kill();
         sessions.proceed("while a node is dead");

@@ -169,6 +169,7 @@ fn put_all(node: &Node, numbers: &[usize], value: &str) -> Vec<usize> {
 /// among many are found and repaired within seconds, for little more than their own bytes.
 #[test]
 fn the_cost_is_that_of_the_difference() {
+    rondo_tests::heavy();
     let count = std::env::var("RONDO_ANTI_ENTROPY_KEYS").map_or(3_000, |text| text.parse().unwrap());
     // The nodes keep no hints, so only the comparison can find what a node missed.
     let mut cluster = Cluster::builder(3).env("RONDO_DISK__HINT_BYTES", 0).start();
