@@ -23,7 +23,7 @@ use serde_json::json;
 use self::arguments::LoadArgs;
 use self::lines::{Lines, Totals};
 use self::record::DEFAULT_BUCKET;
-use self::send::{LoadPlan, OnRefusal, Summary};
+use self::send::{LoadPlan, Summary};
 use super::client::{Request, call};
 use super::failure::Failure;
 use super::input;
@@ -47,7 +47,6 @@ pub(super) async fn run(args: &LoadArgs) -> Result<(), Failure> {
         w: args.write.w.clone(),
         concurrency: args.write.concurrency,
         retry_for: args.write.retry_for,
-        on_refusal: OnRefusal::Stop,
     };
     let summary = send::send(lines, totals, plan).await?;
     show(args, &summary)?;

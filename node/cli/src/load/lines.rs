@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::input::{self, Broken, Text};
 
 /// Number of bad lines that are reported. Further ones are only counted.
-pub(super) const NAMED_MAX: usize = 20;
+const NAMED_MAX: usize = 20;
 /// Number of keys that later ones are compared with. Their hashes take 9 MiB.
 const REMEMBERED_MAX: usize = 900_000;
 /// Most bytes of white space before the first record.
@@ -35,8 +35,6 @@ pub(crate) struct BadLine {
     /// The number of the record in the file, if its line has several.
     record: Option<u64>,
     what: String,
-    /// Whether the file cannot be read any further.
-    pub(super) is_last: bool,
 }
 
 enum Reader {
@@ -142,7 +140,7 @@ impl Iterator for Lines {
         self.count += 1;
         let record = (std::mem::replace(&mut self.line, line) == line && !is_last).then_some(self.count);
         let checked = entry.and_then(|entry| entry.check(line, &self.options)).and_then(|record| self.unique(record));
-        Some(checked.map_err(|what| BadLine { file: self.name.clone(), line, record, what, is_last }))
+        Some(checked.map_err(|what| BadLine { file: self.name.clone(), line, record, what }))
     }
 }
 

@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::lines::{BadLine, Lines, NAMED_MAX, Totals};
+use super::lines::{BadLine, Lines, Totals};
 use super::progress::Progress;
 use super::record::{Record, RecordKind};
 use crate::client::{Answer, CallError, Connection, Endpoint, Request};
@@ -40,22 +39,6 @@ pub(crate) struct LoadPlan {
     pub(crate) concurrency: u16,
     /// How long to retry one record.
     pub(crate) retry_for: Duration,
-    pub(crate) on_refusal: OnRefusal,
-}
-
-/// What a record that cannot be stored means for the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnRefusal {
-    Stop,
-    Continue,
-}
-
-/// Records that cannot be stored.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Refused {
-    pub(crate) count: u64,
-    /// The first ones, each with the reason.
-    pub(crate) named: Vec<String>,
 }
 
 /// Result of a load.
@@ -68,8 +51,6 @@ pub(crate) struct Summary {
     pub(crate) incomplete: Option<String>,
     /// Whether a record went to another bucket than that of the plan.
     pub(crate) has_other_buckets: bool,
-    /// Empty with [`OnRefusal::Stop`].
-    pub(crate) refused: Refused,
 }
 
 /// State that the workers share.
@@ -83,7 +64,6 @@ struct Run {
     requests: AtomicU64,
     has_other_buckets: AtomicBool,
     retries: AtomicU64,
-    refused: Mutex<Refused>,
 }
 
 /// A record to send, with its part of the memory limit.
@@ -93,16 +73,15 @@ struct Job {
 }
 
 /// Sends every record. The run ends at the first record that is not acknowledged in time, and at the first one that is
-/// refused, unless the plan says otherwise. Records that were acknowledged stay stored.
+/// refused. Records that were acknowledged stay stored.
 ///
 /// Records with the same key go to the same worker, in their order. Two at a time would be concurrent writes.
 /// `expected` is `None` if the lines cannot be read twice.
 pub(crate) async fn send(lines: Lines, expected: Option<Totals>, plan: LoadPlan) -> Result<Summary, Failure> {
     let started = Instant::now();
     let id = getrandom::u64().map_err(|e| Failure::Failed(format!("cannot get random numbers: {e}")))?;
-    let (requests, has_other_buckets, retries, refused) = Default::default();
-    let run =
-        Arc::new(Run { plan, progress: Progress::new(expected), id, requests, has_other_buckets, retries, refused });
+    let (requests, has_other_buckets, retries) = Default::default();
+    let run = Arc::new(Run { plan, progress: Progress::new(expected), id, requests, has_other_buckets, retries });
     let mut workers = JoinSet::new();
     let mut queues = Vec::new();
     for index in 0..run.plan.concurrency.into() {
@@ -115,9 +94,9 @@ pub(crate) async fn send(lines: Lines, expected: Option<Totals>, plan: LoadPlan)
     let totals = run.progress.totals();
     let stopped = |why| Failure::Failed(format!("{why}\nstopped after {} records were acknowledged", totals.records));
     let (incomplete, ()) = done.map_err(stopped)?;
-    let (retries, refused) = (run.retries.load(Ordering::Relaxed), std::mem::take(&mut *run.refused.lock()));
+    let retries = run.retries.load(Ordering::Relaxed);
     let has_other_buckets = run.has_other_buckets.load(Ordering::Relaxed);
-    Ok(Summary { totals, has_other_buckets, duration: started.elapsed(), retries, incomplete, refused })
+    Ok(Summary { totals, has_other_buckets, duration: started.elapsed(), retries, incomplete })
 }
 
 /// Reads the lines in a thread of its own, because stdin can make it wait. The second value is [`Lines::incomplete`].
@@ -148,14 +127,7 @@ impl Run {
         let memory = Arc::new(Semaphore::new(MEMORY_KIB_MAX));
         let (mut records, lines) = read(lines);
         while let Some(record) = records.recv().await {
-            let record = match record {
-                Ok(record) => record,
-                Err(error) if error.is_last => return Err(error.to_string()),
-                Err(error) => {
-                    self.refuse(error.to_string())?;
-                    continue;
-                }
-            };
+            let record = record.map_err(|error| error.to_string())?;
             let is_elsewhere = record.bucket.as_ref().is_some_and(|bucket| *bucket != self.plan.bucket);
             self.has_other_buckets.fetch_or(is_elsewhere, Ordering::Relaxed);
             let kib = (record.value.len() / 1_024 + 1).min(MEMORY_KIB_MAX) as u32;
@@ -168,37 +140,21 @@ impl Run {
         Ok(lines.await.unwrap_or_default())
     }
 
-    /// Notes a record that cannot be stored. The error ends the run.
-    fn refuse(&self, why: String) -> Result<(), String> {
-        if self.plan.on_refusal == OnRefusal::Stop {
-            return Err(why);
-        }
-        let mut refused = self.refused.lock();
-        refused.count += 1;
-        if refused.named.len() < NAMED_MAX {
-            refused.named.push(why);
-        }
-        Ok(())
-    }
-
     async fn work(self: Arc<Self>, index: usize, mut jobs: mpsc::Receiver<Job>) -> Result<(), String> {
         let mut nodes = Nodes::new(&self.plan.endpoints, index);
         while let Some(job) = jobs.recv().await {
             let record = &job.record;
             let place = record.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
             let describe = |why| format!("line {}: key {:?}{place}: {why}", record.line, record.key);
-            match self.put(&mut nodes, record).await {
-                Ok(()) => self.progress.add(record.bytes),
-                Err(NotStored::Refused(why)) => self.refuse(describe(why))?,
-                Err(NotStored::GivenUp(why)) => return Err(describe(why)),
-            }
+            self.put(&mut nodes, record).await.map_err(describe)?;
+            self.progress.add(record.bytes);
         }
         Ok(())
     }
 
     /// Retries until the record is acknowledged. A retry is safe, because it has the same value and the same
     /// `Idempotency-Key`.
-    async fn put(&self, nodes: &mut Nodes, record: &Record) -> Result<(), NotStored> {
+    async fn put(&self, nodes: &mut Nodes, record: &Record) -> Result<(), String> {
         let request = self.request(record);
         let started = Instant::now();
         let mut pause = PAUSE;
@@ -207,13 +163,13 @@ impl Run {
             let result = if record.kind == RecordKind::Operation { result.and_then(of_line) } else { result };
             let why = match classify(result) {
                 PutResult::Acknowledged => return Ok(()),
-                PutResult::Refused(why) => return Err(NotStored::Refused(why)),
+                PutResult::Refused(why) => return Err(why),
                 PutResult::Retry(why) => why,
             };
             let why = format!("{}: {why}", nodes.current().endpoint());
             if started.elapsed() + pause > self.plan.retry_for {
                 let seconds = started.elapsed().as_secs_f32();
-                return Err(NotStored::GivenUp(format!("given up after {seconds:.0} s; last error: {why}")));
+                return Err(format!("given up after {seconds:.0} s; last error: {why}"));
             }
             self.retries.fetch_add(1, Ordering::Relaxed);
             // Pause only after all nodes have been tried.
@@ -268,14 +224,6 @@ fn of_line(answer: Answer) -> Result<Answer, CallError> {
     Ok(Answer { status, body, ..answer })
 }
 
-/// Why a record is not stored.
-enum NotStored {
-    /// The nodes will never take it.
-    Refused(String),
-    /// No node has taken it in time.
-    GivenUp(String),
-}
-
 enum PutResult {
     Acknowledged,
     /// The request would be refused again.
@@ -313,10 +261,6 @@ impl Nodes {
     pub(crate) fn new(endpoints: &[Endpoint], worker: usize) -> Self {
         let connections: Vec<_> = endpoints.iter().cloned().map(Connection::new).collect();
         Self { current: worker % connections.len(), connections, tried: 0 }
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.connections.len()
     }
 
     pub(crate) fn current(&mut self) -> &mut Connection {
@@ -368,8 +312,8 @@ mod tests {
     }
 
     fn plan(endpoints: Vec<Endpoint>, retry_for: Duration) -> LoadPlan {
-        let (bucket, w, on_refusal) = ("b".into(), Some("2".into()), OnRefusal::Stop);
-        LoadPlan { endpoints, bucket, w, concurrency: 1, retry_for, on_refusal }
+        let (bucket, w) = ("b".into(), Some("2".into()));
+        LoadPlan { endpoints, bucket, w, concurrency: 1, retry_for }
     }
 
     fn lines(text: &str) -> Lines {
@@ -379,18 +323,6 @@ mod tests {
     async fn load(endpoints: Vec<Endpoint>, retry_for: Duration) -> Result<Summary, Failure> {
         let expected = Some(Totals { records: 1, bytes: 1 });
         send(lines("{\"key\":\"a\",\"value\":1}\n"), expected, plan(endpoints, retry_for)).await
-    }
-
-    #[tokio::test]
-    async fn a_refused_record_can_be_left_out() {
-        let (endpoint, _serving) = node(vec!["413 Payload Too Large", "204 No Content"]).await;
-        let lines = lines("{\"key\":\"a\",\"value\":1}\nbad\n{\"key\":\"b\",\"value\":1}\n");
-        let plan = LoadPlan { on_refusal: OnRefusal::Continue, ..plan(vec![endpoint], Duration::from_secs(30)) };
-        let Summary { totals, refused, .. } = send(lines, None, plan).await.unwrap();
-        assert_eq!((totals.records, refused.count), (1, 2));
-        let mut named = refused.named;
-        named.sort_unstable();
-        assert!(named[0].starts_with("f:2: not JSON") && named[1].starts_with("line 1: key \"a\": 413"), "{named:?}");
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use super::{BUCKET, packages};
 use crate::client::{Answer, Request};
 use crate::failure::Failure;
 use crate::load::record::Record;
-use crate::load::send::{LoadPlan, OnRefusal, send};
+use crate::load::send::{LoadPlan, send};
 use crate::output::print;
 
 /// The bucket for the demo's own values.
@@ -51,8 +51,8 @@ impl Demo<'_> {
         let endpoints: Vec<_> = self.cluster.nodes.iter().map(|node| node.endpoint.clone()).collect();
         let names: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
         print(&format!("  $ rondo load packages.jsonl --bucket {BUCKET} --w 2 --endpoint {}", names.join(",")))?;
-        let (bucket, w, retry_for, on_refusal) = (BUCKET.into(), Some("2".into()), SETTLE_WITHIN, OnRefusal::Stop);
-        let plan = LoadPlan { endpoints, bucket, w, concurrency: 32, retry_for, on_refusal };
+        let (bucket, w, retry_for) = (BUCKET.into(), Some("2".into()), SETTLE_WITHIN);
+        let plan = LoadPlan { endpoints, bucket, w, concurrency: 32, retry_for };
         let totals = packages()?.check()?;
         let summary = send(packages()?, Some(totals), plan).await?;
         let (records, seconds) = (summary.totals.records, summary.duration.as_secs_f64());
