@@ -3,7 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use http::{Extensions, Method, Request};
+use rondo_api::json::Json;
 use rondo_server::{AuditEntry, Scope, Sender, Service};
 
 use crate::local::LOCAL;
@@ -13,6 +15,8 @@ use crate::replicas::REPLICAS;
 const BODY_CHARS_MAX: usize = 2_000;
 /// Maximum length of a noted method and path, in characters.
 const ACTION_CHARS_MAX: usize = 400;
+/// The fields of a token that are noted.
+const TOKEN_FIELDS: [&str; 6] = ["name", "scopes", "buckets", "expires", "limits", "grant"];
 
 /// Why a request is audited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,11 +102,20 @@ impl Drop for AuditNote<'_> {
 }
 
 /// Notes what a request for an administrative action asks for.
-pub(crate) fn note_body(extensions: &Extensions, body: &[u8]) {
+pub(crate) fn note_body(extensions: &Extensions, body: &Bytes) {
     if let Some(audited) = extensions.get::<Arc<AuditedRequest>>() {
-        let text = String::from_utf8_lossy(body).chars().take(BODY_CHARS_MAX).collect();
-        let _ = audited.body.set(text);
+        let is_token = audited.action.contains(" /v1/tokens") || audited.action.contains(" /v1/admin/tokens");
+        let text = if is_token { without_secrets(body).into() } else { String::from_utf8_lossy(body) };
+        let _ = audited.body.set(text.chars().take(BODY_CHARS_MAX).collect());
     }
+}
+
+/// Keeps the fields that cannot have the text of a token. In an invalid body, that text could be anywhere.
+fn without_secrets(body: &Bytes) -> String {
+    let fields = Json::new(body).fields().unwrap_or_default();
+    let kept = fields.iter().filter(|(name, _)| TOKEN_FIELDS.contains(&name.as_str()));
+    let kept: Vec<_> = kept.map(|(name, value)| format!("{name:?}:{}", String::from_utf8_lossy(value.raw()))).collect();
+    format!("{{{}}}", kept.join(","))
 }
 
 impl Audited {
@@ -128,7 +141,7 @@ pub(crate) mod tests {
     pub(crate) fn audited(path: &str, client: &str) -> Option<Arc<AuditedRequest>> {
         let mut request = Request::builder().method(Method::POST).uri(path).body(()).unwrap();
         AuditedRequest::begin(&mut request, Some(client.parse().unwrap()));
-        note_body(request.extensions(), b"{}");
+        note_body(request.extensions(), &"{}".into());
         request.extensions().get().cloned()
     }
 

@@ -54,6 +54,8 @@ fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
         apply(&format!("tokens: {{{name}: {{token_file: second}}}}")).expect(6).says(&["was revoked"]);
     }
     assert_eq!(put("other", &second), 401);
+    let audit = fs::read_to_string(cluster[0].data_dir().join("audit.jsonl")).unwrap();
+    assert!(audit.contains("scopes") && !audit.contains(&first) && !audit.contains(&second), "{audit}");
     let framed = "---\nbuckets:\n  a: &short {ttl: 5}\n  2026: *short\n---\n";
     assert_eq!(apply(framed).expect(0).text(), "bucket 2026: changed\nbucket a: changed\n");
 }
