@@ -14,7 +14,7 @@ use super::{
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome};
-use crate::message::{ReplicaError, ReplicaReply};
+use crate::message::{Refusal, ReplicaError, ReplicaReply};
 use crate::plan::Plan;
 
 /// The nodes that were asked to lead.
@@ -146,6 +146,12 @@ impl Register {
                 self.answer(Ok(answer), actions);
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
+                self.on_failure(from, failure, now, actions);
+            }
+            // The first request after a delay on the link looks late too. The owner is there, so it is worth another one.
+            Ok(ReplicaReply::Refused(Refusal::Expired)) => {
+                let (required, acked, n) = self.votes();
+                let failure = Failure::Unavailable { required, acked, n, outcome: Outcome::NotApplied };
                 self.on_failure(from, failure, now, actions);
             }
             Ok(_) | Err(ReplicaError::NotSent) => self.ask_next(now, actions),
