@@ -41,10 +41,13 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
 
 /// Copies a cluster with this many keys, and restores them into a new one.
 fn drill(sizes: &Sizes, keys: u64) -> Result<Vec<Cost>> {
-    let (folder, lost) = (tempfile::tempdir_in(&sizes.directory)?, filled(&Sizes { objects: keys, ..sizes.clone() })?);
+    let (folder, lost) = (
+        tempfile::tempdir_in(&sizes.directory)?,
+        filled(&Sizes { objects: keys, ..sizes.clone() }, sizes.backup_nodes)?,
+    );
     let mut costs = COPIES.iter().map(|line| measure(&lost, folder.path(), line, keys)).collect::<Result<Vec<_>>>()?;
     drop(lost);
-    costs.push(measure(&Cluster::start(sizes, 3)?, folder.path(), "restore DIR", keys)?);
+    costs.push(measure(&Cluster::start(sizes, sizes.backup_nodes)?, folder.path(), "restore DIR", keys)?);
     let log = std::fs::read_to_string(folder.path().join("log"))?;
     let has_all = log.lines().last().is_some_and(|line| line.starts_with(&format!("{keys} keys (")));
     if has_all { Ok(costs) } else { Err(format!("not all keys are restored: {log}").into()) }

@@ -14,7 +14,7 @@ use crate::{Result, Sizes};
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
-    let cluster = filled(sizes)?;
+    let cluster = filled(sizes, 3)?;
     let mut table =
         "| | s | keys/s | CPU µs/key, all nodes | the asked node's MiB, before | at most |\n|---|---|---|---|---|---|"
             .to_string();

@@ -17,7 +17,7 @@ const QUIET_SHARE: f64 = 0.05;
 const QUIET_WITHIN: Duration = Duration::from_secs(300);
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
-    let cluster = filled(sizes)?;
+    let cluster = filled(sizes, 3)?;
     let mut table = "| node | resident MiB, idle | after SIGKILL ready in s |\n|---|---|---|".to_string();
     let mib: Result<Vec<f64>> = (0..3).map(|node| cluster.resident_mib(node)).collect();
     let mib = mib?;
@@ -30,8 +30,8 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
 }
 
 /// Starts three nodes, stores many small objects and waits until the nodes are idle.
-pub(crate) fn filled(sizes: &Sizes) -> Result<Cluster> {
-    let cluster = Cluster::start(sizes, 3)?;
+pub(crate) fn filled(sizes: &Sizes, nodes: u16) -> Result<Cluster> {
+    let cluster = Cluster::start(sizes, nodes)?;
     eprintln!("storing {} objects of 100 bytes", sizes.objects);
     preload(sizes, &cluster.endpoints(), &format!("--keys {} --value-size 100", sizes.objects))?;
     become_quiet(&cluster)?;

@@ -28,6 +28,8 @@ pub(crate) struct Sizes {
     pub(crate) objects: u64,
     /// `BENCH_BACKUP_KEYS`: the large number of keys in `backup`. The small one is a tenth of it.
     pub(crate) backup_keys: u64,
+    /// Nodes of each cluster in `backup`.
+    pub(crate) backup_nodes: u16,
     /// `BENCH_JOIN_GIB`: size of the data on each node in `join`, in GiB. Fractions are allowed.
     pub(crate) join_gib: f64,
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
@@ -52,6 +54,7 @@ impl Sizes {
             keys_many: read("BENCH_KEYS_MANY", "10000000")?,
             objects: read("BENCH_OBJECTS", "1000000")?,
             backup_keys: read("BENCH_BACKUP_KEYS", "2000000")?,
+            backup_nodes: read("BENCH_BACKUP_NODES", "3")?,
             join_gib: read("BENCH_JOIN_GIB", "2")?,
             parts: read("BENCH_PARTS", "60")?,
             port: read("BENCH_PORT", "17700")?,
