@@ -37,6 +37,8 @@ pub(super) struct BucketPlan {
     pub(super) properties: Properties,
     /// Whether the bucket in the cluster has any key.
     pub(super) holds_keys: bool,
+    /// Whether it is the very bucket that was saved. Its clients may be running, even if all locks are free.
+    is_original: bool,
     /// `None` if the keys were not compared with the cluster's.
     pub(super) comparison: Option<Comparison>,
     pub(super) writing: Writing,
@@ -77,6 +79,7 @@ struct Planner<'a> {
     listed: Buckets,
     defaults: Bucket,
     members: usize,
+    cluster_id: String,
     w: Option<ConsistencyLevel>,
 }
 
@@ -95,6 +98,7 @@ impl Plan {
             return Err(Failure::NotFound(format!("the backup {} has no value of {key:?}", plan.backup)));
         }
         for (name, bucket) in &mut plan.buckets {
+            bucket.is_original = bucket.name == *name && planner.cluster_id == selection.backup.manifest().cluster;
             let planned = planner.bucket(bucket, &selection.buckets[name].properties).await;
             bucket.failure = planned.err().map(|failure| failure.message().into());
         }
@@ -161,7 +165,7 @@ impl<'a> Planner<'a> {
         let listed = Buckets::read(&args.target.endpoint).await?;
         let cluster: Cluster = successful(nodes.send(&Request::get("/v1/cluster")).await?)?.json()?;
         let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
-        Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), w })
+        Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
     }
 
     async fn bucket(&self, plan: &mut BucketPlan, saved: &Map<String, Value>) -> Result<(), Failure> {
@@ -227,7 +231,8 @@ impl BucketPlan {
     }
 
     fn has_live_registers(&self) -> bool {
-        self.writing == Writing::NewRegisters && self.holds_keys && self.obstacle().is_none()
+        let is_in_use = self.holds_keys || self.is_original && self.properties.before.is_linearizable();
+        self.writing == Writing::NewRegisters && is_in_use && self.obstacle().is_none()
     }
 
     /// A register that the cluster lacks counts too, unless the operator names it: it may be a lock that was released.

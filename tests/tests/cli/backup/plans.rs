@@ -62,6 +62,12 @@ fn live_registers_are_set_back_only_at_the_word_of_the_operator() {
     assert_eq!(take(), "3\n");
     restore(&cluster, &folder, &["--overwrite-registers"]).expect(0).says(&["fencing numbers"]);
     assert_eq!(take(), "2\n");
+
+    for key in ["door", "fence"] {
+        cluster[0].object("DELETE", "locks", key).send().expect(204);
+    }
+    restore(&cluster, &folder, &[]).expect(6);
+    assert_eq!(value(&cluster, "locks/door"), None, "also if no other lock is held");
 }
 
 #[test]
