@@ -70,7 +70,7 @@ bench-memory: ## measures the memory of an idle node with a million objects, and
 bench-listing: ## lists a million keys through one node: time and memory (BENCH_OBJECTS)
 	$(BENCH_SUITE) listing
 
-bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS)
+bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS, BENCH_BACKUP_NODES)
 	$(BENCH_SUITE) backup
 
 bench-linearizable: ## compares linearizable buckets with eventual ones, and with etcd if that is installed

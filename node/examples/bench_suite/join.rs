@@ -121,7 +121,7 @@ fn filled(sizes: &Sizes) -> Result<Cluster> {
 
 /// Measures a join without clients.
 fn idle(sizes: &Sizes) -> Result<Idle> {
-    let mut cluster = filled(sizes, 3)?;
+    let mut cluster = filled(sizes)?;
     let stream = stream_file(sizes)?;
     let before = cluster.cpu_seconds()?;
     eprintln!("a fourth node joins");
@@ -134,7 +134,7 @@ fn idle(sizes: &Sizes) -> Result<Idle> {
 
 /// Measures a join while clients send requests at a fixed rate.
 fn under_load(sizes: &Sizes) -> Result<Loaded> {
-    let cluster = filled(sizes, 3)?;
+    let cluster = filled(sizes)?;
     let (endpoints, keys) = (cluster.endpoints(), format!("--bucket load --keys {}", sizes.keys));
     preload(sizes, &endpoints, &keys)?;
     let load = format!("{keys} --mix get=80,put=20");
