@@ -52,8 +52,9 @@ impl Drop for Admission {
     }
 }
 
-/// Waits until the machine has room for another test with nodes. Only a test's first call waits.
-pub(crate) fn admit() {
+/// Waits until the machine has room for another test with nodes. Only a test's first call waits. A new cluster
+/// makes that call, so a test that measures a start must make it before.
+pub fn admit() {
     thread_local!(static ADMISSION: Admission = Admission::wait());
     ADMISSION.with(|_| ());
 }

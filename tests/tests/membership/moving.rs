@@ -41,6 +41,7 @@ fn founded(names: &Names) -> Cluster {
 /// If a name is looked up too early, the answer for the next half a minute is that it does not exist.
 #[test]
 fn a_cluster_is_founded_before_the_name_server_forgets() {
+    rondo_tests::admit();
     let began = Instant::now();
     let _cluster = founded(&Names::serve(REMEMBERED));
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
