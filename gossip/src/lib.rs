@@ -22,7 +22,7 @@
 //! - **G10** An empty node becomes a member by a decision of the voters. It takes the place of another member only if that
 //!   one has the same name and is down.
 //! - **G11** Of several processes with one node id, the one with the newest start is the member. The others exit. A process
-//!   that reaches a living one with its id does not start at all (`node/server/src/copies.rs`).
+//!   that reaches a living one with its id does not start at all (`node/server/src/lifecycle/copies.rs`).
 //!
 //! [`decisions`] has the chain of decisions that changes the topology of a cluster:
 //!

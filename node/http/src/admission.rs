@@ -4,6 +4,11 @@
 //! One access token cannot use up a limit: it may hold three times as much as is still free. Alone, it thus gets three
 //! quarters, and two such tokens leave a seventh. (Choudhury and Hahne, *Dynamic queue length thresholds*, 1998.)
 
+pub(crate) mod backlog;
+pub(crate) mod connection_limit;
+pub(crate) mod connection_share;
+pub(crate) mod refusal_pace;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,7 +17,7 @@ use http::Response;
 use http_body_util::{BodyExt, Collected, Full};
 use hyper::body::Body;
 
-use crate::access::Client;
+use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use rondo_config::HttpLimits;
 use rondo_coordinator::Now;

@@ -1,5 +1,13 @@
 //! One client connection, from the first byte to the last response.
 
+pub(crate) mod accept;
+pub(crate) mod guard;
+pub(crate) mod head;
+pub(crate) mod http2;
+pub(crate) mod starting;
+pub(crate) mod target;
+pub(crate) mod unread_body;
+
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -21,12 +29,11 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::audit::AuditedRequest;
-use crate::connection_limit::ConnectionPermit;
-use crate::guard::{ActivityFlag, Guard};
-use crate::http2;
+use crate::admission::connection_limit::ConnectionPermit;
+use crate::admission::refusal_pace::LastRefusal;
+use crate::auth::audit::AuditedRequest;
+use crate::connection::guard::{ActivityFlag, Guard};
 use crate::problem::{Kind, Problem};
-use crate::refusal_pace::LastRefusal;
 use crate::router::Http;
 
 /// Size of hyper's read buffer. It exceeds the largest head that the limits allow, so that the guard refuses large

@@ -9,17 +9,22 @@ use rondo_config::HttpLimits;
 use rondo_coordinator::Bucket;
 use rondo_storage::Key;
 
-use crate::conditions::{Preconditions, PreferredReturn};
-use crate::content_negotiation::{self, ResponseFormat};
-use crate::objects_get::Unchanged;
-use crate::params::RondoHeaders;
-use crate::path::{self, PathTarget};
+use crate::auth::access;
+use crate::connection::head;
 use crate::problem::Problem;
-use crate::query::{Query, SupportedParams};
-use crate::request_id::{IdempotencyKey, RequestIds};
+use crate::request::conditions::{Preconditions, PreferredReturn};
+use crate::request::content_negotiation::{self, ResponseFormat};
+use crate::request::params::RondoHeaders;
+use crate::request::path::{self, PathTarget};
+use crate::request::query::{Query, SupportedParams};
+use crate::request::{cursor, range};
 use crate::router::json_text;
-use crate::trace::TraceParent;
-use crate::{access, batch, buckets, cursor, head, objects_put, range, tokens};
+use crate::routes::admin::{buckets, tokens};
+use crate::routes::bulk::batch;
+use crate::routes::kv::get::Unchanged;
+use crate::routes::kv::put;
+use crate::telemetry::request_id::{IdempotencyKey, RequestIds};
+use crate::telemetry::trace::TraceParent;
 
 /// Parameters of all kinds of requests.
 const PARAMS: SupportedParams = SupportedParams {
@@ -74,7 +79,7 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         Preconditions::read(headers).and_then(|sent| sent.of_change()).map(drop),
         Preconditions::read(headers).and_then(|sent| Unchanged::read(&sent)).map(drop),
         IdempotencyKey::read(headers).map(drop),
-        objects_put::metadata(headers).map(drop),
+        put::metadata(headers).map(drop),
         if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },
     ];
     results.into_iter().filter_map(Result::err).map(|problem| problem.respond(&id)).collect()

@@ -17,20 +17,22 @@ use serde::Serialize;
 use tokio::time::Instant;
 use tower::ServiceExt;
 
-use crate::audit::{AuditNote, AuditedRequest};
-use crate::console::{self, CONSOLE};
-use crate::metrics::{Operation, Shard};
-use crate::objects::HandlerResult;
+use crate::auth::audit::{AuditNote, AuditedRequest};
+use crate::auth::{access, cross_origin, hosts, proxies};
+use crate::connection::unread_body::{self, RequestBody};
 use crate::problem::{Kind, Problem};
-use crate::request_timing::RequestTiming;
+use crate::request::{path, write_headers};
+use crate::routes::admin::{buckets, repair, tokens};
+use crate::routes::bulk::{batch, compress, delete_many, listing, watch};
+use crate::routes::cluster::{events, health, hints, local, nodes, partitions, replicas, ring, staleness, transfers};
+use crate::routes::console::{self, CONSOLE};
+use crate::routes::kv::objects::HandlerResult;
+use crate::routes::kv::{objects, terraform};
+use crate::routes::{admin, cluster, index, openapi};
 use crate::state::{HttpState, SharedHttpState};
-use crate::trace::TraceParent;
-use crate::unread_body::{self, RequestBody};
-use crate::{
-    access, admin, batch, buckets, cluster, compress, cross_origin, delete_many, events, health, hints, hosts, index,
-    listing, local, nodes, objects, openapi, partitions, path, proxies, repair, replicas, ring, staleness, terraform,
-    tokens, transfers, watch, write_headers,
-};
+use crate::telemetry::metrics::{Operation, Shard};
+use crate::telemetry::request_timing::RequestTiming;
+use crate::telemetry::trace::TraceParent;
 
 /// Path prefix of objects. The rest of the path is bucket and key.
 pub(crate) const OBJECTS: &str = "/v1/kv/";

@@ -13,16 +13,16 @@ use rondo_server::{RateLimits, Readiness, Service, panics};
 use rondo_storage::versions::ContextTokens;
 use tower_http::cors::CorsLayer;
 
-use crate::access::Client;
-use crate::admin::log::Log;
 use crate::admission::Admission;
-use crate::backlog::Backlog;
-use crate::metrics::HttpCounters;
+use crate::admission::backlog::Backlog;
+use crate::admission::refusal_pace::RefusalPace;
+use crate::auth::access::Client;
+use crate::auth::{access, cross_origin};
 use crate::problem::{Kind, Problem};
-use crate::refusal_pace::RefusalPace;
-use crate::request_id::RequestIds;
-use crate::slow::SlowLog;
-use crate::{access, cross_origin};
+use crate::routes::admin::log::Log;
+use crate::telemetry::metrics::HttpCounters;
+use crate::telemetry::request_id::RequestIds;
+use crate::telemetry::slow::SlowLog;
 
 /// State that all workers share.
 pub struct SharedHttpState {

@@ -18,14 +18,14 @@ use rondo_ring::{NodeId, Token, Topology};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::time::Instant;
 
-use crate::events::Event;
-use crate::events::inherit::PAGE_EVENTS;
-use crate::handoff;
+use crate::background::handoff;
 use crate::membership::{Network, OnReply};
-use crate::overview::RoundTrips;
-use crate::replica::Handler;
-use crate::usage::NodeUsage;
-use crate::watch::{ChangePage, WatchQuestion};
+use crate::observe::events::Event;
+use crate::observe::events::inherit::PAGE_EVENTS;
+use crate::observe::overview::RoundTrips;
+use crate::observe::usage::NodeUsage;
+use crate::request::replica::Handler;
+use crate::request::watch::{ChangePage, WatchQuestion};
 
 /// Precedes a [`DiskReport`] and a membership message or its answer.
 const MEMBERSHIP: u8 = 1;

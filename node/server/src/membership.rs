@@ -2,6 +2,7 @@
 //!
 //! State that a machine must not forget is durable before the answer that depends on it is sent (`durable`).
 
+pub(crate) mod admin;
 mod catalogue;
 mod changes;
 mod clocks;
@@ -29,12 +30,12 @@ use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::access::AccessTokens;
-use crate::buckets::Buckets;
-use crate::events::EventLog;
-use crate::files::{FileWriter, Files};
+use crate::background::transfers::TransferTable;
+use crate::catalogue::access::AccessTokens;
+use crate::catalogue::buckets::Buckets;
+use crate::lifecycle::files::{FileWriter, Files};
+use crate::observe::events::EventLog;
 use crate::time::Clock;
-use crate::transfers::TransferTable;
 use crate::{ChangeError, ServerError};
 use durable::Writes;
 use registry::Properties;

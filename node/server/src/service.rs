@@ -15,24 +15,24 @@ use rondo_storage::versions::ContextTokens;
 use tokio::sync::{mpsc, watch};
 
 use crate::BucketError;
-use crate::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused};
-use crate::anti_entropy::{AntiEntropy, RepairStatus};
-use crate::audit::{AuditEntry, AuditLog};
-use crate::backup::Backups;
-use crate::buckets::Buckets;
+use crate::background::anti_entropy::{AntiEntropy, RepairStatus};
+use crate::background::backup::Backups;
+use crate::background::scrub::{ScrubStatus, Scrubber};
+use crate::background::stability::{ReapingStatus, StabilityDriver};
+use crate::background::transfers::TransferTable;
+use crate::catalogue::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused};
+use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
-use crate::drive::Driver;
-use crate::events::EventLog;
 use crate::membership::Membership;
-use crate::overview::{BucketTally, Reporter};
-use crate::rate_limit::RateLimits;
-use crate::scrub::{ScrubStatus, Scrubber};
-use crate::stability::{ReapingStatus, StabilityDriver};
-use crate::staleness::{Estimator, Report};
+use crate::observe::audit::{AuditEntry, AuditLog};
+use crate::observe::events::EventLog;
+use crate::observe::overview::{BucketTally, Reporter};
+use crate::observe::staleness::{Estimator, Report};
+use crate::observe::usage::UsageCounter;
+use crate::request::drive::Driver;
+use crate::request::rate_limit::RateLimits;
+use crate::request::watch::{Missed, Subscription, WatchRefused, Watches};
 use crate::time::Clock;
-use crate::transfers::TransferTable;
-use crate::usage::UsageCounter;
-use crate::watch::{Missed, Subscription, WatchRefused, Watches};
 
 /// Whether the node is ready to serve requests.
 #[derive(Clone, Debug, PartialEq, Eq)]

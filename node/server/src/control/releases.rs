@@ -10,7 +10,7 @@ use rondo_ring::ClusterVersion;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::backup::{self, BackupError, Noted};
+use crate::background::backup::{self, BackupError, Noted};
 
 const FIRST: &str = include_str!("../../fixtures/wire/167efcc.txt");
 const PREVIOUS: &str = include_str!("../../fixtures/wire/f0c303f.txt");

@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 use super::task::{Task, random_id};
 use super::{Membership, MembershipEvent};
 use crate::BucketError;
-use crate::buckets::is_linearizable;
-use crate::files::StoredCatalogue;
+use crate::catalogue::buckets::is_linearizable;
+use crate::lifecycle::files::StoredCatalogue;
 
 /// Time limit for an edit. Only an edit of the registry can take so long, on a disk that hangs.
 const EDIT_MAX: Duration = Duration::from_secs(13);

@@ -14,8 +14,8 @@ use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
 
 use super::task::Task;
 use crate::ChangeError;
-use crate::admin::check_liveness;
-use crate::events::{EventKind, EventLog, changes_between, resizes_between};
+use crate::membership::admin::check_liveness;
+use crate::observe::events::{EventKind, EventLog, changes_between, resizes_between};
 
 /// Interval at which a node checks whether it has something to report or to propose.
 const STEP: Duration = Duration::from_millis(100);

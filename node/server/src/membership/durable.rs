@@ -6,7 +6,7 @@ use rondo_storage::store::DirectoryError;
 
 use super::MembershipEvent;
 use super::task::Task;
-use crate::files::Files;
+use crate::lifecycle::files::Files;
 
 /// Maximum number of messages that wait for the disk. Further ones are declined, and sent again.
 const WAITING_MAX: usize = 64;

@@ -10,8 +10,9 @@ use rondo_storage::store::{DirectoryError, WallClock};
 
 use super::catalogue::{CatalogueChain, PendingEdit};
 use super::task::Task;
+use crate::BucketError;
+use crate::catalogue::access;
 use crate::time::SystemClock;
-use crate::{BucketError, access};
 
 /// Maximum number of buckets that have or had properties. The rest of the registry is for access tokens.
 const BUCKETS_MAX: usize = Registry::ENTRIES_MAX - access::TOKENS_MAX;

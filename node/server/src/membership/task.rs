@@ -23,12 +23,12 @@ use super::registry::Properties;
 use super::topology::TopologyChain;
 use super::upgrade::UpgradeDriver;
 use super::{MembershipEvent, Network, OnReply, ProcessEnd, Published};
-use crate::access::AccessTokens;
-use crate::buckets::Buckets;
-use crate::events::{EventKind, EventLog};
-use crate::files::{FileWriter, StoredCatalogue};
+use crate::background::transfers::TransferTable;
+use crate::catalogue::access::AccessTokens;
+use crate::catalogue::buckets::Buckets;
+use crate::lifecycle::files::{FileWriter, StoredCatalogue};
+use crate::observe::events::{EventKind, EventLog};
 use crate::time::{Clock, SystemClock};
-use crate::transfers::TransferTable;
 
 /// Interval of the task's timer.
 const TICK: Duration = Duration::from_millis(50);

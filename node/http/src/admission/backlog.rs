@@ -1,0 +1,266 @@
+//! Refuses a request that would have to wait for more than a second (`docs/decisions/0050-a-second-of-work.md`).
+//!
+//! The fixed limits of [`admission`](crate::admission) protect the memory. With a slow disk, large values or long listings, a node
+//! needs many seconds for that much. Each request then ends after its deadline, and the node works in vain. So the limit here is
+//! what it has completed in its best recent second. By Little's law, a request then waits for about a second. The limit applies
+//! only while all requests of the kind are slow: those that wait for one owner must not keep out the others.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_coordinator::Failure;
+use rondo_server::Service;
+
+use crate::auth::access::Client;
+
+/// What a request costs besides its known size, in bytes.
+const REQUEST_BYTES: u64 = 4 << 10;
+/// This many bytes may always be in flight.
+const BYTES_MIN: u64 = 512 << 10;
+/// This many reads or writes may always be in flight. A batch or a delete of many keys has no more.
+const OBJECTS_MIN: u64 = 64;
+/// This many listings may always wait for their first page.
+const LISTINGS_MIN: u64 = 4;
+/// A request that is completed within this time shows that there is no long queue.
+const FAST: Duration = Duration::from_millis(250);
+/// Everything is admitted for this long after a fast request, and after the beginning of a burst.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// The number of seconds whose best one counts. So a short stall does not lower the limit.
+const SECONDS: usize = 10;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The requests of one kind that this node coordinates for its clients.
+#[derive(Debug)]
+pub(crate) struct Backlog(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    requests_min: u64,
+    requests: u64,
+    bytes: u64,
+    /// Since when more than the minimum is in flight.
+    long_since: Option<Duration>,
+    last_admitted: Duration,
+    /// The last refusal since a request was fast.
+    last_refusal: Option<Duration>,
+    last_fast: Option<Duration>,
+    second_began: Duration,
+    /// The bytes of completed requests in this second and in those before it.
+    completed: [u64; SECONDS],
+}
+
+/// A request in flight, until this is dropped.
+#[derive(Debug)]
+struct Admitted<'a> {
+    backlog: &'a Backlog,
+    bytes: u64,
+    admitted: Duration,
+}
+
+impl Backlog {
+    /// For reads, or for writes.
+    pub(crate) fn of_objects() -> Self {
+        Self(Mutex::new(State { requests_min: OBJECTS_MIN, ..State::default() }))
+    }
+
+    pub(crate) fn of_listings() -> Self {
+        Self(Mutex::new(State { requests_min: LISTINGS_MIN, ..State::default() }))
+    }
+
+    /// Carries out a request of this size, unless those in flight are a second's work. An access token may always have one.
+    pub(crate) async fn carry_out<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        clock: &Service,
+        client: &Client,
+        bytes: usize,
+        request: impl FnOnce() -> F,
+    ) -> Result<T, Failure> {
+        let now = clock.now();
+        let alone = || client.has_one_request().then(|| self.enter(&mut self.0.lock(), bytes, now));
+        let admitted = self.admit(bytes, now).or_else(alone).ok_or(Failure::Busy)?;
+        let answer = request().await;
+        if answer.as_ref().err().is_none_or(is_verdict) {
+            admitted.complete(clock.now());
+        }
+        answer
+    }
+
+    fn admit(&self, bytes: usize, now: Duration) -> Option<Admitted<'_>> {
+        let mut state = self.0.lock();
+        state.advance(now);
+        if state.is_full(now) {
+            state.last_refusal = Some(now);
+            return None;
+        }
+        state.last_admitted = now;
+        Some(self.enter(&mut state, bytes, now))
+    }
+
+    fn enter(&self, state: &mut State, bytes: usize, now: Duration) -> Admitted<'_> {
+        let bytes = REQUEST_BYTES + bytes as u64;
+        state.requests += 1;
+        state.bytes += bytes;
+        Admitted { backlog: self, bytes, admitted: now }
+    }
+}
+
+/// Whether the owners have done the work of a request, and refused it for what the key holds.
+fn is_verdict(failure: &Failure) -> bool {
+    matches!(failure, Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. } | Failure::NotANumber)
+}
+
+impl State {
+    fn advance(&mut self, now: Duration) {
+        let seconds = now.saturating_sub(self.second_began).as_secs().min(SECONDS as u64) as usize;
+        if seconds > 0 {
+            self.completed.rotate_right(seconds);
+            self.completed[..seconds].fill(0);
+            self.second_began = now;
+        }
+    }
+
+    fn is_full(&mut self, now: Duration) -> bool {
+        if self.requests < self.requests_min || self.bytes < BYTES_MIN {
+            self.long_since = None;
+            return false;
+        }
+        let long_since = *self.long_since.get_or_insert(now);
+        let within = |time, since: Option<Duration>| since.is_some_and(|since| now < since + time);
+        let is_burst = within(PATIENCE, Some(long_since)) && !within(SECOND * SECONDS as u32, self.last_refusal);
+        let best = self.completed.into_iter().max().unwrap_or(0);
+        // One request a second finds out whether those in flight only hang.
+        let is_probe = now >= self.last_admitted + SECOND;
+        !is_burst && !is_probe && !within(PATIENCE, self.last_fast) && self.bytes >= best
+    }
+}
+
+impl Admitted<'_> {
+    /// Notes that the owners have carried out or judged the request.
+    fn complete(self, now: Duration) {
+        let mut state = self.backlog.0.lock();
+        state.completed[0] += self.bytes;
+        if now < self.admitted + FAST {
+            (state.last_fast, state.last_refusal) = (Some(now), None);
+        }
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        let mut state = self.backlog.0.lock();
+        state.requests -= 1;
+        state.bytes -= self.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(10);
+
+    /// What became of the writes in some time.
+    #[derive(Debug, Default)]
+    struct Seen {
+        completed: usize,
+        refused: usize,
+        longest: Duration,
+    }
+
+    /// A disk that completes writes in the order of their arrival.
+    struct Disk<'a> {
+        backlog: &'a Backlog,
+        queue: VecDeque<(Duration, Admitted<'a>)>,
+        now: Duration,
+    }
+
+    impl<'a> Disk<'a> {
+        fn new(backlog: &'a Backlog) -> Self {
+            Self { backlog, queue: VecDeque::new(), now: Duration::from_secs(100) }
+        }
+
+        /// In each step of 10 ms, `arriving` writes arrive and `completed` ones are done.
+        fn run(&mut self, steps: usize, arriving: usize, completed: usize) -> Seen {
+            let mut seen = Seen::default();
+            for _ in 0..steps {
+                for _ in 0..arriving {
+                    match self.backlog.admit(1_000, self.now) {
+                        Some(write) => self.queue.push_back((self.now, write)),
+                        None => seen.refused += 1,
+                    }
+                }
+                self.now += STEP;
+                for (arrived, write) in self.queue.drain(..completed.min(self.queue.len())) {
+                    write.complete(self.now);
+                    (seen.completed, seen.longest) = (seen.completed + 1, seen.longest.max(self.now - arrived));
+                }
+            }
+            seen
+        }
+    }
+
+    #[test]
+    fn in_an_overload_the_disk_stays_busy_and_no_write_waits_much_longer_than_a_second() {
+        let backlog = Backlog::of_objects();
+        let mut disk = Disk::new(&backlog);
+        assert!(disk.run(900, 40, 5).longest < 7 * SECOND, "the first burst");
+        let seen = disk.run(6_000, 40, 5);
+        assert!(seen.completed == 6_000 * 5 && seen.longest <= SECOND + 2 * STEP, "{seen:?}");
+        disk.run(100, 1, 5);
+        assert_eq!(disk.run(500, 4, 5).refused, 0);
+    }
+
+    #[test]
+    fn a_burst_and_a_short_stall_are_no_overload() {
+        let backlog = Backlog::of_objects();
+        let mut disk = Disk::new(&backlog);
+        assert_eq!(disk.run(1, 2_000, 0).refused + disk.run(300, 50, 50).refused, 0, "2,000 clients at once");
+        disk.run(100, 0, 50);
+        assert_eq!(disk.run(90, 50, 0).refused, 0, "a stall of 0.9 s");
+        assert!(disk.run(90, 50, 0).refused > 0);
+    }
+
+    #[test]
+    fn writes_that_hang_do_not_keep_out_fast_ones() {
+        let backlog = Backlog::of_objects();
+        let mut disk = Disk::new(&backlog);
+        let hanging: Vec<_> = (0..1_000).map(|_| backlog.admit(1 << 20, disk.now).unwrap()).collect();
+        assert_eq!(disk.run(500, 1, 1).refused, 0);
+        drop(hanging);
+    }
+
+    #[test]
+    fn fast_ones_get_in_again_while_others_still_hang() {
+        let backlog = Backlog::of_objects();
+        let mut disk = Disk::new(&backlog);
+        let hanging: Vec<_> = (0..1_000).map(|_| backlog.admit(0, disk.now).unwrap()).collect();
+        disk.run(60, 0, 0);
+        assert!(disk.run(50, 1, 1).refused > 0);
+        assert_eq!(disk.run(500, 1, 1).refused, 0);
+        drop(hanging);
+    }
+
+    #[test]
+    fn one_stall_does_not_condemn_all_later_bursts() {
+        let backlog = Backlog::of_objects();
+        let mut disk = Disk::new(&backlog);
+        assert!(disk.run(1_200, 5, 0).refused > 0);
+        disk.queue.clear();
+        let mut burst = || disk.run(1, 500, 500).refused + disk.run(500, 0, 0).refused;
+        burst();
+        assert_eq!(burst() + burst(), 0);
+    }
+
+    #[test]
+    fn a_few_large_writes_are_always_admitted() {
+        let backlog = Backlog::of_objects();
+        let admit = |second| backlog.admit(8 << 20, Duration::from_secs(second));
+        let held: Vec<_> = (0..OBJECTS_MIN).map(|second| admit(second).unwrap()).collect();
+        let (burst, probe) = (admit(100), admit(101));
+        assert!(burst.is_some() && probe.is_some() && admit(101).is_none());
+        drop(held);
+        assert!(admit(101).is_some());
+    }
+}

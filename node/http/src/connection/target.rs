@@ -1,0 +1,69 @@
+//! Checks the target of a request line before hyper sees it.
+
+use http::Uri;
+
+use crate::connection::head::BadHead;
+
+/// Longest host and port of an absolute target. A DNS name has at most 255 bytes.
+const AUTHORITY_BYTES_MAX: usize = 300;
+
+/// Refuses a target that hyper would answer with a status without a body. Refuses a `#` too: hyper takes it for the
+/// start of a fragment and would silently drop the rest of the key.
+pub(crate) fn check(target: &str) -> Result<(), BadHead> {
+    let uri = Uri::try_from(target).map_err(|_| BadHead::BadTarget)?;
+    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
+    let is_short = uri.authority().is_none_or(|authority| authority.as_str().len() <= AUTHORITY_BYTES_MAX);
+    let is_known = target.starts_with('/') || target == "*" || (is_http && is_short);
+    if is_known && !target.contains('#') { Ok(()) } else { Err(BadHead::BadTarget) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_hyper_reads_is_passed_on() {
+        let long = format!("/v1/kv/b/{}", "k".repeat(5_000));
+        for target in [
+            "/",
+            "*",
+            "/v1/kv/b/..?r=1&x=?/",
+            "/v1/kv/b/\u{e9}\u{1f600}?prefix=\u{e9}",
+            "/{\"a\":1}",
+            "/x?`{}|\\^",
+            "http://h",
+            "HTTP://h:7700/v1/kv/b/k",
+            "https://[::1]:1?x",
+            "http://u@h/",
+            &long,
+        ] {
+            assert_eq!(check(target), Ok(()), "{target}");
+        }
+    }
+
+    #[test]
+    fn what_hyper_would_refuse_is_refused_and_a_fragment_too() {
+        let long = format!("http://{}/", "h".repeat(AUTHORITY_BYTES_MAX + 1));
+        for target in [
+            "/k#rest",
+            "/k?x=1#rest",
+            "/<",
+            "/k?a>b",
+            "/`",
+            "/k?\"",
+            "",
+            "k",
+            "?x",
+            "host:1",
+            "http:/x",
+            "http://",
+            "ftp://h/",
+            "http://[::1/",
+            "**",
+            "*/",
+            &long,
+        ] {
+            assert_eq!(check(target), Err(BadHead::BadTarget), "{target}");
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The parts of a request: path, parameters, headers and body.
+
+pub(crate) mod body;
+pub(crate) mod conditions;
+pub(crate) mod content_negotiation;
+pub(crate) mod cursor;
+pub(crate) mod digests;
+pub(crate) mod json_body;
+pub(crate) mod params;
+pub(crate) mod path;
+pub(crate) mod query;
+pub(crate) mod range;
+pub(crate) mod representation_headers;
+pub(crate) mod retry;
+pub(crate) mod unmodified_since;
+pub(crate) mod write_headers;

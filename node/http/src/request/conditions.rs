@@ -1,0 +1,209 @@
+//! The conditions of a write (`If-Match`, `If-None-Match`), and what its response contains (`Prefer`).
+
+use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderMap, HeaderValue};
+use rondo_storage::store::Condition;
+use rondo_storage::versions::ETag;
+use smallvec::SmallVec;
+
+use crate::problem::{Kind, Problem};
+use crate::request::params::title;
+
+pub(crate) const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
+/// The supported value of `Prefer` (RFC 7240).
+pub(crate) const REPRESENTATION: &str = "return=representation";
+
+/// The preconditions of a request (RFC 9110, section 13), as sent in headers or in a line of a batch.
+#[derive(Debug, Default)]
+pub(crate) struct Preconditions<'a> {
+    pub(crate) if_match: SmallVec<[&'a str; 1]>,
+    pub(crate) if_none_match: SmallVec<[&'a str; 1]>,
+}
+
+impl<'a> Preconditions<'a> {
+    pub(crate) fn read(headers: &'a HeaderMap) -> Result<Self, Problem> {
+        Ok(Self { if_match: texts(headers, &IF_MATCH)?, if_none_match: texts(headers, &IF_NONE_MATCH)? })
+    }
+
+    /// The condition of a PUT. It can have only one.
+    pub(crate) fn of_put(&self) -> Result<Option<Condition>, Problem> {
+        match (self.if_match()?, self.if_none_match()?) {
+            (Some(_), Some(_)) => {
+                Err(refused(&IF_NONE_MATCH, &self.if_none_match, "If-Match or If-None-Match, not both"))
+            }
+            (one, other) => Ok(one.or(other)),
+        }
+    }
+
+    /// The condition of a DELETE or a PATCH. `If-None-Match` is refused, because neither has an effect on a key that
+    /// must be absent.
+    pub(crate) fn of_change(&self) -> Result<Option<Condition>, Problem> {
+        refuse(&IF_NONE_MATCH, &self.if_none_match, "If-None-Match on PUT and reads, If-Match on DELETE and PATCH")?;
+        self.if_match()
+    }
+
+    fn if_none_match(&self) -> Result<Option<Condition>, Problem> {
+        match self.if_none_match[..] {
+            [] => Ok(None),
+            ["*"] => Ok(Some(Condition::Absent)),
+            _ => Err(malformed(&IF_NONE_MATCH, &self.if_none_match, "* on a write (create only)")),
+        }
+    }
+
+    fn if_match(&self) -> Result<Option<Condition>, Problem> {
+        match self.if_match[..] {
+            [] => return Ok(None),
+            ["*"] => return Ok(Some(Condition::Present)),
+            _ => {}
+        }
+        let allowed = || format!("* or 1 to {} ETags in double quotes", Condition::ETAGS_MAX);
+        let problem = || malformed(&IF_MATCH, &self.if_match, allowed());
+        let mut etags = Vec::new();
+        let mut count = 0;
+        for one in self.if_match.iter().flat_map(|value| value.split(',')) {
+            let opaque = opaque(one.trim()).ok_or_else(problem)?;
+            count += 1;
+            // An ETag that does not parse is not one of Rondo's, so no version can match it.
+            etags.extend(ETag::parse(opaque).ok());
+        }
+        if count > Condition::ETAGS_MAX { Err(problem()) } else { Ok(Some(Condition::AnyOf(etags.into()))) }
+    }
+}
+
+/// The values of all headers with this name.
+fn texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<[&'a str; 1]>, Problem> {
+    let text = |value: &'a HeaderValue| {
+        value.to_str().map_err(|_| refused(name, &[&String::from_utf8_lossy(value.as_bytes())], "visible ASCII"))
+    };
+    headers.get_all(name).iter().map(text).collect()
+}
+
+/// The text between the quotes of an ETag. `W/` makes no difference, although RFC 9110, section 13.1.1, asks for a strong
+/// comparison: Rondo makes only strong ETags, so a weak one is from a proxy that has compressed the same version.
+fn opaque(text: &str) -> Option<&str> {
+    let opaque = text.strip_prefix("W/").unwrap_or(text).strip_prefix('"')?.strip_suffix('"')?;
+    let fits = !opaque.is_empty() && opaque.bytes().all(|b| b.is_ascii_graphic() && b != b'"');
+    (fits && opaque != "*").then_some(opaque)
+}
+
+pub(crate) fn refuse(name: &HeaderName, values: &[&str], allowed: &str) -> Result<(), Problem> {
+    if values.is_empty() { Ok(()) } else { Err(refused(name, values, allowed)) }
+}
+
+/// An empty ETag gets an error of its own, because it mostly comes from a variable that is not set.
+fn malformed(name: &HeaderName, values: &[&str], allowed: impl Into<String>) -> Problem {
+    let is_empty = |value: &&str| value.trim_matches(['"', ' ', '\t']).is_empty();
+    let Some(empty) = values.iter().copied().find(is_empty) else { return refused(name, values, allowed) };
+    let (name, allowed) = (title(name), allowed.into());
+    let detail = format!("{name}: the ETag is empty; allowed: {allowed}");
+    Problem::new(Kind::BadParameter, detail).naming(&name, empty).allowing(allowed)
+}
+
+fn refused(name: &HeaderName, values: &[&str], allowed: impl Into<String>) -> Problem {
+    Problem::parameter(&title(name), values.first().copied().unwrap_or_default(), allowed)
+}
+
+/// What the response to a successful write contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PreferredReturn {
+    /// Only headers.
+    Nothing,
+    /// The stored value, with the same headers as for a GET.
+    Representation,
+}
+
+impl PreferredReturn {
+    /// Reads `Prefer`. Unknown preferences are ignored, as RFC 7240 says.
+    pub(crate) fn read(headers: &HeaderMap) -> Self {
+        let prefers = headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
+        match prefers.flat_map(|value| value.split([',', ';'])).any(is_representation) {
+            true => Self::Representation,
+            false => Self::Nothing,
+        }
+    }
+}
+
+fn is_representation(preference: &str) -> bool {
+    preference.replace([' ', '\t', '"'], "").eq_ignore_ascii_case(REPRESENTATION)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs {
+            headers.append(name.parse::<HeaderName>().unwrap(), HeaderValue::from_bytes(value.as_bytes()).unwrap());
+        }
+        headers
+    }
+
+    fn of_put(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
+        Preconditions::read(headers)?.of_put()
+    }
+
+    fn of_delete(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
+        Preconditions::read(headers)?.of_change()
+    }
+
+    fn any_of(etags: &[&str]) -> Condition {
+        Condition::AnyOf(etags.iter().map(|etag| etag.parse().unwrap()).collect())
+    }
+
+    #[test]
+    fn conditions_are_a_star_or_a_list_of_etags() {
+        let put = |pairs: &[_]| of_put(&headers(pairs)).unwrap();
+        assert_eq!(put(&[]), None);
+        assert_eq!(put(&[("if-none-match", "*")]), Some(Condition::Absent));
+        assert_eq!(put(&[("if-match", "*")]), Some(Condition::Present));
+        assert_eq!(put(&[("if-match", "\"a-1\"")]), Some(any_of(&["a-1"])));
+        let several = [("if-match", "\"a-1\" ,\"b-2\""), ("if-match", "\"c-3\"")];
+        assert_eq!(put(&several), Some(any_of(&["a-1", "b-2", "c-3"])));
+        assert_eq!(put(&[("if-match", "\"of another server\"".replace(' ', "-").as_str())]), Some(any_of(&[])));
+        assert_eq!(of_delete(&headers(&several)).unwrap(), Some(any_of(&["a-1", "b-2", "c-3"])));
+    }
+
+    #[test]
+    fn what_is_malformed_empty_or_inapplicable_is_refused_by_name() {
+        let named = |problem: Problem| {
+            assert_eq!(problem.kind(), Kind::BadParameter);
+            let shown: serde_json::Value = serde_json::from_slice(&problem.json("-")).unwrap();
+            assert!(shown["allowed"].as_str().is_some_and(|allowed| !allowed.is_empty()));
+            shown["parameter"].as_str().unwrap().to_owned()
+        };
+        let many = vec!["\"a-1\""; Condition::ETAGS_MAX + 1].join(",");
+        for bad in ["", "a-1", "\"a-1", "\"\"", "\"*\"", "W/a-1", "\"a-1\",", "*,\"a-1\"", "\"a 1\"", "\u{e9}", &many] {
+            assert_eq!(named(of_put(&headers(&[("if-match", bad)])).unwrap_err()), "If-Match", "{bad}");
+        }
+        for bad in ["", "\"a-1\"", "**", "* "] {
+            assert_eq!(named(of_put(&headers(&[("if-none-match", bad)])).unwrap_err()), "If-None-Match", "{bad}");
+        }
+        let both = headers(&[("if-match", "*"), ("if-none-match", "*")]);
+        assert_eq!(named(of_put(&both).unwrap_err()), "If-None-Match");
+        assert_eq!(named(of_delete(&headers(&[("if-none-match", "*")])).unwrap_err()), "If-None-Match");
+    }
+
+    /// A script that does not notice would otherwise overwrite what others have written.
+    #[test]
+    fn an_empty_etag_is_refused_as_such() {
+        for name in ["if-match", "if-none-match"] {
+            for empty in ["", "\"\"", " ", "\" \""] {
+                let problem = of_put(&headers(&[(name, empty)])).unwrap_err();
+                let shown: serde_json::Value = serde_json::from_slice(&problem.json("-")).unwrap();
+                let detail = shown["detail"].as_str().unwrap();
+                assert!(detail.contains("the ETag is empty; allowed: *"), "{name}: {empty:?}: {detail}");
+                assert_eq!((problem.kind(), &shown["value"]), (Kind::BadParameter, &empty.into()));
+            }
+        }
+    }
+
+    #[test]
+    fn a_representation_is_asked_for_in_any_spelling() {
+        let of = |value| PreferredReturn::read(&headers(&[("prefer", value)]));
+        assert_eq!(of("wait=5, return = representation"), PreferredReturn::Representation);
+        assert_eq!(of("Return=\"representation\"; x=1"), PreferredReturn::Representation);
+        assert_eq!(of("return=minimal"), PreferredReturn::Nothing);
+        assert_eq!(PreferredReturn::read(&HeaderMap::new()), PreferredReturn::Nothing);
+    }
+}

@@ -1,0 +1,102 @@
+//! Digests of a request's body: `Content-Digest` and `Repr-Digest` (RFC 9530), `Digest` (RFC 3230) and `Content-MD5`
+//! (RFC 1864), which Terraform sends. A node decodes no content, so all of them are about the same bytes.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use http::{HeaderMap, HeaderName};
+use md5::{Digest as _, Md5};
+use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512};
+
+use crate::problem::Problem;
+use crate::request::params::title;
+
+/// Maximum number of digests that are computed for one body.
+const DIGESTS_MAX: usize = 8;
+
+/// Whether this header or trailer has digests.
+pub(crate) fn is_digest(name: &HeaderName) -> bool {
+    matches!(name.as_str(), "content-digest" | "repr-digest" | "digest" | "content-md5")
+}
+
+/// The digests that a body must have.
+#[derive(Default)]
+pub(crate) struct Digests(Vec<Expected>);
+
+struct Expected {
+    header: HeaderName,
+    digest: Vec<u8>,
+    hasher: Hasher,
+}
+
+enum Hasher {
+    Md5(Md5),
+    Sha(Context),
+}
+
+impl Digests {
+    /// Skips unknown algorithms if there is a known one. Otherwise the client would rely on a check that is not made.
+    pub(crate) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
+        let (mut all, mut unknown) = (Vec::new(), None);
+        for (header, value) in headers.iter().filter(|(name, _)| is_digest(name)) {
+            let text = String::from_utf8_lossy(value.as_bytes());
+            let refused = || {
+                let allowed = format!("up to {DIGESTS_MAX} digests in base64, by sha-256, sha-512, sha or md5");
+                Problem::parameter(&title(header), &text, allowed)
+            };
+            for member in text.split(',') {
+                let named = if header == "content-md5" { Some(("md5", member)) } else { member.split_once('=') };
+                let (algorithm, digest) = named.ok_or_else(refused)?;
+                let Some(hasher) = Hasher::named(algorithm) else {
+                    unknown.get_or_insert_with(refused);
+                    continue;
+                };
+                let digest = decoded(digest).filter(|_| all.len() < DIGESTS_MAX).ok_or_else(refused)?;
+                all.push(Expected { header: header.clone(), digest, hasher });
+            }
+        }
+        unknown.filter(|_| all.is_empty()).map_or(Ok(Self(all)), Err)
+    }
+
+    /// Whether nothing is left to compare.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds the next piece of the body.
+    pub(crate) fn add(&mut self, piece: &[u8]) {
+        for expected in &mut self.0 {
+            match &mut expected.hasher {
+                Hasher::Md5(hasher) => hasher.update(piece),
+                Hasher::Sha(hasher) => hasher.update(piece),
+            }
+        }
+    }
+
+    /// Compares the digests at the end of the body. The error is the name of a header that does not match.
+    pub(crate) fn finish(&mut self) -> Result<(), String> {
+        self.0.drain(..).try_for_each(|Expected { header, digest, hasher }| {
+            let is_same = match hasher {
+                Hasher::Md5(hasher) => hasher.finalize()[..] == digest[..],
+                Hasher::Sha(hasher) => hasher.finish().as_ref() == digest,
+            };
+            if is_same { Ok(()) } else { Err(title(&header)) }
+        })
+    }
+}
+
+impl Hasher {
+    fn named(algorithm: &str) -> Option<Self> {
+        match algorithm.trim().to_ascii_lowercase().as_str() {
+            "sha-256" => Some(Self::Sha(Context::new(&SHA256))),
+            "sha-512" => Some(Self::Sha(Context::new(&SHA512))),
+            "sha" => Some(Self::Sha(Context::new(&SHA1_FOR_LEGACY_USE_ONLY))),
+            "md5" => Some(Self::Md5(Md5::new())),
+            _ => None,
+        }
+    }
+}
+
+/// Decodes base64. RFC 9530 puts it between colons, and allows parameters after it.
+fn decoded(text: &str) -> Option<Vec<u8>> {
+    STANDARD_NO_PAD.decode(text.split(';').next()?.trim().trim_matches(':').trim_end_matches('=')).ok()
+}

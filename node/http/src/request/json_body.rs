@@ -1,0 +1,126 @@
+//! The JSON bodies that configure something: buckets, tokens, members. They are measured before they are built.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use rondo_api::json::{Json, JsonError, TEXT_BYTES_MAX};
+use rondo_text::Decoder;
+use serde::de::DeserializeOwned;
+
+use crate::auth::audit;
+use crate::problem::{Kind, Problem};
+use crate::request::body::{self, BodyLimits, Upload};
+use crate::state::HttpState;
+
+/// Maximum size of a body in bytes, and number of values in it. The largest one lists the lost ones of 1,000 members.
+const BYTES_MAX: usize = 64 << 10;
+const VALUES_MAX: usize = 1_024;
+/// Maximum number of lists and objects around a value.
+const DEPTH_MAX: usize = 8;
+
+/// Reads a body as UTF-8, and notes it for the audit log.
+pub(crate) async fn read(state: &HttpState, parts: &Parts, mut incoming: impl Upload) -> Result<Bytes, Problem> {
+    check_type(&parts.headers)?;
+    let limits = BodyLimits { bytes_max: BYTES_MAX, stall: state.limits().body_stall() };
+    let text = decoded(&body::collect_small(&mut incoming, limits).await?)?;
+    audit::note_body(&parts.extensions, &text);
+    Ok(text)
+}
+
+/// Removes a byte order mark, and converts UTF-16. Invalid UTF-8 stays, so that it spoils only its own line of a batch.
+pub(crate) fn decoded(body: &Bytes) -> Result<Bytes, Problem> {
+    let refused = |error| Problem::new(Kind::BadRequest, format!("the body cannot be read: {error}"));
+    let mut decoder = Decoder::default();
+    Ok(match (decoder.push(body).map_err(refused)?, decoder.finish().map_err(refused)?) {
+        (Cow::Borrowed(text), rest) if rest.is_empty() => body.slice_ref(text),
+        (mut text, rest) => {
+            text.to_mut().extend(rest);
+            text.into_owned().into()
+        }
+    })
+}
+
+/// Parses an object. `allowed` says what the body can be, for the response to an invalid one.
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8], allowed: &str) -> Result<T, Problem> {
+    let json = Json::new(&Bytes::copy_from_slice(body));
+    let mut values_left = VALUES_MAX;
+    // serde would accept a list of the values as well.
+    let measured = json.fields().map_err(|error| error.to_string()).and_then(|_| measure(&json, 0, &mut values_left));
+    measured.and_then(|()| serde_json::from_slice(body).map_err(|error| error.to_string())).map_err(|why| {
+        Problem::new(Kind::BadRequest, format!("the body is invalid ({why}); allowed: {allowed}")).allowing(allowed)
+    })
+}
+
+/// Like [`parse`], but an empty body is an empty object.
+pub(crate) fn parse_or_empty<T: DeserializeOwned>(body: &[u8], allowed: &str) -> Result<T, Problem> {
+    parse(if body.trim_ascii().is_empty() { b"{}" } else { body }, allowed)
+}
+
+/// Checks the limits, and that no field is repeated, which would be ambiguous. The error names the field.
+fn measure(json: &Json, depth: usize, values_left: &mut usize) -> Result<(), String> {
+    let why = |error: JsonError| error.to_string();
+    *values_left = values_left.checked_sub(1).ok_or(JsonError::Limit(VALUES_MAX, "values")).map_err(why)?;
+    match json.raw().first() {
+        Some(b'[' | b'{') if depth == DEPTH_MAX => Err(why(JsonError::Limit(DEPTH_MAX, "levels"))),
+        Some(b'[') => {
+            json.items(VALUES_MAX).map_err(why)?.iter().try_for_each(|item| measure(item, depth + 1, values_left))
+        }
+        Some(b'{') => {
+            let fields = json.fields().map_err(why)?;
+            for (index, (name, value)) in fields.iter().enumerate() {
+                if fields[..index].iter().any(|(earlier, _)| earlier == name) {
+                    return Err(format!("the field {name:?} is repeated"));
+                }
+                measure(value, depth + 1, values_left).map_err(|why| format!("{name}: {why}"))?;
+            }
+            Ok(())
+        }
+        Some(b'"') => json.text(TEXT_BYTES_MAX).map(drop).map_err(why),
+        _ => Ok(()),
+    }
+}
+
+/// Requires JSON. Also accepts what `curl -d` sends by default.
+fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
+    let Some(sent) = headers.get(CONTENT_TYPE) else { return Ok(()) };
+    let text = String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase();
+    match text.split(';').next().unwrap_or_default().trim() {
+        "application/json" | "application/x-www-form-urlencoded" => Ok(()),
+        other => {
+            let detail = format!("Content-Type: {other:?} is not allowed; allowed: application/json");
+            Err(Problem::new(Kind::MediaType, detail).naming("Content-Type", other).allowing("application/json"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::HeaderValue;
+
+    #[test]
+    fn each_limit_is_exact() {
+        let is_taken = |value: String| parse::<serde_json::Value>(format!(r#"{{"a":{value}}}"#).as_bytes(), "").is_ok();
+        let nested = |depth: usize| "[".repeat(depth - 1) + &"]".repeat(depth - 1);
+        assert!(is_taken(nested(DEPTH_MAX)) && !is_taken(nested(DEPTH_MAX + 1)));
+        let list = |values: usize| format!("{:?}", vec![0; values - 2]);
+        assert!(is_taken(list(VALUES_MAX)) && !is_taken(list(VALUES_MAX + 1)));
+        let text = |bytes| format!("{:?}", "x".repeat(bytes));
+        assert!(is_taken(text(TEXT_BYTES_MAX)) && !is_taken(text(TEXT_BYTES_MAX + 1)));
+    }
+
+    #[test]
+    fn only_json_is_taken() {
+        let checked = |value: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(value));
+            check_type(&headers).map_err(|problem| problem.kind())
+        };
+        assert_eq!(checked("Application/JSON; charset=utf-8"), Ok(()));
+        assert_eq!(checked("application/x-www-form-urlencoded"), Ok(()));
+        assert_eq!(checked("text/xml"), Err(Kind::MediaType));
+    }
+}

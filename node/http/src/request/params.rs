@@ -1,0 +1,330 @@
+//! The options of a request on an object: `Rondo-…` headers, and query parameters with the same meaning.
+
+use std::time::Duration;
+
+use http::header::HeaderName;
+use http::{HeaderMap, HeaderValue};
+use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind};
+use rondo_storage::store::{Lifetime, Ttl, TtlError};
+
+use crate::problem::{Kind, Problem};
+use crate::request::query::Query;
+use rondo_config::HttpLimits;
+
+/// The `Rondo-…` headers of a request, without `Rondo-Meta-…`, or the fields of a batch line that stand for them. An
+/// empty header counts as absent.
+#[derive(Debug, Default)]
+pub(crate) struct RondoHeaders<'a> {
+    pub(crate) r: Option<&'a str>,
+    pub(crate) w: Option<&'a str>,
+    pub(crate) quorum: Option<&'a str>,
+    pub(crate) timeout: Option<&'a str>,
+    pub(crate) ttl: Option<&'a str>,
+    /// The context token of an earlier response.
+    pub(crate) context: Option<&'a str>,
+}
+
+/// The options of a request. Those that it does not set come from its bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RequestOptions {
+    pub(crate) r: ConsistencyLevel,
+    pub(crate) w: ConsistencyLevel,
+    pub(crate) quorum: QuorumKind,
+    pub(crate) timeout: Duration,
+    /// The lifetime of the value that the request stores.
+    pub(crate) ttl: Option<Lifetime>,
+}
+
+impl<'a> RondoHeaders<'a> {
+    /// Refuses a `Rondo-…` header that is unknown or repeated, so that a misspelt option is not ignored.
+    pub(crate) fn read(headers: &'a HeaderMap) -> Result<Self, Problem> {
+        let mut read = Self::default();
+        for (name, value) in headers {
+            let Some(short) = name.as_str().strip_prefix("rondo-") else { continue };
+            let place = match short {
+                "r" => &mut read.r,
+                "w" => &mut read.w,
+                "quorum" => &mut read.quorum,
+                "timeout" => &mut read.timeout,
+                "context" => &mut read.context,
+                "ttl" => &mut read.ttl,
+                _ if short.starts_with("meta-") => continue,
+                _ => return Err(unknown(name, value)),
+            };
+            let shown = || String::from_utf8_lossy(value.as_bytes()).into_owned();
+            let text = value.to_str().map_err(|_| Problem::parameter(&title(name), &shown(), "visible ASCII"))?;
+            if text.is_empty() {
+                continue;
+            }
+            if place.replace(text).is_some() {
+                return Err(Problem::parameter(&title(name), text, "one header of this name"));
+            }
+        }
+        Ok(read)
+    }
+
+    /// Refuses headers that have no meaning for a listing.
+    pub(crate) fn of_listing(self) -> Result<Self, Problem> {
+        match self.w {
+            Some(w) => Err(Problem::parameter("Rondo-W", w, "Rondo-R, Rondo-Quorum and Rondo-Timeout on a listing")),
+            None => self.of_many_keys(),
+        }
+    }
+
+    /// Refuses headers that only a request on a single key can have.
+    pub(crate) fn of_many_keys(self) -> Result<Self, Problem> {
+        match [("Rondo-Context", self.context), ("Rondo-Ttl", self.ttl)].into_iter().find(|(_, value)| value.is_some())
+        {
+            Some((name, value)) => {
+                let allowed = format!("{name} on a request for one key");
+                Err(Problem::parameter(name, value.unwrap_or_default(), allowed))
+            }
+            None => Ok(self),
+        }
+    }
+
+    /// Combines headers, parameters and the bucket's defaults.
+    pub(crate) fn request_options(
+        &self,
+        query: &Query<'_>,
+        bucket: &Bucket,
+        limits: &HttpLimits,
+    ) -> Result<RequestOptions, Problem> {
+        if bucket.is_linearizable() {
+            self.refuse_quorums(query)?;
+        }
+        let quorum = |usage| move |text: &str| ConsistencyLevel::parse(text, bucket.n, usage).map_err(|e| e.allowed);
+        let same = |one: &ConsistencyLevel, other: &ConsistencyLevel| one.is_equivalent(*other, bucket.n);
+        let r = either(("Rondo-R", self.r), ("r", query.get("r")), quorum(LevelUse::Read), same)?;
+        let w = either(("Rondo-W", self.w), ("w", query.get("w")), quorum(LevelUse::Write), same)?;
+        let kind = either(("Rondo-Quorum", self.quorum), ("quorum", query.get("quorum")), quorum_kind, PartialEq::eq)?;
+        let bounded = |text: &str| timeout(text, limits.timeout_max_ms);
+        let timeout =
+            either(("Rondo-Timeout", self.timeout), ("timeout", query.get("timeout")), bounded, PartialEq::eq)?;
+        let lifetime = |text: &str| text.parse::<Ttl>().map_err(|error: TtlError| error.to_string());
+        let ttl = either(("Rondo-Ttl", self.ttl), ("ttl", query.get("ttl")), lifetime, PartialEq::eq)?;
+        Ok(RequestOptions {
+            r: r.map_or(bucket.r, |(_, r)| r),
+            w: w.map_or(bucket.w, |(_, w)| w),
+            quorum: kind.map_or(bucket.quorum, |(_, kind)| kind),
+            timeout: timeout.map_or(Duration::from_millis(limits.timeout_default_ms), |(_, timeout)| timeout),
+            ttl: ttl.map_or(bucket.ttl, |(_, ttl)| Some(ttl)).map(Lifetime::from),
+        })
+    }
+
+    /// Refuses options that a linearizable bucket does not have.
+    fn refuse_quorums(&self, query: &Query<'_>) -> Result<(), Problem> {
+        let sent = [
+            ("Rondo-R", self.r),
+            ("r", query.get("r")),
+            ("Rondo-W", self.w),
+            ("w", query.get("w")),
+            ("Rondo-Quorum", self.quorum),
+            ("quorum", query.get("quorum")),
+        ];
+        match sent.into_iter().find_map(|(name, value)| Some((name, value?))) {
+            Some((name, value)) => {
+                let allowed = format!("{name} in eventual buckets; a linearizable one always asks a majority");
+                Err(Problem::parameter(name, value, allowed))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses `Rondo-Ttl` on a request that stores nothing. The routes of such requests do not have the parameter
+    /// `ttl`.
+    pub(crate) fn refuse_ttl(&self) -> Result<(), Problem> {
+        match self.ttl {
+            Some(ttl) => Err(Problem::parameter("Rondo-Ttl", ttl, "Rondo-Ttl on PUT, POST and PATCH only")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn quorum_kind(text: &str) -> Result<QuorumKind, String> {
+    match &*rondo_text::word(text) {
+        "strict" => Ok(QuorumKind::Strict),
+        "sloppy" => Ok(QuorumKind::Sloppy),
+        _ => Err("strict, sloppy".into()),
+    }
+}
+
+/// Reads an option from a header or from the query parameter with the same meaning, each given with its name. Both may
+/// be sent if they mean the same.
+fn either<T>(
+    header: (&'static str, Option<&str>),
+    parameter: (&'static str, Option<&str>),
+    parse: impl Fn(&str) -> Result<T, String>,
+    same: impl Fn(&T, &T) -> bool,
+) -> Result<Option<(&'static str, T)>, Problem> {
+    let read = |(name, text): (&'static str, Option<&str>)| {
+        let parsed = text.map(|text| parse(text).map_err(|allowed| Problem::parameter(name, text, allowed)));
+        parsed.transpose()
+    };
+    match (read(header)?, read(parameter)?) {
+        (Some(one), Some(other)) if !same(&one, &other) => {
+            let value = parameter.1.unwrap_or_default();
+            let detail = format!("{}: {value:?} contradicts the header {}", parameter.0, header.0);
+            let allowed = header.1.unwrap_or_default();
+            Err(Problem::new(Kind::BadParameter, detail).naming(parameter.0, value).allowing(allowed))
+        }
+        (_, Some(value)) => Ok(Some((parameter.0, value))),
+        (value, None) => Ok(value.map(|value| (header.0, value))),
+    }
+}
+
+fn timeout(text: &str, max_ms: u64) -> Result<Duration, String> {
+    let timeout = rondo_text::duration(text);
+    let allowed = || format!("1ms to {max_ms}ms, as in 250ms or 2s (units: ms, s, m, h)");
+    timeout.filter(|timeout| (1..=max_ms.into()).contains(&timeout.as_millis())).ok_or_else(allowed)
+}
+
+/// The name of a header in its usual spelling: `Rondo-Meta-X` for `rondo-meta-x`.
+pub(crate) fn title(name: &HeaderName) -> String {
+    let words: Vec<String> = name.as_str().split('-').map(capitalized).collect();
+    words.join("-")
+}
+
+fn capitalized(word: &str) -> String {
+    let mut letters = word.chars();
+    letters.next().map(|first| first.to_ascii_uppercase().to_string() + letters.as_str()).unwrap_or_default()
+}
+
+fn unknown(name: &HeaderName, value: &HeaderValue) -> Problem {
+    const ALLOWED: &str = "Rondo-R, Rondo-W, Rondo-Quorum, Rondo-Context, Rondo-Timeout, Rondo-Ttl, Rondo-Meta-…";
+    let name = title(name);
+    let detail = format!("{name} is not a request header; allowed: {ALLOWED}");
+    let value: String = String::from_utf8_lossy(value.as_bytes()).chars().take(100).collect();
+    Problem::new(Kind::BadParameter, detail).naming(&name, &value).allowing(ALLOWED)
+}
+
+/// Refuses `Rondo-Meta-…` on a request that stores no value.
+pub(crate) fn refuse_metadata(headers: &HeaderMap) -> Result<(), Problem> {
+    match headers.iter().find(|(name, _)| name.as_str().starts_with("rondo-meta-")) {
+        Some((name, value)) => {
+            let value = String::from_utf8_lossy(value.as_bytes());
+            Err(Problem::parameter(&title(name), &value, "Rondo-Meta-… on PUT and POST only"))
+        }
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::query::SupportedParams;
+    use serde_json::Value;
+
+    const PARAMS: SupportedParams =
+        SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl", "siblings", "sibling"], flags: &[] };
+
+    fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
+        pairs.iter().map(|&(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
+    }
+
+    fn choose(pairs: &[(&'static str, &'static str)], query: &str) -> Result<RequestOptions, Problem> {
+        let query = Query::parse(Some(query), &PARAMS)?;
+        RondoHeaders::read(&headers(pairs))?.request_options(&query, &Bucket::default(), &HttpLimits::default())
+    }
+
+    fn refused<T: std::fmt::Debug>(result: Result<T, Problem>) -> Value {
+        let problem = result.unwrap_err();
+        assert_eq!(problem.kind().parts().0, 400, "{problem:?}");
+        serde_json::from_slice(&problem.json("-")).unwrap()
+    }
+
+    #[test]
+    fn the_bucket_decides_what_the_request_does_not() {
+        let options = choose(&[("rondo-r", "")], "").unwrap();
+        let (r, w, timeout) = (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum, Duration::from_secs(5));
+        assert_eq!(options, RequestOptions { r, w, quorum: QuorumKind::Strict, timeout, ttl: None });
+        let bucket = Bucket { ttl: Ttl::new(60).ok(), ..Bucket::default() };
+        let with = |text| {
+            let query = Query::parse(Some(text), &PARAMS).unwrap();
+            RondoHeaders::default()
+                .request_options(&query, &bucket, &HttpLimits::default())
+                .unwrap()
+                .ttl
+                .map(|lifetime| lifetime.ttl.seconds())
+        };
+        assert_eq!((with(""), with("ttl=1h"), with("ttl=1")), (Some(60), Some(3_600), Some(1)));
+    }
+
+    #[test]
+    fn headers_and_parameters_mean_the_same() {
+        let by_header = choose(&[("rondo-w", "3"), ("rondo-r", "one"), ("rondo-timeout", "250ms")], "").unwrap();
+        assert_eq!(by_header, choose(&[], "w=3&r=one&timeout=250ms&quorum=strict").unwrap());
+        assert_eq!(by_header, choose(&[("rondo-w", "3")], "w=3&r=one&timeout=250ms").unwrap());
+        assert_eq!((by_header.w, by_header.timeout), (ConsistencyLevel::Count(3), Duration::from_millis(250)));
+    }
+
+    #[test]
+    fn disagreement_names_the_parameter() {
+        let shown = refused(choose(&[("rondo-w", "2")], "w=3"));
+        assert_eq!((shown["parameter"].as_str(), shown["value"].as_str()), (Some("w"), Some("3")));
+        assert!(choose(&[("rondo-timeout", "1s")], "timeout=1000ms").is_ok());
+        assert!(choose(&[("rondo-ttl", "3600")], "ttl=1h").is_ok());
+        for (header, parameter) in [("one", "w=1"), ("2", "w=quorum"), ("all", "w=3")] {
+            assert!(choose(&[("rondo-w", header)], parameter).is_ok(), "{header} {parameter}");
+        }
+        assert_eq!(refused(choose(&[("rondo-w", "local-quorum")], "w=quorum"))["parameter"], "w");
+        assert_eq!(refused(choose(&[("rondo-ttl", "60")], "ttl=1h"))["parameter"], "ttl");
+    }
+
+    #[test]
+    fn bad_values_name_the_header_or_parameter_as_sent() {
+        for (header, value, name) in [
+            ("rondo-r", "4", "Rondo-R"),
+            ("rondo-r", "each-quorum", "Rondo-R"),
+            ("rondo-w", "0", "Rondo-W"),
+            ("rondo-w", "two", "Rondo-W"),
+            ("rondo-quorum", "loose", "Rondo-Quorum"),
+            ("rondo-timeout", "0s", "Rondo-Timeout"),
+            ("rondo-timeout", "61s", "Rondo-Timeout"),
+            ("rondo-timeout", "5", "Rondo-Timeout"),
+            ("rondo-ttl", "0", "Rondo-Ttl"),
+            ("rondo-ttl", "250ms", "Rondo-Ttl"),
+            ("rondo-ttl", "3651d", "Rondo-Ttl"),
+        ] {
+            let shown = refused(choose(&[(header, value)], ""));
+            assert_eq!((shown["parameter"].as_str(), shown["value"].as_str()), (Some(name), Some(value)));
+            assert!(shown["allowed"].is_string());
+            let parameter = header.trim_start_matches("rondo-");
+            assert_eq!(refused(choose(&[], &format!("{parameter}={value}")))["parameter"], parameter);
+        }
+    }
+
+    #[test]
+    fn misspelt_and_repeated_headers_are_refused() {
+        let shown = refused(choose(&[("rondo-qourum", "strict")], ""));
+        assert_eq!((shown["parameter"].as_str(), shown["value"].as_str()), (Some("Rondo-Qourum"), Some("strict")));
+        let mut twice = headers(&[("rondo-w", "1")]);
+        twice.append("rondo-w", HeaderValue::from_static("1"));
+        assert_eq!(refused(RondoHeaders::read(&twice))["parameter"], "Rondo-W");
+        assert!(RondoHeaders::read(&headers(&[("rondo-meta-x", "y")])).is_ok());
+    }
+
+    #[test]
+    fn timeouts_are_digits_and_a_unit() {
+        for (text, ms) in [("1ms", 1), ("2s", 2_000), ("1m", 60_000), ("1h", 3_600_000)] {
+            assert_eq!(timeout(text, u64::MAX), Ok(Duration::from_millis(ms)));
+        }
+        for text in ["", "0ms", "ms", "1", "+1s", "1s1", "1,5s", "1M", "99999999999999999999s", "9999999999999999999h"]
+        {
+            assert!(timeout(text, u64::MAX).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_counts_is_strict_or_sloppy_and_what_has_no_place_is_refused() {
+        assert_eq!(choose(&[("rondo-quorum", "sloppy")], "").unwrap().quorum, QuorumKind::Sloppy);
+        assert_eq!(choose(&[], "quorum=sloppy").unwrap().quorum, QuorumKind::Sloppy);
+        assert_eq!(refused(choose(&[], "quorum=loose"))["parameter"], "quorum");
+        assert_eq!(
+            refused(RondoHeaders { ttl: Some("60"), ..RondoHeaders::default() }.refuse_ttl())["parameter"],
+            "Rondo-Ttl"
+        );
+        let shown = refused(refuse_metadata(&headers(&[("rondo-meta-x", "1")])));
+        assert_eq!((shown["parameter"].as_str(), shown["value"].as_str()), (Some("Rondo-Meta-X"), Some("1")));
+    }
+}

@@ -1,0 +1,152 @@
+//! Query parameters. Every route lists the ones it supports. Any other is refused, so that no parameter is silently
+//! ignored.
+
+use std::borrow::Cow;
+
+use smallvec::SmallVec;
+
+use crate::problem::{Kind, Problem};
+use crate::request::path;
+
+/// The parameters that a route supports.
+pub(crate) struct SupportedParams {
+    /// Parameters with a value: `name=value`.
+    pub(crate) values: &'static [&'static str],
+    /// Flags: the name alone, `name=true` or `name=false`.
+    pub(crate) flags: &'static [&'static str],
+}
+
+impl SupportedParams {
+    /// For a route without parameters.
+    pub(crate) const NONE: Self = Self { values: &[], flags: &[] };
+}
+
+const MAY_BE_EMPTY: [&str; 3] = ["prefix", "cursor", "after"];
+
+/// The parameters of a request, checked and decoded.
+#[derive(Debug, Default)]
+pub(crate) struct Query<'a>(SmallVec<[(Cow<'a, str>, Cow<'a, str>); 4]>);
+
+impl<'a> Query<'a> {
+    /// Refuses parameters that are unknown to the route, empty or repeated. `prefix`, `cursor` and `after` may be
+    /// empty, because scripts take them from variables.
+    pub(crate) fn parse(query: Option<&'a str>, known: &SupportedParams) -> Result<Self, Problem> {
+        let mut pairs = Self::default();
+        for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+            let (raw_name, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
+            let name = form_decode(raw_name)?;
+            let value = form_decode(raw_value).map_err(|problem| badly_encoded(problem, &name, raw_value))?;
+            let is_flag = known.flags.contains(&&*name);
+            if !is_flag && !known.values.contains(&&*name) {
+                return Err(unknown(&name, &value, known));
+            }
+            if is_flag && !value.is_empty() && rondo_text::boolean(&value).is_none() {
+                return Err(Problem::parameter(&name, &value, "the name alone, true or false"));
+            }
+            if !is_flag && value.is_empty() && !MAY_BE_EMPTY.contains(&&*name) {
+                let detail = format!("{name} is empty");
+                return Err(Problem::new(Kind::BadParameter, detail).naming(&name, "").allowing("a value"));
+            }
+            if pairs.has(&name) {
+                let detail = format!("{name} is repeated");
+                return Err(Problem::new(Kind::BadParameter, detail).naming(&name, &value).allowing("one value"));
+            }
+            pairs.0.push((name, value));
+        }
+        pairs.0.retain(|(name, value)| !known.flags.contains(&&**name) || rondo_text::boolean(value) != Some(false));
+        Ok(pairs)
+    }
+
+    /// The value of a parameter. A flag has a value if it is on. An empty `prefix`, `cursor` or `after` counts as
+    /// absent.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        let is_there = |(known, value): &&(Cow<'_, str>, Cow<'_, str>)| {
+            known == name && !(value.is_empty() && MAY_BE_EMPTY.contains(&name))
+        };
+        self.0.iter().find(is_there).map(|(_, value)| &**value)
+    }
+
+    /// Whether a parameter was sent, with or without a value.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(known, _)| known == name)
+    }
+
+    /// The value of a parameter that the route needs.
+    pub(crate) fn required(&self, name: &str) -> Result<&str, Problem> {
+        let missing = || Problem::new(Kind::BadParameter, format!("{name} is missing")).naming(name, "");
+        self.get(name).ok_or_else(missing)
+    }
+}
+
+/// Decodes a text as in HTML forms, where `+` is a space.
+fn form_decode(raw: &str) -> Result<Cow<'_, str>, Problem> {
+    if !raw.contains('+') {
+        return path::decode(raw);
+    }
+    let spaced = raw.replace('+', " ");
+    path::decode(&spaced).map(|text| Cow::Owned(text.into_owned()))
+}
+
+fn badly_encoded(problem: Problem, name: &str, raw: &str) -> Problem {
+    let cut = |text: &str| text.chars().take(100).collect::<String>();
+    problem.naming(&cut(name), &cut(raw)).allowing("UTF-8, percent-encoded")
+}
+
+fn unknown(name: &str, value: &str, known: &SupportedParams) -> Problem {
+    let names: Vec<&str> = known.values.iter().chain(known.flags).copied().collect();
+    let allowed = if names.is_empty() { "no parameter".to_owned() } else { names.join(", ") };
+    let shown: String = name.chars().take(100).collect();
+    let value: String = value.chars().take(100).collect();
+    let detail = format!("{shown:?} is not a parameter of this request; allowed: {allowed}");
+    Problem::new(Kind::BadParameter, detail).naming(&shown, &value).allowing(allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    const PARAMS: SupportedParams = SupportedParams { values: &["r", "key"], flags: &["verbose"] };
+
+    fn refused(query: &str) -> serde_json::Value {
+        let problem = Query::parse(Some(query), &PARAMS).unwrap_err();
+        assert_eq!(problem.kind().parts().0, 400);
+        serde_json::from_slice(&problem.json("-")).unwrap()
+    }
+
+    #[test]
+    fn values_are_decoded_and_flags_stand_alone() {
+        let query = Query::parse(Some("key=a%2Fb+c%2B&verbose&&r=2"), &PARAMS).unwrap();
+        assert_eq!((query.get("key"), query.get("r"), query.get("verbose")), (Some("a/b c+"), Some("2"), Some("")));
+        assert!(Query::parse(None, &SupportedParams::NONE).unwrap().get("r").is_none());
+        assert!(query.required("key").is_ok());
+        let listing = SupportedParams { values: &["prefix", "cursor"], flags: &[] };
+        let empty = Query::parse(Some("prefix=&cursor="), &listing).unwrap();
+        assert_eq!((empty.get("prefix"), empty.has("prefix")), (None, true));
+        assert!(!Query::parse(Some("cursor="), &listing).unwrap().has("prefix"));
+        assert!(Query::parse(Some("prefix=&prefix=a"), &listing).is_err());
+        assert!(Query::default().required("key").is_err());
+    }
+
+    #[test]
+    fn what_is_unknown_empty_or_there_twice_is_refused_by_name() {
+        assert_eq!(refused("ttl=1h")["parameter"], "ttl");
+        assert_eq!(refused("ttl=1h")["allowed"], "r, key, verbose");
+        assert_eq!(refused("r=")["parameter"], "r");
+        assert_eq!(refused("r")["parameter"], "r");
+        assert_eq!(refused("r=1&r=1")["parameter"], "r");
+        assert_eq!(refused("R=1")["parameter"], "R");
+        assert_eq!(refused("verbose=maybe")["parameter"], "verbose");
+        assert_eq!(refused("verbose=false&verbose")["parameter"], "verbose");
+        assert!(!Query::parse(Some("verbose=False"), &PARAMS).unwrap().has("verbose"));
+        assert!(Query::parse(Some("verbose=true"), &PARAMS).unwrap().get("verbose").is_some());
+    }
+
+    #[test]
+    fn bad_encodings_are_refused() {
+        for query in ["key=%", "key=%ff", "%zz=1"] {
+            assert_eq!(Query::parse(Some(query), &PARAMS).unwrap_err().kind(), Kind::BadRequest, "{query}");
+        }
+        assert_eq!((&refused("key=%ff")["parameter"], &refused("key=%ff")["value"]), (&json!("key"), &json!("%ff")));
+    }
+}

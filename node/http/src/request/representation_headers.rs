@@ -1,0 +1,98 @@
+//! The headers that describe a version, in a response or in a part of a multipart response.
+
+use bytes::Bytes;
+use http::header::{CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, LAST_MODIFIED};
+use http::{HeaderName, HeaderValue};
+use jiff::fmt::rfc2822::DateTimePrinter;
+use rondo_storage::versions::Sibling;
+
+use crate::routes::kv::objects::{self, EXPIRES};
+use crate::routes::kv::siblings;
+
+/// Usual types in which no browser runs a script. Their responses are spared a header.
+const HARMLESS_TYPES: [&str; 4] = ["", "application/json", "application/octet-stream", "text/plain"];
+
+/// Keeps a browser from running the scripts in a value, such as an HTML page or an SVG picture. They would have the origin of
+/// the console, and could use the token of an operator who opens them.
+pub(crate) fn confine(headers: &mut HeaderMap, sibling: &Sibling) {
+    if !HARMLESS_TYPES.iter().any(|harmless| sibling.metadata.content_type == harmless) {
+        headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    }
+}
+
+/// Adds everything that was stored with the value, and its times.
+pub(crate) fn describe(headers: &mut HeaderMap, sibling: &Sibling) {
+    let metadata = &sibling.metadata;
+    headers.insert(CONTENT_TYPE, stored(&metadata.content_type, siblings::DEFAULT_TYPE));
+    if !metadata.content_encoding.is_empty() {
+        headers.insert(CONTENT_ENCODING, stored(&metadata.content_encoding, "identity"));
+    }
+    for (name, value) in &metadata.user {
+        let name = HeaderName::from_bytes(&[b"rondo-meta-", &name[..]].concat());
+        // These were valid headers when they were stored, so both conversions succeed.
+        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) {
+            headers.append(name, value);
+        }
+    }
+    add_times(headers, sibling);
+}
+
+/// Adds when the version was written and, if it has a lifetime, when it expires.
+pub(crate) fn add_times(headers: &mut HeaderMap, sibling: &Sibling) {
+    let metadata = &sibling.metadata;
+    headers.insert(LAST_MODIFIED, http_date(metadata.modified_us));
+    if metadata.expires_us != 0 {
+        headers.insert(EXPIRES, objects::header_text(siblings::rfc3339(metadata.expires_us)));
+    }
+}
+
+/// A header value as it was stored, or the default if there was none.
+fn stored(value: &Bytes, default: &'static str) -> HeaderValue {
+    match value.is_empty() {
+        true => HeaderValue::from_static(default),
+        false => HeaderValue::from_maybe_shared(value.clone()).unwrap_or(HeaderValue::from_static(default)),
+    }
+}
+
+fn http_date(us: u64) -> HeaderValue {
+    let text = DateTimePrinter::new().timestamp_to_rfc9110_string(&siblings::timestamp(us));
+    text.map_or(HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT"), objects::header_text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondo_storage::versions::{ActorId, Dot, Metadata};
+    use smallvec::SmallVec;
+
+    #[test]
+    fn dates_are_those_of_http() {
+        assert_eq!(http_date(784_111_777_000_000), "Sun, 06 Nov 1994 08:49:37 GMT");
+    }
+
+    #[test]
+    fn a_version_is_described_as_it_was_stored() {
+        let metadata = Metadata {
+            content_type: Bytes::from_static(b"text/x"),
+            content_encoding: Bytes::from_static(b"br"),
+            user: SmallVec::from_vec(vec![(Bytes::from_static(b"a"), Bytes::from_static(b"1\xff"))]),
+            expires_us: 1_000_000,
+            ..Metadata::default()
+        };
+        let dot = Dot { actor: ActorId(1), counter: 1 };
+        let sibling = Sibling { dot, value: Some(Bytes::from_static(b"v")), metadata };
+        let described = |sibling: &Sibling| {
+            let mut headers = HeaderMap::new();
+            describe(&mut headers, sibling);
+            headers
+        };
+        let headers = described(&sibling);
+        let header = |name: &str| headers[name].as_bytes().to_vec();
+        assert_eq!((header("content-type"), header("content-encoding")), (b"text/x".to_vec(), b"br".to_vec()));
+        assert_eq!(header("rondo-meta-a"), b"1\xff");
+        assert_eq!(header("rondo-expires"), b"1970-01-01T00:00:01Z");
+        let bare = described(&Sibling { metadata: Metadata::default(), ..sibling });
+        assert_eq!(bare[CONTENT_TYPE], siblings::DEFAULT_TYPE);
+        assert!(!bare.contains_key(CONTENT_ENCODING) && !bare.contains_key(EXPIRES));
+    }
+}

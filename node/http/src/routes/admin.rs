@@ -1,0 +1,161 @@
+//! `/v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone` and `recover`: changes of the members.
+//! `/v1/admin/backup` is in `admin/backup.rs`, `/v1/admin/drain` in `admin/drain.rs`, and
+//! `/v1/admin/log` in `admin/log.rs`.
+//!
+//! The cluster carries out a change in the background, so the response to an accepted request is a 202 that links to the
+//! progress. With `?plan=true` nothing changes, and the response says what would move.
+
+pub(crate) mod backup;
+pub(crate) mod buckets;
+mod changes;
+pub(crate) mod command;
+mod drain;
+pub(crate) mod log;
+mod plan;
+mod recover;
+pub(crate) mod repair;
+pub(crate) mod tokens;
+pub(crate) mod upgrade;
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::header::LOCATION;
+use http::{HeaderValue, StatusCode};
+use rondo_ring::topology::{Change, ChangeRefused};
+use rondo_ring::{NodeId, Topology};
+use rondo_server::ChangeError;
+use serde::Serialize;
+
+use crate::problem::{Kind, Problem};
+use crate::router::json;
+use crate::state::HttpState;
+use changes::{ChangeBody, Join, Members};
+pub(crate) use changes::{Leave, Remove, Replace, Stay, Weight, Zone};
+use command::Command;
+pub(crate) use drain::drain;
+use plan::PlannedChange;
+pub(crate) use recover::recover;
+
+/// The route that shows the progress of a change.
+const PROGRESS: &str = "/v1/transfers";
+
+/// A change that was accepted.
+#[derive(Serialize)]
+struct AcceptedChange<'a> {
+    change: &'static str,
+    /// Name of the member that changes.
+    node: &'a str,
+    id: String,
+    transfers: &'static str,
+}
+
+/// `POST /v1/admin/{command}`: requests a change, or with `?plan=true` computes what it would move.
+pub(crate) async fn change<B: ChangeBody>(
+    State(state): State<Arc<HttpState>>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let Command { body, is_plan, by } = Command::<B>::read(&state, request, B::ALLOWED).await?;
+    let view = state.view()?;
+    let (member, change) = body.change(&Members(&view))?;
+    let refused = |error| refused(&error, view.topology());
+    if is_plan {
+        let plan = state.service().plan(&[change]).map_err(refused)?;
+        return Ok(json(&PlannedChange::new(B::COMMAND, member, &plan, view.topology())));
+    }
+    state.service().request_change(change, by).await.map_err(refused)?;
+    let (node, id) = (&*member.name, member.id.to_string());
+    Ok(accepted(&AcceptedChange { change: B::COMMAND, node, id, transfers: PROGRESS }))
+}
+
+/// `POST /v1/admin/join?plan=true`: computes what a new node would move. The node itself requests the change.
+pub(crate) async fn plan_join(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let Command { body, is_plan, .. } = Command::<Join>::read(&state, request, Join::ALLOWED).await?;
+    if !is_plan {
+        return Err(Problem::parameter("plan", "", "true: a node with an empty data directory joins by itself"));
+    }
+    let view = state.view()?;
+    let member = body.member(&Members(&view))?;
+    let plan =
+        state.service().plan(&[Change::Join(member.clone())]).map_err(|error| refused(&error, view.topology()))?;
+    Ok(json(&PlannedChange::new("join", &member, &plan, view.topology())))
+}
+
+/// A 202 response with what was accepted, and a link to the progress.
+fn accepted(change: &impl Serialize) -> Response {
+    let mut response = json(change);
+    *response.status_mut() = StatusCode::ACCEPTED;
+    response.headers_mut().insert(LOCATION, HeaderValue::from_static(PROGRESS));
+    response
+}
+
+fn refused(error: &ChangeError, topology: &Topology) -> Problem {
+    let kind = match error {
+        ChangeError::NotServing => Kind::NotReady,
+        ChangeError::Refused(ChangeRefused::NotAMember(_)) => Kind::NoSuchMember,
+        ChangeError::Refused(_) | ChangeError::Alive { .. } | ChangeError::Down { .. } => Kind::ChangeRefused,
+    };
+    Problem::new(kind, with_names(error.to_string(), topology))
+}
+
+/// The name of a member. Its id, if this node does not know the member.
+pub(crate) fn name_of(id: NodeId, topology: &Topology) -> String {
+    topology.member(id).map_or_else(|| id.to_string(), |member| member.name.clone())
+}
+
+/// Replaces the ids of members in a message by their names.
+fn with_names(message: String, topology: &Topology) -> String {
+    topology.members().iter().fold(message, |message, member| message.replace(&member.id.to_string(), &member.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondo_ring::topology::Role;
+    use rondo_ring::{Liveness, PartitionCount, ReplicationFactor, TopologyMember, View};
+
+    /// A cluster of `n1`, `n2` and so on, with 16 partitions and an N of 3, as `n1` sees it.
+    pub(crate) fn view(members: u128) -> View {
+        let member = |id| TopologyMember {
+            id: NodeId(id),
+            name: format!("n{id}"),
+            zone: "a".into(),
+            weight: 1,
+            role: Role::Normal,
+        };
+        let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
+        let topology = Topology::found((1..=members).map(member).collect(), partitions, n).unwrap();
+        View::new(NodeId(1), Arc::new(topology), |_| Liveness::Up)
+    }
+
+    /// The body of an error response.
+    pub(crate) fn shown(problem: &Problem) -> serde_json::Value {
+        serde_json::from_slice(&problem.json("-")).unwrap()
+    }
+
+    #[test]
+    fn a_refusal_says_why_by_name() {
+        let view = view(3);
+        let check = |change| refused(&view.topology().check(&change).unwrap_err().into(), view.topology());
+        let too_few = check(Change::Leave(NodeId(2)));
+        assert_eq!(too_few.kind(), Kind::ChangeRefused);
+        assert!(shown(&too_few)["detail"].as_str().unwrap().contains("2 members would remain"), "{too_few:?}");
+        assert_eq!(check(Change::Leave(NodeId(9))).kind(), Kind::NoSuchMember);
+        let alive = refused(&ChangeError::Alive { name: "n2".into() }, view.topology());
+        assert_eq!(alive.kind(), Kind::ChangeRefused);
+        assert!(shown(&alive)["detail"].as_str().unwrap().starts_with("n2 is not down"), "{alive:?}");
+        assert_eq!(refused(&ChangeError::NotServing, view.topology()).kind(), Kind::NotReady);
+        let named = with_names(format!("nodes {} and {}", NodeId(1), NodeId(3)), view.topology());
+        assert_eq!(named, "nodes n1 and n3");
+    }
+
+    #[test]
+    fn an_accepted_change_leads_to_its_progress() {
+        let response = accepted(&AcceptedChange { change: "leave", node: "n2", id: "2".into(), transfers: PROGRESS });
+        assert_eq!(
+            (response.status().as_u16(), &response.headers()[LOCATION]),
+            (202, &HeaderValue::from_static(PROGRESS))
+        );
+    }
+}

@@ -1,0 +1,171 @@
+//! `/v1/admin/backup`: the pages that `rondo backup` copies, and the note of the last complete backup.
+//! `/v1/admin/backups`: the backups that a node writes itself.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use rondo_api::backup::{FinishedBackup, LastBackup, PAGE_TYPE, PageRequest};
+use rondo_ring::PartitionId;
+use rondo_server::BackupError;
+use serde::Deserialize;
+
+use super::command::Command;
+use crate::auth::access::Client;
+use crate::problem::{Kind, Problem};
+use crate::request::body::{self, BodyLimits};
+use crate::request::query::{Query, SupportedParams};
+use crate::router::{json, with_type};
+use crate::routes::kv::siblings::rfc3339;
+use crate::state::HttpState;
+
+/// The route of the pages, without the partition.
+const PAGES: &str = "/v1/admin/backup/";
+/// Maximum size of a request for a page. It names rows of an earlier backup, with at most 20 bytes for each.
+const BODY_BYTES_MAX: usize = 1 << 20;
+/// What the body of a note can be.
+const ALLOWED: &str = r#"{"name":text,"target":text,"started":time,"keys":number,"bytes":number}"#;
+/// Maximum length of a name and a target, in characters.
+const TEXT_CHARS_MAX: usize = 1_000;
+/// A backup can be this much ahead of the node's clock, in seconds.
+const AHEAD_MAX: u64 = 3_600;
+
+/// `GET /v1/admin/backup`
+pub(crate) async fn last(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let mut last = state.service().last_backup().await;
+    if !Client::of(request.extensions()).sees_backups() {
+        last.iter_mut().for_each(|backup| backup.target.clear());
+    }
+    Ok(json(&LastBackup { last }))
+}
+
+/// `GET /v1/admin/backup/definitions`
+pub(crate) async fn definitions(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    Ok(json(&state.service().backup_definitions()))
+}
+
+/// `POST /v1/admin/backup`: notes a complete backup, unless a later one is noted already.
+pub(crate) async fn note(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let Command { body, by, .. } = Command::<FinishedBackup>::read(&state, request, ALLOWED).await?;
+    let backup = checked(body, state.service().wall_us() / 1_000_000)?;
+    state.service().note_backup(backup, by).await;
+    Ok(json(&LastBackup { last: state.service().last_backup().await }))
+}
+
+/// `GET /v1/admin/backups`
+pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    Ok(json(&state.service().backups().await))
+}
+
+/// The body of a request for a backup.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BackupWanted {}
+
+/// `POST /v1/admin/backups`: this node begins a backup to its `backup_target`.
+pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let Command { by, .. } = Command::<BackupWanted>::read(&state, request, "{}").await?;
+    state.service().begin_backup(by).map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
+    let mut response = json(&state.service().backups().await);
+    *response.status_mut() = StatusCode::ACCEPTED;
+    Ok(response)
+}
+
+/// `POST /v1/admin/backup/{partition}`: a page of a partition's rows.
+pub(crate) async fn page(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    let partition = partition(request.uri().path().strip_prefix(PAGES).unwrap_or_default())?;
+    state.view()?;
+    let (parts, mut incoming) = request.into_parts();
+    check_type(&parts.headers)?;
+    let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
+    let wanted = PageRequest::decode_bounded(&body::collect_small(&mut incoming, limits).await?);
+    let detail = "the body is not a request for a page of this release; use `rondo backup` of the same release";
+    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, detail))?;
+    let page = state.service().backup_page(partition, wanted).await.map_err(|error| refused(&error))?;
+    Ok(with_type(PAGE_TYPE, page))
+}
+
+fn partition(text: &str) -> Result<PartitionId, Problem> {
+    let number = text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten();
+    number.map(PartitionId).ok_or_else(|| Problem::parameter("partition", text, "the number of a partition"))
+}
+
+/// Requires the type that no web page can send without permission.
+fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
+    let sent = headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
+    if sent == PAGE_TYPE.as_bytes() {
+        return Ok(());
+    }
+    let sent = String::from_utf8_lossy(sent);
+    let detail = format!("Content-Type: {sent:?} is not allowed; allowed: {PAGE_TYPE}");
+    Err(Problem::new(Kind::MediaType, detail).naming("Content-Type", &sent).allowing(PAGE_TYPE))
+}
+
+fn refused(error: &BackupError) -> Problem {
+    let kind = match error {
+        BackupError::NotServing => Kind::NotReady,
+        BackupError::NoSuchPartition { .. } => Kind::BadParameter,
+        BackupError::TooFewOwners { .. } | BackupError::Interrupted { .. } => Kind::Unavailable,
+    };
+    Problem::new(kind, error.to_string())
+}
+
+/// Checks what every node will store and show on a terminal.
+fn checked(backup: FinishedBackup, now: u64) -> Result<FinishedBackup, Problem> {
+    let is_shown = |text: &str| text.chars().count() <= TEXT_CHARS_MAX && !text.contains(char::is_control);
+    for (name, text) in [("name", &backup.name), ("target", &backup.target)] {
+        if !is_shown(text) {
+            return Err(Problem::parameter(name, text, "up to 1,000 characters, no control characters"));
+        }
+    }
+    match backup.started_seconds().filter(|started| *started <= now + AHEAD_MAX) {
+        // All notes have the same form, so that their order is that of the texts.
+        Some(started) => Ok(FinishedBackup { started: rfc3339(started * 1_000_000), ..backup }),
+        None => Err(Problem::parameter(
+            "started",
+            &backup.started,
+            "a time such as 2031-01-31T12:00:00Z, not later than now",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_is_a_number() {
+        assert_eq!(partition("12").unwrap(), PartitionId(12));
+        for bad in ["", "+1", "-1", "x", "70000", "1/2"] {
+            assert_eq!(partition(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_note_is_a_thing_of_the_past_in_plain_text() {
+        let backup = |name: &str, started: &str| FinishedBackup {
+            name: name.into(),
+            target: "s3://b/c".into(),
+            started: started.into(),
+            keys: 1,
+            bytes: 2,
+        };
+        let noted = checked(backup("a", "1970-01-01T01:00:05.7+01:00"), 5).unwrap();
+        assert_eq!(noted.started, "1970-01-01T00:00:05Z");
+        for (name, started) in [("a\u{1b}", "1970-01-01T00:00:05Z"), ("a", "soon"), ("a", "1970-01-01T01:00:06Z")] {
+            assert_eq!(checked(backup(name, started), 5).unwrap_err().kind(), Kind::BadParameter, "{name} {started}");
+        }
+    }
+}

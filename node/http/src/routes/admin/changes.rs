@@ -1,0 +1,294 @@
+//! The bodies of requests for a change, and the change that each stands for.
+
+use rondo_config::is_name;
+use rondo_ring::topology::{Change, Role};
+use rondo_ring::{Member, NodeId, TopologyMember, View};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::problem::{Kind, Problem};
+
+/// A change, and the member that it is about.
+pub(super) type MemberChange<'a> = (&'a TopologyMember, Change);
+
+/// The body of a request for a change.
+pub(crate) trait ChangeBody: DeserializeOwned {
+    /// The last part of the path.
+    const COMMAND: &'static str;
+    /// What the body can be, for the response to an invalid one.
+    const ALLOWED: &'static str;
+
+    /// Returns the requested change. Refuses members that do not exist, and values that are out of range.
+    fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem>;
+}
+
+/// The members that a request can name.
+pub(crate) struct Members<'a>(pub(super) &'a View);
+
+impl<'a> Members<'a> {
+    /// Finds a member by its name or id. A lost member has the name of the member that replaces it, which comes first.
+    fn find(&self, given: &str) -> Option<&'a TopologyMember> {
+        let id = given.parse::<NodeId>().ok();
+        let members = self.0.topology().members().iter();
+        let matching = members.filter(|member| member.name == given || Some(member.id) == id);
+        matching.min_by_key(|member| (member.role == Role::Lost, member.name != given))
+    }
+
+    /// Finds the member that a field names.
+    pub(super) fn named(&self, field: &str, given: &str) -> Result<&'a TopologyMember, Problem> {
+        self.find(given).ok_or_else(|| self.unknown(field, given, "no member has this name or id"))
+    }
+
+    /// The member that has received the request.
+    pub(super) fn this(&self) -> Result<&'a TopologyMember, Problem> {
+        let missing = || Problem::new(Kind::NoSuchMember, "this node is not a member any more");
+        self.0.topology().member(self.0.this()).ok_or_else(missing)
+    }
+
+    fn unknown(&self, field: &str, given: &str, why: &str) -> Problem {
+        let given: String = given.chars().take(100).collect();
+        let members = self.0.topology().members().iter().filter(|member| member.role != Role::Lost);
+        let mut names: Vec<&str> = members.map(|member| member.name.as_str()).collect();
+        names.sort_unstable();
+        let names = names.join(", ");
+        let problem = Problem::new(Kind::NoSuchMember, format!("{field}: {given:?}: {why}; members: {names}"));
+        problem.naming(field, &given).allowing(names)
+    }
+}
+
+/// A member hands over what it owns, and leaves.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Leave {
+    /// `None`: the node that receives the request.
+    node: Option<String>,
+}
+
+impl ChangeBody for Leave {
+    const COMMAND: &'static str = "leave";
+    const ALLOWED: &'static str = r#"{} for this node, or {"node":"n2"}"#;
+
+    fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
+        let member = self.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
+        Ok((member, Change::Leave(member.id)))
+    }
+}
+
+/// A member that leaves stays after all.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Stay {
+    node: String,
+}
+
+impl ChangeBody for Stay {
+    const COMMAND: &'static str = "stay";
+    const ALLOWED: &'static str = r#"{"node":"n2"}"#;
+
+    fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
+        let member = members.named("node", &self.node)?;
+        Ok((member, Change::Stay(member.id)))
+    }
+}
+
+/// A member that is down is given up with its data.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Remove {
+    node: String,
+}
+
+impl ChangeBody for Remove {
+    const COMMAND: &'static str = "remove";
+    const ALLOWED: &'static str = r#"{"node":"n2"}"#;
+
+    fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
+        let member = members.named("node", &self.node)?;
+        Ok((member, Change::Remove(member.id)))
+    }
+}
+
+/// A member that is down is given up, because another one has joined in its place.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Replace {
+    old: String,
+    new: String,
+}
+
+impl ChangeBody for Replace {
+    const COMMAND: &'static str = "replace";
+    const ALLOWED: &'static str = r#"{"old":"n2","new":"n4"}"#;
+
+    /// The new member has its share already, so only the old one has to go.
+    fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
+        let old = members.named("old", &self.old)?;
+        let joins = || {
+            let name = &old.name;
+            let why = format!(
+                "no member has this name or id. A node with an empty data directory joins by itself; if it has the name \
+                 {name}, it takes the place of {name} once that is down"
+            );
+            members.unknown("new", &self.new, &why)
+        };
+        let new = members.find(&self.new).filter(|new| new.role != Role::Lost).ok_or_else(joins)?;
+        if new.id == old.id {
+            return Err(Problem::parameter("new", &self.new, "another member than the old one"));
+        }
+        Ok((old, Change::Remove(old.id)))
+    }
+}
+
+/// A member gets another weight.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Weight {
+    node: String,
+    weight: u32,
+}
+
+impl ChangeBody for Weight {
+    const COMMAND: &'static str = "weight";
+    const ALLOWED: &'static str = r#"{"node":"n2","weight":2}"#;
+
+    fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
+        let member = members.named("node", &self.node)?;
+        Ok((member, Change::Weight(member.id, checked_weight(self.weight)?)))
+    }
+}
+
+/// A member is in another zone.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Zone {
+    node: String,
+    zone: String,
+}
+
+impl ChangeBody for Zone {
+    const COMMAND: &'static str = "zone";
+    const ALLOWED: &'static str = r#"{"node":"n2","zone":"b"}"#;
+
+    fn change<'a>(&self, members: &Members<'a>) -> Result<MemberChange<'a>, Problem> {
+        let member = members.named("node", &self.node)?;
+        Ok((member, Change::Zone(member.id, checked_name("zone", &self.zone)?)))
+    }
+}
+
+/// A node that may join.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Join {
+    node: String,
+    zone: Option<String>,
+    weight: Option<u32>,
+}
+
+impl Join {
+    pub(super) const ALLOWED: &'static str = r#"{"node":"n4"}, or {"node":"n4","zone":"b","weight":2}"#;
+
+    /// The member that it would be. Its id is made up.
+    pub(super) fn member(&self, members: &Members<'_>) -> Result<TopologyMember, Problem> {
+        let zone = self.zone.as_ref().map_or_else(|| Ok(members.this()?.zone.clone()), |z| checked_name("zone", z))?;
+        let (name, weight) = (checked_name("node", &self.node)?, checked_weight(self.weight.unwrap_or(1))?);
+        Ok(TopologyMember { id: NodeId(u128::MAX), name, zone, weight, role: Role::Normal })
+    }
+}
+
+fn checked_weight(weight: u32) -> Result<u32, Problem> {
+    let refused = || Problem::parameter("weight", &weight.to_string(), format!("1 to {}", Member::WEIGHT_MAX));
+    Some(weight).filter(|weight| (1..=Member::WEIGHT_MAX).contains(weight)).ok_or_else(refused)
+}
+
+fn checked_name(field: &str, name: &str) -> Result<String, Problem> {
+    let refused = || Problem::parameter(field, name, "1 to 64 bytes of A-Z a-z 0-9 . _ -");
+    is_name(name).then(|| name.to_owned()).ok_or_else(refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{shown, view};
+    use super::*;
+    use crate::request::json_body::parse_or_empty as parse;
+    use serde_json::{Value, json};
+
+    fn changed<B: ChangeBody>(body: &str) -> Result<Change, Value> {
+        let view = view(4);
+        let change = parse::<B>(body.as_bytes(), B::ALLOWED).and_then(|body| body.change(&Members(&view)));
+        change.map(|(_, change)| change).map_err(|problem| shown(&problem))
+    }
+
+    #[test]
+    fn a_member_is_named_by_its_name_or_id() {
+        let two = NodeId(2);
+        let id = format!(r#"{{"node":"{two}"}}"#);
+        assert_eq!(changed::<Stay>(&id), Ok(Change::Stay(two)));
+        assert_eq!(changed::<Leave>(r#"{"node":"n2"}"#), Ok(Change::Leave(two)));
+        assert_eq!(changed::<Remove>(r#"{"node":"n2"}"#), Ok(Change::Remove(two)));
+        assert_eq!(changed::<Weight>(r#"{"node":"n2","weight":7}"#), Ok(Change::Weight(two, 7)));
+        assert_eq!(changed::<Zone>(r#"{"node":"n2","zone":"b"}"#), Ok(Change::Zone(two, "b".into())));
+        for body in ["", "{}", " {\"node\":null}"] {
+            assert_eq!(changed::<Leave>(body), Ok(Change::Leave(NodeId(1))), "this node: {body}");
+        }
+        let unknown = changed::<Stay>(r#"{"node":"n9"}"#).unwrap_err();
+        assert_eq!(
+            (&unknown["status"], &unknown["parameter"], &unknown["value"], &unknown["allowed"]),
+            (&json!(404), &json!("node"), &json!("n9"), &json!("n1, n2, n3, n4"))
+        );
+    }
+
+    #[test]
+    fn a_member_is_replaced_by_another_member() {
+        assert_eq!(changed::<Replace>(r#"{"old":"n2","new":"n4"}"#), Ok(Change::Remove(NodeId(2))));
+        assert_eq!(changed::<Replace>(r#"{"old":"n2","new":"n2"}"#).unwrap_err()["status"], 400);
+        let unknown = changed::<Replace>(r#"{"old":"n2","new":"n5"}"#).unwrap_err();
+        assert_eq!((&unknown["status"], &unknown["parameter"]), (&json!(404), &json!("new")));
+        let detail = unknown["detail"].as_str().unwrap();
+        assert!(detail.contains("joins by itself") && detail.contains("takes the place of n2"), "{detail}");
+    }
+
+    #[test]
+    fn a_bad_body_is_refused_with_an_example() {
+        for body in [
+            "x",
+            "[]",
+            "[\"n2\",1]",
+            "{}",
+            r#"{"node":"n2"}"#,
+            r#"{"node":"n2","weight":"1"}"#,
+            r#"{"node":"n2","weight":1,"colour":1}"#,
+            r#"{"node":"n1","node":"n2","weight":1}"#,
+            r#"{"node":"n2","weight":-1}"#,
+        ] {
+            let problem = changed::<Weight>(body).unwrap_err();
+            assert_eq!((&problem["status"], &problem["allowed"]), (&json!(400), &json!(Weight::ALLOWED)), "{body}");
+        }
+        let missing = changed::<Weight>(r#"{"node":"n2"}"#).unwrap_err();
+        assert!(missing["detail"].as_str().unwrap().contains("missing field `weight`"), "{missing}");
+    }
+
+    #[test]
+    fn a_value_out_of_range_is_refused_by_name() {
+        for weight in [0, 1_001] {
+            let problem = changed::<Weight>(&format!(r#"{{"node":"n2","weight":{weight}}}"#)).unwrap_err();
+            assert_eq!((&problem["parameter"], &problem["allowed"]), (&json!("weight"), &json!("1 to 1000")));
+        }
+        for zone in ["", "a b", "\u{e9}"] {
+            let problem = changed::<Zone>(&format!(r#"{{"node":"n2","zone":"{zone}"}}"#)).unwrap_err();
+            assert_eq!((&problem["status"], &problem["parameter"]), (&json!(400), &json!("zone")), "{zone}");
+        }
+    }
+
+    #[test]
+    fn the_examples_are_valid() {
+        for result in [
+            changed::<Stay>(Stay::ALLOWED),
+            changed::<Remove>(Remove::ALLOWED),
+            changed::<Replace>(Replace::ALLOWED),
+            changed::<Weight>(Weight::ALLOWED),
+            changed::<Zone>(Zone::ALLOWED),
+        ] {
+            assert!(result.is_ok(), "{result:?}");
+        }
+    }
+}

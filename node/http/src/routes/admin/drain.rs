@@ -1,0 +1,66 @@
+//! `/v1/admin/drain`: a member tells clients to go elsewhere, so that it can be stopped without a failed request. It keeps
+//! its data, and goes on serving.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::StatusCode;
+use rondo_api::nodes::Nodes;
+use rondo_api::reports::Drain;
+use rondo_api::{Drained, Member};
+use serde::Deserialize;
+
+use super::changes::Members;
+use super::command::Command;
+use crate::problem::{Kind, Problem};
+use crate::router::json;
+use crate::routes::cluster;
+use crate::state::HttpState;
+
+/// What the body can be.
+const ALLOWED: &str = r#"{} for this node, {"node":"n2"}, or {"node":"n2","undo":true}"#;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DrainWanted {
+    /// `None`: the node that receives the request.
+    node: Option<String>,
+    /// True if the member takes clients again.
+    #[serde(default)]
+    undo: bool,
+}
+
+/// `POST /v1/admin/drain`
+pub(crate) async fn drain(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let Command { body, is_plan, by } = Command::<DrainWanted>::read(&state, request, ALLOWED).await?;
+    let (view, service) = (state.view()?, state.service());
+    let members = Members(&view);
+    let member = body.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
+    let nodes = service.overview(|_| false).await.ok_or_else(|| state.not_ready())?;
+    let (name, drained) = (&member.name, !body.undo);
+    let others_ready = others_ready(&nodes, &cluster::summary(service, &view).0, name);
+    if drained && others_ready.is_empty() {
+        return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that takes clients")));
+    }
+    if !is_plan && !service.set_drained(&view, Drain { node: member.id.0, is_drained: drained, by }).await {
+        return Err(Problem::new(Kind::ChangeRefused, format!("{name} does not answer, or runs an earlier release")));
+    }
+    // The others were drained to be stopped too.
+    let stopped = view.topology().members().iter().filter(|one| one.id == member.id || is_drained(&nodes, &one.name));
+    let if_stopped = cluster::partitions_without(service, &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
+    let mut response = json(&Drained { node: name.clone(), drained, others_ready, if_stopped });
+    *response.status_mut() = if is_plan { StatusCode::OK } else { StatusCode::ACCEPTED };
+    Ok(response)
+}
+
+fn is_drained(nodes: &Nodes, name: &str) -> bool {
+    nodes.nodes.iter().any(|node| node.name == name && node.report.as_ref().is_some_and(|report| report.drained))
+}
+
+/// Names of the members that take clients, without the one with this name.
+fn others_ready(nodes: &Nodes, members: &[Member], name: &str) -> Vec<String> {
+    let is_up = |name: &str| members.iter().any(|member| member.name == name && member.state == "up");
+    let undrained = nodes.nodes.iter().filter(|node| node.report.as_ref().is_some_and(|report| !report.drained));
+    undrained.map(|node| node.name.clone()).filter(|other| other != name && is_up(other)).collect()
+}

@@ -1,0 +1,183 @@
+//! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the owners of a partition.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use rondo_coordinator::Outcome;
+use rondo_gossip::decisions::RecoverRefused;
+use rondo_ring::topology::{ChangeRefused, Recovery, Role};
+use rondo_ring::{NodeId, PartitionId, ReplicationFactor, Topology};
+use serde::{Deserialize, Serialize};
+
+use super::changes::Members;
+use super::command::Command;
+use super::{accepted, name_of, with_names};
+use crate::problem::{Kind, Problem};
+use crate::router::json;
+use crate::state::HttpState;
+
+/// Time limit for the survivors to agree. It takes them seconds.
+const AGREED_WITHIN: Duration = Duration::from_secs(60);
+/// Without `confirm`, because such a text may be copied.
+const ALLOWED: &str = r#"{"lost":["n1","n2"]}"#;
+
+/// The body of a request to continue without members that are lost for good.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Recover {
+    lost: Vec<String>,
+    /// Without it, the response says what would be lost, and nothing changes.
+    #[serde(default)]
+    confirm: bool,
+}
+
+/// What a recovery loses.
+#[derive(Serialize)]
+struct RecoveryLosses {
+    change: &'static str,
+    /// False if nothing has changed, because the request did not confirm it.
+    recovered: bool,
+    lost: Vec<String>,
+    survivors: Vec<String>,
+    partitions: LostPartitions,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+struct LostPartitions {
+    total: u16,
+    /// Partitions whose data is lost.
+    without_survivor: usize,
+    /// Partitions that have lost a majority of their owners. Writes that only those acknowledged are lost.
+    without_quorum: usize,
+}
+
+/// `POST /v1/admin/recover`: continues without members that are lost for good, with their data.
+pub(crate) async fn recover(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let Command { body, is_plan, by } = Command::<Recover>::read(&state, request, ALLOWED).await?;
+    let view = state.view()?;
+    let lost = lost_members(&body, &Members(&view))?;
+    let (service, is_confirmed) = (state.service(), body.confirm && !is_plan);
+    let recovery = match is_confirmed {
+        true => in_time(service.recover(lost.clone(), by)).await?,
+        false => service.plan_recovery(&lost),
+    };
+    let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
+    let losses = losses(&recovery, &lost, view.topology(), &service.factors_in_force());
+    Ok(match is_confirmed {
+        true => accepted(&RecoveryLosses { recovered: true, ..losses }),
+        false => json(&losses),
+    })
+}
+
+async fn in_time<T>(recovery: impl Future<Output = T>) -> Result<T, Problem> {
+    let late = |_| {
+        let detail = format!("the survivors have not agreed within {} s, and may still do so", AGREED_WITHIN.as_secs());
+        Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown)
+    };
+    tokio::time::timeout(AGREED_WITHIN, recovery).await.map_err(late)
+}
+
+fn lost_members(body: &Recover, members: &Members<'_>) -> Result<BTreeSet<NodeId>, Problem> {
+    if body.lost.is_empty() {
+        return Err(Problem::parameter("lost", "[]", "the names or ids of one or more members"));
+    }
+    body.lost.iter().map(|given| members.named("lost", given).map(|member| member.id)).collect()
+}
+
+/// `before` is the topology that the recovery replaces. A partition counts if it is affected in a bucket with any of these N.
+fn losses(
+    recovery: &Recovery,
+    lost: &BTreeSet<NodeId>,
+    before: &Topology,
+    factors: &BTreeSet<ReplicationFactor>,
+) -> RecoveryLosses {
+    let survives = |owner: &&NodeId| recovery.topology.member(**owner).is_some_and(|member| member.role != Role::Lost);
+    let total = before.current().partitions().get();
+    let affected = |is_too_few: fn(usize, usize) -> bool| {
+        let is_affected = |partition: &PartitionId| {
+            let mut sets = factors.iter().map(|n| recovery.topology.placement(*partition, *n).read_set());
+            sets.any(|owners| is_too_few(owners.iter().filter(survives).count(), owners.len()))
+        };
+        (0..total).map(PartitionId).filter(is_affected).count()
+    };
+    let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
+    RecoveryLosses {
+        change: "recover",
+        recovered: false,
+        lost: lost.iter().map(|id| name_of(*id, before)).collect(),
+        survivors: survivors.map(|member| member.name.clone()).collect(),
+        partitions: LostPartitions {
+            total,
+            without_survivor: affected(|left, _| left == 0),
+            without_quorum: affected(|left, owners| 2 * left < owners),
+        },
+    }
+}
+
+fn not_recovered(error: &RecoverRefused, topology: &Topology) -> Problem {
+    let detail = with_names(error.to_string(), topology);
+    match error {
+        RecoverRefused::Interrupted => Problem::new(Kind::NotStored, detail).outcome(Outcome::Unknown),
+        RecoverRefused::Members(ChangeRefused::NotAMember(_)) => Problem::new(Kind::NoSuchMember, detail),
+        _ => Problem::new(Kind::ChangeRefused, detail),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{shown, view};
+    use super::*;
+    use crate::request::json_body::parse_or_empty as parse;
+    use serde_json::json;
+
+    #[test]
+    fn a_recovery_must_be_confirmed() {
+        let confirmed = |body: &str| parse::<Recover>(body.as_bytes(), ALLOWED).map(|body| body.confirm);
+        assert!(confirmed(r#"{"lost":["n1"],"confirm":true}"#).unwrap());
+        assert!(!confirmed(ALLOWED).unwrap() && !confirmed(r#"{"lost":["n1"],"confirm":false}"#).unwrap());
+        assert_eq!(confirmed(r#"{"lost":["n1"],"confirm":"yes"}"#).unwrap_err().kind(), Kind::BadRequest);
+        assert_eq!(confirmed(r#"{"confirm":true}"#).unwrap_err().kind(), Kind::BadRequest);
+    }
+
+    #[test]
+    fn a_recovery_says_what_is_lost() {
+        let view = view(4);
+        let body: Recover = parse(br#"{"lost":["n1","n2","n3"]}"#, "").unwrap();
+        let lost = lost_members(&body, &Members(&view)).unwrap();
+        let recovery = view.topology().recover(&BTreeSet::from([NodeId(4)]), 7).unwrap();
+        let losses = losses(&recovery, &lost, view.topology(), &[view.topology().n()].into());
+        // n4 owns 12 of the 16 partitions, each with two of the lost members.
+        let expected = json!({"change": "recover", "recovered": false, "lost": ["n1", "n2", "n3"], "survivors": ["n4"],
+            "partitions": {"total": 16, "without_survivor": 4, "without_quorum": 16}});
+        assert_eq!(serde_json::to_value(losses).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_bucket_with_one_owner_loses_its_data_with_one_member() {
+        let view = view(4);
+        let recovery = view.topology().recover(&[2, 3, 4].map(NodeId).into(), 7).unwrap();
+        let factors = [1, 3].map(|n| ReplicationFactor::new(n).unwrap()).into();
+        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &factors).partitions;
+        assert_eq!(lost, LostPartitions { total: 16, without_survivor: 4, without_quorum: 4 });
+    }
+
+    #[test]
+    fn lost_members_must_exist_and_be_down() {
+        let view = view(4);
+        let refused = |lost: &[&str]| {
+            let body = Recover { lost: lost.iter().map(ToString::to_string).collect(), confirm: true };
+            shown(&lost_members(&body, &Members(&view)).unwrap_err())
+        };
+        assert_eq!((&refused(&[])["status"], &refused(&[])["parameter"]), (&json!(400), &json!("lost")));
+        let unknown = refused(&["n1", "n9"]);
+        assert_eq!((&unknown["status"], &unknown["value"]), (&json!(404), &json!("n9")));
+        let alive = not_recovered(&RecoverRefused::Alive(NodeId(2)), view.topology());
+        assert_eq!(alive.kind(), Kind::ChangeRefused);
+        assert!(shown(&alive)["detail"].as_str().unwrap().contains("node n2 is not down"), "{alive:?}");
+        let interrupted = shown(&not_recovered(&RecoverRefused::Interrupted, view.topology()));
+        assert_eq!((&interrupted["status"], &interrupted["outcome"]), (&json!(503), &json!("unknown")));
+    }
+}

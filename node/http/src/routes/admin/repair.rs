@@ -1,0 +1,111 @@
+//! `/v1/repair`: the progress of anti-entropy, the sync status with other nodes, and the progress of the scrub.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::StatusCode;
+use rondo_api::{Repair, Scrub, SyncPeer};
+use rondo_gossip::NodeInfo;
+use rondo_ring::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::problem::Problem;
+use crate::request::query::{Query, SupportedParams};
+use crate::request::{body, json_body};
+use crate::router::json;
+use crate::routes::kv::siblings::rfc3339;
+use crate::state::HttpState;
+
+/// Maximum size of the request's body: enough for `{"scrub":true}` and white space.
+const BODY_BYTES_MAX: usize = 1 << 10;
+
+/// The body of a request for a repair.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct RepairRequest {
+    scrub: bool,
+}
+
+/// The names of the nodes that this one is compared with.
+#[derive(Serialize)]
+struct StartedRepair {
+    peers: Vec<String>,
+}
+
+/// `GET /v1/repair`
+pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let service = state.service();
+    let (status, scrub, members) = (service.repair_status(), service.scrub_status(), service.members());
+    let work = |is_running| if is_running { "running" } else { "idle" }.to_owned();
+    let (now, wall_us) = (service.now(), service.wall_us());
+    let shown = |at: Duration| rfc3339(wall_us.saturating_sub(now.saturating_sub(at).as_micros() as u64));
+    let all: Option<Vec<Duration>> = status.peers.iter().map(|(_, pair)| pair.last_success).collect();
+    let peer = status.peers.iter().map(|(id, pair)| SyncPeer {
+        name: name_of(*id, &members),
+        in_sync: pair.in_sync,
+        last_success: pair.last_success.map(shown),
+    });
+    let mut peers: Vec<SyncPeer> = peer.collect();
+    peers.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(json(&Repair {
+        state: work(status.running),
+        last_complete: all.and_then(|all| all.into_iter().min()).map(shown),
+        exchanges: status.exchanges,
+        keys_repaired: status.keys_repaired,
+        bytes_sent: status.bytes_sent,
+        bytes_received: status.bytes_received,
+        peers,
+        scrub: Scrub {
+            state: work(scrub.is_requested),
+            last_complete: scrub.last_complete_us.map(rfc3339),
+            checked_bytes: scrub.checked_bytes,
+            left_bytes: scrub.left_bytes,
+        },
+    }))
+}
+
+/// `POST /v1/admin/repair`: begins a comparison with all peers at once. Answers 202 with their names.
+pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let (parts, incoming) = request.into_parts();
+    if parse_request(&json_body::read(&state, &parts, incoming).await?)?.scrub {
+        state.service().begin_scrub();
+    }
+    let members = state.service().members();
+    let mut peers: Vec<String> = state.service().begin_repair().into_iter().map(|id| name_of(id, &members)).collect();
+    peers.sort_unstable();
+    let mut response = json(&StartedRepair { peers });
+    *response.status_mut() = StatusCode::ACCEPTED;
+    Ok(response)
+}
+
+fn parse_request(body: &[u8]) -> Result<RepairRequest, Problem> {
+    body::check_length(body.len(), BODY_BYTES_MAX)?;
+    json_body::parse_or_empty(body, r#"{} or {"scrub":true}"#)
+}
+
+/// The name of a node, or its id if this node does not know the member yet.
+fn name_of(id: NodeId, members: &[NodeInfo]) -> String {
+    members.iter().find(|info| info.id == id).map_or_else(|| id.to_string(), |info| info.name.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::problem::Kind;
+
+    #[test]
+    fn the_body_says_little_or_nothing() {
+        for (body, scrub) in [(&b""[..], false), (b"{}", false), (b" { } ", false), (b"{\"scrub\":true}", true)] {
+            assert_eq!(parse_request(body).unwrap(), RepairRequest { scrub });
+        }
+        for body in [&b"{\"node\":\"n1\"}"[..], b"{\"scrub\":1}", b"x"] {
+            assert_eq!(parse_request(body).unwrap_err().kind(), Kind::BadRequest);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Requests on many keys.
+
+pub(crate) mod batch;
+pub(crate) mod compress;
+pub(crate) mod delete_many;
+pub(crate) mod dump;
+pub(crate) mod listing;
+pub(crate) mod stream;
+pub(crate) mod watch;

@@ -1,0 +1,85 @@
+//! A line with `siblings`: all versions of a key, which replace everything that the key had.
+
+use http::HeaderValue;
+use rondo_api::batch::{Content, SIBLINGS_MAX, Version};
+use rondo_coordinator::{Bucket, Outcome};
+use rondo_storage::versions::{Conflict, ETag};
+
+use crate::problem::Problem;
+use crate::routes::kv::get;
+use crate::routes::kv::objects::{
+    CONTEXT, HandlerResult, ObjectRequest, RequestKind, SIBLINGS, failed, header_text, quoted,
+};
+use crate::routes::kv::put::{WriteContent, coordinate, empty};
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
+
+/// Stores the versions that have not expired. If there is none, nothing is written.
+///
+/// Every version is written with the same context, that of a read before the first write. So each one replaces what the
+/// key had, and none replaces another. In a last-writer-wins bucket, the last one counts.
+pub(super) async fn replace(
+    state: &HttpState,
+    mut asked: ObjectRequest,
+    versions: Vec<Version>,
+    timing: &mut RequestTiming,
+) -> HandlerResult {
+    let now_us = state.service().wall_us();
+    let versions = live(state, &asked, versions, now_us)?;
+    if versions.is_empty() {
+        return Ok(empty());
+    }
+    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+    let read = get::fetch(state, &asked, timing).await;
+    let read = read.map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
+    let (replaced, name) = (read.object.seen().into_owned(), asked.idempotency_key);
+    let (mut context, mut dots) = (replaced.clone(), Vec::new());
+    for (index, version) in versions.into_iter().enumerate() {
+        let Content { value, metadata, expiry } = version.content(asked.value_bytes_max(state))?;
+        asked.context = Some(replaced.clone());
+        asked.idempotency_key = name.map(|name| name.of_line(index));
+        asked.options.ttl = expiry.lifetime(None, now_us)?;
+        let writing = WriteContent { value: Some(value), metadata, condition: None };
+        // The versions before this one are stored already.
+        let partly = |problem: Problem| if index > 0 { problem.outcome(Outcome::Unknown) } else { problem };
+        let written = coordinate(state, &asked, writing, timing).await.map_err(partly)?;
+        if asked.bucket.conflict == Conflict::Lww {
+            dots.clear();
+        }
+        dots.push(written.dot);
+        context.join(&written.context);
+    }
+    let mut response = empty();
+    let headers = response.headers_mut();
+    headers.extend(ETag::of(dots.iter().copied()).map(|etag| quoted(etag.as_str())));
+    headers.insert(CONTEXT, header_text(asked.tokens.seal(&asked.key, &context)));
+    if dots.len() > 1 {
+        headers.insert(SIBLINGS, HeaderValue::from(dots.len()));
+    }
+    Ok(response)
+}
+
+/// Checks all versions before the first one is written. Returns those that have not expired.
+fn live(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    versions: Vec<Version>,
+    now_us: u64,
+) -> Result<Vec<Version>, Problem> {
+    let count_max = usize::from(asked.bucket.max_siblings);
+    if versions.len() > count_max {
+        let allowed = format!("1 to {count_max} versions (the bucket's max_siblings)");
+        return Err(Problem::parameter("siblings", &format!("{} versions", versions.len()), allowed));
+    }
+    let mut live = Vec::new();
+    for version in versions {
+        let Content { expiry, .. } = version.content(asked.value_bytes_max(state))?;
+        if !expiry.has_passed(now_us) {
+            expiry.lifetime(None, now_us)?;
+            live.push(version);
+        }
+    }
+    Ok(live)
+}

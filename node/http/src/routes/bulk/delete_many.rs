@@ -1,0 +1,167 @@
+//! `DELETE /v1/kv/{bucket}?prefix=`: deletes all keys that a listing would show.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::Response;
+use http::request::Parts;
+use rondo_coordinator::{ListAnswer, ListItem, Trace};
+use rondo_server::panics::contained;
+use rondo_storage::Key;
+use rondo_storage::versions::Metadata;
+use serde::Serialize;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use crate::admission::AdmittedListing;
+use crate::auth::access::Client;
+use crate::problem::{Kind, Problem};
+use crate::request::params::{self, RequestOptions, RondoHeaders};
+use crate::request::path;
+use crate::request::query::{Query, SupportedParams};
+use crate::request::retry::retried;
+use crate::router::Body;
+use crate::routes::bulk::listing::ListingRequest;
+use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
+use crate::routes::kv::objects::ObjectRequest;
+use crate::routes::kv::put::{self, WriteContent};
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+const PARAMS: SupportedParams = SupportedParams { values: &["prefix", "r", "w", "quorum", "timeout"], flags: &[] };
+/// Maximum number of deletes of one request in progress.
+const CONCURRENT_MAX: usize = 64;
+/// The response gets a line after this many deletes, and after this time.
+const LINE_KEYS: usize = 1_000;
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A line of the response. Only the last one has `end`.
+#[derive(Serialize)]
+struct Progress {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    end: bool,
+    deleted: usize,
+}
+
+/// A request in progress.
+struct Deletes {
+    state: Arc<HttpState>,
+    listing: ListingRequest,
+    pieces: BodySender,
+    deleted: usize,
+    /// Number of deleted keys in the last line.
+    reported: usize,
+    next_line: Instant,
+}
+
+/// The first page of keys decides the status. Everything else is in the lines of the response.
+pub(crate) async fn answer(
+    state: &Arc<HttpState>,
+    bucket: String,
+    parts: &Parts,
+    id: &str,
+    timing: &mut RequestTiming,
+) -> Result<Response<Body>, Problem> {
+    let client = Client::of(&parts.extensions);
+    let admitted = state.admission().admit_listing(&client)?;
+    let query = Query::parse(parts.uri.query(), &PARAMS)?;
+    if !query.has("prefix") {
+        let detail = "prefix is missing: it names the keys to delete; an empty one, ?prefix=, deletes all keys";
+        return Err(Problem::new(Kind::BadParameter, detail).naming("prefix", "").allowing("a prefix, or ?prefix="));
+    }
+    params::refuse_metadata(&parts.headers)?;
+    let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
+    state.admit_to(&bucket)?;
+    let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
+    let listing = listing.with_a_majority(state);
+    let first = listing.first_page(state, true, timing).await?;
+    let (pieces, response) = stream::lines();
+    let next_line = Instant::now() + LINE_INTERVAL;
+    let deletes = Deletes { state: state.clone(), listing, pieces, deleted: 0, reported: 0, next_line };
+    stream::spawn(deletes.pieces.clone(), id, deletes.run(first, id.to_owned(), admitted));
+    Ok(response)
+}
+
+impl Deletes {
+    /// Deletes page after page. Stops when the client is gone.
+    async fn run(mut self, first: ListAnswer, id: String, _admitted: AdmittedListing) {
+        let mut line = Vec::new();
+        match self.delete_all(first).await {
+            Ok(()) => push_line(&mut line, &Progress { end: true, deleted: self.deleted }),
+            Err(Stopped::Failed(problem)) => {
+                push_line(&mut line, &Progress { end: false, deleted: self.deleted });
+                stream::push_error(&mut line, &problem, &id);
+            }
+            Err(Stopped::Gone) => return,
+        }
+        // An error means that the client is gone.
+        drop(self.pieces.send(line.into()).await);
+    }
+
+    async fn delete_all(&mut self, mut page: ListAnswer) -> Result<(), Stopped> {
+        loop {
+            self.delete_page(page.items).await?;
+            let Some(next) = page.next else { return Ok(()) };
+            page = retried(|| self.listing.next_page(&self.state, &next)).await.map_err(Stopped::Failed)?;
+        }
+    }
+
+    /// Deletes these keys, several at a time.
+    async fn delete_page(&mut self, items: Vec<ListItem>) -> Result<(), Stopped> {
+        let (mut items, mut running) = (items.into_iter(), JoinSet::new());
+        loop {
+            let free = CONCURRENT_MAX - running.len();
+            for ListItem { key, .. } in items.by_ref().take(free) {
+                let key = Key::new(&self.listing.bucket, &key).map_err(|e| Stopped::Failed(path::refused(e)))?;
+                let ListingRequest { client, options, trace, .. } = &self.listing;
+                running.spawn(contained(
+                    "a delete",
+                    delete(self.state.clone(), client.clone(), key, *options, trace.clone()),
+                ));
+            }
+            match timeout_at(self.next_line, running.join_next()).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(ended)) => {
+                    let ended = ended.expect("a delete is contained and not cancelled");
+                    ended.unwrap_or_else(|panicked| Err(panicked.into())).map_err(Stopped::Failed)?;
+                    self.deleted += 1;
+                }
+                // It is time for a line.
+                Err(_) => {}
+            }
+            self.report()?;
+        }
+    }
+
+    /// Sends a line if it is time for one. A client that has not taken the last line does not delay the deletes.
+    fn report(&mut self) -> Result<(), Stopped> {
+        if self.deleted < self.reported + LINE_KEYS && Instant::now() < self.next_line {
+            return Ok(());
+        }
+        (self.reported, self.next_line) = (self.deleted, Instant::now() + LINE_INTERVAL);
+        let mut line = Vec::new();
+        push_line(&mut line, &Progress { end: false, deleted: self.deleted });
+        match self.pieces.try_send(line.into()) {
+            Err(TrySendError::Closed(_)) => Err(Stopped::Gone),
+            Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
+        }
+    }
+}
+
+/// Deletes everything that was acknowledged for the key. A repeated delete has the same effect.
+async fn delete(
+    state: Arc<HttpState>,
+    client: Client,
+    key: Key,
+    options: RequestOptions,
+    trace: Option<Arc<Trace>>,
+) -> Result<(), Problem> {
+    retried(|| async {
+        let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
+        let _admitted = state.admission().admit(&client)?;
+        let removal = WriteContent { value: None, metadata: Metadata::default(), condition: None };
+        put::coordinate(&state, &asked, removal, &mut RequestTiming::of(trace.clone())).await.map(drop)
+    })
+    .await
+}

@@ -1,0 +1,342 @@
+//! `GET /v1/kv/{bucket}`: the keys of a bucket, as a page or as a stream of all.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Response};
+use http_body_util::{Either, Full};
+use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
+use rondo_storage::Key;
+use serde::Serialize;
+
+use crate::admission::{AdmittedListing, Held};
+use crate::auth::access::Client;
+use crate::problem::{Kind, Problem};
+use crate::request::params::{self, RequestOptions, RondoHeaders};
+use crate::request::query::{Query, SupportedParams};
+use crate::request::retry::retried;
+use crate::request::{content_negotiation, cursor, path};
+use crate::router::Body;
+use crate::routes::bulk::dump;
+use crate::routes::bulk::stream::{self, BodySender, NDJSON, Stopped, push_line};
+use crate::routes::kv::objects;
+use crate::routes::kv::siblings::rfc3339;
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+const PARAMS: SupportedParams =
+    SupportedParams { values: &["prefix", "limit", "cursor", "after", "r", "quorum", "timeout"], flags: &["values"] };
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 10_000;
+/// Number of keys that a stream reads and holds at a time.
+const STREAM_PAGE: usize = 1_000;
+/// Usual size of what a client sees of a key.
+const ITEM_BYTES: usize = 128;
+
+/// The options of a listing, which all its pages share.
+pub(crate) struct ListingRequest {
+    pub(crate) bucket: String,
+    prefix: String,
+    after: Option<String>,
+    limit: Option<usize>,
+    /// Whether a stream has the values too.
+    with_values: bool,
+    pub(crate) options: RequestOptions,
+    /// The trace that every page's requests carry to the other nodes.
+    pub(crate) trace: Option<Arc<Trace>>,
+    pub(crate) client: Client,
+}
+
+/// What a client sees of a key.
+#[derive(Serialize)]
+struct Item<'a> {
+    key: &'a str,
+    etag: &'a str,
+    siblings: usize,
+    bytes: u64,
+    modified: String,
+}
+
+#[derive(Serialize)]
+struct Page<'a> {
+    items: Vec<Item<'a>>,
+    next: Option<String>,
+}
+
+/// The last line of a stream.
+#[derive(Serialize)]
+struct StreamEnd {
+    end: bool,
+    count: usize,
+    /// The cursor for the remaining keys, if the limit ended the stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+impl<'a> Item<'a> {
+    fn of(item: &'a ListItem) -> Self {
+        let ListItem { key, etag, siblings, bytes, modified_us } = item;
+        Self { key, etag: etag.as_str(), siblings: *siblings, bytes: *bytes, modified: rfc3339(*modified_us) }
+    }
+}
+
+/// The first page decides the status. A stream continues with further pages.
+pub(crate) async fn answer(
+    state: &Arc<HttpState>,
+    bucket: String,
+    parts: &Parts,
+    id: &str,
+    timing: &mut RequestTiming,
+) -> Result<Response<Body>, Problem> {
+    let client = Client::of(&parts.extensions);
+    let admitted = state.admission().admit_listing(&client)?;
+    let query = Query::parse(parts.uri.query(), &PARAMS)?;
+    params::refuse_metadata(&parts.headers)?;
+    let headers = RondoHeaders::read(&parts.headers)?.of_listing()?;
+    state.admit_to(&bucket)?;
+    let asked = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
+    let as_lines = accepts_lines(&parts.headers);
+    if asked.with_values && !as_lines {
+        let detail = "values=true returns a stream; send Accept: application/x-ndjson";
+        return Err(Problem::new(Kind::BadParameter, detail).naming("values", "true").allowing(NDJSON));
+    }
+    let asked = if asked.with_values { asked.with_a_majority(state) } else { asked };
+    let bytes = if asked.with_values { dump::BYTES_MAX as usize } else { 0 };
+    let held = state.admission().hold_response(bytes, &asked.client)?;
+    let first = asked.first_page(state, as_lines, timing).await?;
+    let mut response = match as_lines {
+        false => asked.json(&first),
+        true => {
+            let (pieces, response) = stream::lines();
+            if parts.method == Method::GET {
+                stream::spawn(
+                    pieces.clone(),
+                    id,
+                    asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, held)),
+                );
+            }
+            response
+        }
+    };
+    response.headers_mut().insert(objects::QUORUM, HeaderValue::from_static("strict"));
+    Ok(response)
+}
+
+/// What a stream holds until it ends.
+type Kept = (AdmittedListing, Held);
+
+fn lines_of(items: &[ListItem]) -> Vec<u8> {
+    let mut lines = Vec::with_capacity(ITEM_BYTES * items.len());
+    items.iter().for_each(|item| push_line(&mut lines, &Item::of(item)));
+    lines
+}
+
+fn accepts_lines(headers: &HeaderMap) -> bool {
+    content_negotiation::ranges(headers).any(|(essence, weight)| weight > 0 && essence.eq_ignore_ascii_case(NDJSON))
+}
+
+impl ListingRequest {
+    /// Checks the parameters and headers. Those that a route does not support are absent.
+    pub(crate) fn new(
+        state: &HttpState,
+        client: Client,
+        bucket: String,
+        query: &Query<'_>,
+        headers: &RondoHeaders<'_>,
+        trace: Option<Arc<Trace>>,
+    ) -> Result<Self, Problem> {
+        let options = headers.request_options(query, &state.service().bucket(&bucket), state.limits())?;
+        let prefix = query.get("prefix").unwrap_or_default().to_owned();
+        if prefix.len() > Key::KEY_BYTES_MAX {
+            return Err(Problem::parameter("prefix", &prefix, "1 to 1,024 bytes"));
+        }
+        let limit = query.get("limit").map(limit).transpose()?;
+        let place = |text: &str| {
+            let allowed = "the `next` of an earlier page of the same bucket and prefix";
+            cursor::open(&bucket, &prefix, text).ok_or_else(|| Problem::parameter("cursor", text, allowed))
+        };
+        let after = match (query.get("cursor"), query.get("after")) {
+            (Some(_), Some(key)) => return Err(Problem::parameter("after", key, "cursor or after, not both")),
+            (None, Some(key)) if !key.starts_with(&prefix) => {
+                return Err(Problem::parameter("after", key, "a key that begins with the prefix"));
+            }
+            (None, Some(key)) => Some(Key::new(&bucket, key).map_err(path::refused)?.key().to_owned()),
+            (cursor, None) => cursor.map(place).transpose()?,
+        };
+        state.view()?;
+        Ok(Self { bucket, prefix, after, limit, with_values: query.has("values"), options, trace, client })
+    }
+
+    /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one.
+    pub(crate) fn with_a_majority(mut self, state: &HttpState) -> Self {
+        self.options.r = self.options.r.at_least_quorum(state.service().bucket(&self.bucket).n);
+        self
+    }
+
+    /// Maximum number of keys of the next page, after `count` keys in earlier ones.
+    fn page_limit(&self, as_lines: bool, count: usize) -> usize {
+        match (as_lines, self.limit) {
+            (false, limit) => limit.unwrap_or(LIMIT_DEFAULT),
+            (true, None) => STREAM_PAGE,
+            (true, Some(limit)) => STREAM_PAGE.min(limit - count),
+        }
+    }
+
+    /// Reads the first page, and records how long that took. Only this page is refused if too many wait: a stream that has
+    /// begun goes on.
+    pub(crate) async fn first_page(
+        &self,
+        state: &HttpState,
+        as_lines: bool,
+        timing: &mut RequestTiming,
+    ) -> Result<ListAnswer, Problem> {
+        let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
+        let deadline = began + self.options.timeout;
+        let list = || async {
+            state.service().wait_for_page(self.options.timeout).await;
+            self.list(state, self.after.clone(), limit, deadline).await
+        };
+        let first = state.shared.listings.carry_out(state.service(), &self.client, ITEM_BYTES * limit, list).await;
+        timing.quorum = Some(state.service().now().saturating_sub(began));
+        first.map_err(|failure| failed(&failure, self.options.timeout))
+    }
+
+    /// Reads the page after this key, for a stream that has no limit.
+    pub(crate) async fn next_page(&self, state: &HttpState, after: &str) -> Result<ListAnswer, Problem> {
+        self.page(state, Some(after.to_owned()), STREAM_PAGE).await
+    }
+
+    async fn page(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Problem> {
+        // Otherwise streams would fill the queue that new listings wait for.
+        state.service().wait_for_page(self.options.timeout).await;
+        self.client.confirm(state)?;
+        let deadline = state.service().now() + self.options.timeout;
+        self.list(state, after, limit, deadline).await.map_err(|failure| failed(&failure, self.options.timeout))
+    }
+
+    async fn list(
+        &self,
+        state: &HttpState,
+        after: Option<String>,
+        limit: usize,
+        deadline: Now,
+    ) -> Result<ListAnswer, Failure> {
+        let service = state.service();
+        let bucket = service.bucket(&self.bucket);
+        let request = ListRequest {
+            bucket: self.bucket.clone(),
+            prefix: self.prefix.clone(),
+            after,
+            limit,
+            n: bucket.first_n(),
+            r: service.level(&self.bucket, &bucket, self.options.r),
+            conflict: bucket.conflict,
+            now_us: service.wall_us(),
+            deadline,
+        };
+        service.list(request, self.trace.clone()).await
+    }
+
+    fn json(&self, page: &ListAnswer) -> Response<Body> {
+        let next = page.next.as_ref().map(|key| self.cursor(key));
+        let mut body = Vec::with_capacity(ITEM_BYTES * page.items.len());
+        push_line(&mut body, &Page { items: page.items.iter().map(Item::of).collect(), next });
+        let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        response
+    }
+
+    /// Sends all pages. Each one is read while the client receives the one before. Stops when the client is gone.
+    async fn stream(self, state: Arc<HttpState>, first: ListAnswer, pieces: BodySender, id: String, _kept: Kept) {
+        let mut last = Vec::new();
+        match self.send_pages(&state, first, &pieces).await {
+            Ok(lines) => last = lines,
+            Err(Stopped::Failed(problem)) => stream::push_error(&mut last, &problem, &id),
+            Err(Stopped::Gone) => return,
+        }
+        // An error means that the client is gone.
+        drop(pieces.send(last.into()).await);
+    }
+
+    /// Sends all lines but the last ones, which it returns.
+    async fn send_pages(
+        &self,
+        state: &Arc<HttpState>,
+        mut page: ListAnswer,
+        pieces: &BodySender,
+    ) -> Result<Vec<u8>, Stopped> {
+        let (mut listed, mut count) = (0, 0);
+        loop {
+            listed += page.items.len();
+            let (sent, mut lines) = match self.with_values {
+                true => dump::send(state, self, &page.items, pieces).await?,
+                false => (page.items.len(), lines_of(&page.items)),
+            };
+            count += sent;
+            let full = self.limit.is_some_and(|limit| listed >= limit);
+            let next = match page.next {
+                Some(next) if !full => next,
+                next => {
+                    let next = next.map(|key| self.cursor(&key));
+                    push_line(&mut lines, &StreamEnd { end: true, count, next });
+                    return Ok(lines);
+                }
+            };
+            pieces.send(lines.into()).await.map_err(|_| Stopped::Gone)?;
+            let limit = self.page_limit(true, listed);
+            page = retried(|| self.page(state, Some(next.clone()), limit)).await.map_err(Stopped::Failed)?;
+        }
+    }
+
+    fn cursor(&self, key: &str) -> String {
+        cursor::seal(&self.bucket, &self.prefix, key)
+    }
+}
+
+fn limit(text: &str) -> Result<usize, Problem> {
+    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    let limit = text.parse().ok().filter(|limit| digits && (1..=LIMIT_MAX).contains(limit));
+    limit.ok_or_else(|| Problem::parameter("limit", text, "1 to 10000"))
+}
+
+fn failed(failure: &Failure, timeout: Duration) -> Problem {
+    match *failure {
+        Failure::Unavailable { required, acked, n, .. } => {
+            let detail = format!("for some keys only {acked} of the {required} owners needed can be reached");
+            Problem::new(Kind::Unavailable, detail).counting(required, acked, n)
+        }
+        Failure::TimedOut { required, acked, n, .. } => {
+            let after = timeout.as_millis();
+            let detail =
+                format!("after {after} ms, only {acked} of the {required} owners needed have answered for some keys");
+            Problem::new(Kind::TimedOut, detail).counting(required, acked, n)
+        }
+        _ => Problem::new(Kind::Busy, "too many requests in flight; nothing was begun"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http::header::ACCEPT;
+
+    #[test]
+    fn lines_are_given_to_whom_they_are_asked_by() {
+        let accepts = |value: &'static str| {
+            accepts_lines(&[(ACCEPT, HeaderValue::from_static(value))].into_iter().collect::<HeaderMap>())
+        };
+        assert!(accepts("application/x-ndjson") && accepts("text/html, Application/X-NDJSON; q=0.5"));
+        assert!(!accepts("*/*") && !accepts("application/json") && !accepts("application/x-ndjson;q=0"));
+    }
+
+    #[test]
+    fn limits_are_digits_in_their_range() {
+        assert_eq!((limit("1").unwrap(), limit("10000").unwrap()), (1, 10_000));
+        for bad in ["0", "10001", "-1", "+1", "1e3", "x", "99999999999999999999"] {
+            assert_eq!(limit(bad).unwrap_err().kind(), Kind::BadParameter, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! `/livez`, `/readyz`, `/metrics`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::header::ACCEPT;
+use rondo_metrics::Format;
+use rondo_server::Readiness;
+
+use crate::auth::access;
+use crate::problem::{Kind, Problem};
+use crate::request::query::{Query, SupportedParams};
+use crate::router::{json, with_type};
+use crate::state::HttpState;
+use crate::telemetry::cluster_metrics::ClusterMetrics;
+
+/// What a drained node waits for.
+const DRAINED: &str = "a restart or `rondo drain --undo`: this node is drained";
+
+/// Answers 200 and checks nothing. If it depended on load or on other nodes, an orchestrator would kill healthy nodes.
+pub(crate) async fn live(request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    Ok(with_type("text/plain; charset=utf-8", "ok\n"))
+}
+
+/// Answers 200 when clients should send requests to this node, and 503 otherwise.
+pub(crate) async fn ready(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let query = Query::parse(request.uri().query(), &SupportedParams { values: &[], flags: &["verbose"] })?;
+    let readiness = match state.service().readiness() {
+        Readiness::Ready if state.service().is_drained() => Readiness::Waiting(DRAINED.into()),
+        readiness => readiness,
+    };
+    if query.get("verbose").is_some() {
+        let has_details = access::may_see_details(&state, request.headers());
+        return Ok(verbose(&state, &readiness, has_details));
+    }
+    match readiness {
+        Readiness::Ready => Ok(with_type("text/plain; charset=utf-8", "ready\n")),
+        Readiness::Waiting(what) => Err(Problem::new(Kind::NotReady, format!("it waits for {what}"))),
+        Readiness::Draining => Err(state.not_ready()),
+    }
+}
+
+fn verbose(state: &HttpState, readiness: &Readiness, has_details: bool) -> Response {
+    let view = state.service().view();
+    let ready = *readiness == Readiness::Ready;
+    let mut response = json(&rondo_api::Readiness {
+        ready,
+        draining: *readiness == Readiness::Draining,
+        waiting_for: match readiness {
+            Readiness::Waiting(what) => Some(what.clone()),
+            _ => None,
+        },
+        cluster_formed: view.is_some(),
+        epoch: view.as_ref().map(|view| view.topology().epoch().0),
+        members: view.map_or(0, |view| view.topology().members().len()),
+        disk_trouble: state.service().disk_trouble().filter(|_| has_details),
+        unresolved_names: if has_details { state.service().unresolved_names() } else { BTreeMap::new() },
+    });
+    if !ready {
+        *response.status_mut() = state.not_ready().kind().status();
+    }
+    response
+}
+
+/// `GET /metrics`, in the OpenMetrics format if the client names it, and else in that of Prometheus.
+pub(crate) async fn metrics(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    let accepted = request.headers().get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let names_it = accepted.into_iter().any(|value| value.contains("application/openmetrics-text"));
+    let format = if names_it { Format::OpenMetrics } else { Format::Prometheus };
+    Ok(with_type(format.content_type(), state.metrics().render(ClusterMetrics::of(&state), format)))
+}

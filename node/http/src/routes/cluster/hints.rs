@@ -1,0 +1,35 @@
+//! `/v1/hints`: the hints that this node keeps for other nodes.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use rondo_api::{HintTarget, HintTotal, Hints};
+use rondo_ring::NodeId;
+
+use crate::problem::Problem;
+use crate::request::query::{Query, SupportedParams};
+use crate::router::json;
+use crate::state::HttpState;
+
+/// `GET /v1/hints`
+pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    let service = state.service();
+    let (members, now_us) = (service.members(), service.wall_us());
+    let target = |(id, kept): (NodeId, rondo_storage::store::HintCount)| HintTarget {
+        id: id.to_string(),
+        name: members.iter().find(|member| member.id == id).map(|member| member.name.clone()),
+        count: kept.count,
+        bytes: kept.bytes,
+        oldest_seconds: now_us.saturating_sub(kept.oldest_us) / 1_000_000,
+    };
+    let kept = service.hints().into_iter().filter(|(_, kept)| kept.count > 0);
+    let targets: Vec<HintTarget> = kept.map(target).collect();
+    let add = |sum: HintTotal, target: &HintTarget| HintTotal {
+        count: sum.count + target.count,
+        bytes: sum.bytes + target.bytes,
+    };
+    let total = targets.iter().fold(HintTotal::default(), add);
+    Ok(json(&Hints { total, targets }))
+}

@@ -1,0 +1,163 @@
+//! `/v1/local`: what this node's disk holds of a key. Does not ask other nodes and repairs nothing.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use bytes::Bytes;
+use http::Uri;
+use rondo_api::reports::KeyCopy;
+use rondo_ring::{NodeId, View};
+use rondo_server::Service;
+use rondo_storage::Key;
+use rondo_storage::versions::{Conflict, ETag, Object, Sibling};
+use serde_json::json;
+
+use crate::problem::{Kind, Problem};
+use crate::request::path::{self, PathTarget};
+use crate::request::query::{Query, SupportedParams};
+use crate::router::with_type;
+use crate::routes::kv::siblings::{etag, push, push_rest, rfc3339};
+use crate::state::HttpState;
+
+/// Path prefix of this route. The rest of the path is bucket and key.
+pub(crate) const LOCAL: &str = "/v1/local/";
+
+/// `GET /v1/local/{bucket}/{key}`
+pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let (key, service) = (requested_key(request.uri(), LOCAL)?, state.service());
+    let slow = || Problem::new(Kind::Busy, "this node's disk did not answer in time");
+    let copy = service.own_copy(key.clone()).await.ok_or_else(slow)?;
+    let held = LocalCopy::new(service, &key, service.node_id(), &copy);
+    Ok(with_type("application/json", held.json(service.wall_us())))
+}
+
+/// The key in the path of a request, behind the prefix of its route.
+pub(crate) fn requested_key(uri: &Uri, prefix: &str) -> Result<Key, Problem> {
+    Query::parse(uri.query(), &SupportedParams::NONE)?;
+    let PathTarget::Object(key) = path::parse(uri.path().strip_prefix(prefix).unwrap_or_default())? else {
+        return Err(Problem::new(Kind::BadRequest, "a bucket and a key are needed").naming("key", ""));
+    };
+    Ok(key)
+}
+
+/// What one node holds of a key.
+pub(crate) struct LocalCopy {
+    owner: bool,
+    /// Name of the node that a hint is kept for. If there are several, the first.
+    hint_for: Option<String>,
+    /// The data cannot be read or may be incomplete, so it does not count as a vote.
+    damaged: bool,
+    /// How the bucket treats concurrent versions.
+    conflict: Conflict,
+    object: Option<Object>,
+    context: Option<String>,
+}
+
+impl LocalCopy {
+    pub(crate) fn new(service: &Service, key: &Key, node: NodeId, copy: &KeyCopy) -> Self {
+        let bucket = service.bucket(key.bucket());
+        let owns = |view: &View| view.owners(key.token(), service.replication(view, key.bucket())).contains(&node);
+        let owner = service.view().is_some_and(|view| owns(&view));
+        let hint_for = copy.hint_for.map(NodeId).map(|id| {
+            let known = service.members().into_iter().find(|member| member.id == id);
+            known.map_or_else(|| id.to_string(), |member| member.name)
+        });
+        let object = copy.envelope.as_ref().and_then(|envelope| Object::decode(envelope).ok());
+        let context = object.as_ref().and_then(|object| Some(service.tokens()?.seal(key, &object.seen())));
+        Self { owner, hint_for, damaged: copy.is_damaged, conflict: bucket.conflict, object, context }
+    }
+
+    pub(crate) fn json(&self, now_us: u64) -> Bytes {
+        let mut out = vec![b'{'];
+        push(&mut out, "found", &self.object.is_some());
+        let etag = self.object.as_ref().and_then(|object| object.etag(now_us, self.conflict));
+        let etag = etag.as_ref().map(ETag::as_str);
+        out.push(b',');
+        push(&mut out, "owner", &self.owner);
+        out.push(b',');
+        push(&mut out, "hint_for", &self.hint_for);
+        out.push(b',');
+        push(&mut out, "damaged", &self.damaged);
+        out.push(b',');
+        push(&mut out, "etag", &etag);
+        out.push(b',');
+        push(&mut out, "context", &self.context);
+        out.push(b',');
+        let clock = self.object.iter().flat_map(|object| object.context.actors());
+        let clock = clock.map(|(actor, counter)| json!({"actor": actor.to_string(), "counter": counter}));
+        push(&mut out, "clock", &clock.collect::<Vec<_>>());
+        out.extend_from_slice(b",\"versions\":[");
+        let siblings = self.object.iter().flat_map(|object| &object.siblings);
+        for (index, sibling) in siblings.enumerate() {
+            if index > 0 {
+                out.push(b',');
+            }
+            push_version(&mut out, sibling);
+        }
+        out.extend_from_slice(b"]}\n");
+        out.into()
+    }
+}
+
+fn push_version(out: &mut Vec<u8>, sibling: &Sibling) {
+    out.extend_from_slice(b"{\"dot\":{");
+    push(out, "actor", &sibling.dot.actor.to_string());
+    out.push(b',');
+    push(out, "counter", &sibling.dot.counter);
+    out.extend_from_slice(b"},");
+    push(out, "etag", &etag(sibling));
+    out.push(b',');
+    push(out, "deleted", &sibling.value.is_none());
+    out.push(b',');
+    let expires_us = sibling.metadata.expires_us;
+    push(out, "expires", &(expires_us != 0).then(|| rfc3339(expires_us)));
+    push_rest(out, sibling);
+    out.push(b'}');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata};
+    use serde_json::Value;
+
+    fn shown(held: &LocalCopy) -> Value {
+        serde_json::from_slice(&held.json(10)).unwrap()
+    }
+
+    fn written(object: &mut Object, counter: u64, value: Option<&'static [u8]>) {
+        let metadata = Metadata { modified_us: 1_000_000, expires_us: 2_000_000, ..Metadata::default() };
+        let dot = Dot { actor: ActorId(0xab), counter };
+        object.update(&CausalContext::default(), Sibling { dot, value: value.map(Bytes::from_static), metadata });
+    }
+
+    #[test]
+    fn nothing_found_has_the_public_shape() {
+        let conflict = Conflict::Siblings;
+        let held = LocalCopy { owner: true, hint_for: None, damaged: false, conflict, object: None, context: None };
+        let expected = json!({"found":false,"owner":true,"hint_for":null,"damaged":false,"etag":null,"context":null,
+            "clock":[],"versions":[]});
+        assert_eq!(shown(&held), expected);
+    }
+
+    #[test]
+    fn versions_and_tombstones_are_told_apart() {
+        let mut object = Object::default();
+        written(&mut object, 7, Some(b"v"));
+        written(&mut object, 8, None);
+        let conflict = Conflict::Siblings;
+        let (hint_for, context) = (Some("n2".into()), Some("t".into()));
+        let held = LocalCopy { owner: false, hint_for, damaged: true, conflict, object: Some(object), context };
+        let shown = shown(&held);
+        assert_eq!(shown["hint_for"], "n2");
+        assert_eq!(shown["clock"], json!([{"actor":"00000000000000ab","counter":8}]));
+        assert_eq!((&shown["found"], &shown["damaged"], &shown["etag"]), (&json!(true), &json!(true), &json!("ab-7")));
+        let expected = json!({"dot":{"actor":"00000000000000ab","counter":7},"etag":"ab-7","deleted":false,
+            "expires":"1970-01-01T00:00:02Z","modified":"1970-01-01T00:00:01Z","bytes":1,
+            "content_type":"application/octet-stream","text":"v"});
+        assert_eq!(shown["versions"][0], expected);
+        assert_eq!(shown["versions"][1]["deleted"], true);
+        assert!(shown["versions"][1]["bytes"].is_null());
+    }
+}

@@ -1,0 +1,46 @@
+//! `/v1/replicas`: what the disk of each member holds of a key. Repairs nothing.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use rondo_ring::{NodeId, View};
+
+use crate::problem::{Kind, Problem};
+use crate::router::with_type;
+use crate::routes::admin::name_of;
+use crate::routes::cluster::local::{LocalCopy, requested_key};
+use crate::routes::kv::siblings::push;
+use crate::state::HttpState;
+
+/// Path prefix of this route. The rest of the path is bucket and key.
+pub(crate) const REPLICAS: &str = "/v1/replicas/";
+
+/// `GET /v1/replicas/{bucket}/{key}`: the owners in their order, then other members that hold something of the key.
+pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
+    let key = requested_key(request.uri(), REPLICAS)?;
+    let (view, service) = (state.view()?, state.service());
+    let busy = || Problem::new(Kind::Busy, "this node collects the copies of too many keys");
+    let mut copies = service.copies(&view, &key).await.ok_or_else(busy)?;
+    let owners = view.owners(key.token(), service.replication(&view, key.bucket())).to_vec();
+    let mut shown: Vec<_> = owners.iter().map(|owner| (*owner, copies.remove(owner))).collect();
+    shown.extend(copies.into_iter().filter(|(_, copy)| copy.envelope.is_some()).map(|(node, copy)| (node, Some(copy))));
+    let replicas = shown.into_iter().map(|(node, copy)| {
+        let copy = copy.map(|copy| LocalCopy::new(service, &key, node, &copy).json(service.wall_us()));
+        replica(&view, node, &owners, copy.as_deref())
+    });
+    let list = replicas.collect::<Vec<_>>().join(&b',');
+    Ok(with_type("application/json", [b"{\"replicas\":[", &list[..], b"]}\n"].concat()))
+}
+
+/// One element of `replicas`. `copy` is JSON, or `None` if the node did not answer.
+fn replica(view: &View, node: NodeId, owners: &[NodeId], copy: Option<&[u8]>) -> Vec<u8> {
+    let mut out = vec![b'{'];
+    push(&mut out, "node", &name_of(node, view.topology()));
+    out.push(b',');
+    push(&mut out, "owner", &owners.contains(&node));
+    out.extend_from_slice(b",\"copy\":");
+    out.extend_from_slice(copy.map_or(b"null", <[u8]>::trim_ascii_end));
+    out.push(b'}');
+    out
+}

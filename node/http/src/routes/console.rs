@@ -1,0 +1,93 @@
+//! `/ui/`: the console, a page that shows the cluster. It uses only the API that everyone has.
+
+use axum::extract::{Path, Request};
+use axum::response::Response;
+use http::HeaderValue;
+use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+
+use crate::problem::{Kind, Problem};
+use crate::request::query::{Query, SupportedParams};
+use crate::router::with_type;
+
+/// The path of the page.
+pub(crate) const CONSOLE: &str = "/ui/";
+/// The same, as people type it.
+pub(crate) const WITHOUT_SLASH: &str = "/ui";
+/// The page may load nothing from elsewhere, run no text as a script, and be in no frame.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob: data:; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The names and the contents of files in `node/http/ui`.
+macro_rules! embedded {
+    ($($name:literal)*) => { &[$(($name, include_str!(concat!("../../ui/", $name)))),*] };
+}
+
+const FILES: &[(&str, &str)] = embedded! {
+    "index.html" "style.css" "pages.css" "admin.js" "api.js" "app.js" "backups.js" "changes.js" "data.js"
+    "dialog.js" "dom.js" "editor.js" "format.js" "heat-map.js" "home.js" "json.js" "key.js" "measured.js"
+    "members.js" "merge.js" "nodes.js" "page.js" "properties.js" "replicas.js" "ring-drawing.js" "ring.js"
+    "tokens.js" "tradeoffs.js" "value.js" "versions.js" "work.js"
+};
+
+/// `GET /ui/`
+pub(crate) async fn page(request: Request) -> Result<Response, Problem> {
+    file("index.html", &request)
+}
+
+/// `GET /ui`. The page names its files by relative addresses, because a proxy may serve it under any path.
+pub(crate) async fn page_without_slash(request: Request) -> Result<Response, Problem> {
+    Ok(page(request).await?.map(|_| include_str!("../../ui/index.html").replace("=\"./", "=\"ui/").into()))
+}
+
+/// `GET /ui/{file}`
+pub(crate) async fn part(Path(name): Path<String>, request: Request) -> Result<Response, Problem> {
+    file(&name, &request)
+}
+
+fn file(name: &str, request: &Request) -> Result<Response, Problem> {
+    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+    let found = FILES.iter().find(|(known, _)| *known == name);
+    let Some((_, content)) = found else {
+        return Err(Problem::new(Kind::NoSuchRoute, format!("the console has no file {name}")));
+    };
+    let mut response = with_type(content_type(name), *content);
+    response.headers_mut().extend([
+        (CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+        (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+        (REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+        // A node of another release has other files under the same names.
+        (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
+    ]);
+    Ok(response)
+}
+
+fn content_type(name: &str) -> &'static str {
+    match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        _ => "text/javascript; charset=utf-8",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_file_of_the_folder_is_served() {
+        let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/ui")).unwrap();
+        let names: BTreeSet<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        assert_eq!(names, FILES.iter().map(|(name, _)| name.to_string()).collect());
+    }
+
+    /// No formatter looks at these files.
+    #[test]
+    fn files_and_lines_are_short() {
+        for (name, content) in FILES {
+            assert!(content.lines().count() <= 300, "{name}");
+            assert_eq!(content.lines().find(|line| line.chars().count() > 120), None, "{name}");
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Requests on one key.
+
+pub(crate) mod absence;
+pub(crate) mod delete;
+pub(crate) mod get;
+pub(crate) mod multipart;
+pub(crate) mod objects;
+pub(crate) mod patch;
+pub(crate) mod put;
+pub(crate) mod registers;
+pub(crate) mod siblings;
+pub(crate) mod terraform;

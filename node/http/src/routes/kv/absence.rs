@@ -1,0 +1,123 @@
+//! Which members are missing, in words: for the health of the cluster, and for requests that get too few answers.
+
+use rondo_coordinator::Bucket;
+use rondo_ring::topology::Role;
+use rondo_ring::{Liveness, NodeId, Replication, ReplicationFactor, Token, TopologyMember, View};
+
+use crate::routes::kv::objects::RequestKind;
+
+/// Maximum number of reasons in a response.
+const REASONS_MAX: usize = 10;
+
+/// Says why a member does not serve. `None` if it does, as far as this node knows.
+fn absent(view: &View, member: &TopologyMember, is_failing: bool) -> Option<String> {
+    let why = match view.liveness(member.id) {
+        _ if member.role == Role::Lost => "was removed",
+        Liveness::Down => "is down",
+        _ if is_failing => "does not answer",
+        _ => return None,
+    };
+    Some(format!("{} {why}", member.name))
+}
+
+/// Says which owners of a key are missing: `n2 is down, n3 does not answer`. Empty if this node misses none.
+pub(crate) fn of_owners(
+    view: &View,
+    token: Token,
+    n: Replication,
+    kind: RequestKind,
+    is_failing: impl Fn(NodeId) -> bool,
+) -> String {
+    let placement = view.placement(token, n);
+    let (read_set, (read_n, _)) = (placement.read_set(), placement.n.in_phase(placement.phase));
+    let all = view.holders(view.partition_of(token), n);
+    let asked = if kind == RequestKind::Read { read_set } else { &all };
+    let members = asked.iter().filter_map(|&node| view.topology().member(node));
+    let mut reasons: Vec<_> = members.filter_map(|member| absent(view, member, is_failing(member.id))).collect();
+    if read_set.len() < read_n.get().into() {
+        reasons.push(format!("n is {}, but the key has {} so far", read_n.get(), count(read_set.len(), "owner")));
+    }
+    reasons.join(", ")
+}
+
+/// Says why a cluster is not healthy: which members are missing, and which N is above the number of members. `n` is
+/// that of the buckets that have no properties of their own.
+pub(crate) fn of_cluster<'a>(
+    view: &View,
+    n: ReplicationFactor,
+    buckets: impl Iterator<Item = (&'a str, &'a Bucket)>,
+    is_failing: impl Fn(NodeId) -> bool,
+) -> Vec<String> {
+    let members = view.topology().members();
+    let mut reasons: Vec<_> = members.iter().filter_map(|member| absent(view, member, is_failing(member.id))).collect();
+    reasons.sort_unstable();
+    let there = members.iter().filter(|member| member.role != Role::Lost).count();
+    let too_few = |n: ReplicationFactor| usize::from(n.get()) > there;
+    let there = count(there, "member");
+    if too_few(n) {
+        reasons.push(format!("n is {}, but the cluster has {there}", n.get()));
+    }
+    let large = buckets.filter(|(_, bucket)| too_few(bucket.n));
+    let why = |(name, bucket): (&str, &Bucket)| {
+        format!("bucket {name} has n={}, but the cluster has {there}", bucket.n.get())
+    };
+    reasons.extend(large.map(why));
+    if reasons.is_empty() {
+        reasons.push("some partitions do not have all their owners yet".into());
+    }
+    shortened(reasons)
+}
+
+fn shortened(mut reasons: Vec<String>) -> Vec<String> {
+    if reasons.len() > REASONS_MAX {
+        let more = reasons.len() - REASONS_MAX + 1;
+        reasons.truncate(REASONS_MAX - 1);
+        reasons.push(format!("{more} more reasons"));
+    }
+    reasons
+}
+
+fn count(number: usize, what: &str) -> String {
+    if number == 1 { format!("only 1 {what}") } else { format!("only {number} {what}s") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routes::cluster::tests::{bucket, view};
+
+    fn n(n: u8) -> ReplicationFactor {
+        ReplicationFactor::new(n).unwrap()
+    }
+
+    fn name(id: u128) -> String {
+        NodeId(id).to_string()
+    }
+
+    #[test]
+    fn the_missing_owners_of_a_key_are_named() {
+        let missing =
+            |view: &View, of| of_owners(view, Token(0), n(of).into(), RequestKind::Write, |node| node == NodeId(3));
+        let all = missing(&view(3, 3, &[2]), 3);
+        assert!(all.contains(&format!("{} is down", name(2))), "{all}");
+        assert!(all.contains(&format!("{} does not answer", name(3))) && !all.contains(&name(1)), "{all}");
+        assert_eq!(missing(&view(1, 3, &[]), 3), "n is 3, but the key has only 1 owner so far");
+        assert_eq!(missing(&view(2, 2, &[]), 2), "");
+    }
+
+    #[test]
+    fn a_cluster_says_why_it_is_not_healthy() {
+        let reasons = |view: &View, buckets: &[(&str, Bucket)]| {
+            let buckets = buckets.iter().map(|(name, bucket)| (*name, bucket));
+            of_cluster(view, n(3), buckets, |_| false)
+        };
+        let wide = [("a", bucket(3)), ("zz", bucket(5))];
+        assert_eq!(reasons(&view(3, 3, &[]), &wide), ["bucket zz has n=5, but the cluster has only 3 members"]);
+        assert_eq!(reasons(&view(3, 3, &[2]), &[]), [format!("{} is down", name(2))]);
+        assert_eq!(reasons(&view(1, 3, &[]), &[]), ["n is 3, but the cluster has only 1 member"]);
+        assert_eq!(reasons(&view(3, 2, &[]), &[]), ["some partitions do not have all their owners yet"]);
+        let many: Vec<_> = (0..100).map(|_| ("b", bucket(7))).collect();
+        let many = reasons(&view(3, 3, &[]), &many);
+        assert_eq!((many.len(), many[9].as_str()), (REASONS_MAX, "91 more reasons"));
+    }
+}

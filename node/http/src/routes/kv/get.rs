@@ -1,0 +1,330 @@
+//! GET and HEAD.
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, IF_MATCH};
+use http::request::Parts;
+use http::{HeaderValue, Method, Response, StatusCode};
+use http_body_util::Full;
+use rondo_coordinator::get::ReadRequest;
+use rondo_coordinator::{Failure, ReadAnswer};
+use rondo_server::Answered;
+use rondo_storage::Key;
+use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling};
+use smallvec::SmallVec;
+
+use crate::auth::access::Client;
+use crate::problem::{Kind, Problem};
+use crate::request::conditions::{self, Preconditions};
+use crate::request::content_negotiation::{ListFormat, ResponseFormat};
+use crate::request::params;
+use crate::request::query::{Query, SupportedParams};
+use crate::request::range;
+use crate::request::representation_headers::{add_times, confine, describe};
+use crate::routes::kv::multipart::{self, Multipart};
+use crate::routes::kv::objects::{self, CONTEXT, DELETED, HandlerResult, ObjectRequest, SIBLINGS};
+use crate::routes::kv::registers;
+use crate::routes::kv::siblings;
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+const PARAMS: SupportedParams =
+    SupportedParams { values: &["r", "w", "quorum", "timeout", "siblings", "sibling"], flags: &[] };
+
+/// `GET | HEAD /v1/kv/{bucket}/{key...}`
+pub(crate) async fn get(state: &HttpState, key: Key, parts: &Parts, timing: &mut RequestTiming) -> HandlerResult {
+    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
+    let query = Query::parse(parts.uri.query(), &PARAMS)?;
+    let format = ResponseFormat::read(&parts.headers, &query)?;
+    let known = Unchanged::read(&Preconditions::read(&parts.headers)?)?;
+    params::refuse_metadata(&parts.headers)?;
+    let asked = ObjectRequest::new(state, key, parts, &query)?;
+    let _reading = state.admission().hold_read(&asked.client, state.service().now())?;
+    let response = read(state, &asked, &format, &known, timing).await?;
+    let response = state.admission().sending(response, &asked.client).await?;
+    if parts.method == Method::GET { range::part(response, &parts.headers).await } else { Ok(response) }
+}
+
+/// Reads a key, for a plain request or for a line of a batch, unless too many wait already.
+pub(crate) async fn read(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    format: &ResponseFormat,
+    known: &Unchanged<'_>,
+    timing: &mut RequestTiming,
+) -> HandlerResult {
+    // The size of the value is not known yet.
+    let read = state.reads.carry_out(state.service(), &asked.client, 0, || fetch(state, asked, timing)).await;
+    let read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
+    let now_us = state.service().wall_us();
+    let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
+    state.admission().note_read(bytes as u64, &asked.client, state.service().now());
+    answer(asked, &read, now_us, format, known)
+}
+
+/// Passes a read to the coordinator.
+pub(crate) async fn fetch(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    timing: &mut RequestTiming,
+) -> Result<ReadAnswer, Failure> {
+    let read = if asked.bucket.is_linearizable() {
+        registers::read(state, asked, timing).await
+    } else {
+        fetch_object(state, asked, timing).await
+    };
+    if let Ok(read) = &read {
+        asked.note_values(state, live_values(read, state.service().wall_us()));
+    }
+    read
+}
+
+fn live_values(read: &ReadAnswer, now_us: u64) -> impl Iterator<Item = &Bytes> {
+    read.object.live(now_us).filter_map(|sibling| sibling.value.as_ref())
+}
+
+async fn fetch_object(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    timing: &mut RequestTiming,
+) -> Result<ReadAnswer, Failure> {
+    let request = ReadRequest {
+        key: asked.key.clone(),
+        n: asked.bucket.first_n(),
+        r: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.r),
+        quorum: asked.options.quorum,
+        at_least: asked.context.clone(),
+        deadline: asked.deadline,
+    };
+    tracing::trace!(target: "rondo::step", "read {:?}", request.key);
+    let Answered { result: read, steps } = state.service().read(request, timing.trace.clone()).await;
+    timing.add_steps(steps);
+    timing.quorum = Some(asked.elapsed(state));
+    timing.store = read.as_ref().ok().and_then(|read| read.store);
+    read
+}
+
+/// Returns the only version of a key. If there is none or more than one, returns the problem that a GET gets.
+pub(crate) fn only_version<'a>(
+    asked: &ObjectRequest,
+    read: &'a ReadAnswer,
+    now_us: u64,
+) -> Result<&'a Sibling, Problem> {
+    let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    match (live.as_slice(), ETag::of(live.iter().map(|sibling| sibling.name()))) {
+        ([one], _) => Ok(one),
+        (several, Some(etag)) => {
+            Err(conflict(&etag, asked.tokens.seal(&asked.key, &read.object.seen()), several, read))
+        }
+        (_, None) => Err(missing(asked, read)),
+    }
+}
+
+fn answer(
+    asked: &ObjectRequest,
+    read: &ReadAnswer,
+    now_us: u64,
+    format: &ResponseFormat,
+    known: &Unchanged<'_>,
+) -> HandlerResult {
+    let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    let Some(etag) = ETag::of(live.iter().map(|sibling| sibling.name())) else {
+        return Err(missing(asked, read));
+    };
+    let token = |context: &CausalContext| asked.tokens.seal(&asked.key, context);
+    let (etag, response, token) = match (format, live.as_slice()) {
+        (ResponseFormat::Version(wanted), several) => {
+            let Some(one) = find_version(wanted, several) else {
+                let nothing_seen = objects::header_text(token(&CausalContext::default()));
+                return Err(no_such_version(wanted, several, read).header(CONTEXT, nothing_seen));
+            };
+            let context = if several.len() == 1 { read.object.seen().into_owned() } else { covering(one.dot) };
+            (wanted.clone(), value(one, known.is(wanted.as_str())), token(&context))
+        }
+        (ResponseFormat::Value(_), [one]) => {
+            let response = value(one, known.is(etag.as_str()));
+            (etag, response, token(&read.object.seen()))
+        }
+        (ResponseFormat::Value(None), several) => {
+            return Err(conflict(&etag, token(&read.object.seen()), several, read));
+        }
+        (ResponseFormat::List(form) | ResponseFormat::Value(Some(form)), all) => {
+            let token = token(&read.object.seen());
+            let response = if known.is(etag.as_str()) { not_modified() } else { list(*form, &etag, &token, all) };
+            (etag, response, token)
+        }
+    };
+    Ok(add_headers(response, &etag, token, live.len(), read))
+}
+
+/// Adds the headers that all successful reads have.
+fn add_headers(
+    mut response: Response<Full<Bytes>>,
+    etag: &ETag,
+    token: String,
+    versions: usize,
+    read: &ReadAnswer,
+) -> Response<Full<Bytes>> {
+    if versions > 1 {
+        response.headers_mut().insert(SIBLINGS, HeaderValue::from(versions));
+    }
+    objects::add_acks(&mut response, read.acks, read.n, read.sloppy);
+    response.headers_mut().extend([objects::quoted(etag.as_str())]);
+    response.headers_mut().insert(CONTEXT, objects::header_text(token));
+    response
+}
+
+fn find_version<'a>(wanted: &ETag, live: &[&'a Sibling]) -> Option<&'a Sibling> {
+    live.iter().copied().find(|sibling| ETag::of([sibling.name()]).as_ref() == Some(wanted))
+}
+
+/// The context for one of several versions. A write with it replaces this version and none of the other ones.
+fn covering(version: Dot) -> CausalContext {
+    let mut context = CausalContext::default();
+    context.insert(version);
+    context
+}
+
+fn no_such_version(wanted: &ETag, live: &[&Sibling], read: &ReadAnswer) -> Problem {
+    let names: Vec<String> = live.iter().take(NAMED_MAX).map(|sibling| siblings::etag(sibling)).collect();
+    let more = if live.len() > NAMED_MAX { ", …" } else { "" };
+    let detail = format!("{wanted} is not among the {} versions of this key", live.len());
+    let allowed = format!("{}{more}", names.join(", "));
+    add_acks(Problem::new(Kind::NoSuchVersion, detail).naming("sibling", wanted.as_str()).allowing(allowed), read)
+}
+
+/// Maximum number of versions that an error lists.
+const NAMED_MAX: usize = 10;
+
+fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
+    let acks = objects::acks(read.acks, read.n);
+    problem.header(objects::ACKS, acks).header(objects::QUORUM, objects::kind(read.sloppy))
+}
+
+/// A 404 for a key without a value. Its context is empty if nothing is stored. Unlike a write without a context, one with
+/// this context does not replace what another client has written since.
+fn missing(asked: &ObjectRequest, read: &ReadAnswer) -> Problem {
+    let problem = if read.object == Object::default() {
+        Problem::new(Kind::NoSuchKey, "nothing was ever stored under this key, or nothing is left of it")
+    } else {
+        let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");
+        problem.header(DELETED, HeaderValue::from_static("true"))
+    };
+    add_acks(problem, read).header(CONTEXT, objects::header_text(asked.tokens.seal(&asked.key, &read.object.seen())))
+}
+
+/// A 409, so that a script that does not expect siblings stops instead of using one at random.
+fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) -> Problem {
+    let members = siblings::list_members(&token, live.iter().copied());
+    let detail = format!("{} versions were written concurrently; PUT one value with this context", live.len());
+    let (name, value) = objects::quoted(etag.as_str());
+    add_acks(Problem::new(Kind::Siblings, detail).raw_members(&members), read)
+        .header(name, value)
+        .header(SIBLINGS, HeaderValue::from(live.len()))
+        .header(CONTEXT, objects::header_text(token))
+}
+
+fn list(form: ListFormat, etag: &ETag, token: &str, live: &[&Sibling]) -> Response<Full<Bytes>> {
+    let (content_type, body) = match form {
+        ListFormat::Json => {
+            (HeaderValue::from_static(siblings::LIST_TYPE), siblings::list(token, live.iter().copied()))
+        }
+        ListFormat::Multipart => {
+            let Multipart { content_type, body } = multipart::list(etag, live);
+            (objects::header_text(content_type), body)
+        }
+    };
+    let mut response = Response::new(Full::new(body));
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
+}
+
+/// Number of headers of a usual response. They are reserved so that the map does not have to grow.
+const HEADERS_USUAL: usize = 12;
+
+/// A response with one version as it was stored, or a 304.
+pub(crate) fn value(sibling: &Sibling, unchanged: bool) -> Response<Full<Bytes>> {
+    let mut response = match &sibling.value {
+        Some(value) if !unchanged => Response::new(Full::new(value.clone())),
+        _ => not_modified(),
+    };
+    let headers = response.headers_mut();
+    headers.reserve(HEADERS_USUAL);
+    match unchanged {
+        true => add_times(headers, sibling),
+        false => describe(headers, sibling),
+    }
+    confine(headers, sibling);
+    response
+}
+
+fn not_modified() -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::new()));
+    *response.status_mut() = StatusCode::NOT_MODIFIED;
+    response
+}
+
+/// The ETags in `If-None-Match`, which the client already has.
+#[derive(Debug, Default)]
+pub(crate) struct Unchanged<'a>(SmallVec<[&'a str; 2]>);
+
+impl<'a> Unchanged<'a> {
+    /// Refuses `If-Match`, which only writes support.
+    pub(crate) fn read(sent: &Preconditions<'a>) -> Result<Self, Problem> {
+        conditions::refuse(&IF_MATCH, &sent.if_match, "on PUT, PATCH and DELETE only")?;
+        let mut known = SmallVec::new();
+        for &text in &sent.if_none_match {
+            let problem = || Problem::parameter("If-None-Match", text, "* or ETags in double quotes");
+            for one in text.split(',').map(str::trim).filter(|_| !text.is_empty()) {
+                known.push(etag_of(one).ok_or_else(problem)?);
+            }
+        }
+        Ok(Self(known))
+    }
+
+    fn is(&self, etag: &str) -> bool {
+        self.0.iter().any(|known| *known == "*" || *known == etag)
+    }
+}
+
+/// The text between the quotes of an ETag. Reads use a weak comparison (RFC 9110, section 13.1.2), so `W/` makes no
+/// difference.
+fn etag_of(text: &str) -> Option<&str> {
+    if text == "*" {
+        return Some(text);
+    }
+    let opaque = text.strip_prefix("W/").unwrap_or(text).strip_prefix('"')?.strip_suffix('"')?;
+    (!opaque.contains('"') && opaque != "*").then_some(opaque)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unchanged(value: &'static str, etag: &str) -> Result<bool, Kind> {
+        let sent = Preconditions { if_none_match: [value].into_iter().collect(), ..Preconditions::default() };
+        Unchanged::read(&sent).map(|known| known.is(etag)).map_err(|problem| problem.kind())
+    }
+
+    #[test]
+    fn what_the_client_has_is_compared_as_text() {
+        assert_eq!(unchanged("\"a-1\"", "a-1"), Ok(true));
+        assert_eq!(unchanged("\"b-1\", W/\"a-1\"", "a-1"), Ok(true));
+        assert_eq!(unchanged("*", "a-1"), Ok(true));
+        assert_eq!(unchanged("\"b-1\"", "a-1"), Ok(false));
+        assert_eq!(unchanged("", "a-1"), Ok(false));
+        for bad in ["a-1", "\"a-1", "\"\"\"", "\"a-1\",", "\"*\""] {
+            assert_eq!(unchanged(bad, "a-1"), Err(Kind::BadParameter), "{bad}");
+        }
+    }
+
+    #[test]
+    fn what_the_client_has_is_not_sent_again() {
+        use rondo_storage::versions::{ActorId, Dot, Metadata};
+        let dot = Dot { actor: ActorId(1), counter: 1 };
+        let sibling = Sibling { dot, value: Some(Bytes::from_static(b"v")), metadata: Metadata::default() };
+        assert_eq!(value(&sibling, false).headers()[CONTENT_TYPE], siblings::DEFAULT_TYPE);
+        let unchanged = value(&sibling, true);
+        assert_eq!(unchanged.status(), StatusCode::NOT_MODIFIED);
+        assert!(!unchanged.headers().contains_key(CONTENT_TYPE) && unchanged.headers().contains_key("last-modified"));
+    }
+}

@@ -1,0 +1,317 @@
+//! Code that the requests on single objects under `/v1/kv` share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ETAG, HeaderName};
+use http::request::Parts;
+use http::{HeaderValue, Method, Response};
+use http_body_util::Full;
+use rondo_coordinator::{Bucket, Failure, Now, Outcome};
+use rondo_server::RateLimits;
+use rondo_storage::Key;
+use rondo_storage::versions::{CausalContext, ContextTokens, ETag};
+
+use crate::auth::access::Client;
+use crate::connection::unread_body::RequestBody;
+use crate::problem::{Kind, Problem};
+use crate::request::params::{RequestOptions, RondoHeaders};
+use crate::request::path::{self, PathTarget};
+use crate::request::query::Query;
+use crate::routes::kv::{absence, delete, get, patch, put, registers};
+use crate::state::HttpState;
+use crate::telemetry::request_id::IdempotencyKey;
+use crate::telemetry::request_timing::RequestTiming;
+
+pub(crate) const ACKS: HeaderName = HeaderName::from_static("rondo-acks");
+pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("rondo-context");
+pub(crate) const DELETED: HeaderName = HeaderName::from_static("rondo-deleted");
+pub(crate) const HINTED: HeaderName = HeaderName::from_static("rondo-hinted");
+pub(crate) const EXPIRES: HeaderName = HeaderName::from_static("rondo-expires");
+pub(crate) const QUORUM: HeaderName = HeaderName::from_static("rondo-quorum");
+pub(crate) const SIBLINGS: HeaderName = HeaderName::from_static("rondo-siblings");
+
+/// How often an operation that waits for a limit checks its access token.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of an object handler. The body of the response is in one piece.
+pub(crate) type HandlerResult = Result<Response<Full<Bytes>>, Problem>;
+
+/// The parts of a request that all object handlers need, with the defaults filled in.
+pub(crate) struct ObjectRequest {
+    pub(crate) key: Key,
+    pub(crate) bucket: Arc<Bucket>,
+    pub(crate) tokens: Arc<ContextTokens>,
+    pub(crate) options: RequestOptions,
+    pub(crate) context: Option<CausalContext>,
+    /// The `Idempotency-Key` of a write, if it has one.
+    pub(crate) idempotency_key: Option<IdempotencyKey>,
+    /// When the request times out, by the coordinator's clock.
+    pub(crate) deadline: Now,
+    /// The limits on the traffic of the bucket, if it has some.
+    pub(crate) rate: Option<Arc<RateLimits>>,
+    pub(crate) client: Client,
+}
+
+impl ObjectRequest {
+    /// Checks everything of a plain request that can be checked before the body is read.
+    pub(crate) fn new(state: &HttpState, key: Key, parts: &Parts, query: &Query<'_>) -> Result<Self, Problem> {
+        let headers = RondoHeaders::read(&parts.headers)?;
+        if !matches!(parts.method, Method::PUT | Method::POST | Method::PATCH) {
+            headers.refuse_ttl()?;
+        }
+        let is_read = matches!(parts.method, Method::GET | Method::HEAD);
+        let kind = if is_read { RequestKind::Read } else { RequestKind::Write };
+        let asked = Self::with_options(state, Client::of(&parts.extensions), key, kind, &headers, query)?;
+        Ok(Self { idempotency_key: IdempotencyKey::read(&parts.headers)?, ..asked })
+    }
+
+    /// Checks the options of a plain request or of a line in a batch, and fills in the defaults.
+    pub(crate) fn with_options(
+        state: &HttpState,
+        client: Client,
+        key: Key,
+        kind: RequestKind,
+        headers: &RondoHeaders<'_>,
+        query: &Query<'_>,
+    ) -> Result<Self, Problem> {
+        let bucket = state.service().bucket(key.bucket());
+        let options = headers.request_options(query, &bucket, state.limits())?;
+        // Without a view the service would fail as busy. A node that is still starting answers `not-ready` instead.
+        let write = kind == RequestKind::Write;
+        let nothing_begun = |problem: Problem| if write { problem.outcome(Outcome::NotApplied) } else { problem };
+        state.view().map_err(nothing_begun)?;
+        let tokens = state.tokens()?;
+        let context = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?;
+        let rate = state.admit_to(key.bucket()).map_err(nothing_begun)?;
+        let deadline = state.service().now() + options.timeout;
+        Ok(Self { key, bucket, tokens, options, context, idempotency_key: None, deadline, rate, client })
+    }
+
+    /// One of the operations of a request on many keys. Waits while the bucket or the access token is at its limits,
+    /// before the timeout begins.
+    pub(crate) async fn of_many(
+        state: &HttpState,
+        client: &Client,
+        key: Key,
+        options: RequestOptions,
+    ) -> Result<Self, Problem> {
+        let of_bucket = state.service().rate_limits(key.bucket());
+        for rate in client.sender().map(|sender| &sender.rate).into_iter().chain(of_bucket.as_deref()) {
+            while let Err(wait) = rate.admit(state.service().now()) {
+                client.confirm(state)?;
+                tokio::time::sleep(wait.min(CONFIRM_INTERVAL)).await;
+            }
+        }
+        client.confirm(state)?;
+        Self::admitted(state, client, key, options)
+    }
+
+    /// An operation of a request that the limits of its bucket have admitted.
+    pub(crate) fn admitted(
+        state: &HttpState,
+        client: &Client,
+        key: Key,
+        options: RequestOptions,
+    ) -> Result<Self, Problem> {
+        let service = state.service();
+        let (bucket, rate, tokens) = (service.bucket(key.bucket()), service.rate_limits(key.bucket()), state.tokens()?);
+        let (deadline, client) = (service.now() + options.timeout, client.clone());
+        Ok(Self { key, bucket, tokens, options, context: None, idempotency_key: None, deadline, rate, client })
+    }
+
+    /// Counts the bytes of these values towards the limits of the bucket and of the access token.
+    pub(crate) fn note_values<'a>(&self, state: &HttpState, values: impl Iterator<Item = &'a Bytes>) {
+        let bytes = values.map(Bytes::len).sum();
+        for rate in self.client.sender().map(|sender| &sender.rate).into_iter().chain(self.rate.as_deref()) {
+            rate.note_bytes(bytes, state.service().now());
+        }
+    }
+
+    /// The largest value that this request can store, in bytes.
+    pub(crate) fn value_bytes_max(&self, state: &HttpState) -> usize {
+        state.value_bytes_max(&self.bucket, &self.client)
+    }
+
+    /// Starts the timeout again. Called after an upload, because its time does not count.
+    pub(crate) fn restart_timeout(&mut self, state: &HttpState) {
+        self.deadline = state.service().now() + self.options.timeout;
+    }
+
+    /// Time since the timeout was started.
+    pub(crate) fn elapsed(&self, state: &HttpState) -> Duration {
+        (state.service().now() + self.options.timeout).saturating_sub(self.deadline)
+    }
+}
+
+fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<CausalContext, Problem> {
+    tokens.open(key, token).map_err(|error| {
+        let shown: String = token.chars().take(100).collect();
+        let detail = format!("Rondo-Context: {error}");
+        Problem::new(Kind::BadContext, detail)
+            .naming("Rondo-Context", &shown)
+            .allowing("a context from a response for this key")
+    })
+}
+
+/// Handles the requests under `/v1/kv/` that concern a single key.
+pub(crate) async fn answer(
+    state: &HttpState,
+    parts: Parts,
+    mut incoming: RequestBody,
+    timing: &mut RequestTiming,
+) -> HandlerResult {
+    let rest = parts.uri.path().strip_prefix(crate::router::OBJECTS).unwrap_or_default();
+    match path::parse(rest)? {
+        PathTarget::Bucket(bucket) => match parts.method {
+            Method::POST => put::post(state, &bucket, &parts, &mut incoming, timing).await,
+            _ => Err(not_allowed("GET, HEAD, POST, DELETE")),
+        },
+        PathTarget::Object(key) => match parts.method {
+            Method::GET | Method::HEAD => get::get(state, key, &parts, timing).await,
+            Method::PUT => put::put(state, key, &parts, &mut incoming, timing).await,
+            Method::PATCH => patch::patch(state, key, &parts, &mut incoming, timing).await,
+            Method::DELETE => delete::delete(state, key, &parts, timing).await,
+            Method::POST => registers::add(state, key, &parts, timing).await,
+            _ => Err(not_allowed("GET, HEAD, POST, PUT, PATCH, DELETE")),
+        },
+    }
+}
+
+/// A 405 that lists the allowed methods.
+pub(crate) fn not_allowed(methods: &'static str) -> Problem {
+    Problem::new(Kind::MethodNotAllowed, format!("this path supports {methods}")).allow(methods)
+}
+
+/// The error response for a failed request. For a write it contains the outcome.
+pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest, kind: RequestKind) -> Problem {
+    let telling =
+        |problem: Problem, outcome| if kind == RequestKind::Write { problem.outcome(outcome) } else { problem };
+    match failure {
+        Failure::Unavailable { required, acked, n, outcome } => {
+            let why = missing_owners(state, asked, kind).unwrap_or_else(|| "the others cannot be reached".into());
+            let detail = format!("{acked} of the {required} owners needed have answered: {why}");
+            telling(Problem::new(Kind::Unavailable, detail).counting(required, acked, n), outcome)
+        }
+        Failure::TimedOut { required, acked, n, outcome } => {
+            let shown = format_duration(asked.options.timeout);
+            let why = missing_owners(state, asked, kind).map(|why| format!(": {why}")).unwrap_or_default();
+            let detail = format!("after {shown}, {acked} of the {required} owners needed have answered{why}");
+            telling(Problem::new(Kind::TimedOut, detail).counting(required, acked, n), outcome)
+        }
+        Failure::ContextNotReached => {
+            Problem::new(Kind::ContextNotReached, "no owner that can be reached has the write that Rondo-Context names")
+        }
+        Failure::TooManySiblings { count, max, context } => too_many_siblings(count, max, &context, asked),
+        Failure::ConditionFailed { etag, context } => condition_failed(etag.as_ref(), &context, asked),
+        Failure::IdempotencyKeyReused => {
+            let detail =
+                "an earlier write of this key has this Idempotency-Key and another value; use a new one per write";
+            telling(Problem::new(Kind::IdempotencyKeyReused, detail).naming("Idempotency-Key", ""), Outcome::NotApplied)
+        }
+        Failure::NotANumber => {
+            let detail = "the value is not a whole number, or the sum would be out of range; nothing was written";
+            telling(Problem::new(Kind::NotANumber, detail), Outcome::NotApplied)
+        }
+        Failure::LowDisk => telling(
+            Problem::new(Kind::LowDisk, "this node's disk is nearly full; nothing was written, reads still work"),
+            Outcome::NotApplied,
+        ),
+        Failure::Busy => telling(
+            Problem::new(Kind::Busy, "too many requests wait for the disks or the other nodes; nothing was begun"),
+            Outcome::NotApplied,
+        ),
+        // Only a node that forwarded a write gets this. It asks the present owners.
+        Failure::Moved(_) => {
+            telling(Problem::new(Kind::Unavailable, "other nodes own the key; nothing was begun"), Outcome::NotApplied)
+        }
+    }
+}
+
+/// Names the owners that are missing at the moment, if this node misses any.
+fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
+    let (view, service) = (state.view().ok()?, state.service());
+    let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
+    let missing = absence::of_owners(&view, asked.key.token(), n, kind, |node| service.is_failing(node));
+    (!missing.is_empty()).then_some(missing)
+}
+
+/// Whether a request is a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    Write,
+    Read,
+}
+
+fn too_many_siblings(count: u32, max: u16, context: &CausalContext, asked: &ObjectRequest) -> Problem {
+    let token = asked.tokens.seal(&asked.key, context);
+    let detail =
+        format!("the key would have {count} versions, {max} are allowed; write with this context to resolve them");
+    Problem::new(Kind::TooManySiblings, detail).member("context", &token).header(CONTEXT, header_text(token))
+}
+
+/// A 412 with the current ETag and context, which the next attempt needs.
+pub(crate) fn condition_failed(etag: Option<&ETag>, context: &CausalContext, asked: &ObjectRequest) -> Problem {
+    let token = asked.tokens.seal(&asked.key, context);
+    let detail = match etag {
+        Some(_) => "the key has the ETag in this response; read it, or write with that ETag or context",
+        None => "the key has no value",
+    };
+    let problem = Problem::new(Kind::ConditionFailed, detail).member("etag", &etag.map(ETag::as_str));
+    let problem = problem.member("context", &token).header(CONTEXT, header_text(token));
+    match etag.map(|etag| quoted(etag.as_str())) {
+        Some((name, value)) => problem.header(name, value),
+        None => problem,
+    }
+}
+
+fn format_duration(duration: Duration) -> String {
+    format!("{} ms", duration.as_millis())
+}
+
+/// A header value from text that this node has made: numbers, hex and base64.
+pub(crate) fn header_text(text: String) -> HeaderValue {
+    HeaderValue::from_maybe_shared(Bytes::from(text)).expect("text made by this node is visible ASCII")
+}
+
+/// The value of `Rondo-Acks`, such as `2/3`.
+pub(crate) fn acks(acks: u8, n: u8) -> HeaderValue {
+    match (acks, n) {
+        (0..=9, 0..=9) => HeaderValue::from_bytes(&[b'0' + acks, b'/', b'0' + n]).expect("two digits and a slash"),
+        _ => header_text(format!("{acks}/{n}")),
+    }
+}
+
+/// Adds `Rondo-Acks` and `Rondo-Quorum`.
+pub(crate) fn add_acks(response: &mut Response<Full<Bytes>>, acked: u8, n: u8, sloppy: bool) {
+    response.headers_mut().insert(ACKS, acks(acked, n));
+    response.headers_mut().insert(QUORUM, kind(sloppy));
+}
+
+/// The value of `Rondo-Quorum`. `sloppy` means that a fallback was counted.
+pub(crate) fn kind(sloppy: bool) -> HeaderValue {
+    HeaderValue::from_static(if sloppy { "sloppy" } else { "strict" })
+}
+
+/// The `ETag` header, with quotes around the value.
+pub(crate) fn quoted(etag: &str) -> (HeaderName, HeaderValue) {
+    (ETAG, header_text(format!("\"{etag}\"")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acks_are_a_fraction() {
+        assert_eq!(acks(2, 3), "2/3");
+        assert_eq!(acks(0, 7), "0/7");
+        assert_eq!(acks(10, 3), "10/3");
+    }
+
+    #[test]
+    fn an_etag_is_quoted() {
+        assert_eq!(quoted("a-1"), (ETAG, HeaderValue::from_static("\"a-1\"")));
+    }
+}

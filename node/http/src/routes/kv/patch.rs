@@ -1,0 +1,138 @@
+//! PATCH: a new lifetime for a value, which stays as it is.
+//!
+//! The node reads the value and writes it again with the new lifetime, on the condition that the key still has exactly
+//! the version that was read. If another write came between, the node reads again. So a value that was replaced or
+//! deleted does not come back.
+//!
+//! The condition guarantees what that of a PUT does. A write that another owner coordinates at the same moment can be
+//! concurrent with the new version. Both are then kept, because it cannot be known which one the client wants.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::request::Parts;
+use rondo_coordinator::{Failure, Outcome, ReadAnswer};
+use rondo_storage::Key;
+use rondo_storage::store::{Condition, TtlError};
+use rondo_storage::versions::{Metadata, Sibling};
+
+use crate::auth::access::Client;
+use crate::connection::unread_body::RequestBody;
+use crate::problem::{Kind, Problem};
+use crate::request::body::{self, BodyLimits};
+use crate::request::conditions::{Preconditions, PreferredReturn};
+use crate::request::params::{self, RondoHeaders};
+use crate::request::query::{Query, SupportedParams};
+use crate::request::unmodified_since;
+use crate::routes::kv::objects::{
+    EXPIRES, HandlerResult, ObjectRequest, RequestKind, condition_failed, failed, header_text,
+};
+use crate::routes::kv::put::{CompletedWrite, WriteContent};
+use crate::routes::kv::siblings::rfc3339;
+use crate::routes::kv::{get, put};
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
+
+/// Pause before a read is repeated because the write that it needs cannot be read yet.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// `PATCH /v1/kv/{bucket}/{key...}`
+pub(crate) async fn patch(
+    state: &HttpState,
+    key: Key,
+    parts: &Parts,
+    incoming: &mut RequestBody,
+    timing: &mut RequestTiming,
+) -> HandlerResult {
+    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
+    let query = Query::parse(parts.uri.query(), &PARAMS)?;
+    let condition = Preconditions::read(&parts.headers)?.of_change()?;
+    params::refuse_metadata(&parts.headers)?;
+    if RondoHeaders::read(&parts.headers)?.ttl.or(query.get("ttl")).is_none() {
+        let problem = Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH changes the lifetime of a value");
+        return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
+    }
+    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    refuse_body(state, incoming).await?;
+    // The write needs a majority in any case. With fewer owners, the read could miss the value.
+    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+    asked.restart_timeout(state);
+    // A repeated PATCH does no harm, and each attempt may write another value.
+    asked.idempotency_key = None;
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    let put = renew(state, asked, condition, PreferredReturn::read(&parts.headers), timing).await?;
+    let mut response = put.response();
+    response.headers_mut().insert(EXPIRES, header_text(rfc3339(put.written.expires_us)));
+    Ok(response)
+}
+
+async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<(), Problem> {
+    let limits = BodyLimits { bytes_max: 0, stall: state.limits().body_stall() };
+    let refused = |problem: Problem| match problem.kind() {
+        Kind::ValueTooLarge => Problem::new(Kind::BadRequest, "a PATCH has no body; it changes only the lifetime"),
+        _ => problem,
+    };
+    body::collect_small(incoming, limits).await.map(drop).map_err(refused)
+}
+
+/// Reads the value and writes it again, until no other write comes between.
+async fn renew(
+    state: &HttpState,
+    mut asked: ObjectRequest,
+    condition: Option<Condition>,
+    preferred: PreferredReturn,
+    timing: &mut RequestTiming,
+) -> Result<CompletedWrite, Problem> {
+    let mut held = state.admission().hold_upload(&asked.client);
+    let mut has_met_another = false;
+    while state.service().now() < asked.deadline {
+        let read = match get::fetch(state, &asked, timing).await {
+            Ok(read) => read,
+            // The other write is still in its coordinator's queue.
+            Err(Failure::ContextNotReached) if has_met_another => {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+        };
+        let (version, unchanged) = judge(&asked, &read, condition.as_ref(), state.service().wall_us())?;
+        let Sibling { value, metadata, .. } = version.clone();
+        held.grow_to(value.as_ref().map_or(0, Bytes::len))?;
+        let metadata = Metadata { modified_us: 0, expires_us: 0, ..metadata };
+        let writing = WriteContent { value, metadata, condition: Some(unchanged) };
+        let represented = (preferred == PreferredReturn::Representation).then(|| writing.clone());
+        // The condition names the version that is replaced. A context could leave it as a sibling.
+        asked.context = None;
+        match put::attempt(state, &asked, writing, timing).await {
+            Ok(written) => return Ok(CompletedWrite::new(asked, written, represented)),
+            Err(Failure::ConditionFailed { context, .. }) => {
+                // Otherwise the next read could miss what the coordinator of the write has.
+                let mut newer = read.object.context.clone();
+                newer.join(&context);
+                (asked.context, has_met_another) = (Some(newer), true);
+            }
+            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+        }
+    }
+    let detail = "other writes replaced the value again and again until the deadline; its lifetime has not changed";
+    Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
+}
+
+/// Returns the version that gets the new lifetime, and the condition that it is still the only one.
+fn judge<'a>(
+    asked: &ObjectRequest,
+    read: &'a ReadAnswer,
+    condition: Option<&Condition>,
+    now_us: u64,
+) -> Result<(&'a Sibling, Condition), Problem> {
+    let version = get::only_version(asked, read, now_us)?;
+    let conflict = asked.bucket.conflict;
+    let etag = read.object.etag(now_us, conflict);
+    if condition.is_some_and(|condition| !condition.holds(&read.object, now_us, conflict)) {
+        let context = read.object.seen().into_owned();
+        return Err(condition_failed(etag.as_ref(), &context, asked));
+    }
+    Ok((version, Condition::AnyOf(etag.into_iter().collect())))
+}

@@ -1,0 +1,100 @@
+//! What `/metrics` says about the whole cluster, as this node sees it at the moment.
+
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use rondo_api::{Advice, Check, Member, Partitions, Upgrade};
+use rondo_metrics::{gauge, gauges};
+use rondo_server::{Progress, Readiness};
+
+use crate::routes::admin::upgrade;
+use crate::routes::cluster;
+use crate::state::HttpState;
+
+/// The states of members, as `/v1/cluster` names them.
+const STATES: [&str; 5] = ["up", "suspect", "down", "joining", "leaving"];
+
+/// A snapshot of the cluster.
+#[derive(Debug)]
+pub(crate) struct ClusterMetrics {
+    is_ready: bool,
+    /// The members, and how many owners the partitions have. `None` until this node knows its cluster: zeros would hide what
+    /// other nodes see.
+    cluster: Option<(Vec<Member>, Partitions)>,
+    /// What this node finds wrong with the cluster and with itself.
+    advice: Vec<Advice>,
+    upgrade: Option<Upgrade>,
+    transfers: Progress,
+}
+
+impl ClusterMetrics {
+    pub(crate) fn of(state: &HttpState) -> Self {
+        let service = state.service();
+        let checked = cluster::checked(state, service.own_findings(), |_| true).ok();
+        let (cluster, advice) = checked.map(|seen| ((seen.members, seen.partitions), seen.advice)).unzip();
+        let is_ready = service.readiness() == Readiness::Ready;
+        let upgrade = service.view().map(|view| upgrade::status(service, &view));
+        Self { is_ready, cluster, advice: advice.unwrap_or_default(), upgrade, transfers: service.own_transfers() }
+    }
+}
+
+impl Collector for ClusterMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let encoder = &mut encoder;
+        gauge(encoder, "ready", "1 if this node is ready for clients", None, f64::from(u8::from(self.is_ready)))?;
+        let version = [([("version", env!("CARGO_PKG_VERSION"))], 1.0)];
+        gauges(encoder, "build_info", "The release of this node", None, version)?;
+        if let Some((members, Partitions { all_owners, quorum, below_quorum, .. })) = &self.cluster {
+            let in_state = |state| members.iter().filter(|member| member.state == state).count() as f64;
+            let by_state = STATES.map(|state| ([("state", state)], in_state(state)));
+            gauges(encoder, "members", "Members of the cluster, by state", None, by_state)?;
+            let by_owners = [("all", all_owners), ("quorum", quorum), ("below_quorum", below_quorum)];
+            let by_owners = by_owners.map(|(owners, count)| ([("owners", owners)], f64::from(*count)));
+            gauges(encoder, "partitions", "Partitions of the cluster, by how many owners are there", None, by_owners)?;
+            let fails = |name| f64::from(self.advice.iter().any(|advice| advice.check == name));
+            let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], fails(name)));
+            gauges(encoder, "check_failing", "1 while a check of rondo status finds a problem", None, checks)?;
+        }
+        if let Some(Upgrade { cluster_version, highest_version, held, .. }) = self.upgrade {
+            let mut number = |name, help, value: u8| gauge(encoder, name, help, None, f64::from(value));
+            number("cluster_version", "The version of the formats and features in use", cluster_version)?;
+            number("cluster_version_highest", "The highest cluster version that this node knows", highest_version)?;
+            number("upgrade_held", "1 if only an operator raises the cluster version", held.into())?;
+        }
+        let Progress { receiving, waiting, leaving, .. } = &self.transfers;
+        let by_step = [("copying", receiving.len()), ("waiting", *waiting), ("removing", leaving.len())];
+        let by_step = by_step.map(|(step, count)| ([("step", step)], count as f64));
+        gauges(encoder, "transfer_partitions", "Partitions that this node gets or gives away", None, by_step)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_has_every_state_and_no_cluster_has_none() {
+        let of = |cluster| {
+            let snapshot = ClusterMetrics {
+                is_ready: false,
+                cluster,
+                advice: Vec::new(),
+                upgrade: None,
+                transfers: Progress::default(),
+            };
+            rondo_metrics::Metrics::new().render(snapshot, rondo_metrics::Format::OpenMetrics)
+        };
+        let text = of(None);
+        assert!(!text.contains("rondo_members") && !text.contains("rondo_partitions"), "{text}");
+        let text = of(Some(Default::default()));
+        for line in [
+            "rondo_ready 0.0",
+            "rondo_members{state=\"down\"} 0.0",
+            "rondo_partitions{owners=\"below_quorum\"} 0.0",
+            "rondo_transfer_partitions{step=\"waiting\"} 0.0",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+    }
+}

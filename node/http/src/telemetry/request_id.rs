@@ -1,0 +1,170 @@
+//! Ids of requests and of writes.
+
+use std::fmt;
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use rondo_coordinator::Trace;
+use rondo_ring::Random;
+use rondo_storage::versions::Metadata;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use crate::problem::Problem;
+use crate::telemetry::trace::TraceParent;
+
+/// Generates ids that no other request on any node has, except with a probability of 2⁻⁶⁴. One per worker.
+pub(crate) struct RequestIds {
+    base: u64,
+    next: AtomicU64,
+}
+
+impl RequestIds {
+    /// Starts at a random number, or at `salt` if the system has no random numbers.
+    pub(crate) fn new(salt: u64) -> Self {
+        Self { base: getrandom::u64().unwrap_or(salt), next: AtomicU64::new(0) }
+    }
+
+    /// The next id: distinct for 2⁶⁴ calls, and unlike the ids before it.
+    pub(crate) fn number(&self) -> u64 {
+        Random::nth(self.base, self.next.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// A new id for a write without an `Idempotency-Key`.
+    pub(crate) fn write_id(&self) -> NonZeroU64 {
+        // The client did not choose this id, so `IDEMPOTENT` is not set.
+        NonZeroU64::new(self.number() & !IDEMPOTENT).unwrap_or(NonZeroU64::MIN)
+    }
+
+    /// A new request id: 16 hex digits.
+    pub(crate) fn request_id(&self) -> String {
+        format!("{:016x}", self.number())
+    }
+
+    /// The request's id: the client's `X-Request-Id`, or else the trace id, or else a new one.
+    pub(crate) fn request_id_for(&self, headers: &HeaderMap, parent: Option<TraceParent<'_>>) -> String {
+        let own = headers.get("x-request-id").and_then(visible);
+        own.or(parent.map(|parent| parent.trace_text)).map_or_else(|| self.request_id(), str::to_owned)
+    }
+}
+
+/// Bit that is set in a write id if it comes from an `Idempotency-Key`.
+const IDEMPOTENT: u64 = 1 << 63;
+
+/// An `Idempotency-Key`, as a hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IdempotencyKey(u64);
+
+impl IdempotencyKey {
+    /// Reads the header. `None` if there is none.
+    pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
+        const NAME: &str = "Idempotency-Key";
+        let mut values = headers.get_all(NAME).iter().filter(|value| !value.is_empty());
+        let Some(value) = values.next() else { return Ok(None) };
+        let shown = String::from_utf8_lossy(value.as_bytes());
+        match (visible(value), values.next()) {
+            (Some(text), None) => Ok(Some(Self(xxh3_64(text.as_bytes())))),
+            (Some(_), Some(_)) => Err(Problem::parameter(NAME, &shown, "one header of this name")),
+            (None, _) => Err(Problem::parameter(NAME, &shown, "1 to 128 characters of visible ASCII")),
+        }
+    }
+
+    /// The key of a line in a batch that has this key.
+    pub(crate) fn of_line(self, index: usize) -> Self {
+        Self(xxh3_64(format!("{self}-{index}").as_bytes()))
+    }
+
+    /// The id of a write with this key. Versions with the same id count as one, so a client that repeats a write after
+    /// a lost response leaves one version. A part of the id comes from the content, so that the same key with another
+    /// value is detected.
+    pub(crate) fn of(self, value: Option<&Bytes>, metadata: &Metadata) -> NonZeroU64 {
+        let mut content = Xxh3::new();
+        let mut add = |part: &[u8]| {
+            content.update(&(part.len() as u64).to_le_bytes());
+            content.update(part);
+        };
+        [&metadata.content_type, &metadata.content_encoding].into_iter().for_each(|part| add(part));
+        for (name, value) in &metadata.user {
+            add(name);
+            add(value);
+        }
+        value.into_iter().for_each(|value| add(value));
+        let content_mask = (1 << Metadata::CONTENT_BITS) - 1;
+        let id = (self.0 & !content_mask) | (content.digest() & content_mask);
+        NonZeroU64::new(id | IDEMPOTENT).unwrap_or(NonZeroU64::MIN)
+    }
+}
+
+impl fmt::Display for IdempotencyKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+fn visible(value: &HeaderValue) -> Option<&str> {
+    value.to_str().ok().filter(|text| Trace::is_request_id(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(name: &'static str, value: &str) -> String {
+        let mut headers = HeaderMap::new();
+        headers.insert(name, HeaderValue::from_bytes(value.as_bytes()).unwrap());
+        RequestIds::new(0).request_id_for(&headers, TraceParent::read(&headers))
+    }
+
+    #[test]
+    fn the_same_idempotency_key_is_the_same_write() {
+        let of = |values: &[&str]| {
+            let mut headers = HeaderMap::new();
+            for value in values {
+                headers.append("idempotency-key", HeaderValue::from_str(value).unwrap());
+            }
+            IdempotencyKey::read(&headers)
+        };
+        assert_eq!(of(&["run-7"]).unwrap(), of(&["run-7"]).unwrap());
+        assert_ne!(of(&["run-7"]).unwrap(), of(&["run-8"]).unwrap());
+        assert_eq!((of(&[]).unwrap(), of(&[""]).unwrap()), (None, None));
+        assert!(of(&["a", "b"]).is_err() && of(&["a b"]).is_err() && of(&[&"x".repeat(129)]).is_err());
+    }
+
+    #[test]
+    fn a_name_and_what_is_written_name_the_write() {
+        let (one, other) = (IdempotencyKey(7 << 16), IdempotencyKey(8 << 16));
+        let text = Metadata { content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
+        let (red, green) = (Bytes::from_static(b"red"), Bytes::from_static(b"green"));
+        let id = one.of(Some(&red), &text);
+        assert_eq!(id, one.of(Some(&red), &text.clone()));
+        let others = [one.of(Some(&green), &text), one.of(Some(&red), &Metadata::default()), one.of(None, &text)];
+        for same_name in others {
+            assert!(same_name != id && Metadata::is_same_request(same_name.get(), id.get()));
+        }
+        assert!(!Metadata::is_same_request(other.of(Some(&red), &text).get(), id.get()));
+    }
+
+    #[test]
+    fn a_fitting_name_is_echoed_and_any_other_replaced() {
+        assert_eq!(id("x-request-id", "abc-1"), "abc-1");
+        for bad in ["", "a b", "a\tb", "\u{e9}", &"x".repeat(129)] {
+            let made = id("x-request-id", bad);
+            assert!(made.len() == 16 && made.bytes().all(|b| b.is_ascii_hexdigit()), "{bad:?} gave {made:?}");
+        }
+    }
+
+    #[test]
+    fn a_trace_names_its_requests() {
+        let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+        assert_eq!(id("traceparent", &format!("00-{trace}-00f067aa0ba902b7-01")), trace);
+        assert_eq!(id("traceparent", "00-0-0-0").len(), 16);
+    }
+
+    #[test]
+    fn names_are_distinct() {
+        let ids = RequestIds::new(0);
+        let made: std::collections::BTreeSet<_> = (0..1_000).map(|_| ids.request_id()).collect();
+        assert_eq!(made.len(), 1_000);
+    }
+}

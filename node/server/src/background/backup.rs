@@ -1,0 +1,325 @@
+//! Backups (docs/decisions/0037-backups.md): any node passes a request for a page on to an owner of the partition,
+//! which sends its rows. Every node notes the last complete backup.
+
+mod check;
+mod job;
+mod progress;
+pub(crate) mod source;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rondo_api::backup::{FinishedBackup, PageRequest, decode, encode};
+use rondo_api::reports::BackupShare;
+use rondo_host::spawn_blocking;
+use rondo_metrics::Metrics;
+use rondo_ring::{Liveness, NodeId, PartitionId, View};
+use rondo_storage::store::{DataDirectory, Store};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use crate::Service;
+use crate::background::anti_entropy::AntiEntropy;
+use crate::catalogue::access::AccessTokens;
+use crate::catalogue::buckets::Buckets;
+use crate::control::PeerControl;
+use crate::membership::Membership;
+use crate::observe::events::{EventKind, EventLog};
+use crate::time::Clock;
+pub use job::BackupJobError;
+use job::JobState;
+use progress::AskedPartitions;
+use source::HintCursor;
+
+/// The record of the last complete backup in the data directory.
+pub(crate) const FILE: &str = "backup.json";
+/// Time limit for the first page of a partition. Its source may have to fetch much from the other owners before. What
+/// it has fetched stays, so another attempt needs less time.
+const FIRST_PAGE_LIMIT: Duration = Duration::from_secs(120);
+/// Time limit for a further page, which may have to be read from disk.
+const PAGE_LIMIT: Duration = Duration::from_secs(30);
+/// Maximum number of pages that a node reads at the same time. A backup asks for two.
+const PAGES_MAX: usize = 8;
+/// Time limit for other answers.
+const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+
+/// Why there is no page. The backup can go on later, or with another owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum BackupError {
+    /// This node does not serve requests yet.
+    #[error("this node does not serve requests yet")]
+    NotServing,
+    /// The cluster has fewer partitions.
+    #[error("the partitions are 0 to {last}")]
+    NoSuchPartition {
+        /// The last partition.
+        last: u16,
+    },
+    /// The owners that answer may lack writes that a majority has acknowledged.
+    #[error(
+        "partition {partition} cannot be copied completely: for buckets with N={n}, {needed} of its owners must \
+         answer, and {} do not: start or replace them",
+        missing.join(", ")
+    )]
+    TooFewOwners {
+        /// The partition.
+        partition: u16,
+        /// N of the buckets that are affected.
+        n: u8,
+        /// How many of their owners must answer.
+        needed: usize,
+        /// The names of the owners that do not.
+        missing: Vec<String>,
+    },
+    /// An owner cannot send rows at the moment.
+    #[error("partition {partition}: {node} {why}")]
+    Interrupted {
+        /// The partition.
+        partition: u16,
+        /// Name of the owner.
+        node: String,
+        /// What happened, as the rest of a sentence.
+        why: String,
+    },
+}
+
+/// A question about backups. These types are the wire format (postcard).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    /// Asks an owner for a page of its rows. The answer is a `Result<Bytes, BackupError>` with a
+    /// [`Page`](rondo_api::backup::Page).
+    Page(PartitionId, PageRequest),
+    /// Asks for the hints of a partition. The answer is an `Option<HintedRows>`.
+    Hints(PartitionId, Option<HintCursor>),
+    /// Tells the last complete backup, and asks for it. The answer is an `Option<Noted>`.
+    Last(Option<Noted>),
+}
+
+/// The last complete backup, as every node stores it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Noted {
+    backup: FinishedBackup,
+    /// Who reported it, for the event history.
+    by: String,
+}
+
+/// The part of this node in the cluster's backups.
+pub(crate) struct Backups {
+    parts: BackupParts,
+    /// The runtime of the control thread, to which the connections belong.
+    control: Handle,
+    last: Mutex<Option<Noted>>,
+    /// Limits the pages that this node reads at the same time.
+    pages: Semaphore,
+    /// What a running backup has asked this node for.
+    asked: Mutex<AskedPartitions>,
+    /// The backup that this node writes itself.
+    job: Mutex<JobState>,
+}
+
+/// The components that [`Backups`] needs.
+pub(crate) struct BackupParts {
+    /// Keeps the note of the last backup.
+    pub(crate) directory: Arc<DataDirectory>,
+    /// The local store.
+    pub(crate) store: Arc<Store>,
+    /// Bucket properties, for their N.
+    pub(crate) buckets: Arc<Buckets>,
+    /// The cluster membership.
+    pub(crate) membership: Membership,
+    /// Fetches what other owners have.
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    /// Connections to the other nodes.
+    pub(crate) peers: Arc<PeerControl>,
+    /// The event history.
+    pub(crate) history: EventLog,
+    /// The monotonic clock.
+    pub(crate) clock: Clock,
+    /// Where this node writes backups itself.
+    pub(crate) target: Option<String>,
+    /// The public keys to which it encrypts them.
+    pub(crate) encrypt_to: Option<String>,
+    /// The access tokens.
+    pub(crate) access: Arc<AccessTokens>,
+    /// The longest time without a backup. Zero if none is needed.
+    pub(crate) age_max: Duration,
+}
+
+impl Backups {
+    /// Must be called on the control thread.
+    pub(crate) fn new(parts: BackupParts, metrics: &Metrics) -> Arc<Self> {
+        let last = parts.directory.get_record(FILE).unwrap_or_else(|error| {
+            tracing::warn!(%error, "this node does not know the last backup; the others tell it");
+            None
+        });
+        let last = Mutex::new(last);
+        let pages = Semaphore::new(PAGES_MAX);
+        let (asked, job) = (Mutex::default(), Mutex::default());
+        let backups = Arc::new(Self { parts, control: Handle::current(), last, pages, asked, job });
+        let read = backups.clone();
+        let help = "When the last complete backup began, since 1970; 0 if there is none";
+        let unit = Some(prometheus_client::registry::Unit::Seconds);
+        metrics.register_gauge("last_backup_timestamp", help, unit, move || read.last_seconds());
+        backups
+    }
+
+    fn last_seconds(&self) -> f64 {
+        let began = |noted: &Noted| noted.backup.started_seconds();
+        self.last.lock().as_ref().and_then(began).unwrap_or_default() as f64
+    }
+
+    /// The part of a running backup that goes through this node.
+    pub(crate) fn share(&self) -> Option<BackupShare> {
+        self.asked.lock().share(self.parts.clock.now())
+    }
+
+    fn view(&self) -> Result<Arc<View>, BackupError> {
+        self.parts.membership.now().view.clone().ok_or(BackupError::NotServing)
+    }
+
+    /// Returns a page from the owner that the request names, or from the first one that can send it.
+    async fn page(self: Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
+        let view = self.view()?;
+        let last = view.partitions().get() - 1;
+        if partition.0 > last {
+            return Err(BackupError::NoSuchPartition { last });
+        }
+        self.asked.lock().note(partition, self.parts.clock.now());
+        if let Some(source) = request.source {
+            return self.page_of(&view, NodeId(source), partition, request).await;
+        }
+        let mut failure = None;
+        for source in self.sources(&view, partition) {
+            match self.page_of(&view, source, partition, request.clone()).await {
+                Ok(page) => return Ok(page),
+                // The first one knows best.
+                Err(error) => drop(failure.get_or_insert(error)),
+            }
+        }
+        Err(failure.unwrap_or_else(|| self.too_few(&view, partition, self.parts.buckets.n_min(), &[])))
+    }
+
+    /// The live owners that have the rows of every bucket: of the buckets with the smallest N, only the first owners
+    /// do. This node comes first.
+    fn sources(&self, view: &View, partition: PartitionId) -> Vec<NodeId> {
+        let owners = view.placement_of(partition, self.parts.buckets.n_min()).read_set().iter().copied();
+        let mut live: Vec<NodeId> = owners.filter(|&owner| view.liveness(owner) != Liveness::Down).collect();
+        live.sort_by_key(|&owner| (owner != view.this(), view.liveness(owner)));
+        live
+    }
+
+    async fn page_of(
+        self: &Arc<Self>,
+        view: &View,
+        source: NodeId,
+        partition: PartitionId,
+        request: PageRequest,
+    ) -> Result<Bytes, BackupError> {
+        if source == view.this() {
+            return self.own_page(partition, request).await;
+        }
+        let limit = if request.source.is_none() { FIRST_PAGE_LIMIT } else { PAGE_LIMIT };
+        let answer = self.ask(source, &Question::Page(partition, request), limit).await;
+        answer.unwrap_or_else(|| Err(interrupted(view, partition, source, "does not answer")))
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question, limit: Duration) -> Option<T> {
+        decode(&self.parts.peers.backup(node, &encode(question), limit).await?)
+    }
+
+    /// Answers a question of another node.
+    pub(crate) async fn answer(self: &Arc<Self>, question: &[u8]) -> Vec<u8> {
+        let Some(question) = decode(question) else { return Vec::new() };
+        let backups = self.clone();
+        // A page may need the connections of the control thread.
+        let answering = self.control.spawn(rondo_host::task(async move {
+            match question {
+                Question::Page(partition, request) => encode(&backups.own_page(partition, request).await),
+                Question::Hints(partition, from) => encode(&backups.own_hints(partition, from).await),
+                Question::Last(last) => {
+                    backups.keep(last).await;
+                    encode(&*backups.last.lock())
+                }
+            }
+        }));
+        answering.await.unwrap_or_default()
+    }
+
+    /// Notes a backup, unless a later one is noted already.
+    async fn keep(&self, noted: Option<Noted>) {
+        let Some(noted) = noted else { return };
+        {
+            let mut last = self.last.lock();
+            if last.as_ref().is_some_and(|last| last.backup.started >= noted.backup.started) {
+                return;
+            }
+            *last = Some(noted.clone());
+        }
+        *self.asked.lock() = AskedPartitions::default();
+        self.job.lock().forget_failure();
+        let FinishedBackup { name, target, keys, .. } = &noted.backup;
+        let detail = format!("{name} with {keys} keys in {target}");
+        self.parts.history.note(EventKind::Backup, "", &detail, &noted.by);
+        let directory = self.parts.directory.clone();
+        let stored = spawn_blocking(move || directory.put_record(FILE, &noted)).await;
+        if let Ok(Err(error)) = stored {
+            tracing::warn!(%error, "the last backup is noted in memory only");
+        }
+    }
+
+    /// Exchanges the note of the last backup with all members that answer, and returns the latest.
+    async fn last(self: Arc<Self>) -> Option<FinishedBackup> {
+        let (view, own) = (self.view().ok()?, self.last.lock().clone());
+        let mut asked = JoinSet::new();
+        for node in others(&view) {
+            let (backups, question) = (self.clone(), Question::Last(own.clone()));
+            asked.spawn(rondo_host::task(
+                async move { backups.ask::<Option<Noted>>(node, &question, ANSWER_LIMIT).await },
+            ));
+        }
+        for noted in asked.join_all().await {
+            self.keep(noted.flatten()).await;
+        }
+        self.last.lock().as_ref().map(|last| last.backup.clone())
+    }
+}
+
+/// The other members, without those that are down.
+fn others(view: &View) -> Vec<NodeId> {
+    let members = view.topology().members().iter().map(|member| member.id);
+    members.filter(|&node| node != view.this() && view.liveness(node) != Liveness::Down).collect()
+}
+
+pub(crate) fn name_of(view: &View, node: NodeId) -> String {
+    view.topology().member(node).map_or_else(|| node.to_string(), |member| member.name.clone())
+}
+
+fn interrupted(view: &View, partition: PartitionId, node: NodeId, why: &str) -> BackupError {
+    BackupError::Interrupted { partition: partition.0, node: name_of(view, node), why: why.into() }
+}
+
+impl Service {
+    /// Returns a page of a partition for a backup, encoded. Every write that a majority of the owners acknowledged
+    /// before the first request for the partition is in one of its pages.
+    pub async fn backup_page(&self, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
+        let page = self.shared.control.spawn(rondo_host::task(self.shared.backups.clone().page(partition, request)));
+        page.await.expect("invariant: a page is neither cancelled nor does it panic")
+    }
+
+    /// Notes a complete backup on all members that answer. `by` names who reported it, for the event history.
+    pub async fn note_backup(&self, backup: FinishedBackup, by: String) {
+        self.shared.backups.keep(Some(Noted { backup, by })).await;
+        self.last_backup().await;
+    }
+
+    /// The last complete backup that any member knows of.
+    pub async fn last_backup(&self) -> Option<FinishedBackup> {
+        let last = self.shared.control.spawn(rondo_host::task(self.shared.backups.clone().last()));
+        last.await.expect("invariant: the question is neither cancelled nor does it panic")
+    }
+}

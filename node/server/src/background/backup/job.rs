@@ -1,0 +1,209 @@
+//! A backup that a node writes itself, to the target in its settings. A client cannot name another one: that would let it
+//! write anywhere with the rights of the node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_api::backup::{BackupList, Definitions, ListedBackup, PageRequest};
+use rondo_backup::{
+    BackupBucket, BackupName, Catalogue, CopyOptions, PageError, Source, State, Target, Verifier, copy,
+};
+use rondo_coordinator::Bucket;
+use rondo_host::spawn_blocking;
+use rondo_ring::PartitionId;
+use serde_json::{Map, Value};
+
+use super::progress::AskedPartitions;
+use super::{BackupError, Backups, Noted};
+use crate::Service;
+use crate::lifecycle::panics::{Panicked, contained_call};
+
+/// The number of backups that are listed.
+const LISTED_MAX: usize = 100;
+
+/// Why a node does not begin a backup, or has not completed it. A later backup continues an incomplete one.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupJobError {
+    /// The node has no `backup_target`.
+    #[error("this node has no place for backups: set backup_target, or run `rondo backup DIR`")]
+    NoTarget,
+    /// The node writes a backup already.
+    #[error("this node writes a backup already")]
+    Running,
+    /// The setting is invalid.
+    #[error("backup_encrypt_to: {0}")]
+    Recipients(String),
+    /// The owners of a partition do not send its rows.
+    #[error(transparent)]
+    Page(#[from] BackupError),
+    /// The target cannot be read or written.
+    #[error(transparent)]
+    Target(#[from] rondo_backup::Error),
+    /// The system refused a thread.
+    #[error("the backup cannot start: {0}")]
+    System(#[from] std::io::Error),
+    /// The job has panicked, for example at a response of S3.
+    #[error(transparent)]
+    Internal(#[from] Panicked),
+}
+
+/// The state of the last backup that this node has begun.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum JobState {
+    /// It is complete, or there was none.
+    #[default]
+    Idle,
+    Running,
+    Failed(String),
+}
+
+impl JobState {
+    /// Notes that another backup has succeeded.
+    pub(super) fn forget_failure(&mut self) {
+        if matches!(self, Self::Failed(_)) {
+            *self = Self::Idle;
+        }
+    }
+}
+
+impl Backups {
+    fn begin_job(self: &Arc<Self>, by: String) -> Result<(), BackupJobError> {
+        let target = self.parts.target.clone().ok_or(BackupJobError::NoTarget)?;
+        let mut state = self.job.lock();
+        if *state == JobState::Running {
+            return Err(BackupJobError::Running);
+        }
+        let backups = self.clone();
+        // Checksums and files take time, which the control thread does not have.
+        std::thread::Builder::new().name("backup".into()).spawn(move || backups.run_job(&target, by))?;
+        *state = JobState::Running;
+        Ok(())
+    }
+
+    fn run_job(self: Arc<Self>, target: &str, by: String) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // This includes the tasks that the client of S3 starts, because they run on this thread.
+        let ended = contained_call("a backup", || runtime?.block_on(self.write(target, by)));
+        let ended = ended.unwrap_or_else(|panicked| Err(panicked.into()));
+        *self.asked.lock() = AskedPartitions::default();
+        *self.job.lock() = match ended {
+            Ok(()) => JobState::Idle,
+            Err(error) => {
+                tracing::warn!(%error, "the backup is incomplete");
+                JobState::Failed(error.to_string())
+            }
+        };
+    }
+
+    async fn write(self: &Arc<Self>, target: &str, by: String) -> Result<(), BackupJobError> {
+        let cluster = self.parts.membership.now().founding.as_ref().map(|founding| founding.cluster);
+        let encrypt_to = self.parts.encrypt_to.as_deref().map(str::parse).transpose();
+        let options = CopyOptions {
+            cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),
+            partitions: self.view()?.partitions().get(),
+            encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
+            ..CopyOptions::default()
+        };
+        let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
+        let manifest = copy(&ThisNode(self), &mut verifier, options).await?;
+        self.keep(Some(Noted { backup: manifest.note(target.into()), by })).await;
+        // The backup is complete, even if this node stops before the others know it.
+        drop(self.control.spawn(rondo_host::task(self.clone().last())).await);
+        Ok(())
+    }
+
+    fn definitions(&self) -> Definitions {
+        let defaults = properties(&self.parts.buckets.defaults());
+        let own = |(name, bucket): (String, Arc<Bucket>)| {
+            let properties = BackupBucket::own_properties(&properties(&bucket), &defaults);
+            (!properties.is_empty()).then_some((name, properties))
+        };
+        let tokens = self.parts.access.all().iter().map(|sender| sender.saved()).collect();
+        Definitions { buckets: self.parts.buckets.all().into_iter().filter_map(own).collect(), tokens: Some(tokens) }
+    }
+
+    async fn list(self: Arc<Self>) -> BackupList {
+        let (target, state) = (self.parts.target.clone(), self.job.lock().clone());
+        let listed = match &target {
+            Some(target) => listed(target.clone()).await.map_err(|error| error.to_string()),
+            None => Ok(Vec::new()),
+        };
+        let running = state == JobState::Running;
+        let failure = if let JobState::Failed(why) = state { Some(why) } else { listed.as_ref().err().cloned() };
+        BackupList { target, running, failure, backups: listed.unwrap_or_default() }
+    }
+}
+
+/// The cluster, as this node reaches it.
+struct ThisNode<'a>(&'a Arc<Backups>);
+
+impl Source for ThisNode<'_> {
+    type Error = BackupJobError;
+
+    fn nodes(&self) -> usize {
+        1
+    }
+
+    async fn page(&self, _: usize, partition: u16, request: &PageRequest) -> Result<Bytes, PageError<BackupJobError>> {
+        let page = self.0.clone().page(PartitionId(partition), request.clone());
+        match self.0.control.spawn(rondo_host::task(page)).await {
+            Ok(page) => page.map_err(|error| PageError::Unavailable(error.into())),
+            // This node is stopping.
+            Err(_) => Err(PageError::Refused(BackupError::NotServing.into())),
+        }
+    }
+
+    async fn definitions(&self) -> Result<Definitions, BackupJobError> {
+        Ok(self.0.definitions())
+    }
+
+    fn notice(&self, text: &str) {
+        tracing::info!("{text}");
+    }
+}
+
+fn properties(bucket: &Bucket) -> Map<String, Value> {
+    serde_json::to_value(bucket).and_then(serde_json::from_value).expect("invariant: a bucket is a JSON object")
+}
+
+/// The last backups of a target, the newest one first. A folder that does not exist yet has none.
+async fn listed(target: String) -> Result<Vec<ListedBackup>, BackupJobError> {
+    let exists = |target: &str| target.contains("://") || std::path::Path::new(target).exists();
+    let opened =
+        spawn_blocking(move || contained_call("opening backups", || exists(&target).then(|| Target::open(&target))));
+    let Some(target) = opened.await.map_err(std::io::Error::other)?? else { return Ok(Vec::new()) };
+    let catalogue = Catalogue::read(Arc::new(target?)).await?;
+    Ok(catalogue.backups().iter().rev().take(LISTED_MAX).map(|(name, state)| shown(name, state)).collect())
+}
+
+fn shown(name: &BackupName, state: &State) -> ListedBackup {
+    let (state, manifest) = match state {
+        State::Complete(manifest) => ("complete", Some(manifest)),
+        State::Interrupted(_) => ("incomplete", None),
+        State::Unreadable(_) => ("unreadable", None),
+    };
+    ListedBackup {
+        name: name.to_string(),
+        started: name.started().to_string(),
+        state: state.into(),
+        keys: manifest.map(|manifest| manifest.live().keys),
+        stored_bytes: manifest.map(|manifest| manifest.stored_bytes()),
+    }
+}
+
+impl Service {
+    /// What a backup has beside the rows.
+    pub fn backup_definitions(&self) -> Definitions {
+        self.shared.backups.definitions()
+    }
+
+    /// Begins a backup to this node's `backup_target`. `by` names who asked, for the event history.
+    pub fn begin_backup(&self, by: String) -> Result<(), BackupJobError> {
+        self.shared.backups.begin_job(by)
+    }
+
+    /// The backups in this node's `backup_target`, and the state of the last one that it has begun.
+    pub async fn backups(&self) -> BackupList {
+        self.shared.backups.clone().list().await
+    }
+}

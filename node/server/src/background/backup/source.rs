@@ -1,0 +1,239 @@
+//! The owner that a partition is copied from. It first fetches what the other owners have, and the hints that are kept
+//! for them. Then any write that a majority has acknowledged before is among its rows.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rondo_antientropy::RoundOutcome;
+use rondo_api::backup::{LiveCount, Page, PageRequest, PageRow, encode};
+use rondo_host::spawn_blocking;
+use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, Token, View};
+use rondo_storage::Key;
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{PartitionSyncStatus, Store, StoreError};
+use rondo_storage::versions::Object;
+use serde::{Deserialize, Serialize};
+
+use super::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
+use crate::background::merge::{self, Sender};
+use crate::catalogue::buckets::Buckets;
+use crate::observe::usage::BucketUsage;
+
+/// Maximum number of rows in a page.
+const ROWS_MAX: usize = 4_096;
+/// Size of the rows after which a page ends, in bytes. The last row may exceed it.
+const BYTES_MAX: usize = 512 << 10;
+
+/// Where the next page of hints begins: the node that they are kept for, and the last row.
+pub(super) type HintCursor = (NodeId, Bytes);
+
+/// A page of hints, as rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HintedRows {
+    /// Row key and envelope.
+    rows: Vec<(Bytes, Bytes)>,
+    /// `None`: there are no more.
+    next: Option<HintCursor>,
+}
+
+impl Backups {
+    /// Returns a page of this node's rows. Before the first one, this node catches up with the other owners.
+    pub(super) async fn own_page(&self, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
+        let view = self.view()?;
+        let Ok(_permit) = self.pages.try_acquire() else {
+            return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));
+        };
+        if request.source.is_none() {
+            self.catch_up(&view, partition).await?;
+        }
+        self.parts.anti_entropy.pace.before_page(Duration::ZERO).await;
+        let (store, buckets, planned) = (self.parts.store.clone(), self.parts.buckets.clone(), view.clone());
+        let reading = spawn_blocking(move || {
+            let page = read(&store, &buckets, &planned, partition, &request)?;
+            Ok::<_, StoreError>(encode(&Page { source: planned.this().0, ..page }))
+        });
+        let page = reading.await.expect("invariant: the read does not panic and is not cancelled");
+        // Check this last, so that rows that were lost or removed meanwhile are not missed.
+        if !self.is_whole(partition)? {
+            return Err(interrupted(&view, partition, view.this(), "does not have all of its rows at the moment"));
+        }
+        let unreadable = |error| interrupted(&view, partition, view.this(), &format!("cannot read its rows: {error}"));
+        page.map(Bytes::from).map_err(unreadable)
+    }
+
+    /// Whether this node owns the rows of every bucket in the partition, and its reads count.
+    fn is_whole(&self, partition: PartitionId) -> Result<bool, BackupError> {
+        let view = self.view()?;
+        let owners = view.placement_of(partition, self.parts.buckets.n_min()).read_set();
+        let is_trusted = self.parts.store.untrusted().binary_search(&partition).is_err();
+        Ok(is_trusted && owners.contains(&view.this()))
+    }
+
+    async fn catch_up(&self, view: &View, partition: PartitionId) -> Result<(), BackupError> {
+        if !self.is_whole(partition)? {
+            return Err(interrupted(view, partition, view.this(), "does not have all of its rows at the moment"));
+        }
+        // A hint that is delivered in the meantime is among the rows of an owner, which are fetched later.
+        self.take_hints(view, partition).await?;
+        let mut complete = vec![view.this()];
+        for &owner in view.placement_of(partition, self.parts.buckets.n_max()).read_set() {
+            if owner == view.this() || view.liveness(owner) == Liveness::Down {
+                continue;
+            }
+            let round = self.parts.anti_entropy.round_about(owner, vec![partition]).await;
+            // An owner that may have lost acknowledged writes says nothing about them.
+            let has_all = |round: &RoundOutcome| round.succeeded && round.sync_status == PartitionSyncStatus::Complete;
+            if round.as_ref().is_some_and(has_all) {
+                complete.push(owner);
+            }
+        }
+        let lacking = self.parts.buckets.in_force().into_iter().find(|&n| {
+            let owners = view.placement_of(partition, n).read_set();
+            owners.iter().filter(|owner| complete.contains(owner)).count() < needed(owners.len())
+        });
+        lacking.map_or(Ok(()), |n| Err(self.too_few(view, partition, n, &complete)))
+    }
+
+    pub(super) fn too_few(
+        &self,
+        view: &View,
+        partition: PartitionId,
+        n: ReplicationFactor,
+        complete: &[NodeId],
+    ) -> BackupError {
+        let owners = view.placement_of(partition, n).read_set();
+        let missing = owners.iter().filter(|owner| !complete.contains(owner)).map(|&owner| name_of(view, owner));
+        BackupError::TooFewOwners {
+            partition: partition.0,
+            n: n.get(),
+            needed: needed(owners.len()),
+            missing: missing.collect(),
+        }
+    }
+
+    /// Merges the hints that any member keeps for the partition's owners. In a sloppy quorum, a hint can be the only
+    /// copy of an acknowledged write that is left.
+    async fn take_hints(&self, view: &View, partition: PartitionId) -> Result<(), BackupError> {
+        for node in others(view).into_iter().chain([view.this()]) {
+            let mut from = None;
+            loop {
+                let page = match node == view.this() {
+                    true => self.own_hints(partition, from).await,
+                    false => self.ask(node, &Question::Hints(partition, from), PAGE_LIMIT).await.flatten(),
+                };
+                let Some(HintedRows { rows, next }) = page else {
+                    if self.view()?.liveness(node) == Liveness::Down {
+                        break;
+                    }
+                    return Err(interrupted(view, partition, node, "does not tell which hints it keeps"));
+                };
+                if !rows.is_empty()
+                    && merge::merge_rows(&self.parts.store, rows, Sender::Any, Durability::Fsync).await.is_none()
+                {
+                    return Err(interrupted(view, partition, view.this(), "cannot store the hints of other nodes"));
+                }
+                from = next;
+                if from.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a page of the hints that this node keeps for keys of a partition. `None` if they cannot be read.
+    pub(super) async fn own_hints(&self, partition: PartitionId, from: Option<HintCursor>) -> Option<HintedRows> {
+        let tokens = self.view().ok()?.partitions().tokens(partition);
+        let store = self.parts.store.clone();
+        spawn_blocking(move || hints(&store, tokens, from).ok()).await.ok().flatten()
+    }
+}
+
+/// How many of a key's owners must answer, so that one of them has every write that a majority has acknowledged.
+fn needed(owners: usize) -> usize {
+    owners.div_ceil(2)
+}
+
+/// Reads the page that was asked for.
+fn read(
+    store: &Store,
+    buckets: &Buckets,
+    view: &View,
+    partition: PartitionId,
+    request: &PageRequest,
+) -> Result<Page, StoreError> {
+    let (first, last) = view.partitions().tokens(partition);
+    let after = Some(&request.after[..]).filter(|after| !after.is_empty());
+    let begin = after.map_or(first, token_of);
+    if begin < first || begin > last {
+        return Ok(Page::default());
+    }
+    let upto = request.known_upto.map_or(last, Token).clamp(begin, last);
+    let scan = store.scan_tokens((first, upto), after, ROWS_MAX, BYTES_MAX)?;
+    if scan.damaged > 0 {
+        // Another owner may have these rows, and a backup without them would look complete.
+        return Err(StoreError::Damaged);
+    }
+    let next = match scan.last.filter(|_| !scan.complete) {
+        None if upto < last => Some(behind(upto)),
+        next => next,
+    };
+    let (mut usage, now_us) = (BTreeMap::<String, BucketUsage>::new(), store.clock().now_us());
+    let mut rows = Vec::with_capacity(scan.rows.len());
+    for (row, envelope) in scan.rows {
+        // The scan has checked the envelope, and the store checks row keys before it writes them.
+        let (Ok(key), Ok(object)) = (Key::from_row(row.clone()), Object::decode_verified(&envelope)) else {
+            return Err(StoreError::Damaged);
+        };
+        let conflict = buckets.get(key.bucket()).conflict;
+        match usage.get_mut(key.bucket()) {
+            Some(usage) => usage.add_object(&object, now_us, conflict),
+            None => usage.entry(key.bucket().into()).or_default().add_object(&object, now_us, conflict),
+        }
+        let id = (key.token().0, Object::digest(&envelope).unwrap_or_default());
+        rows.push(match request.known.binary_search(&id) {
+            Ok(_) => PageRow::Known(id),
+            Err(_) => PageRow::New(row, envelope),
+        });
+    }
+    let live = |BucketUsage { keys, bytes, .. }| LiveCount { keys, bytes };
+    Ok(Page { source: 0, rows, next, buckets: usage.into_iter().map(|(name, usage)| (name, live(usage))).collect() })
+}
+
+/// The token at the beginning of a row key.
+fn token_of(row: &[u8]) -> Token {
+    Token(row.first_chunk().map_or(0, |token| u64::from_be_bytes(*token)))
+}
+
+/// A text that follows all row keys with this token, and precedes those with the next one. The bucket behind a row
+/// key's token is ASCII.
+fn behind(token: Token) -> Bytes {
+    [&token.0.to_be_bytes()[..], &[u8::MAX]].concat().into()
+}
+
+fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>) -> Result<HintedRows, StoreError> {
+    let mut targets: Vec<NodeId> = store.hint_counts().into_iter().map(|(target, _)| target).collect();
+    targets.sort_unstable();
+    let begin = first.0.checked_sub(1).map(|before| behind(Token(before)));
+    for target in targets {
+        let after = match &from {
+            Some((earlier, _)) if target < *earlier => continue,
+            Some((current, after)) if target == *current => Some(after.clone()),
+            _ => begin.clone(),
+        };
+        let page = store.hint_page(target, after.as_deref(), ROWS_MAX, BYTES_MAX)?;
+        let hints = page.hints.into_iter().take_while(|hint| hint.key.token() <= last);
+        let rows: Vec<_> = hints.map(|hint| (hint.key.row().clone(), hint.object)).collect();
+        let has_more = !page.complete && page.last.as_deref().is_some_and(|row| token_of(row) <= last);
+        let next = page.last.filter(|_| has_more);
+        if next.is_some() || !rows.is_empty() {
+            // The end of this node's hints is the beginning of those for the next one.
+            return Ok(HintedRows { rows, next: Some((target, next.unwrap_or_else(|| behind(last)))) });
+        }
+    }
+    Ok(HintedRows::default())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,120 @@
+//! Merges rows of another node into the local store, for a refill, for anti-entropy, and for partitions that move.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rondo_host::spawn_blocking;
+use rondo_ring::Epoch;
+use rondo_storage::Key;
+use rondo_storage::engine::{Durability, EngineError};
+use rondo_storage::store::{IoMode, MergeOutcome, Store, StoreError};
+use rondo_storage::versions::{ActorId, Object};
+use tokio::sync::oneshot;
+
+/// Maximum number of these merges in the writer's queue, which client requests use too.
+const MERGES_MAX: usize = 64;
+
+/// Who sends the rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// Another owner. What this node has seen replaced is dropped.
+    Any,
+    /// The owner from which this node copies the rows, because it lacks some.
+    Source,
+}
+
+/// The result of merging rows.
+#[derive(Debug, Default)]
+pub(crate) struct MergedRows {
+    /// How many brought something new.
+    pub(crate) changed: u64,
+    /// Keys of linearizable buckets that differ, with the counters that have arrived. Their leader decides what all owners are
+    /// to have.
+    pub(crate) undecided: Vec<(Key, u64)>,
+}
+
+/// Merges the rows. `None` if a merge failed; others may have succeeded.
+pub(crate) async fn merge_rows(
+    store: &Arc<Store>,
+    rows: Vec<(Bytes, Bytes)>,
+    sender: Sender,
+    durability: Durability,
+) -> Option<MergedRows> {
+    let mut all = MergedRows::default();
+    for some in rows.chunks(MERGES_MAX) {
+        let merged = merge_together(store.clone(), some.to_vec(), sender, durability).await?;
+        all.changed += merged.changed;
+        all.undecided.extend(merged.undecided);
+    }
+    Some(all)
+}
+
+async fn merge_together(
+    store: Arc<Store>,
+    rows: Vec<(Bytes, Bytes)>,
+    sender: Sender,
+    durability: Durability,
+) -> Option<MergedRows> {
+    let (all, merged) = oneshot::channel();
+    let counts = Arc::new(Countdown {
+        left: AtomicUsize::new(rows.len() + 1),
+        changed: AtomicU64::new(0),
+        undecided: Mutex::default(),
+        all: Mutex::new(Some(all)),
+    });
+    // A merge reads the current object. Neither the control thread nor a worker may read tables.
+    let queued = spawn_blocking(move || {
+        for (row, object) in rows {
+            counts.merge(&store, row, &object, sender, durability);
+        }
+        counts.count(true);
+    });
+    queued.await.ok()?;
+    merged.await.ok().flatten()
+}
+
+/// Reports once: that all merges succeeded, or that one failed.
+struct Countdown {
+    left: AtomicUsize,
+    changed: AtomicU64,
+    undecided: Mutex<Vec<(Key, u64)>>,
+    all: Mutex<Option<oneshot::Sender<Option<MergedRows>>>>,
+}
+
+impl Countdown {
+    fn merge(self: &Arc<Self>, store: &Store, row: Bytes, object: &Bytes, sender: Sender, durability: Durability) {
+        let one = self.clone();
+        let done = Box::new(move |result: Result<(), EngineError>| one.count(result.is_ok()));
+        let merge = |key: &Key| match sender {
+            Sender::Any => store.merge(key, object, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done)),
+            Sender::Source => store.merge_copy(key, object, durability, done),
+        };
+        let Ok(key) = Key::from_row(row) else { return self.count(false) };
+        match merge(&key) {
+            Ok(MergeOutcome::Queued) => {
+                self.changed.fetch_add(1, Ordering::AcqRel);
+            }
+            Ok(MergeOutcome::Unchanged) => {}
+            // If the object was not replaced, the copy that is under way brings it.
+            Err(StoreError::Late) => self.count(true),
+            Err(StoreError::Undecided) => {
+                let counter = Object::decode(object).map_or(0, |object| object.context.highest(ActorId::REGISTER));
+                self.undecided.lock().push((key, counter));
+                self.count(true);
+            }
+            Err(_) => self.count(false),
+        }
+    }
+
+    fn count(&self, succeeded: bool) {
+        let last = self.left.fetch_sub(1, Ordering::AcqRel) == 1;
+        if !succeeded || last {
+            let (changed, undecided) =
+                (self.changed.load(Ordering::Acquire), std::mem::take(&mut *self.undecided.lock()));
+            let merged = succeeded.then_some(MergedRows { changed, undecided });
+            let _ = self.all.lock().take().map(|all| all.send(merged));
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Drives the attempts to find out what every owner of a partition has seen (`antientropy/src/stability.rs`). After that,
+//! the rows of deleted and expired objects go.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_antientropy::stability::{self, Delay, StabilityOutcome, Standing, Step};
+use rondo_antientropy::{Answer, Question, Stability};
+use rondo_metrics::Metrics;
+use rondo_ring::simulation::{mutant, reached};
+use rondo_ring::{Liveness, NodeId, PartitionId, View};
+use rondo_storage::Key;
+use rondo_storage::store::{PartitionSyncStatus, StableContext, WallClock};
+use rondo_storage::versions::CausalContext;
+use tokio::sync::oneshot;
+
+use crate::background::anti_entropy::AntiEntropy;
+use crate::time::{Clock, SystemClock};
+
+/// Pause while a member waits for the writes that had begun.
+const WRITES_PAUSE: Duration = Duration::from_millis(2);
+/// A member that is up counts as a delay after this many attempts in a row. Every restart spoils one or two.
+const SPOILED_MIN: u32 = 3;
+
+/// How the reaping of dead rows stands, in the partitions of which this node is the first owner.
+#[derive(Clone, Debug, Default)]
+pub struct ReapingStatus {
+    /// The time since the process started at which all of them were last settled. `None` if there was none.
+    pub settled: Option<Duration>,
+    /// The members that dead rows have to wait for.
+    pub delays: BTreeMap<NodeId, Delay>,
+    /// The attempts in a row that were delayed although all members were up.
+    spoiled: u32,
+}
+
+impl ReapingStatus {
+    fn note(&mut self, delays: BTreeMap<NodeId, Delay>, is_away: impl Fn(NodeId) -> bool) {
+        let is_spoiled = !delays.is_empty() && !delays.keys().copied().any(is_away);
+        self.spoiled = if is_spoiled { self.spoiled.saturating_add(1) } else { 0 };
+        self.delays = delays;
+    }
+
+    /// Leaves out members that are back, because the last attempt may be minutes old.
+    fn lasting(&self, is_away: impl Fn(NodeId) -> bool) -> Self {
+        let mut status = self.clone();
+        status.delays.retain(|node, _| self.spoiled >= SPOILED_MIN || is_away(*node));
+        status
+    }
+}
+
+/// The attempts of this node.
+pub(crate) struct StabilityDriver {
+    anti_entropy: Arc<AntiEntropy>,
+    clock: Clock,
+    interval: Duration,
+    status: Mutex<ReapingStatus>,
+    /// When the last attempt began.
+    began: Mutex<Duration>,
+}
+
+impl StabilityDriver {
+    pub(crate) fn new(anti_entropy: Arc<AntiEntropy>, clock: Clock, interval: Duration) -> Arc<Self> {
+        Arc::new(Self { anti_entropy, clock, interval, status: Mutex::default(), began: Mutex::default() })
+    }
+
+    /// Registers the metrics of reaping.
+    pub(crate) fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
+        let driver = self.clone();
+        let help = "Members for which the removal of deleted and expired objects has to wait";
+        metrics.register_gauge("reaping_delayed_by_members", help, None, move || driver.status().delays.len() as f64);
+        let driver = self.clone();
+        let help = "Time since the owners last agreed on what can be removed, in the partitions that this node leads";
+        let unit = Some(prometheus_client::registry::Unit::Seconds);
+        metrics.register_gauge("reaping_settled_age", help, unit, move || {
+            let settled = driver.status.lock().settled.unwrap_or_default();
+            driver.clock.now().saturating_sub(settled).as_secs_f64()
+        });
+    }
+
+    /// The status that the API shows.
+    pub(crate) fn status(&self) -> ReapingStatus {
+        self.status.lock().lasting(|node| self.is_away(node))
+    }
+
+    fn is_away(&self, node: NodeId) -> bool {
+        self.anti_entropy.view().is_some_and(|view| view.liveness(node) != Liveness::Up)
+    }
+
+    /// The time since the last attempt began, and the time between two attempts.
+    pub(crate) fn round(&self) -> (Duration, Duration) {
+        (self.clock.now().saturating_sub(*self.began.lock()), self.interval)
+    }
+
+    /// Makes attempts for as long as the process lives.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            let began = self.clock.now();
+            *self.began.lock() = began;
+            // A node that leads no partition has nothing to wait for.
+            let outcome = self.attempt(began).await.unwrap_or_default();
+            if !outcome.delays.is_empty() {
+                tracing::debug!(delays = ?outcome.delays, settled = outcome.settled, "dead rows have to wait");
+            }
+            self.note(outcome);
+            self.wait_for_interval(began).await;
+        }
+    }
+
+    fn note(&self, outcome: StabilityOutcome) {
+        let mut status = self.status.lock();
+        if outcome.delays.is_empty() {
+            status.settled = Some(self.clock.now());
+        }
+        status.note(outcome.delays, |node| self.is_away(node));
+    }
+
+    async fn wait_for_interval(&self, began: Duration) {
+        tokio::time::sleep((began + self.interval).saturating_sub(self.clock.now())).await;
+    }
+
+    /// Returns `None` if this node leads no partition that rests.
+    async fn attempt(self: &Arc<Self>, began: Duration) -> Option<StabilityOutcome> {
+        let view = self.anti_entropy.view().filter(|_| !mutant("never settles"))?;
+        let mut attempt = Stability::new(&view, self.anti_entropy.n_max(), self.anti_entropy.replication())?;
+        let mut step = attempt.begin();
+        loop {
+            step = match step {
+                Step::Ask(questions) => {
+                    let ask = |(member, question)| rondo_host::spawn(self.clone().ask(view.this(), member, question));
+                    let asking: Vec<_> = questions.into_iter().map(ask).collect();
+                    let mut answers = Vec::with_capacity(asking.len());
+                    for answer in asking {
+                        answers.push(answer.await.ok().flatten());
+                    }
+                    attempt.on_answers(answers)
+                }
+                Step::WaitForInterval => {
+                    self.wait_for_interval(began).await;
+                    attempt.on_waited()
+                }
+                Step::Finish(outcome) => return Some(outcome),
+            };
+        }
+    }
+
+    async fn ask(self: Arc<Self>, this: NodeId, member: NodeId, question: Question) -> Option<Answer> {
+        if member == this {
+            return Some(self.anti_entropy.answer_question(member, question).await);
+        }
+        self.anti_entropy.ask(member, &question).await.map(|(answer, _)| answer)
+    }
+}
+
+impl AntiEntropy {
+    /// Tells another member how this one stands, once all writes that have begun by now are done.
+    pub(crate) async fn standing(&self, view: &Arc<View>, from: NodeId, partitions: Vec<PartitionId>) -> Standing {
+        let counters = self.store().counters_used();
+        let earlier = self.store().earlier_writes();
+        while !self.store().are_done(earlier) {
+            tokio::time::sleep(WRITES_PAUSE).await;
+        }
+        let now_us = SystemClock.now_us();
+        self.on_disk(view, from, move |pair| stability::standing(pair, &partitions, counters, now_us)).await
+    }
+
+    /// Completes a round with another owner. Returns whether this node now has all that the other one had. If the asking
+    /// node gives up, the round goes on, and the next one has less to do.
+    pub(crate) async fn complete_round(self: &Arc<Self>, peer: NodeId, partitions: Vec<PartitionId>) -> bool {
+        let anti_entropy = self.clone();
+        let round =
+            self.control.spawn(rondo_host::task(async move { anti_entropy.round_about(peer, partitions).await }));
+        let outcome = round.await.ok().flatten();
+        outcome.is_some_and(|outcome| outcome.succeeded && outcome.sync_status == PartitionSyncStatus::Complete)
+    }
+
+    /// Joins stable contexts that hold for this number ([`replication`](Self::replication)). Returns whether they are on
+    /// disk.
+    pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
+        let since = self.store().stable_moment();
+        if self.replication() != replication {
+            return false;
+        }
+        reached("partitions settled");
+        let (sender, joined) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        self.store().join_stable(contexts, since, done).is_ok() && matches!(joined.await, Ok(Ok(())))
+    }
+
+    /// Removes from a client's context what the owners of the key have all seen. `None` if that is nothing, or if no owner
+    /// answers. Only the owners know it, and the rows that had it may be gone.
+    pub(crate) async fn unsettled(self: &Arc<Self>, key: Key, context: CausalContext) -> Option<CausalContext> {
+        let anti_entropy = self.clone();
+        let asking =
+            self.control.spawn(rondo_host::task(async move { anti_entropy.ask_what_is_settled(&key, &context).await }));
+        asking.await.ok()?
+    }
+
+    async fn ask_what_is_settled(&self, key: &Key, context: &CausalContext) -> Option<CausalContext> {
+        let view = self.view()?;
+        let partition = view.partition_of(key.token());
+        let owners = view.placement_of(partition, self.n_max()).read_set().to_vec();
+        for owner in owners.into_iter().filter(|owner| view.liveness(*owner) == Liveness::Up) {
+            let question = Question::StableContexts { partitions: vec![partition], replication: self.replication() };
+            let stable = match self.ask(owner, &question).await {
+                Some((Answer::StableContexts(contexts), _)) => contexts.into_iter().next()?,
+                _ => continue,
+            };
+            let mut left = context.clone();
+            stable.settle(&mut left);
+            if left != *context {
+                return Some(left);
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delay_ends_when_its_member_is_back_unless_it_recurs() {
+        let (mut status, delays) = (ReapingStatus::default(), BTreeMap::from([(NodeId(3), Delay::NoAnswer)]));
+        (0..10).for_each(|_| status.note(delays.clone(), |_| true));
+        assert_eq!(status.lasting(|_| true).delays, delays);
+        for _ in 0..SPOILED_MIN {
+            assert!(status.lasting(|_| false).delays.is_empty());
+            status.note(delays.clone(), |_| false);
+        }
+        assert_eq!(status.lasting(|_| false).delays, delays);
+    }
+}

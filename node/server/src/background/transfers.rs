@@ -1,0 +1,242 @@
+//! Carries out the transfers of partitions that change hands. `antientropy/src/transfer.rs` decides what is due.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rondo_antientropy::transfer::{Action, Event, Exchange, Progress, Step};
+use rondo_antientropy::{Answer, Question, Transfers};
+use rondo_host::spawn_blocking;
+use rondo_ring::simulation::{mutant, reached, tell};
+use rondo_ring::topology::{Copied, ForeignBuckets};
+use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor, Topology};
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{BucketFilter, PartitionRemoval, Rebuild, Store, StoreError};
+use tokio::sync::{Notify, oneshot};
+
+use crate::background::anti_entropy::AntiEntropy;
+use crate::background::merge::{self, Sender};
+use crate::catalogue::buckets::Buckets;
+use crate::membership::Membership;
+use crate::time::Clock;
+
+/// How often the topology and the leftovers of partitions are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// While rows keep arriving, the copies that are complete are synced together, this often.
+const SYNC_INTERVAL: Duration = Duration::from_secs(3);
+/// Pause while the removal of rows waits for earlier writes.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(2);
+/// Pause after the removal of rows has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// What this node copies and removes. The membership task reads it, and [`run`] carries it out.
+pub(crate) struct TransferTable {
+    machine: Mutex<Transfers>,
+    store: Arc<Store>,
+    clock: Clock,
+    /// Notified when there may be something new to do.
+    work: Notify,
+    /// Notified when a partition was removed.
+    removed: Notify,
+    /// Notified when an exchange has made a step, or the topology has changed.
+    stepped: Notify,
+}
+
+impl TransferTable {
+    /// `installed`: the topology for which the leftovers of this disk were removed last.
+    pub(crate) fn new(this: NodeId, installed: Epoch, store: Arc<Store>, clock: Clock) -> Self {
+        let machine = Mutex::new(Transfers::new(this, installed));
+        Self { machine, store, clock, work: Notify::new(), removed: Notify::new(), stepped: Notify::new() }
+    }
+
+    /// Waits until this node may install a topology (A7).
+    pub(crate) async fn prepare(&self, topology: &Topology, n_min: ReplicationFactor) {
+        while !self.machine.lock().may_install(topology, n_min) {
+            self.work.notify_one();
+            let _ = tokio::time::timeout(CHECK_INTERVAL, self.removed.notified()).await;
+        }
+    }
+
+    /// Looks for new work soon.
+    pub(crate) fn wake(&self) {
+        self.work.notify_one();
+    }
+
+    /// Waits until the machine says so.
+    async fn until(&self, holds: impl Fn(&Transfers) -> bool) {
+        loop {
+            let stepped = self.stepped.notified();
+            if holds(&self.machine.lock()) {
+                return;
+            }
+            stepped.await;
+        }
+    }
+
+    /// The copies that are complete.
+    pub(crate) fn copied(&self) -> Vec<Copied> {
+        self.machine.lock().copied(&self.store)
+    }
+
+    /// The resize whose rows this node has removed.
+    pub(crate) fn shed(&self) -> Option<Epoch> {
+        self.machine.lock().shed()
+    }
+
+    /// Whether this node has nothing left of partitions that it does not own in the installed topology `epoch`.
+    pub(crate) fn has_left(&self, epoch: Epoch) -> bool {
+        self.machine.lock().has_left(epoch)
+    }
+
+    /// The progress of all transfers.
+    pub(crate) fn progress(&self) -> Progress {
+        self.machine.lock().progress(self.clock.now())
+    }
+}
+
+/// What the transfers need to be carried out.
+#[derive(Clone)]
+pub(crate) struct TransferDriver {
+    pub(crate) table: Arc<TransferTable>,
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    pub(crate) membership: Membership,
+    pub(crate) buckets: Arc<Buckets>,
+}
+
+impl TransferDriver {
+    /// Carries out transfers for as long as the process lives.
+    pub(crate) async fn run(self) {
+        let (mut installed, mut next_check) = (Epoch(0), Duration::ZERO);
+        loop {
+            let now = self.table.clock.now();
+            let published = self.membership.now().clone();
+            let view = published.view.as_ref().filter(|view| view.topology().epoch() == published.installed);
+            let view = view.filter(|_| !published.is_given_up);
+            if let Some(view) = view.filter(|_| published.installed != installed || now >= next_check) {
+                (installed, next_check) = (published.installed, now + CHECK_INTERVAL);
+                self.table.machine.lock().update(&self.table.store, view, self.buckets.n_max());
+                self.table.stepped.notify_waiters();
+            }
+            loop {
+                let step = self.table.machine.lock().next(now);
+                match step {
+                    Some(Step::Remove(partition)) => drop(rondo_host::spawn(self.clone().remove(partition, None))),
+                    Some(Step::Shed(partition, buckets)) => {
+                        drop(rondo_host::spawn(self.clone().remove(partition, Some(buckets))))
+                    }
+                    Some(Step::Run(exchange)) => drop(rondo_host::spawn(self.clone().exchange(exchange))),
+                    None => break,
+                }
+            }
+            let _ = tokio::time::timeout(CHECK_INTERVAL, self.table.work.notified()).await;
+        }
+    }
+
+    /// Removes the rows of these buckets, or of all.
+    async fn remove(self, partition: PartitionId, buckets: Option<ForeignBuckets>) {
+        let properties = self.buckets.clone();
+        let buckets = buckets.map(|foreign| -> BucketFilter {
+            Arc::new(move |bucket| foreign.contains(bucket, properties.get(bucket).first_n()))
+        });
+        while !mutant(if buckets.is_some() { "never sheds" } else { "never removes" }) {
+            match self.remove_rows(partition, self.table.store.remove_rows(partition, buckets.clone())).await {
+                Ok(()) => break,
+                Err(error) => tracing::warn!(%error, partition = partition.0, "a partition could not be removed"),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        self.table.machine.lock().on_removed(partition);
+        self.table.removed.notify_one();
+        reached("partitions removed");
+        self.table.wake();
+    }
+
+    /// Removes the rows page by page. Waits for the disk, and pauses for the clients.
+    async fn remove_rows(&self, partition: PartitionId, mut removal: PartitionRemoval) -> Result<(), StoreError> {
+        loop {
+            let advanced = spawn_blocking(move || removal.advance().map(|step| (step, removal))).await;
+            let step;
+            (step, removal) = advanced.expect("invariant: the store does not panic and is not cancelled")?;
+            match step {
+                Rebuild::Finished => return Ok(()),
+                Rebuild::Waiting => tokio::time::sleep(REMOVAL_PAUSE).await,
+                Rebuild::Advanced if self.table.machine.lock().holds_up_installation(partition) => {}
+                Rebuild::Advanced => {
+                    self.anti_entropy.pace.note_transfer();
+                    tokio::time::sleep(self.anti_entropy.pace.pause()).await;
+                }
+            }
+        }
+    }
+
+    async fn exchange(self, mut exchange: Box<Exchange>) {
+        let (peer, (partition, since)) = (exchange.peer(), exchange.subject());
+        let (mut event, mut peers_pause) = (Event::Continue, Duration::ZERO);
+        loop {
+            let Some(view) = self.membership.now().view.clone() else { return };
+            let step = move |pair: &rondo_antientropy::Pair<'_>| {
+                let action = exchange.step(event, pair);
+                (exchange, action)
+            };
+            let action;
+            (exchange, action) = self.anti_entropy.on_disk(&view, peer, step).await;
+            self.table.machine.lock().on_step(&mut exchange, self.table.clock.now());
+            self.table.stepped.notify_waiters();
+            event = match action {
+                Action::Move { question, rows } => {
+                    let asking = self.ask(peer, question, &mut peers_pause);
+                    let (answer, merged) = tokio::join!(asking, self.merge(partition, since, rows));
+                    Event::Moved { answer, merged }
+                }
+                Action::Sync => Event::Synced(self.sync().await),
+                Action::Wait(pause) => {
+                    tokio::time::sleep(pause).await;
+                    Event::Continue
+                }
+                Action::Finish => break,
+            };
+        }
+        self.table.wake();
+    }
+
+    /// Asks the other node, if there is a question. Waits before it as long as both nodes want.
+    async fn ask(&self, peer: NodeId, question: Option<Question>, peers_pause: &mut Duration) -> Option<Answer> {
+        let question = question?;
+        if question.is_bulk() {
+            self.anti_entropy.pace.before_copy(*peers_pause).await;
+        }
+        let larger = question.enlarged().filter(|_| self.anti_entropy.pace.is_free(*peers_pause));
+        let mut answered = None;
+        if let Some(larger) = larger {
+            answered = self.anti_entropy.ask(peer, &larger).await.filter(|(answer, _)| *answer != Answer::Refused);
+        }
+        // The source may have clients or be of an earlier release. Or the larger page is too large for a message.
+        let (answer, pause) = match answered {
+            Some(answered) => answered,
+            None => self.anti_entropy.ask(peer, &question).await?,
+        };
+        *peers_pause = pause;
+        Some(answer)
+    }
+
+    async fn merge(&self, partition: PartitionId, since: Epoch, rows: Vec<(Bytes, Bytes)>) -> bool {
+        if rows.is_empty() || mutant("copies nothing") {
+            return true;
+        }
+        tell(|| rows.clone());
+        self.table.until(|it| it.has_turn(partition) || !it.receives(partition, since)).await;
+        let is_due = self.table.machine.lock().receives(partition, since);
+        is_due && merge::merge_rows(&self.table.store, rows, Sender::Source, Durability::Interval).await.is_some()
+    }
+
+    async fn sync(&self) -> bool {
+        // Another partition can begin.
+        self.table.wake();
+        let elapsed = Duration::from_nanos((self.table.clock.now().as_nanos() % SYNC_INTERVAL.as_nanos()) as u64);
+        let _ = tokio::time::timeout(SYNC_INTERVAL - elapsed, self.table.until(|it| !it.expects_rows())).await;
+        let (sender, synced) = oneshot::channel();
+        let done = Box::new(move |result| drop(sender.send(result)));
+        self.table.store.sync(done).is_ok() && matches!(synced.await, Ok(Ok(())))
+    }
+}

@@ -1,0 +1,179 @@
+//! Changes the properties of a bucket (docs/decisions/0060-the-catalogue.md).
+//!
+//! Most changes are one edit of the catalogue. Another mode, and another N without a resize, need an empty bucket. It is
+//! fenced first, so that it stays empty until the change is decided. `rules.rs` has the edits, without I/O.
+
+mod error;
+mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_coordinator::{Bucket, ConsistencyLevel, ListAnswer, ListRequest};
+use rondo_ring::simulation::{mutant, reached};
+use rondo_ring::topology::Role;
+use rondo_ring::{NodeId, View};
+use serde_json::{Map, Value};
+
+use crate::membership::Membership;
+use crate::request::drive::Driver;
+use crate::service::{Service, SharedServices};
+pub use error::BucketError;
+use rules::{Change, Content, Finding, Need, Step};
+
+/// How often a bucket is examined if other clients change it meanwhile.
+const ATTEMPTS_MAX: usize = 4;
+/// The time for one listing that finds out whether a bucket is empty.
+const LISTING_MAX: Duration = Duration::from_secs(5);
+/// After this time, every node lifts a fence. The one that has set it may have failed.
+const FENCE_MAX: Duration = Duration::from_secs(12);
+/// Interval at which a node looks for such fences.
+const FENCE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in which gossip takes an entry of the registry to every node that is up.
+const SPREADING: Duration = Duration::from_secs(1);
+
+impl Service {
+    /// Changes these properties of a bucket, or resets all. Returns all properties after the change. A majority of the voters
+    /// has them then, and they are in force on the members that answer.
+    pub async fn set_bucket(&self, name: &str, fields: Option<Map<String, Value>>) -> Result<Bucket, BucketError> {
+        let view = self.view().ok_or(BucketError::NotServing)?;
+        let (defaults, resized) = (self.default_bucket(), view.topology().resized(name));
+        let change = Arc::new(Change { name: name.into(), fields, defaults, resized });
+        let changing =
+            Changing { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };
+        // In a task of its own, so that a client that disconnects leaves no fence.
+        rondo_host::spawn(changing.run()).await.map_err(|_| BucketError::Storage("shutting down".into()))?
+    }
+}
+
+struct Changing {
+    membership: Membership,
+    driver: Arc<Driver>,
+    view: Arc<View>,
+    change: Arc<Change>,
+}
+
+impl Changing {
+    async fn run(self) -> Result<Bucket, BucketError> {
+        let mut before = Bucket::clone(&self.driver.buckets.get(&self.change.name));
+        for _ in 0..ATTEMPTS_MAX {
+            let (finding, change) = (self.examine(before).await?, self.change.clone());
+            match self.membership.edit(move |entries, writes| change.finish(&finding, entries, writes)).await?.0 {
+                Step::Done(bucket) => return Ok(bucket),
+                Step::Spreading(bucket) => {
+                    tokio::time::sleep(SPREADING).await;
+                    return Ok(bucket);
+                }
+                Step::Examine(current) => before = current,
+            }
+        }
+        Err(BucketError::Contended)
+    }
+
+    /// Finds out what the change must know of the bucket. One with data is never fenced, so its clients notice nothing.
+    async fn examine(&self, of: Bucket) -> Result<Finding, BucketError> {
+        let need = self.change.need(&of)?;
+        let content = self.content(need, &of, None).await;
+        if content != Content::Empty {
+            return Ok(Finding { of, fence: None, content });
+        }
+        let (change, id, before) = (self.change.clone(), rondo_host::random(), of.clone());
+        let (fence, fenced) =
+            self.membership.edit(move |entries, writes| change.fence(&before, id, entries, writes)).await?;
+        let trusts_first_look = fence.is_none() || mutant("looks only before the fence");
+        let content = if trusts_first_look { content } else { self.content(need, &of, Some(&fenced)).await };
+        Ok(Finding { of, fence, content })
+    }
+
+    /// `fenced`: the members whose answers count, because they take no more writes.
+    async fn content(&self, need: Need, bucket: &Bucket, fenced: Option<&BTreeSet<NodeId>>) -> Content {
+        let view = self.newest_view();
+        let mut members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
+        let are_all_fenced = fenced.is_some_and(|fenced| members.all(|member| fenced.contains(&member.id)));
+        match need {
+            Need::Nothing => Content::Unknown,
+            // A member that lacks the fence would go on writing to the old owners.
+            Need::NothingToMove(_) if fenced.is_some() && !are_all_fenced => Content::Unknown,
+            // Any owner may have the only copy, or have missed a delete. A future one may have rows of an earlier time.
+            Need::NothingToMove(n) => {
+                let widest = Bucket { n: n.max(bucket.n), ..bucket.clone() };
+                let page = self.page(self.listing(&widest, ConsistencyLevel::All), fenced).await;
+                let is_empty = page.is_some_and(|page| !page.has_met_values && page.next.is_none());
+                if is_empty { Content::Empty } else { Content::Unknown }
+            }
+            Need::NoKey => {
+                let search = |r| self.search(self.listing(bucket, r), fenced);
+                let of_all = if are_all_fenced { search(ConsistencyLevel::All).await } else { Content::Unknown };
+                if of_all == Content::Unknown { search(ConsistencyLevel::Quorum).await } else { of_all }
+            }
+        }
+    }
+
+    async fn search(&self, listing: ListRequest, among: Option<&BTreeSet<NodeId>>) -> Content {
+        first_key(|after| self.page(ListRequest { after, ..listing.clone() }, among)).await
+    }
+
+    async fn page(&self, listing: ListRequest, among: Option<&BTreeSet<NodeId>>) -> Option<ListAnswer> {
+        if self.driver.clock.now() >= listing.deadline {
+            return None;
+        }
+        self.driver.list(listing, &self.newest_view(), among, None).await.ok()
+    }
+
+    fn newest_view(&self) -> Arc<View> {
+        (self.driver.newest_view)().unwrap_or_else(|| self.view.clone())
+    }
+
+    fn listing(&self, bucket: &Bucket, r: ConsistencyLevel) -> ListRequest {
+        ListRequest {
+            bucket: self.change.name.clone(),
+            prefix: String::new(),
+            after: None,
+            limit: 1,
+            n: bucket.first_n(),
+            r,
+            conflict: bucket.conflict,
+            now_us: self.driver.local.store().clock().now_us(),
+            deadline: self.driver.clock.now() + LISTING_MAX,
+        }
+    }
+}
+
+/// Asks for pages until one has a key. A page can be empty although keys follow.
+async fn first_key<F: Future<Output = Option<ListAnswer>>>(page_after: impl Fn(Option<String>) -> F) -> Content {
+    let mut after = None;
+    while let Some(mut page) = page_after(after).await {
+        match (page.items.pop(), page.next) {
+            (Some(item), _) => return Content::Key(item.key),
+            (None, None) => return Content::Empty,
+            (None, next) => after = next,
+        }
+    }
+    Content::Unknown
+}
+
+/// Lifts the fences that no change follows, for as long as the process lives.
+pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>) {
+    let mut seen = BTreeMap::new();
+    while !mutant("keeps abandoned fences") {
+        tokio::time::sleep(FENCE_INTERVAL).await;
+        let now = shared.clock.now();
+        let since = |fence| seen.remove_entry(&fence).unwrap_or((fence, now));
+        seen = shared.buckets.fences().into_iter().map(since).collect();
+        for ((name, id), _) in seen.iter().filter(|(_, since)| now >= **since + FENCE_MAX) {
+            reached("abandoned fences");
+            let change =
+                Change { name: name.clone(), fields: None, defaults: shared.buckets.defaults(), resized: None };
+            let id = Some(*id);
+            if let Err(error) =
+                shared.membership.edit(move |entries, writes| Ok(change.lift(id, entries, writes))).await
+            {
+                tracing::warn!(bucket = name, %error, "a change of the bucket was interrupted, so it takes no writes yet");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

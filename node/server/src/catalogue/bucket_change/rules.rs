@@ -1,0 +1,212 @@
+//! The edits of a bucket's entry. Each is a function of the latest entries, and may be computed several times.
+
+use std::sync::Arc;
+
+use rondo_coordinator::{Bucket, BucketState, FieldError};
+use rondo_gossip::catalogue::{Entries, Writes};
+use rondo_ring::simulation::{self, mutant, reached};
+use rondo_ring::{Replication, ReplicationFactor};
+use serde_json::{Map, Value};
+
+use super::BucketError;
+use crate::catalogue::buckets::{entry_fields, read_entry};
+use crate::catalogue::late_writes::LATE_WRITES_BUCKET;
+
+/// No further bucket gets an entry in a catalogue with this many.
+const ENTRIES_MAX: usize = 65_536;
+/// The same in a simulation, so that a run can reach it.
+const SIMULATED_ENTRIES_MAX: usize = 128;
+/// The field in which the registry remembers the N that a bucket had while it was linearizable.
+const FORMER_N: &str = "register_n";
+
+/// A client's change of a bucket.
+pub(super) struct Change {
+    pub(super) name: String,
+    /// The fields to change. `None` resets the bucket.
+    pub(super) fields: Option<Map<String, Value>>,
+    pub(super) defaults: Arc<Bucket>,
+    /// The N of the bucket in the topology, if it was ever resized.
+    pub(super) resized: Option<Replication>,
+}
+
+/// What a change must know of the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Nothing,
+    /// The mode changes. That is refused if the bucket has a key.
+    NoKey,
+    /// The bucket gets this N. That takes a resize if any owner has a value.
+    NothingToMove(ReplicationFactor),
+}
+
+/// What a bucket holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    Empty,
+    Key(String),
+    Unknown,
+}
+
+/// The result of examining a bucket.
+pub(super) struct Finding {
+    /// The properties that it had.
+    pub(super) of: Bucket,
+    /// The fence behind which it was examined.
+    pub(super) fence: Option<u64>,
+    pub(super) content: Content,
+}
+
+/// How a change goes on.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Done(Bucket),
+    /// The registry has a new mode. Nothing fences the old one, so the client waits for gossip.
+    Spreading(Bucket),
+    /// The finding is outdated. The bucket has these properties by now.
+    Examine(Bucket),
+}
+
+impl Change {
+    fn current(&self, entries: &dyn Entries) -> Bucket {
+        let own = entries.value(&self.name).and_then(|entry| read_entry(entry, &self.defaults));
+        own.unwrap_or_else(|| Bucket::clone(&self.defaults))
+    }
+
+    fn wanted(&self, current: &Bucket) -> Result<Bucket, BucketError> {
+        let changed = self.fields.as_ref().map(|fields| current.changed(fields).map_err(BucketError::Refused));
+        let state = BucketState { has_properties: changed.is_some(), ..current.state };
+        Ok(Bucket { state, ..changed.unwrap_or_else(|| Ok(Bucket::clone(&self.defaults)))? })
+    }
+
+    pub(super) fn need(&self, current: &Bucket) -> Result<Need, BucketError> {
+        let wanted = self.wanted(current)?;
+        if self.name == LATE_WRITES_BUCKET && wanted.is_linearizable() {
+            let (value, allowed) =
+                (r#""linearizable""#.into(), "eventual, because nodes store late writes here".into());
+            return Err(BucketError::Refused(vec![FieldError { field: "mode".into(), value, allowed }]));
+        }
+        Ok(if wanted.mode != current.mode {
+            Need::NoKey
+        } else if wanted.n != current.n && current.state.resized_from.is_none() {
+            Need::NothingToMove(wanted.n)
+        } else {
+            Need::Nothing
+        })
+    }
+
+    /// Fences the bucket, unless it has changed since `before`. Returns the fence. Concurrent changes share one.
+    pub(super) fn fence(
+        &self,
+        before: &Bucket,
+        id: u64,
+        entries: &dyn Entries,
+        writes: &mut Writes,
+    ) -> Result<Option<u64>, BucketError> {
+        let mut bucket = self.current(entries);
+        if !entries.are_decided() || !has_same_rows(&bucket, before) {
+            return Ok(None);
+        }
+        bucket.state.fence.get_or_insert(id);
+        self.check_room(entries)?;
+        self.write(entry_fields(&bucket), writes);
+        Ok(bucket.state.fence)
+    }
+
+    /// Lifts this fence. Returns whether the bucket still had it.
+    pub(super) fn lift(&self, fence: Option<u64>, entries: &dyn Entries, writes: &mut Writes) -> bool {
+        let mut bucket = self.current(entries);
+        let has_held = bucket.state.fence.take_if(|id| Some(*id) == fence).is_some();
+        if has_held {
+            self.write(entry_fields(&bucket), writes);
+        }
+        has_held
+    }
+
+    /// Makes the change if the finding allows it. Its fence is lifted in any case.
+    pub(super) fn finish(
+        &self,
+        found: &Finding,
+        entries: &dyn Entries,
+        writes: &mut Writes,
+    ) -> Result<Step, BucketError> {
+        let (current, was_fenced) = (self.current(entries), self.lift(found.fence, entries, writes));
+        let (mut bucket, need) = (self.wanted(&current)?, self.need(&current)?);
+        let may_have_filled = found.content == Content::Empty && !was_fenced && entries.are_decided();
+        if need != Need::Nothing && (may_have_filled || !has_same_rows(&current, &found.of)) {
+            return Ok(Step::Examine(current));
+        }
+        match (need, &found.content) {
+            (Need::Nothing, _) | (Need::NothingToMove(_), Content::Empty) => {}
+            (Need::NothingToMove(_), _) => bucket.state.resized_from = Some(current.n),
+            (Need::NoKey, content) => self.check_mode_change(&current, &bucket, content)?,
+        }
+        if need == Need::NoKey && entries.are_decided() && !mutant("keeps the generation") {
+            reached("changes of the mode");
+            bucket.state.generation = current.state.generation.next();
+        }
+        bucket.state.fence.take_if(|_| was_fenced || need != Need::Nothing);
+        let mut fields = entry_fields(&bucket);
+        if !entries.are_decided() {
+            fields.extend(self.former_n(&current, &bucket, entries)?);
+        } else if !fields.is_empty() {
+            self.check_room(entries)?;
+        }
+        self.write(fields, writes);
+        Ok(if need == Need::NoKey && !entries.are_decided() { Step::Spreading(bucket) } else { Step::Done(bucket) })
+    }
+
+    fn check_mode_change(&self, current: &Bucket, wanted: &Bucket, content: &Content) -> Result<(), BucketError> {
+        // Registers cannot be resized. So a bucket that was resized once must have its N before it becomes linearizable.
+        let resized = self.resized.or(current.state.resized_from.map(Replication::from));
+        let moves = resized.is_some_and(|n| n != wanted.n.into() || current.n != wanted.n);
+        let bucket = self.name.clone();
+        match content {
+            Content::Key(key) => Err(BucketError::HoldsData { bucket, key: key.clone() }),
+            Content::Unknown => Err(BucketError::MayHoldData),
+            Content::Empty if moves && wanted.is_linearizable() => {
+                Err(BucketError::Resized { bucket, n: wanted.n.get() })
+            }
+            Content::Empty => Ok(()),
+        }
+    }
+
+    /// Below cluster version 7 there are no generations, so deleted registers stay on the owners of their time. Refuses
+    /// another N for them, and returns the field that remembers theirs.
+    fn former_n(
+        &self,
+        current: &Bucket,
+        wanted: &Bucket,
+        entries: &dyn Entries,
+    ) -> Result<Option<(String, Value)>, BucketError> {
+        let noted = entries.value(&self.name).and_then(|entry| entry.parse::<Value>().ok()?[FORMER_N].as_u64());
+        match noted.or(current.is_linearizable().then_some(current.n.get().into())) {
+            Some(n) if !wanted.is_linearizable() => Ok(Some((FORMER_N.into(), n.into()))),
+            Some(n) if n != u64::from(wanted.n.get()) => {
+                let allowed = format!("{n}, as when the bucket was linearizable, until the upgrade is finished");
+                Err(BucketError::Refused(vec![FieldError {
+                    field: "n".into(),
+                    value: wanted.n.get().to_string(),
+                    allowed,
+                }]))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn check_room(&self, entries: &dyn Entries) -> Result<(), BucketError> {
+        let most = if simulation::is_running() { SIMULATED_ENTRIES_MAX } else { ENTRIES_MAX };
+        let has_room = entries.value(&self.name).is_some() || entries.count() < most;
+        if has_room { Ok(()) } else { Err(BucketError::TooMany(most)) }
+    }
+
+    fn write(&self, fields: Map<String, Value>, writes: &mut Writes) {
+        let has_entry = !fields.is_empty() || mutant("keeps the entries of reset buckets");
+        writes.push((self.name.clone(), has_entry.then(|| Value::Object(fields).to_string())));
+    }
+}
+
+/// Whether a listing with either properties reads the same rows.
+fn has_same_rows(one: &Bucket, other: &Bucket) -> bool {
+    let rows = |bucket: &Bucket| (bucket.mode, bucket.n, bucket.state.resized_from, bucket.state.generation);
+    rows(one) == rows(other)
+}

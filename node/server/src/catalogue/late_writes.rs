@@ -1,0 +1,97 @@
+//! Moves late writes into a bucket of their own. A node that was cut off has taken them for a bucket whose mode has changed
+//! (`storage/src/store/late_writes.rs`).
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_coordinator::put::WriteRequest;
+use rondo_coordinator::{Bucket, ConsistencyLevel, Origin, QuorumKind};
+use rondo_storage::Key;
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{BlindPut, Change, LateWrite};
+use rondo_storage::versions::{Conflict, Metadata, Sibling};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::observe::events::{EventKind, EventLog};
+use crate::request::drive::Driver;
+
+/// The bucket that receives late writes, each under the key `BUCKET/KEY`.
+pub const LATE_WRITES_BUCKET: &str = "rondo.late-writes";
+/// Interval at which a node looks for late writes.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a write has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const WRITE_MAX: Duration = Duration::from_secs(5);
+/// The number of objects that are in memory at once.
+const PAGE_OBJECTS: usize = 4;
+
+/// Runs for as long as the process lives.
+pub(crate) async fn run(driver: Arc<Driver>, history: EventLog) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let (moved, failed) = move_all(&driver).await;
+        for (bucket, keys) in moved {
+            let detail =
+                format!("{keys} keys of {bucket} from before its mode changed are now in {LATE_WRITES_BUCKET}");
+            tracing::warn!("{detail}");
+            history.note_own(EventKind::Refused, &detail);
+        }
+        if failed > 0 {
+            tracing::warn!("{failed} late writes wait on this node until {LATE_WRITES_BUCKET} can be written");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Returns the number of keys that were moved for each bucket, and the number of the others.
+async fn move_all(driver: &Arc<Driver>) -> (BTreeMap<String, usize>, usize) {
+    let (mut moved, mut failed, mut after) = (BTreeMap::new(), 0, None);
+    loop {
+        let store = driver.local.store().clone();
+        let page = rondo_host::spawn_blocking(move || store.late_writes(after.as_ref(), PAGE_OBJECTS)).await;
+        let mut page = page.ok().and_then(Result::ok).unwrap_or_default();
+        for late in &page {
+            match move_one(driver, late).await {
+                Some(()) => *moved.entry(late.key.bucket().to_owned()).or_default() += 1,
+                None => failed += 1,
+            }
+        }
+        after = page.pop();
+        if after.is_none() {
+            return (moved, failed);
+        }
+    }
+}
+
+async fn move_one(driver: &Arc<Driver>, late: &LateWrite) -> Option<()> {
+    let mut name = format!("{}/{}", late.key.bucket(), late.key.key());
+    while name.len() > Key::KEY_BYTES_MAX {
+        name.pop();
+    }
+    for version in &late.object.siblings {
+        let request = request(driver, Key::new(LATE_WRITES_BUCKET, &name).ok()?, version);
+        driver.write(request, &(driver.newest_view)()?, None).await.result.ok()?;
+    }
+    driver.local.store().forget_late_write(late).ok()
+}
+
+/// A write that replaces nothing. Its id follows from the version, so all nodes that have it leave one sibling.
+fn request(driver: &Driver, key: Key, version: &Sibling) -> WriteRequest {
+    let write_id = NonZeroU64::MIN | xxh3_64_with_seed(&version.dot.counter.to_le_bytes(), version.dot.actor.0) >> 1;
+    let bucket = driver.buckets.get(LATE_WRITES_BUCKET);
+    let change = Change {
+        context: None,
+        blind: BlindPut::Sibling,
+        conflict: Conflict::Siblings,
+        condition: None,
+        value: version.value.clone(),
+        metadata: Metadata { write_id: write_id.get(), ..version.metadata.clone() },
+        ttl: bucket.ttl.map(Into::into),
+        siblings_max: Bucket::SIBLINGS_MAX,
+        durability: Durability::Fsync,
+    };
+    let (w, quorum, deadline) = (ConsistencyLevel::Quorum, QuorumKind::Strict, driver.clock.now() + WRITE_MAX);
+    WriteRequest { key, change, n: bucket.first_n(), w, quorum, deadline, origin: Origin::Client { write_id } }
+}

@@ -1,0 +1,13 @@
+//! The start and the end of a node, and what it takes from its host.
+
+pub(crate) mod copies;
+pub(crate) mod credentials;
+pub mod descriptors;
+pub(crate) mod disk_records;
+pub(crate) mod files;
+pub(crate) mod fork;
+pub(crate) mod join;
+pub mod memory;
+pub mod panics;
+pub(crate) mod reexec;
+pub(crate) mod start;

@@ -1,0 +1,198 @@
+//! Joining: a node founds or finds its cluster, then checks its disk against what the other members remember.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_gossip::{Founding, NodeInfo};
+use rondo_host::spawn_blocking;
+use rondo_peers::Network;
+use rondo_storage::store::{StartVerdict, Store, judge_start};
+use tokio::sync::watch;
+
+use crate::ServerError;
+use crate::background::refill;
+use crate::catalogue::buckets::follow_replication;
+use crate::control::{Acceptance, PeerControl};
+use crate::lifecycle::credentials::Credentials;
+use crate::lifecycle::disk_records::DiskRecords;
+use crate::service::{Readiness, SharedServices};
+use crate::time::Clock;
+
+/// How long a node that serves requests reports itself as not ready because it is being refilled.
+const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+/// A node without a cluster ends after this time if every node that answered has refused it.
+const REFUSED_AFTER: Duration = Duration::from_secs(5);
+/// Once a majority has connected to this node, how long it waits for the other members that are alive.
+const REACHED_BY_ALL_MAX: Duration = Duration::from_secs(10);
+/// How often the node checks for partitions that have to be refilled.
+const REFILL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Makes this node a member of its cluster.
+pub(crate) struct Joining {
+    pub(crate) credentials: Arc<Credentials>,
+    pub(crate) clock: Clock,
+    pub(crate) store: Arc<Store>,
+    pub(crate) shared: Arc<SharedServices>,
+    pub(crate) network: Arc<Network>,
+    pub(crate) peers: Arc<PeerControl>,
+}
+
+impl Joining {
+    pub(crate) async fn run(self, ready: Arc<watch::Sender<Readiness>>) -> Result<Infallible, ServerError> {
+        let founding = self.formed(&ready).await?;
+        self.network.identity().set_cluster(founding.cluster);
+        self.shared.tokens.store(self.credentials.context_tokens(founding.cluster));
+        waiting(&ready, "the other members' records of its disk");
+        self.begin(&founding).await?;
+        self.served().await;
+        self.reached(&ready).await;
+        self.inherit_events(&founding);
+        self.catch_up(&ready).await;
+        ready.send_if_modified(|now| {
+            let starting = *now != Readiness::Draining;
+            if starting {
+                *now = Readiness::Ready;
+            }
+            starting
+        });
+        // This runs for as long as the process lives, because damage found later makes a partition untrusted again.
+        loop {
+            self.refill().await;
+            tokio::time::sleep(REFILL_INTERVAL).await;
+        }
+    }
+
+    /// Fetches the events from before this node joined. Each start asks again, because no member may have answered before.
+    fn inherit_events(&self, founding: &Founding) {
+        let this = self.shared.node;
+        if founding.layout.members().iter().all(|founder| founder.id != this) {
+            let others = self.shared.membership.now().members.iter().map(|m| m.id).filter(|&id| id != this).collect();
+            rondo_host::spawn(self.shared.history.clone().inherit(self.peers.clone(), others));
+        }
+    }
+
+    /// Checks this start against what the other members remember, and then begins to serve.
+    async fn begin(&self, founding: &Founding) -> Result<(), ServerError> {
+        let directory = self.store.directory().expect("invariant: a server's store has a directory");
+        let disk_records = DiskRecords::new(&self.store, &self.peers, &self.shared.membership);
+        let records = disk_records.ask().await;
+        let others = self.shared.membership.now().members.len() - 1;
+        self.check_refused(records.is_empty() && others > 0)?;
+        let verdict = match judge_start(&directory.starts(), records.values().map(|peer| peer.reported)) {
+            // A member that did not answer may hold later writes of this instance, which new dots would cover.
+            StartVerdict::Confirmed if records.len() < others => StartVerdict::Unconfirmed,
+            verdict => verdict,
+        };
+        if matches!(verdict, StartVerdict::Stale { .. }) {
+            // This comes first. Once the disk admits its loss, the next start can be confirmed.
+            self.shared.membership.distrust_disk().await?;
+        }
+        let (store, directory, partitions) = (self.store.clone(), directory.clone(), founding.layout.partitions());
+        let begin = move || store.begin(verdict, partitions).map(|()| directory.starts());
+        let starts = spawn_blocking(begin).await.expect("invariant: the store does not panic")?;
+        follow_replication(&self.store, &self.shared.buckets.factors());
+        disk_records.merge_missing(records).await;
+        tracing::info!(cluster = %format_args!("{:032x}", founding.cluster), ?verdict, "serving");
+        // This comes from memory, because the directory's own record may still be waiting for the disk.
+        let start = self.store.starts().last().expect("invariant: a store that has begun has counted its start");
+        self.shared.membership.serve(start, starts);
+        rondo_host::spawn(disk_records.ask_absent_members());
+        Ok(())
+    }
+
+    /// Waits until the other members have connected to this node. Once it is ready, the next node may be stopped, so
+    /// the other members must know its address by then. If some that seem alive stay silent, a majority is enough.
+    /// Without a majority there is no quorum here.
+    async fn reached(&self, ready: &watch::Sender<Readiness>) {
+        let mut changes = self.shared.membership.changes();
+        let mut patience = pin!(tokio::time::sleep(REACHED_BY_ALL_MAX));
+        loop {
+            changes.mark_unchanged();
+            let published = self.shared.membership.now().clone();
+            let silent: Vec<_> =
+                published.members.iter().filter(|member| published.out_of_reach.contains(&member.id)).collect();
+            let (others, needed) = (published.members.len() - 1, published.members.len() / 2);
+            let is_reached = others - silent.len() >= needed;
+            let is_alive = |member: &&NodeInfo| published.is_up(member.id);
+            if is_reached && (patience.is_elapsed() || !silent.iter().any(is_alive)) {
+                return;
+            }
+            let names: Vec<_> = silent.iter().map(|member| &member.name[..]).collect();
+            waiting(ready, &format!("a connection from {}: a majority must reach this node", names.join(", ")));
+            tokio::select! {
+                biased;
+                _ = changes.changed() => {}
+                () = &mut patience, if !patience.is_elapsed() => {}
+            }
+        }
+    }
+
+    /// Waits for the refill, up to [`CATCH_UP_MAX`]. Once this node is ready, the next one may be restarted, and a
+    /// quorum would be missing if the reads here did not count yet. But an absent source must not keep the node
+    /// unready.
+    async fn catch_up(&self, ready: &watch::Sender<Readiness>) {
+        let partitions = self.store.untrusted().len();
+        if partitions > 0 {
+            waiting(ready, &format!("the other owners to refill {partitions} partitions that may have lost writes"));
+            let _ = tokio::time::timeout(CATCH_UP_MAX, self.refill()).await;
+        }
+    }
+
+    async fn refill(&self) {
+        match refill::run(&self.store, &self.shared.anti_entropy, self.clock).await {
+            Ok(0) => {}
+            Ok(partitions) => {
+                self.shared.membership.repaired(format!("{partitions} partitions were refilled"));
+            }
+            Err(error) => {
+                tracing::error!(%error, "could not record that partitions were refilled, so they are refilled again");
+            }
+        }
+    }
+
+    /// Fails if every node that answered has refused this one. The node would otherwise wait for ever.
+    fn check_refused(&self, alone: bool) -> Result<(), ServerError> {
+        match self.peers.acceptance.lock().clone() {
+            Acceptance::Refused(refusal) if alone => Err(refusal.into()),
+            _ => Ok(()),
+        }
+    }
+
+    async fn formed(&self, ready: &watch::Sender<Readiness>) -> Result<Arc<Founding>, ServerError> {
+        let mut changes = self.shared.membership.changes();
+        loop {
+            changes.mark_unchanged();
+            let published = self.shared.membership.now();
+            if let Some(founding) = &published.founding {
+                return Ok(founding.clone());
+            }
+            self.check_refused(self.clock.now() > REFUSED_AFTER)?;
+            waiting(ready, &published.waiting_for);
+            drop(published);
+            // The membership task lives as long as the process.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Waits until there is a view.
+    async fn served(&self) {
+        let mut changes = self.shared.membership.changes();
+        while self.shared.membership.now().view.is_none() {
+            let _ = changes.changed().await;
+        }
+    }
+}
+
+fn waiting(ready: &watch::Sender<Readiness>, what: &str) {
+    ready.send_if_modified(|now| {
+        let waiting = Readiness::Waiting(what.into());
+        let changed = *now != waiting && *now != Readiness::Draining;
+        if changed {
+            tracing::info!("waiting for {what}");
+            *now = waiting;
+        }
+        changed
+    });
+}

@@ -1,0 +1,465 @@
+//! Starting a node, except for its HTTP server.
+
+use std::convert::Infallible;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use rondo_config::Settings;
+use rondo_coordinator::{Bucket, HedgeBudget};
+use rondo_gossip::NodeInfo;
+use rondo_gossip::bootstrap::FoundingOptions;
+use rondo_metrics::Metrics;
+use rondo_peers::{AddressBook, Control, Network, PeerOptions, PeerServer, Peers};
+use rondo_ring::View;
+use rondo_storage::store::{DataDirectory, DirectoryError, Store};
+use tokio::sync::watch;
+
+use crate::background::anti_entropy::{AntiEntropy, ClientLatencies, ExchangeParts};
+use crate::background::backup::{BackupParts, Backups};
+use crate::background::handoff::{self, HintDelivery};
+use crate::background::maintenance;
+use crate::background::scrub::Scrubber;
+use crate::background::stability::StabilityDriver;
+use crate::background::transfers::{TransferDriver, TransferTable};
+use crate::catalogue::access::AccessTokens;
+use crate::catalogue::buckets::Buckets;
+use crate::control::PeerControl;
+use crate::error::ServerError;
+use crate::lifecycle::credentials::Credentials;
+use crate::lifecycle::files::{self, Files};
+use crate::lifecycle::join::Joining;
+use crate::lifecycle::reexec::reexec;
+use crate::membership::{self, MembershipConfig, ProcessEnd};
+use crate::observe::audit::AuditLog;
+use crate::observe::events::EventLog;
+use crate::observe::metrics;
+use crate::observe::overview::{ClientRequests, Reporter, ReporterParts};
+use crate::observe::staleness::Estimator;
+use crate::observe::usage::UsageCounter;
+use crate::request::disk::Disk;
+use crate::request::drive::Driver;
+use crate::request::local_store::LocalStore;
+use crate::request::mailbox::Acknowledgements;
+use crate::request::pages::Pages;
+use crate::request::register::Elections;
+use crate::request::replica::Handler;
+use crate::request::watch::{ChangeLog, Watches};
+use crate::service::{Readiness, Service, SharedServices};
+use crate::time::{Clock, SystemClock};
+
+/// A node without its HTTP server: what the control thread owns.
+pub struct Server {
+    settings: Settings,
+    pub(crate) credentials: Arc<Credentials>,
+    clock: Clock,
+    local: LocalStore,
+    pub(crate) shared: Arc<SharedServices>,
+    ready: Arc<watch::Sender<Readiness>>,
+    network: Arc<Network>,
+    peers: Arc<PeerControl>,
+    hedged_total: Arc<AtomicU64>,
+    elections: Arc<Elections>,
+    /// The addresses of the ports.
+    bound: (SocketAddr, SocketAddr),
+}
+
+/// How the membership of a node has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MembershipEnd {
+    /// The node was asked to leave, and has given back everything.
+    Left,
+    /// The node was removed while it was away. It can [begin again](Server::begin_again).
+    Removed,
+}
+
+/// The open ports of a node.
+pub struct Ports {
+    /// For clients.
+    pub client: tokio::net::TcpListener,
+    /// For the other nodes.
+    pub peer: tokio::net::TcpListener,
+}
+
+/// What a node takes before it opens its store: its secrets, the data directory and the ports.
+pub struct Premises {
+    credentials: Arc<Credentials>,
+    directory: Arc<DataDirectory>,
+    client: TcpListener,
+    peer: TcpListener,
+}
+
+/// What a node has once its store is open.
+struct Opened {
+    credentials: Arc<Credentials>,
+    store: Arc<Store>,
+    bound: (SocketAddr, SocketAddr),
+    clock: Clock,
+}
+
+impl Premises {
+    /// Locks the directory and binds the ports. No connection is accepted yet.
+    pub fn take(settings: &Settings) -> Result<Self, ServerError> {
+        let credentials = Arc::new(Credentials::load(settings)?);
+        let directory = Arc::new(DataDirectory::open(&settings.data_dir)?);
+        let (client, peer) = (listen("clients", settings.client_addr)?, listen("peers", settings.peer_addr)?);
+        files::publish_addresses(&directory, client.local_addr()?, peer.local_addr()?)?;
+        files::close_to_others(&directory);
+        Ok(Self { credentials, directory, client, peer })
+    }
+
+    /// Refuses a directory that is a copy of a living member's. Returns the name of this node: a member keeps the one with
+    /// which it has joined.
+    pub async fn identify(&self, settings: &Settings) -> Result<String, ServerError> {
+        let identity = self.credentials.identity(self.directory.node());
+        crate::lifecycle::copies::identify(
+            &Files::open(self.directory.clone())?,
+            identity,
+            settings,
+            self.peer.local_addr()?,
+        )
+        .await
+    }
+
+    /// The data directory.
+    pub fn directory(&self) -> &Arc<DataDirectory> {
+        &self.directory
+    }
+
+    /// A second handle of the client port. The port stays open when it is dropped.
+    pub fn client_port(&self) -> std::io::Result<tokio::net::TcpListener> {
+        tokio::net::TcpListener::from_std(self.client.try_clone()?)
+    }
+}
+
+impl Server {
+    /// Opens the store, and starts the membership. [`Server::join`] looks for the cluster.
+    pub fn start(
+        premises: Premises,
+        settings: Settings,
+        registry: &Metrics,
+        latencies: ClientLatencies,
+        requests: ClientRequests,
+    ) -> Result<(Self, Ports), ServerError> {
+        let clock = Clock::start();
+        let Premises { credentials, directory, client, peer } = premises;
+        let bound = (client.local_addr()?, peer.local_addr()?);
+        let store = open_store(&directory, &settings)?;
+        let server =
+            Self::assemble(Opened { credentials, store, bound, clock }, settings, registry, latencies, requests)?;
+        let (client, peer) = (tokio::net::TcpListener::from_std(client)?, tokio::net::TcpListener::from_std(peer)?);
+        Ok((server, Ports { client, peer }))
+    }
+
+    /// Like [`start`](Self::start), on a simulated host: with a store that is open, and without ports.
+    pub fn simulated(store: Arc<Store>, settings: Settings) -> Result<Self, ServerError> {
+        let (credentials, bound) =
+            (Arc::new(Credentials::load(&settings)?), (settings.client_addr, settings.peer_addr));
+        let opened = Opened { credentials, store, bound, clock: Clock::start() };
+        Self::assemble(opened, settings, &Metrics::new(), Box::new(Default::default), Box::new(Default::default))
+    }
+
+    fn assemble(
+        Opened { credentials, store, bound, clock }: Opened,
+        settings: Settings,
+        registry: &Metrics,
+        latencies: ClientLatencies,
+        requests: ClientRequests,
+    ) -> Result<Self, ServerError> {
+        let directory = store.directory().expect("invariant: a server's store has a directory").clone();
+        let access = Arc::new(AccessTokens::new(&credentials.access_tokens()));
+        let identity = Arc::new(credentials.identity(directory.node()));
+        let options = PeerOptions::default().with_queues_of(settings.engine.queue_bytes as usize);
+        let network = Network::new(identity, Arc::new(AddressBook::new()), options, clock.origin());
+        network.set_store(store.clone());
+        network.set_own_ip(bound.1.ip());
+        let control = Arc::new(Control::new(&network));
+        let port = bound.1.port();
+        let (acceptance, round_trips) = (Arc::default(), Arc::default());
+        let peers = Arc::new(PeerControl { control, network: network.clone(), port, acceptance, round_trips });
+        let buckets = Arc::new(Buckets::new(Bucket { n: settings.n, ..Bucket::default() }));
+        let files = Files::open(directory.clone())?;
+        let transfers = TransferTable::new(directory.node(), files.installed()?, store.clone(), clock);
+        let transfers = Arc::new(transfers);
+        let history = EventLog::open(directory.path(), &settings.name);
+        let beginning = MembershipConfig {
+            this: own_record(&settings, &directory, bound),
+            founding: founding(&settings),
+            listening: listening(&settings),
+            seeds: settings.seeds.clone(),
+            options: settings.gossip.clone(),
+            upgrade: settings.upgrade.clone(),
+            files,
+            buckets: buckets.clone(),
+            access: access.clone(),
+            transfers: transfers.clone(),
+            history: history.clone(),
+        };
+        let membership = membership::start(beginning, peers.clone(), store.clone(), clock)?;
+        let (ready, readiness) = watch::channel(Readiness::Waiting("its start".into()));
+        let anti_entropy = AntiEntropy::new(ExchangeParts {
+            options: settings.anti_entropy.clone(),
+            node: directory.node(),
+            store: store.clone(),
+            peers: peers.clone(),
+            membership: membership.clone(),
+            buckets: buckets.clone(),
+            clock,
+            latencies,
+        });
+        anti_entropy.register_metrics(registry);
+        let reap_interval = settings.anti_entropy.reap_interval();
+        let stability = StabilityDriver::new(anti_entropy.clone(), clock, reap_interval);
+        stability.register_metrics(registry);
+        let scrubber = Scrubber::new(settings.anti_entropy.scrub_days, store.clone(), clock, anti_entropy.pace.clone());
+        scrubber.register_metrics(registry);
+        metrics::register(registry, &store, &network, &membership);
+        let hedged_total = metrics::register_hedges(registry);
+        let usage = UsageCounter::new(store.clone(), buckets.clone(), membership.clone(), clock);
+        let parts = BackupParts {
+            directory: directory.clone(),
+            store: store.clone(),
+            buckets: buckets.clone(),
+            membership: membership.clone(),
+            anti_entropy: anti_entropy.clone(),
+            peers: peers.clone(),
+            history: history.clone(),
+            clock,
+            target: settings.backup_target.clone(),
+            encrypt_to: settings.backup_encrypt_to.clone(),
+            access: access.clone(),
+            age_max: Duration::from_secs(3_600 * u64::from(settings.backup_age_hours)),
+        };
+        let backups = Backups::new(parts, registry);
+        let reporter = Reporter::new(ReporterParts {
+            node: directory.node(),
+            clock,
+            store: store.clone(),
+            membership: membership.clone(),
+            anti_entropy: anti_entropy.clone(),
+            stability: stability.clone(),
+            transfers: transfers.clone(),
+            backups: backups.clone(),
+            peers: peers.clone(),
+            history: history.clone(),
+            requests,
+        });
+        let changes = Arc::<ChangeLog>::default();
+        store.observe(changes.clone());
+        let control = tokio::runtime::Handle::current();
+        let watches = Watches::start(changes.clone(), peers.clone(), membership.clone(), buckets.clone())?;
+        let disk = Disk::start(store.clone(), clock, tokio::runtime::Handle::current())?;
+        metrics::register_disk(registry, &disk);
+        let shared = Arc::new(SharedServices {
+            node: directory.node(),
+            clock,
+            membership,
+            buckets,
+            access,
+            requires_tokens: settings.requires_tokens(),
+            given_up: settings.given_up(),
+            audit: AuditLog::open(directory.path(), &settings.name)?,
+            anti_entropy,
+            stability,
+            transfers,
+            usage,
+            backups,
+            reporter,
+            history,
+            peers: peers.clone(),
+            control,
+            watches,
+            scrubber,
+            tokens: ArcSwapOption::empty(),
+            readiness,
+            resolver: network.resolver().clone(),
+            staleness: Estimator::new(network.clone()),
+        });
+        let (ready, elections) = (Arc::new(ready), Arc::<Elections>::default());
+        let local = LocalStore::new(store, disk);
+        let server =
+            Self { settings, credentials, clock, local, shared, ready, network, peers, hedged_total, elections, bound };
+        server.shared.anti_entropy.set_registers(server.drivers()());
+        if !server.shared.given_up.is_empty() {
+            let without = server.shared.given_up.join(", ");
+            tracing::warn!("insecure: other machines reach this node without {without}");
+        }
+        tracing::info!(name = server.settings.name, node = %server.shared.node, client = %bound.0, peer = %bound.1,
+            data = %server.settings.data_dir.display(), "listening");
+        Ok(server)
+    }
+
+    /// Returns the function with which each worker thread creates its service for clients and its server for peers.
+    pub fn worker(&self) -> impl Fn() -> (Service, Arc<PeerServer>) + Send + Sync + 'static + use<> {
+        let (network, shared, drivers) = (self.network.clone(), self.shared.clone(), self.drivers());
+        move || {
+            let driver = drivers();
+            let handler = Arc::new(Handler {
+                driver: driver.clone(),
+                membership: shared.membership.clone(),
+                anti_entropy: shared.anti_entropy.clone(),
+                transfers: shared.transfers.clone(),
+                usage: shared.usage.clone(),
+                backups: shared.backups.clone(),
+                history: shared.history.clone(),
+                changes: shared.watches.log().clone(),
+                reporter: shared.reporter.clone(),
+                network: network.clone(),
+            });
+            (Service::new(shared.clone(), driver), PeerServer::new(&network, handler))
+        }
+    }
+
+    /// Returns the function that creates a driver for the current thread.
+    fn drivers(&self) -> impl Fn() -> Arc<Driver> + Send + Sync + 'static + use<> {
+        let (local, network, shared) = (self.local.clone(), self.network.clone(), self.shared.clone());
+        let (options, hedged_total) = (self.settings.coordinator.clone(), self.hedged_total.clone());
+        let pages = Pages::new(usize::from(self.settings.worker_threads));
+        let (membership, elections) = (self.shared.membership.clone(), self.elections.clone());
+        let slow = self.settings.log.slow();
+        let newest_view: Arc<dyn Fn() -> Option<Arc<View>> + Send + Sync> =
+            Arc::new(move || membership.now().view.clone());
+        move || {
+            Arc::new(Driver {
+                local: local.clone(),
+                replicas: Peers::new(&network),
+                newest_view: newest_view.clone(),
+                clock: shared.clock,
+                options: options.clone(),
+                pages: pages.clone(),
+                hedges: HedgeBudget::default(),
+                hedged_total: hedged_total.clone(),
+                commits: shared.staleness.shard(),
+                acks: Acknowledgements::start(),
+                buckets: shared.buckets.clone(),
+                elections: elections.clone(),
+                slow,
+            })
+        }
+    }
+
+    /// Starts the background tasks, which look for the cluster. The result is the reason why the node has to end, if it
+    /// ever has to.
+    pub fn join(&self) -> impl Future<Output = Result<MembershipEnd, ServerError>> + use<> {
+        let (store, membership) = (self.local.store().clone(), self.shared.membership.clone());
+        rondo_host::spawn(maintenance::run(store.clone(), membership.clone()));
+        let delivering = HintDelivery {
+            store: store.clone(),
+            membership: membership.clone(),
+            buckets: self.shared.buckets.clone(),
+            clock: self.clock,
+            age_max: Duration::from_secs(self.settings.store.hint_age_s.into()),
+        };
+        rondo_host::spawn(handoff::deliver(delivering, self.network.clone()));
+        rondo_host::spawn(self.shared.anti_entropy.clone().run());
+        rondo_host::spawn(self.shared.stability.clone().run());
+        rondo_host::spawn(self.shared.scrubber.clone().run());
+        rondo_host::spawn(self.shared.reporter.clone().run());
+        rondo_host::spawn(self.shared.backups.clone().learn_missed());
+        rondo_host::spawn(crate::catalogue::bucket_change::lift_abandoned_fences(self.shared.clone()));
+        rondo_host::spawn(crate::catalogue::late_writes::run(self.drivers()(), self.shared.history.clone()));
+        let moving = TransferDriver {
+            table: self.shared.transfers.clone(),
+            anti_entropy: self.shared.anti_entropy.clone(),
+            membership: membership.clone(),
+            buckets: self.shared.buckets.clone(),
+        };
+        rondo_host::spawn(moving.run());
+        self.credentials.follow(self.network.identity(), &self.shared);
+        let joining = Joining {
+            credentials: self.credentials.clone(),
+            clock: self.clock,
+            store,
+            shared: self.shared.clone(),
+            network: self.network.clone(),
+            peers: self.peers.clone(),
+        };
+        let joined = rondo_host::spawn(joining.run(self.ready.clone()));
+        async move {
+            let end = tokio::select! {
+                biased;
+                error = failed(joined) => return Err(error),
+                end = membership.ended() => end,
+            };
+            match end {
+                ProcessEnd::Left => Ok(MembershipEnd::Left),
+                ProcessEnd::Removed => Ok(MembershipEnd::Removed),
+                ProcessEnd::Succeeded { address, start } => Err(ServerError::Succeeded { address, start }),
+            }
+        }
+    }
+
+    /// Replaces this process by one that joins the cluster as a new node. Returns only if that fails.
+    pub fn begin_again(&self) -> ServerError {
+        tracing::warn!("this node was removed from its cluster: restarting as a new node");
+        let (client, peer) = self.bound;
+        ServerError::Removed(reexec(client, peer))
+    }
+
+    /// A service for the current thread.
+    pub fn service(&self) -> Service {
+        Service::new(self.shared.clone(), self.drivers()())
+    }
+
+    /// Reports this node as draining.
+    pub fn drain(&self) {
+        self.shared.resolver.close();
+        self.ready.send_replace(Readiness::Draining);
+    }
+
+    /// Closes the store. The workers must have ended.
+    pub fn close(self) -> Result<(), ServerError> {
+        Ok(self.local.store().close()?)
+    }
+}
+
+/// Waits for an error. Without one the task never ends, because a node that has joined goes on serving.
+async fn failed(joined: tokio::task::JoinHandle<Result<Infallible, ServerError>>) -> ServerError {
+    match joined.await {
+        Ok(Err(error)) => error,
+        Err(panic) => ServerError::System(std::io::Error::other(panic)),
+    }
+}
+
+fn listen(what: &'static str, address: SocketAddr) -> Result<TcpListener, ServerError> {
+    let failed = |source| ServerError::Listen { what, address, source };
+    let listener = TcpListener::bind(address).map_err(failed)?;
+    listener.set_nonblocking(true).map_err(failed)?;
+    Ok(listener)
+}
+
+fn open_store(directory: &Arc<DataDirectory>, settings: &Settings) -> Result<Arc<Store>, DirectoryError> {
+    Ok(Arc::new(Store::open(directory.clone(), &settings.store, &settings.engine, Arc::new(SystemClock))?))
+}
+
+fn founding(settings: &Settings) -> Option<FoundingOptions> {
+    let (partitions, n) = (settings.partitions, settings.n);
+    settings.bootstrap_expect.map(|expect| FoundingOptions { expect, partitions, n })
+}
+
+/// A single founder may be a member that has lost its directory, unless its port is new. The other members then invite it.
+fn listening(settings: &Settings) -> Duration {
+    let may_be_member = settings.bootstrap_expect == Some(1) && settings.peer_addr.port() != 0;
+    Duration::from_secs(if may_be_member { 2 } else { 0 })
+}
+
+fn own_record(settings: &Settings, directory: &DataDirectory, (client, peer): (SocketAddr, SocketAddr)) -> NodeInfo {
+    NodeInfo {
+        id: directory.node(),
+        name: settings.name.clone(),
+        zone: settings.zone.clone(),
+        weight: settings.weight,
+        peer_addr: settings.advertised_peer(peer),
+        peer_socket: None,
+        client_addr: settings.advertised_client(client),
+        version: env!("CARGO_PKG_VERSION").into(),
+        incarnation: directory.starts().counter(),
+        instance: 0,
+        start: 0,
+        disk_used_bytes: 0,
+        disk_available_bytes: 0,
+        heartbeat: 0,
+    }
+}

@@ -1,0 +1,301 @@
+//! What all members do, for the console and `rondo top` (docs/decisions/0044-the-console.md). Each node keeps samples of
+//! its counters. The node that a client asks collects a report from every member.
+
+mod checks;
+mod hot_buckets;
+mod round_trips;
+mod samples;
+mod summary;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_api::backup::{decode, encode};
+use rondo_api::nodes::Nodes;
+use rondo_api::reports::{Drain, KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen};
+use rondo_coordinator::Now;
+use rondo_host::spawn_blocking;
+use rondo_ring::topology::Role;
+use rondo_ring::{Epoch, Liveness, NodeId, View};
+use rondo_storage::Key;
+use rondo_storage::store::{Store, Stored};
+use serde::de::DeserializeOwned;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
+
+use crate::background::anti_entropy::AntiEntropy;
+use crate::background::backup::Backups;
+use crate::background::stability::StabilityDriver;
+use crate::background::transfers::TransferTable;
+use crate::control::PeerControl;
+use crate::lifecycle::panics::vital;
+use crate::membership::Membership;
+use crate::observe::events::{EventKind, EventLog};
+use crate::request::local_store::LocalStore;
+use crate::service::Service;
+use crate::time::Clock;
+pub(crate) use hot_buckets::BucketTally;
+pub(crate) use round_trips::RoundTrips;
+use samples::{Sample, Samples};
+
+/// Time between two samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the reports are reused. So many open consoles cost no more than one.
+const REUSE_FOR: Duration = Duration::from_millis(500);
+/// Maximum number of keys whose copies are collected at the same time. Each copy may have several MiB.
+const INSPECTIONS_MAX: usize = 4;
+
+/// Reads the numbers of client requests since the start.
+pub type ClientRequests = Box<dyn Fn() -> RequestCounts + Send + Sync>;
+
+/// The components that a [`Reporter`] needs.
+pub(crate) struct ReporterParts {
+    /// Id of this node.
+    pub(crate) node: NodeId,
+    /// The monotonic clock.
+    pub(crate) clock: Clock,
+    /// The local store.
+    pub(crate) store: Arc<Store>,
+    /// The cluster membership.
+    pub(crate) membership: Membership,
+    /// Knows with which nodes this one is in sync.
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    /// Knows the round of reaping.
+    pub(crate) stability: Arc<StabilityDriver>,
+    /// Knows what this node copies and removes.
+    pub(crate) transfers: Arc<TransferTable>,
+    /// Knows of a running backup.
+    pub(crate) backups: Arc<Backups>,
+    /// Knows the round trips to the other nodes.
+    pub(crate) peers: Arc<PeerControl>,
+    /// The event history.
+    pub(crate) history: EventLog,
+    /// Reads the counters of the HTTP server.
+    pub(crate) requests: ClientRequests,
+}
+
+/// Says how this node is. Each node has one reporter.
+pub(crate) struct Reporter {
+    parts: ReporterParts,
+    /// One tally for each worker.
+    tallies: Mutex<Vec<Arc<BucketTally>>>,
+    samples: Mutex<Samples>,
+    is_drained: AtomicBool,
+    /// The last reports of all members, and when they were complete. Locked while new ones are collected.
+    collected: tokio::sync::Mutex<Option<(Now, Arc<Reports>)>>,
+    inspections: Semaphore,
+    checks: checks::Checks,
+}
+
+/// The reports of the members that have answered.
+type Reports = BTreeMap<NodeId, NodeReport>;
+
+impl Reporter {
+    /// Creates a reporter that has no samples until it [runs](Self::run).
+    pub(crate) fn new(parts: ReporterParts) -> Arc<Self> {
+        Arc::new(Self {
+            parts,
+            tallies: Mutex::default(),
+            samples: Mutex::default(),
+            is_drained: AtomicBool::new(false),
+            collected: tokio::sync::Mutex::default(),
+            inspections: Semaphore::new(INSPECTIONS_MAX),
+            checks: checks::Checks::default(),
+        })
+    }
+
+    /// A tally in which one worker counts the operations of each bucket.
+    pub(crate) fn tally(&self) -> Arc<BucketTally> {
+        let tally = Arc::<BucketTally>::default();
+        self.tallies.lock().push(tally.clone());
+        tally
+    }
+
+    /// Takes samples for as long as the process lives.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            let reporter = self.clone();
+            // The status of the store may wait for a slow disk, which must not block the control thread.
+            if let Ok(sample) = spawn_blocking(move || reporter.sample()).await {
+                self.samples.lock().push(sample);
+            }
+            let view = self.view();
+            let is_member = |node| view.as_ref().is_some_and(|view| view.topology().member(node).is_some());
+            self.parts.peers.round_trips.retain(is_member);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    fn sample(&self) -> Sample {
+        self.findings();
+        let (store, repair) = (self.parts.store.status(), self.parts.anti_entropy.status());
+        Sample {
+            at: self.parts.clock.now(),
+            requests: (self.parts.requests)(),
+            buckets: self.tallies.lock().iter().flat_map(|tally| tally.take()).collect(),
+            cpu: rondo_metrics::cpu_time(),
+            memory_bytes: rondo_metrics::resident_bytes(),
+            hints: store.hints,
+            untrusted: store.untrusted_partitions as u64,
+            pairs: repair.peers.len() as u64,
+            pairs_apart: repair.peers.iter().filter(|(_, pair)| !pair.in_sync).count() as u64,
+            keys_repaired: repair.keys_repaired,
+            rows_reaped: store.reaped_total,
+        }
+    }
+
+    fn report(&self) -> NodeReport {
+        let (reaping_age, reaping_interval) = self.parts.stability.round();
+        let sampled = self.samples.lock().report();
+        NodeReport {
+            uptime: self.parts.clock.now(),
+            is_drained: self.is_drained.load(Ordering::Relaxed),
+            reaping_age,
+            reaping_interval,
+            backup: self.parts.backups.share(),
+            peers: self.view().map(|view| self.peers(&view)).unwrap_or_default(),
+            ..sampled
+        }
+    }
+
+    fn view(&self) -> Option<Arc<View>> {
+        self.parts.membership.now().view.clone()
+    }
+
+    fn peers(&self, view: &View) -> Vec<PeerReport> {
+        let peer = |node: NodeId| PeerReport {
+            node: node.0,
+            seen: match view.liveness(node) {
+                Liveness::Up => Seen::Up,
+                Liveness::Suspect => Seen::Suspect,
+                Liveness::Down => Seen::Down,
+            },
+            round_trip_us: self.parts.peers.round_trips.median_us(node),
+        };
+        others(view).map(peer).collect()
+    }
+
+    fn on_drain(&self, drain: &Drain) {
+        let node = NodeId(drain.node);
+        if node == self.parts.node {
+            self.is_drained.store(drain.is_drained, Ordering::Relaxed);
+        }
+        let kind = if drain.is_drained { EventKind::Drained } else { EventKind::Resumed };
+        let name = self.view().and_then(|view| Some(view.topology().member(node)?.name.clone()));
+        self.parts.history.note(kind, &name.unwrap_or_else(|| node.to_string()), "", &drain.by);
+    }
+
+    /// Answers a question of another node. The answer is empty if this release does not know the question.
+    pub(crate) async fn answer(&self, local: &LocalStore, question: &[u8]) -> Vec<u8> {
+        match decode(question) {
+            Some(Question::Report) => encode(&self.report()),
+            Some(Question::Checks) => encode(&self.findings()),
+            Some(Question::Copy(row)) => match Key::from_row(row) {
+                Ok(key) => encode(&read_copy(local, key).await),
+                Err(_) => Vec::new(),
+            },
+            Some(Question::Drain(drain)) => {
+                self.on_drain(&drain);
+                encode(&true)
+            }
+            None => Vec::new(),
+        }
+    }
+}
+
+/// The other members, without those that were declared lost.
+fn others(view: &View) -> impl Iterator<Item = NodeId> {
+    let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
+    members.map(|member| member.id).filter(|node| *node != view.this())
+}
+
+/// Reads what this disk holds of a key. `None` if the disk is too slow.
+async fn read_copy(local: &LocalStore, key: Key) -> Option<KeyCopy> {
+    let ((own_sender, own), (hints_sender, hints)) = (oneshot::channel(), oneshot::channel());
+    // The receivers are gone if the request was cancelled.
+    local.read(key.clone(), Epoch::ANY, move |read| drop(own_sender.send(read)));
+    local.read_hints(key, move |read| drop(hints_sender.send(read)));
+    let (own, hints) = (own.await.ok()?.ok()?, hints.await.ok()?.ok()?);
+    let is_damaged = [&own, &hints.stored].into_iter().any(|stored| matches!(stored, Stored::Unknown(_)));
+    let envelope = |stored| match stored {
+        Stored::Found(envelope) => Some(envelope),
+        Stored::Unknown(envelope) => envelope,
+        Stored::Missing => None,
+    };
+    let hint_for = hints.targets.first().map(|node| node.0);
+    Some(KeyCopy { envelope: envelope(own).or(envelope(hints.stored)), hint_for, is_damaged })
+}
+
+impl Service {
+    /// Counts an operation on a bucket, for the list of the busiest ones.
+    pub fn count_operation(&self, bucket: &str) {
+        self.tally.count(bucket);
+    }
+
+    /// What all members do that answer within a second. `is_shown` selects the buckets that may be named. `None` until
+    /// this node serves requests.
+    pub async fn overview(&self, is_shown: impl Fn(&str) -> bool) -> Option<Nodes> {
+        let view = self.view()?;
+        let reports = self.reports(&view).await;
+        Some(summary::of(&view, &reports, is_shown))
+    }
+
+    async fn reports(&self, view: &View) -> Arc<Reports> {
+        let mut collected = self.shared.reporter.collected.lock().await;
+        if let Some((_, reports)) = collected.as_ref().filter(|(at, _)| self.now() < *at + REUSE_FOR) {
+            return reports.clone();
+        }
+        let mut reports = self.ask(view, others(view), &Question::Report).await;
+        reports.insert(view.this(), self.shared.reporter.report());
+        collected.insert((self.now(), Arc::new(reports))).1.clone()
+    }
+
+    /// Asks those of the nodes that are not down. Returns the answers that arrive within a second.
+    async fn ask<T>(&self, view: &View, nodes: impl Iterator<Item = NodeId>, question: &Question) -> BTreeMap<NodeId, T>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        let mut asked = JoinSet::new();
+        for node in nodes.filter(|node| view.liveness(*node) != Liveness::Down) {
+            let (peers, question) = (self.shared.peers.clone(), encode(question));
+            let asking = async move { Some((node, decode(&peers.overview(node, &question).await?)?)) };
+            asked.spawn_on(rondo_host::task(asking), &self.shared.control);
+        }
+        asked.join_all().await.into_iter().flatten().collect()
+    }
+
+    /// Reads what this node's disk holds of a key. `None` if the disk is too slow.
+    pub async fn own_copy(&self, key: Key) -> Option<KeyCopy> {
+        vital(read_copy(&self.driver.local, key)).await
+    }
+
+    /// What the members hold of a key, as far as they answer within a second. All are asked, because any of them may
+    /// keep a hint. `None` if too many such requests are in progress.
+    pub async fn copies(&self, view: &View, key: &Key) -> Option<BTreeMap<NodeId, KeyCopy>> {
+        let _permit = self.shared.reporter.inspections.try_acquire().ok()?;
+        let question = Question::Copy(key.row().clone());
+        let asking = self.ask::<Option<KeyCopy>>(view, others(view), &question);
+        let (answers, own) = tokio::join!(asking, self.own_copy(key.clone()));
+        Some(answers.into_iter().chain([(view.this(), own)]).filter_map(|(node, copy)| Some((node, copy?))).collect())
+    }
+
+    /// Whether this node is drained: it serves, but tells clients to go elsewhere.
+    pub fn is_drained(&self) -> bool {
+        self.shared.reporter.is_drained.load(Ordering::Relaxed)
+    }
+
+    /// Drains a member, or ends that. Returns false if the member has not confirmed it.
+    pub async fn set_drained(&self, view: &View, drain: Drain) -> bool {
+        let (node, question) = (NodeId(drain.node), Question::Drain(drain.clone()));
+        if node != view.this() && self.ask::<bool>(view, [node].into_iter(), &question).await.is_empty() {
+            return false;
+        }
+        self.shared.reporter.on_drain(&drain);
+        self.ask::<bool>(view, others(view).filter(|other| *other != node), &question).await;
+        *self.shared.reporter.collected.lock().await = None;
+        true
+    }
+}

@@ -1,0 +1,176 @@
+//! The checks that a node makes of itself. Each finding comes from the present state, so it ends with its cause.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_antientropy::transfer::Obstacle;
+use rondo_api::reports::{Findings, Question};
+use rondo_api::{Advice, Check};
+use rondo_coordinator::Now;
+use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
+
+use super::{REUSE_FOR, Reporter, others};
+use crate::background::backup::name_of;
+use crate::lifecycle::memory;
+use crate::{Server, Service};
+
+/// Hints, and copies that meet an obstacle, are stuck after this time without progress.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+/// The same for a move without a known obstacle. Another member may be copying a large partition.
+const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
+
+/// A check of something outside of the server.
+type AddedCheck = Box<dyn Fn() -> Option<Advice> + Send>;
+
+/// What the checks remember.
+#[derive(Default)]
+pub(super) struct Checks {
+    added: Mutex<Vec<AddedCheck>>,
+    /// Follows the number of delivered hints.
+    hints: Mutex<Standstill<u64>>,
+    /// Follows the epoch, the copied bytes, and the number of partitions to remove.
+    moves: Mutex<Standstill<(Epoch, u64, usize)>>,
+    /// The last findings of the other members, and when they were complete. Locked while new ones are collected.
+    collected: tokio::sync::Mutex<Option<(Now, BTreeMap<NodeId, Findings>)>>,
+}
+
+/// Since when some work has been at the same mark.
+struct Standstill<Mark>(Option<(Mark, Now)>);
+
+impl<Mark> Default for Standstill<Mark> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<Mark: PartialEq> Standstill<Mark> {
+    /// Returns how long the mark has been the same. `None` stands for no work.
+    fn note(&mut self, mark: Option<Mark>, now: Now) -> Duration {
+        if self.0.as_ref().map(|(mark, _)| mark) != mark.as_ref() {
+            self.0 = mark.map(|mark| (mark, now));
+        }
+        self.0.as_ref().map_or(Duration::ZERO, |(_, since)| now.saturating_sub(*since))
+    }
+}
+
+impl Server {
+    /// Adds a check to those that this node makes of itself. It must not block.
+    pub fn add_check(&self, check: impl Fn() -> Option<Advice> + Send + 'static) {
+        self.shared.reporter.checks.added.lock().push(Box::new(check));
+    }
+}
+
+impl Reporter {
+    /// Makes the checks. Must be called every second, to notice work that stands still.
+    pub(super) fn findings(&self) -> Findings {
+        let Some(view) = self.view() else { return Findings::default() };
+        let (this, store) = (name_of(&view, view.this()), self.parts.store.status());
+        let mut advice = Vec::from_iter(store.trouble().map(|trouble| {
+            Check::Disk.advice(format!("the disk of {this} has a problem: {trouble}"), "Its log has more: rondo log")
+        }));
+        for (name, why) in self.parts.peers.network.resolver().unresolved() {
+            advice.push(Check::Names.advice(format!("{name} does not resolve: {why}"), "Look at the name server"));
+        }
+        advice.extend(memory::is_scarce().then(|| {
+            let problem = format!("{this} refuses requests for lack of memory");
+            Check::Memory.advice(problem, "Raise its memory limit, or lower the settings that take memory")
+        }));
+        advice.extend(self.wrong_clock(&this));
+        advice.extend(self.stuck_move(&view, &this));
+        advice.extend(self.stuck_hints(&view, &this, store.hints_delivered_total));
+        advice.extend(self.parts.backups.advice(&this));
+        advice.extend(self.checks.added.lock().iter().filter_map(|check| check()));
+        Findings { advice, untrusted: self.parts.store.untrusted().iter().map(|partition| partition.0).collect() }
+    }
+
+    fn wrong_clock(&self, this: &str) -> Option<Advice> {
+        let error_us = Some(self.parts.store.clock().error_us()).filter(|error_us| *error_us != 0)?;
+        let (seconds, side) = ((error_us as f64 / 1e6).abs(), if error_us > 0 { "ahead of" } else { "behind" });
+        let problem = format!("the clock of {this} is {seconds:.0} s {side} the other members");
+        Some(Check::Clock.advice(problem, "Synchronise the clocks (NTP). Until then, lifetimes follow most members"))
+    }
+
+    fn stuck_hints(&self, view: &View, this: &str, delivered: u64) -> Option<Advice> {
+        let mut kept = self.parts.store.hint_counts().into_iter();
+        let due = kept.find(|(node, hints)| hints.count > 0 && view.liveness(*node) == Liveness::Up);
+        let stood = self.checks.hints.lock().note(due.map(|_| delivered), self.parts.clock.now());
+        let target = name_of(view, due.filter(|_| stood >= STUCK_AFTER)?.0);
+        let problem = format!("hints of {this} are stuck: {target} is up, but does not take them");
+        Some(Check::Hints.advice(problem, format!("Look at the disk and the log of {target}. rondo hints counts them")))
+    }
+
+    fn stuck_move(&self, view: &View, this: &str) -> Option<Advice> {
+        let (topology, progress) = (view.topology(), self.parts.transfers.progress());
+        let mut partitions = progress.receiving.iter().chain(&progress.leaving);
+        let obstacle = partitions.find_map(|partition| Some((partition.obstacle?, partition.peer)));
+        let has_work = topology.next().is_some() || topology.is_resizing() || obstacle.is_some();
+        let mark = has_work.then(|| (topology.epoch(), progress.bytes, progress.leaving.len()));
+        let stood = self.checks.moves.lock().note(mark, self.parts.clock.now());
+        let down = others(view).find(|node| view.liveness(*node) == Liveness::Down);
+        let why = match (obstacle, down) {
+            _ if stood < STUCK_AFTER => return None,
+            (Some((obstacle, peer)), _) => in_words(obstacle, this, peer.map(|peer| name_of(view, peer))),
+            (None, Some(down)) => format!("no partition gets a new owner, and {} is down", name_of(view, down)),
+            _ if stood >= MOVE_STUCK_AFTER => "no partition has got a new owner for half an hour".into(),
+            _ => return None,
+        };
+        let remedy = "rondo transfers shows which member it waits for. Mend that member, or remove it";
+        Some(Check::Move.advice(format!("a move is stuck: {why}"), remedy))
+    }
+}
+
+fn in_words(obstacle: Obstacle, this: &str, peer: Option<String>) -> String {
+    let peer = peer.as_deref().unwrap_or("another owner");
+    match obstacle {
+        Obstacle::NoAnswer => format!("{peer} does not answer {this}"),
+        Obstacle::NotInstalled => format!("{peer} has not put the change into force"),
+        Obstacle::Recovering => format!("{peer} waits for its own refill"),
+        Obstacle::Disk => format!("{this} cannot read or write its disk"),
+    }
+}
+
+impl Service {
+    /// What this node finds wrong with itself.
+    pub fn own_findings(&self) -> BTreeMap<NodeId, Findings> {
+        [(self.node_id(), self.shared.reporter.findings())].into()
+    }
+
+    /// What the members find wrong with themselves. Waits for a second at most, and not for members that seem to be away.
+    pub async fn findings(&self, view: &View) -> BTreeMap<NodeId, Findings> {
+        if view.cluster_version() < ClusterVersion::UPGRADES {
+            return self.own_findings();
+        }
+        let mut collected = self.shared.reporter.checks.collected.lock().await;
+        if collected.as_ref().is_none_or(|(at, _)| self.now() >= *at + REUSE_FOR) {
+            let found = self.findings_of_others(view).await;
+            *collected = Some((self.now(), found));
+        }
+        collected.iter().flat_map(|(_, found)| found.clone()).chain(self.own_findings()).collect()
+    }
+
+    async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, Findings> {
+        let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
+        let asked = expected.iter().copied().filter(|node| view.liveness(*node) == Liveness::Up);
+        let mut found = self.ask(view, asked.filter(|node| !self.is_failing(*node)), &Question::Checks).await;
+        for node in expected {
+            let problem = format!("{} does not answer", name_of(view, node));
+            let advice = vec![Check::Member.advice(problem, "Its own checks are missing here. Ask again")];
+            found.entry(node).or_insert(Findings { advice, ..Findings::default() });
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_and_the_end_of_the_work_end_a_standstill() {
+        let mut work = Standstill::default();
+        let marks = [(None, 0), (None, 50), (Some(1), 60), (Some(1), 95), (Some(2), 96), (None, 150), (Some(2), 200)];
+        let stood = marks.map(|(mark, at)| work.note(mark, Duration::from_secs(at)).as_secs());
+        assert_eq!(stood, [0, 0, 0, 35, 0, 0, 0]);
+    }
+}

@@ -1,0 +1,180 @@
+//! What the buckets hold. Nothing is counted until a client asks: each node then counts the partitions that it leads,
+//! and the node that was asked adds up. So a write costs nothing more.
+
+mod count;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_coordinator::Now;
+use rondo_host::spawn_blocking;
+use rondo_ring::{Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, View};
+use rondo_storage::store::Store;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::catalogue::buckets::Buckets;
+use crate::membership::Membership;
+use crate::service::Service;
+use crate::time::Clock;
+
+pub use count::BucketUsage;
+use count::{BUCKETS_MAX, Count, CountLimits};
+
+/// A count is reused for this many times as long as it took. So counting takes at most a tenth of a core.
+const REUSE_FACTOR: u32 = 10;
+/// Shortest time for which a count is reused.
+const REUSE_MIN: Duration = Duration::from_secs(1);
+/// Time limit for the answer of a node. A count that takes longer goes on, for the next request.
+const ANSWER_MAX: Duration = Duration::from_secs(4);
+
+/// What the partitions hold that one node leads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeUsage {
+    /// The number of these partitions.
+    partitions: u16,
+    /// Time since the count began.
+    age: Duration,
+    /// All buckets on its disk, by name, with what they hold in these partitions.
+    buckets: BTreeMap<String, BucketUsage>,
+}
+
+/// What the buckets of the cluster hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterUsage {
+    /// The buckets that hold data or have properties, by name. At most 10,000.
+    pub buckets: BTreeMap<String, BucketUsage>,
+    /// Time since the oldest count began.
+    pub age: Duration,
+    /// True if the counts of some partitions are missing, and were estimated from the others, or if buckets are
+    /// missing.
+    pub is_incomplete: bool,
+}
+
+/// Counts the partitions that this node leads. Each node has one counter.
+pub(crate) struct UsageCounter {
+    store: Arc<Store>,
+    properties: Arc<Buckets>,
+    membership: Membership,
+    clock: Clock,
+    /// Locked during a count, so that there is one at a time.
+    last: Arc<Mutex<LastCount>>,
+}
+
+/// The last count of this node.
+#[derive(Debug)]
+struct LastCount {
+    /// `None` if it failed.
+    usage: Option<NodeUsage>,
+    began: Now,
+    reused_until: Now,
+    /// The partition with which the next count begins.
+    next: PartitionId,
+}
+
+impl UsageCounter {
+    /// Creates a counter that is idle until [`usage`](Self::usage) is called.
+    pub(crate) fn new(store: Arc<Store>, properties: Arc<Buckets>, membership: Membership, clock: Clock) -> Arc<Self> {
+        let (began, reused_until) = (Duration::ZERO, Duration::ZERO);
+        let last = LastCount { usage: None, began, reused_until, next: PartitionId(0) };
+        Arc::new(Self { store, properties, membership, clock, last: Arc::new(Mutex::new(last)) })
+    }
+
+    /// Returns what this node's partitions hold. `None` if the count fails or takes too long.
+    pub(crate) async fn usage(self: &Arc<Self>) -> Option<NodeUsage> {
+        timeout(ANSWER_MAX, self.newest()).await.ok()?
+    }
+
+    async fn newest(self: &Arc<Self>) -> Option<NodeUsage> {
+        let mut last = self.last.clone().lock_owned().await;
+        if self.clock.now() >= last.reused_until {
+            let counter = self.clone();
+            let counting = spawn_blocking(move || {
+                counter.count(&mut last);
+                // The thread holds the lock until here, even if the request has ended.
+                last
+            });
+            last = counting.await.ok()?;
+        }
+        let age = self.clock.now().saturating_sub(last.began);
+        last.usage.clone().map(|usage| NodeUsage { age, ..usage })
+    }
+
+    fn count(&self, last: &mut LastCount) {
+        last.began = self.clock.now();
+        last.usage = self.count_from(&mut last.next);
+        let now = self.clock.now();
+        last.reused_until = now + ((now - last.began) * REUSE_FACTOR).max(REUSE_MIN);
+    }
+
+    fn count_from(&self, next: &mut PartitionId) -> Option<NodeUsage> {
+        let view = self.membership.now().view.clone()?;
+        let partitions = led(&view, &self.store.untrusted());
+        let count = Count::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
+        let buckets = count.run(next, CountLimits::default())?;
+        Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })
+    }
+}
+
+/// The partitions that this node counts: it is their first owner that is not down, for buckets of every N. It leaves
+/// out those in which its disk may lack data, which are `untrusted` and sorted.
+fn led(view: &View, untrusted: &[PartitionId]) -> PartitionSet {
+    let mut led = PartitionSet::empty(view.partitions());
+    for partition in (0..view.partitions().get()).map(PartitionId) {
+        let owners = view.placement_of(partition, view.topology().n()).read_set();
+        let leader = owners.iter().find(|owner| view.liveness(**owner) != Liveness::Down);
+        if leader == Some(&view.this()) && untrusted.binary_search(&partition).is_err() {
+            led.insert(partition);
+        }
+    }
+    led
+}
+
+impl Service {
+    /// Counts what the buckets hold, on all nodes that answer within 5 s. `None` until this node serves requests.
+    pub async fn usage(&self) -> Option<ClusterUsage> {
+        let view = self.view()?;
+        let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
+        let mut asked = JoinSet::new();
+        for node in view.topology().members().iter().map(|member| member.id).filter(is_asked) {
+            let peers = self.shared.peers.clone();
+            asked.spawn_on(rondo_host::task(async move { peers.usage(node).await }), &self.shared.control);
+        }
+        let own = self.shared.usage.usage().await;
+        let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
+        let set = self.buckets().into_iter().map(|(name, _)| name);
+        Some(ClusterUsage::sum(counts, view.partitions(), set))
+    }
+}
+
+impl ClusterUsage {
+    /// Adds up the counts of the nodes, and adds the buckets whose properties were `set`.
+    ///
+    /// The counts need not be of all partitions: a node may not have answered, or not have noticed yet that another one
+    /// is down. They may also contain a partition twice. So they are scaled to the number of partitions that there are.
+    fn sum(counts: Vec<NodeUsage>, partitions: PartitionCount, set: impl Iterator<Item = String>) -> Self {
+        let counted: usize = counts.iter().map(|count| usize::from(count.partitions)).sum();
+        let partitions = usize::from(partitions.get());
+        let age = counts.iter().map(|count| count.age).max().unwrap_or_default();
+        let mut buckets: BTreeMap<String, BucketUsage> = set.map(|name| (name, BucketUsage::default())).collect();
+        for (name, usage) in counts.into_iter().flat_map(|count| count.buckets) {
+            buckets.entry(name).or_default().add(&usage);
+        }
+        if counted > 0 && counted != partitions {
+            let factor = partitions as f64 / counted as f64;
+            buckets.values_mut().for_each(|usage| *usage = usage.scaled(factor));
+        }
+        // Each node leaves out further names. So those after the first ones may be missing or have too low counts.
+        let is_incomplete = counted < partitions || buckets.len() >= BUCKETS_MAX;
+        while buckets.len() > BUCKETS_MAX {
+            buckets.pop_last();
+        }
+        Self { buckets, age, is_incomplete }
+    }
+}
+
+#[cfg(test)]
+mod tests;

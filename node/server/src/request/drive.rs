@@ -1,0 +1,533 @@
+//! Runs the coordinator's state machines: carries out their actions on the local store, the peers and the clock.
+//!
+//! A machine runs in the task of its client's request. After the answer, or when the client disconnects, it continues
+//! in its own task. So the remaining work (the third replica, a repair) is always completed.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use rondo_coordinator::get::{Read, ReadRequest};
+use rondo_coordinator::put::{Write, WriteRequest};
+use rondo_coordinator::{
+    Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedOwners, Now, ReadAnswer, Replicas, Trace,
+    WriteAnswer,
+};
+use rondo_peers::LatencyWindow;
+use rondo_ring::simulation::{reached, tell};
+use rondo_ring::{Epoch, NodeId, View};
+use rondo_storage::Key;
+use rondo_storage::store::{KeyHints, StoreError};
+use smallvec::smallvec;
+
+use crate::catalogue::buckets::Buckets;
+use crate::lifecycle::panics::{vital, vital_call};
+use crate::request::local_store::LocalStore;
+use crate::request::mailbox::{Acknowledgements, Mailbox};
+use crate::request::pages::Pages;
+use crate::request::register::Elections;
+use crate::request::steps::{Answered, Steps};
+use crate::service::Service;
+use crate::time::Clock;
+
+/// Carries out the actions of state machines. Each worker thread has its own.
+pub(crate) struct Driver {
+    pub(crate) local: LocalStore,
+    /// Connections to the other nodes.
+    pub(crate) replicas: Arc<dyn Replicas + Send + Sync>,
+    /// Returns the newest view, for operations whose partition has moved.
+    pub(crate) newest_view: Arc<dyn Fn() -> Option<Arc<View>> + Send + Sync>,
+    /// The monotonic clock.
+    pub(crate) clock: Clock,
+    /// Options of the state machines.
+    pub(crate) options: CoordinatorOptions,
+    /// Reads pages of listings from the local store.
+    pub(crate) pages: Arc<Pages>,
+    /// Budget for the hedged reads of this worker.
+    pub(crate) hedges: HedgeBudget,
+    /// Reads, of all workers, that asked an additional owner.
+    pub(crate) hedged_total: Arc<AtomicU64>,
+    /// How long this worker's writes took to become durable on this node.
+    pub(crate) commits: Arc<LatencyWindow>,
+    /// Delivers the acknowledgements of the engine's writer to this worker's machines.
+    pub(crate) acks: Arc<Acknowledgements>,
+    pub(crate) buckets: Arc<Buckets>,
+    /// The elections in linearizable buckets, of all workers.
+    pub(crate) elections: Arc<Elections>,
+    /// From when on a request is slow. `None`: never.
+    pub(crate) slow: Option<Duration>,
+}
+
+/// What the driver needs of a read or write machine.
+trait Machine: Send + 'static {
+    type Answer: Send + 'static;
+
+    fn on_event(&mut self, event: Event, now: Now) -> Actions;
+    fn is_finished(&self) -> bool;
+    /// The epoch that every operation carries.
+    fn planned(&self) -> Epoch;
+    /// The client has disconnected before it had its answer.
+    fn abandon(&mut self);
+    #[allow(clippy::result_large_err, reason = "an action that is not an answer is only passed on")]
+    /// Takes the action that answers this kind of request. Returns any other action as the error.
+    fn answer(action: Action) -> Result<Result<Self::Answer, Failure>, Action>;
+}
+
+impl Machine for Write {
+    type Answer = WriteAnswer;
+
+    fn on_event(&mut self, event: Event, now: Now) -> Actions {
+        Self::on_event(self, event, now)
+    }
+
+    fn is_finished(&self) -> bool {
+        Self::is_finished(self)
+    }
+
+    fn planned(&self) -> Epoch {
+        Self::planned(self)
+    }
+
+    fn abandon(&mut self) {
+        Self::abandon(self);
+    }
+
+    #[allow(clippy::result_large_err, reason = "as in the trait")]
+    fn answer(action: Action) -> Result<Result<WriteAnswer, Failure>, Action> {
+        match action {
+            Action::AnswerWrite(answer) => Ok(answer),
+            Action::MergeHere { ref key, ref object, .. } => {
+                tell(|| (key.clone(), object.clone()));
+                Err(action)
+            }
+            other => Err(other),
+        }
+    }
+}
+
+impl Machine for Read {
+    type Answer = ReadAnswer;
+
+    fn on_event(&mut self, event: Event, now: Now) -> Actions {
+        Self::on_event(self, event, now)
+    }
+
+    fn is_finished(&self) -> bool {
+        Self::is_finished(self)
+    }
+
+    fn planned(&self) -> Epoch {
+        Self::planned(self)
+    }
+
+    fn abandon(&mut self) {}
+
+    #[allow(clippy::result_large_err, reason = "as in the trait")]
+    fn answer(action: Action) -> Result<Result<ReadAnswer, Failure>, Action> {
+        match action {
+            Action::AnswerRead(answer) => Ok(answer),
+            Action::MergeHere { .. } => {
+                reached("repairs");
+                Err(action)
+            }
+            other => Err(other),
+        }
+    }
+}
+
+impl Service {
+    /// Carries out a client's write. The trace is sent with every operation to the peers.
+    pub fn write(
+        &self,
+        request: WriteRequest,
+        trace: Option<Arc<Trace>>,
+    ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
+        let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
+        vital(async {
+            match writing {
+                Some(writing) => writing.await,
+                None => Failure::Busy.into(),
+            }
+        })
+    }
+
+    /// Carries out a client's read. For the trace, see [`Service::write`].
+    pub fn read(
+        &self,
+        request: ReadRequest,
+        trace: Option<Arc<Trace>>,
+    ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
+        // Only a read with a context may have to be repeated.
+        let repeated = || (self.shared.clone(), self.driver.clone(), request.clone());
+        let repeated = request.at_least.is_some().then(repeated);
+        let reading = self.view().map(|view| vital_call(|| self.driver.read(request, &view, trace)));
+        vital(async move {
+            let Some(reading) = reading else { return Failure::Busy.into() };
+            let answer = reading.await;
+            let (Err(Failure::ContextNotReached), Some((shared, driver, request))) = (&answer.result, repeated) else {
+                return answer;
+            };
+            // The rows that had what the client has seen may be gone.
+            let context = request.at_least.clone().unwrap_or_default();
+            let asking = shared.anti_entropy.unsettled(request.key.clone(), context);
+            let limit = request.deadline.saturating_sub(shared.clock.now());
+            let Ok(Some(left)) = tokio::time::timeout(limit, asking).await else { return answer };
+            let Some(view) = shared.membership.now().view.clone() else { return Failure::Busy.into() };
+            driver.read(ReadRequest { at_least: Some(left), ..request }, &view, None).await
+        })
+    }
+}
+
+impl Driver {
+    /// Starts a client's write, or one forwarded by another node. It has begun when this returns.
+    pub(crate) fn write(
+        self: &Arc<Self>,
+        mut request: WriteRequest,
+        view: &Arc<View>,
+        trace: Option<Arc<Trace>>,
+    ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
+        tracing::trace!(target: "rondo::step", "start a Write for {:?}", request.key);
+        // An empty bucket may have got another N while the value was on its way.
+        let n = self.buckets.first_n(request.key.bucket());
+        if n != request.n {
+            (request.n, request.w) = (n, request.w.for_any_n(request.n));
+        }
+        let now = self.clock.now();
+        let (machine, actions) = Write::start(request, view, &self.options, now);
+        self.run(machine, actions, trace, now)
+    }
+
+    /// Starts a client's read. It has begun when this returns.
+    pub(crate) fn read(
+        self: &Arc<Self>,
+        mut request: ReadRequest,
+        view: &Arc<View>,
+        trace: Option<Arc<Trace>>,
+    ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
+        tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
+        request.at_least = request.at_least.map(|context| self.local.store().unsettled(&request.key, context));
+        self.hedges.earn();
+        let read_p95 = |node| self.replicas.read_p95(node);
+        let now = self.clock.now();
+        let generation = self.local.store().generation_of(request.key.bucket());
+        let (machine, actions) = Read::start(request, view, read_p95, &self.options, now);
+        let reading = self.run(machine, actions, trace, now);
+        async move {
+            let Answered { result, steps } = reading.await;
+            Answered { result: result.and_then(|answer| answer.in_generation(generation)), steps }
+        }
+    }
+
+    /// Returns the present owners of a partition, if the store has refused an operation because the partition has moved.
+    pub(crate) fn moved_owners<T>(
+        &self,
+        result: &Result<T, StoreError>,
+        key: &Key,
+        planned: Epoch,
+    ) -> Option<Box<MovedOwners>> {
+        self.view_if_moved(result).map(|view| Box::new(MovedOwners::of_key(&view, key, planned)))
+    }
+
+    /// Returns the newest view, if the store has refused an operation because the partition has moved.
+    pub(crate) fn view_if_moved<T>(&self, result: &Result<T, StoreError>) -> Option<Arc<View>> {
+        matches!(result, Err(StoreError::Moved)).then(|| (self.newest_view)()).flatten()
+    }
+
+    /// Whether a read may ask an additional owner. If the late owner currently answers nothing, this costs no credit,
+    /// because it adds no load to the other owners.
+    fn may_hedge(&self, late: NodeId) -> bool {
+        reached("hedges");
+        let may = self.replicas.is_silent(late) || self.hedges.spend();
+        self.hedged_total.fetch_add(u64::from(may), Ordering::Relaxed);
+        may
+    }
+
+    fn run<M: Machine>(
+        self: &Arc<Self>,
+        machine: M,
+        actions: Actions,
+        trace: Option<Arc<Trace>>,
+        began: Now,
+    ) -> impl Future<Output = Answered<M::Answer>> + Send + use<M> {
+        let (driver, mailbox) = (self.clone(), Arc::default());
+        let mut running = Box::new(RunningMachine {
+            driver,
+            machine,
+            trace,
+            mailbox,
+            answer: None,
+            has_answered: false,
+            wake_at: None,
+            began,
+            now: began,
+            steps: Steps::default(),
+        });
+        running.carry_out(actions);
+        PendingAnswer(Some(running)).answer()
+    }
+}
+
+/// A machine whose client waits. When this is dropped, the machine's remaining work continues in a task.
+///
+/// The machine is boxed because hyper and tokio move the futures that contain it, at their maximum size.
+struct PendingAnswer<M: Machine>(Option<Box<RunningMachine<M>>>);
+
+impl<M: Machine> PendingAnswer<M> {
+    async fn answer(mut self) -> Answered<M::Answer> {
+        let running = self.0.as_mut().expect("invariant: the machine is present until this is dropped");
+        loop {
+            if let Some(result) = running.answer.take() {
+                running.has_answered = true;
+                let took = running.now.saturating_sub(running.began);
+                return Answered { result, steps: running.driver.slow_steps(&running.steps, took) };
+            }
+            running.step().await;
+        }
+    }
+}
+
+impl<M: Machine> Drop for PendingAnswer<M> {
+    fn drop(&mut self) {
+        if let Some(mut running) = self.0.take().filter(|running| !running.machine.is_finished()) {
+            if !running.has_answered {
+                running.machine.abandon();
+            }
+            rondo_host::spawn(running.finish());
+        }
+    }
+}
+
+struct RunningMachine<M: Machine> {
+    driver: Arc<Driver>,
+    machine: M,
+    trace: Option<Arc<Trace>>,
+    mailbox: Arc<Mailbox>,
+    answer: Option<Result<M::Answer, Failure>>,
+    has_answered: bool,
+    wake_at: Option<Now>,
+    began: Now,
+    /// When the last event came.
+    now: Now,
+    steps: Steps,
+}
+
+impl<M: Machine> RunningMachine<M> {
+    async fn finish(mut self: Box<Self>) {
+        while !self.machine.is_finished() {
+            self.step().await;
+        }
+    }
+
+    /// Waits for events, or for the time at which the machine wants to be woken, and handles them.
+    async fn step(&mut self) {
+        let events = poll_fn(|context| self.mailbox.poll_take(context));
+        let events = match self.wake_at {
+            None => events.await,
+            Some(at) => match tokio::time::timeout_at(self.driver.clock.instant(at), events).await {
+                Ok(events) => events,
+                Err(_) => {
+                    self.wake_at = None;
+                    smallvec![Event::Wake]
+                }
+            },
+        };
+        events.into_iter().for_each(|event| self.on_event(event));
+    }
+
+    fn on_event(&mut self, event: Event) {
+        let now = self.driver.clock.now();
+        self.now = now;
+        self.steps.note(now.saturating_sub(self.began), &event);
+        if matches!(event, Event::Durable(Ok(()))) {
+            self.driver.commits.record(now, now.saturating_sub(self.began), 1);
+        }
+        let actions = self.machine.on_event(event, now);
+        self.carry_out(actions);
+    }
+
+    /// Carries out actions. If memory is enough to update the key, the machine gets the result at once, and the write
+    /// is sent to the other owners before this returns.
+    fn carry_out(&mut self, actions: Actions) {
+        let mut updated = None;
+        for action in actions {
+            match M::answer(action) {
+                Ok(answer) => self.answer = Some(answer),
+                Err(Action::UpdateHere { key, change, hint_for, begin_until }) => {
+                    let (planned, in_time) = (self.machine.planned(), self.in_time(begin_until));
+                    let at_once = self.store_event(&key, Event::Updated);
+                    let later = self.deliver(self.store_event(&key, Event::Updated));
+                    let durable = self.deliver_commit(Event::Durable);
+                    let result = self.driver.local.update(key, change, hint_for, planned, in_time, later, durable);
+                    updated = result.map(at_once);
+                }
+                Err(action) => self.act(action),
+            }
+        }
+        if let Some(updated) = updated {
+            self.on_event(updated);
+        }
+    }
+
+    fn act(&mut self, action: Action) {
+        let (local, planned) = (&self.driver.local, self.machine.planned());
+        match action {
+            Action::UpdateHints { key, change, hint_for, begin_until } => {
+                let in_time = self.in_time(begin_until);
+                let updated = self.deliver(self.store_event(&key, Event::Updated));
+                let durable = self.deliver_commit(Event::Durable);
+                local.update_hints(key, change, hint_for, planned, in_time, updated, durable);
+            }
+            Action::HintHere { target, key, object, durability } => {
+                local.keep_hint(target, key, object, durability, self.deliver_commit(Event::Hinted));
+            }
+            Action::MergeHere { key, object, durability } => {
+                let event = |merged: Result<_, _>| Event::MergedHere(merged.map(drop));
+                let merged = self.deliver_commit(self.store_event(&key, event));
+                local.merge(key, object, durability, planned, merged);
+            }
+            Action::ReadHere { key } => {
+                let event = |read: Result<_, _>| read.map_or(Event::NotReadHere, Event::ReadHere);
+                let read = self.deliver(self.store_event(&key, event));
+                local.read(key, planned, read);
+            }
+            Action::ReadHintsHere { key } => {
+                let event = |hints: KeyHints| Event::ReadHere(hints.stored);
+                local.read_hints(key, self.deliver(move |read: Result<_, _>| read.map_or(Event::NotReadHere, event)));
+            }
+            Action::CatchUp(mut read) => {
+                let began = self.driver.clock.now();
+                let actions = read.begin(began);
+                let reading = self.driver.run(*read, actions, self.trace.clone(), began);
+                let caught_up = self.deliver(|read| Event::CaughtUp(Box::new(read)));
+                rondo_host::spawn(async move { caught_up(reading.await.result) });
+            }
+            Action::Send { to, request, deadline } => {
+                let reply = Box::new(self.deliver(move |result| Event::Reply { from: to, result }));
+                self.steps.ask(self.now.saturating_sub(self.began), to);
+                self.driver.replicas.send(to, request, planned, self.trace.as_deref(), deadline, reply);
+            }
+            Action::MayHedge { late } => self.mailbox.put(Event::MayHedge(self.driver.may_hedge(late))),
+            Action::WakeAt(at) => self.wake_at = Some(at),
+            Action::UpdateHere { .. } | Action::AnswerWrite(_) | Action::AnswerRead(_) => {
+                unreachable!("`carry_out` handles updates and the machine's own kind of answer")
+            }
+        }
+    }
+
+    /// Returns whether a write may still begin. It is checked again after a disk thread has read the object.
+    fn in_time(&self, begin_until: Now) -> impl Fn() -> bool + Send + Sync + use<M> {
+        let clock = self.driver.clock;
+        move || clock.now() <= begin_until
+    }
+
+    /// Returns the function that turns the result of an operation on this node's store into an event.
+    fn store_event<T, E>(
+        &self,
+        key: &Key,
+        event: E,
+    ) -> impl FnOnce(Result<T, StoreError>) -> Event + Send + use<M, T, E>
+    where
+        E: FnOnce(Result<T, StoreError>) -> Event + Send,
+    {
+        let (driver, key, planned) = (self.driver.clone(), key.clone(), self.machine.planned());
+        move |result| driver.moved_owners(&result, &key, planned).map_or_else(|| event(result), Event::Moved)
+    }
+
+    /// Returns a callback that delivers its result to the machine, as this event.
+    fn deliver<R, E>(&self, event: E) -> impl FnOnce(R) + Send + use<M, R, E>
+    where
+        E: FnOnce(R) -> Event + Send,
+    {
+        let mailbox = self.mailbox.clone();
+        move |result| mailbox.put(event(result))
+    }
+
+    /// Like `deliver`, for results of the engine's writer, which are delivered together.
+    fn deliver_commit<R, E>(&self, event: E) -> impl FnOnce(R) + Send + use<M, R, E>
+    where
+        E: FnOnce(R) -> Event + Send,
+    {
+        let (acks, mailbox) = (self.driver.acks.clone(), self.mailbox.clone());
+        move |result| acks.put(mailbox, event(result))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::disk::Disk;
+    use crate::time::SystemClock;
+    use rondo_coordinator::{Bucket, ConsistencyLevel, Origin, QuorumKind, ReplicaRequest, ReplyTo};
+    use rondo_ring::{Layout, Liveness, Member, PartitionCount, PartitionId, ReplicationFactor};
+    use rondo_storage::engine::MemoryEngine;
+    use rondo_storage::store::{Fence, Store};
+    use rondo_storage::versions::ActorId;
+    use std::num::NonZeroU64;
+
+    struct NoReplicas;
+
+    impl Replicas for NoReplicas {
+        fn send(&self, to: NodeId, _: ReplicaRequest, _: Epoch, _: Option<&Trace>, _: Now, _: ReplyTo) {
+            panic!("unexpected request to {to:?}");
+        }
+
+        fn read_p95(&self, _: NodeId) -> Option<Duration> {
+            None
+        }
+
+        fn is_silent(&self, _: NodeId) -> bool {
+            false
+        }
+    }
+
+    /// The memory engine acknowledges before `update` returns. The disk's writer can do the same.
+    #[tokio::test]
+    async fn an_acknowledgement_that_overtakes_its_update_counts() {
+        let (one, this) = (ReplicationFactor::new(1).unwrap(), NodeId(1));
+        let partitions = PartitionCount::new(8).unwrap();
+        let store = Store::over(Arc::new(MemoryEngine::new()), Arc::new(SystemClock), ActorId(1), partitions);
+        let layout = Layout::found(vec![Member { id: this, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
+        let view = Arc::new(View::of_layout(this, Arc::new(layout), |_| Liveness::Up));
+        let fence = |partition| (PartitionId(partition), Fence::of(view.topology(), PartitionId(partition), this));
+        store.install(view.topology().epoch(), (0..partitions.get()).map(fence)).unwrap();
+        let (store, clock) = (Arc::new(store), Clock::start());
+        let disk = Disk::start(store.clone(), clock, tokio::runtime::Handle::current()).unwrap();
+        let driver = Arc::new(Driver {
+            local: LocalStore::new(store, disk),
+            acks: Acknowledgements::start(),
+            replicas: Arc::new(NoReplicas),
+            newest_view: Arc::new(|| None),
+            clock,
+            options: CoordinatorOptions::default(),
+            pages: Pages::new(1),
+            hedges: HedgeBudget::default(),
+            hedged_total: Arc::default(),
+            commits: Arc::default(),
+            buckets: Arc::new(Buckets::new(Bucket { n: one, ..Bucket::default() })),
+            elections: Arc::default(),
+            slow: None,
+        });
+        let request = WriteRequest {
+            key: Key::new("fruit", "apple").unwrap(),
+            change: rondo_storage::store::Change {
+                context: None,
+                blind: rondo_storage::store::BlindPut::Overwrite,
+                conflict: rondo_storage::versions::Conflict::Siblings,
+                condition: None,
+                value: Some("red".into()),
+                metadata: rondo_storage::versions::Metadata::default(),
+                ttl: None,
+                siblings_max: 100,
+                durability: rondo_storage::engine::Durability::Fsync,
+            },
+            n: one,
+            w: ConsistencyLevel::Count(1),
+            quorum: QuorumKind::Strict,
+            deadline: driver.clock.now() + Duration::from_secs(5),
+            origin: Origin::Client { write_id: NonZeroU64::MIN },
+        };
+        let answer = driver.write(request, &view, None).await.result.unwrap();
+        assert_eq!((answer.acks, answer.n), (1, 1));
+    }
+}

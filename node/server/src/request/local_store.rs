@@ -1,0 +1,250 @@
+//! This node's store, for the workers, which never wait for the disk.
+//!
+//! Each operation is tried with what is in memory. If that is not enough, a disk thread repeats it (`disk.rs`). The
+//! caller's callback gets the result once, before the call returns or later, from any thread.
+//!
+//! `planned` is the epoch that the operation was planned with. If the key's partition has other owners by now, the result
+//! is [`StoreError::Moved`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rondo_ring::{Epoch, NodeId, ReplicationFactor};
+use rondo_storage::Key;
+use rondo_storage::engine::{Durability, EngineError};
+use rondo_storage::store::{
+    Change, Consulted, IoMode, KeyHints, Proposal, Proposed, Store, StoreError, Stored, Updated, WriteCallback,
+};
+use rondo_storage::versions::{ConcurrentDots, Round};
+use smallvec::SmallVec;
+
+use crate::request::disk::{CallJob, Disk, MergeJob, ReadJob, UpdateJob};
+
+/// The store and the disk threads. All workers share them.
+#[derive(Clone)]
+pub(crate) struct LocalStore {
+    store: Arc<Store>,
+    disk: Arc<Disk>,
+}
+
+impl LocalStore {
+    /// The disk threads must work for the same store.
+    pub(crate) fn new(store: Arc<Store>, disk: Arc<Disk>) -> Self {
+        Self { store, disk }
+    }
+
+    /// The store itself, for calls that only use memory, and for threads that may wait for the disk.
+    pub(crate) fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    /// Performs a client's write ([`Store::update`]). If memory was enough, the result is returned, so that the caller
+    /// has it before it handles `durable`. Otherwise a disk thread calls `updated` with it. If it is `Ok`, `durable` is
+    /// called when the write has ended.
+    ///
+    /// Nothing is written unless `may_begin` is true, also after a disk thread has read the current object.
+    #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
+    pub(crate) fn update(
+        &self,
+        key: Key,
+        change: Change,
+        hint_for: SmallVec<[NodeId; 1]>,
+        planned: Epoch,
+        may_begin: impl Fn() -> bool + Send + Sync + 'static,
+        updated: impl FnOnce(Result<Updated, StoreError>) + Send + 'static,
+        durable: impl FnOnce(Result<(), EngineError>) + Send + 'static,
+    ) -> Option<Result<Updated, StoreError>> {
+        tracing::trace!(target: "rondo::step", "update {key:?}");
+        if !may_begin() {
+            return Some(Err(StoreError::GivenUp));
+        }
+        let mut durable = Some(durable);
+        let claim = || durable.take().map(|durable| -> WriteCallback { Box::new(durable) });
+        let result = self.store.update(&key, &change, &hint_for, planned, IoMode::NonBlocking, claim);
+        match (result, durable) {
+            (Err(StoreError::NeedsDisk), Some(durable)) => {
+                self.disk.submit(
+                    UpdateJob::new(key, change, hint_for, updated, durable).planned(planned).only_if(may_begin),
+                );
+                None
+            }
+            (result, _) => Some(result),
+        }
+    }
+
+    /// Applies a client's write to the hints that are kept for the owners, and keeps the result as a hint for each of
+    /// `hint_for` ([`Store::update_hinted`]). `updated` is called first, and after an `Ok` also `durable`.
+    #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
+    pub(crate) fn update_hints(
+        &self,
+        key: Key,
+        change: Change,
+        hint_for: SmallVec<[NodeId; 1]>,
+        planned: Epoch,
+        may_begin: impl Fn() -> bool + Send + Sync + 'static,
+        updated: impl FnOnce(Result<Updated, StoreError>) + Send + 'static,
+        durable: impl FnOnce(Result<(), EngineError>) + Send + 'static,
+    ) {
+        self.disk.submit(UpdateJob::hints(key, change, hint_for, updated, durable).planned(planned).only_if(may_begin));
+    }
+
+    /// Performs a replica's write ([`Store::merge`]). `merged` is called when it is durable, with the versions that were
+    /// kept beside it, or when it has failed.
+    pub(crate) fn merge(
+        &self,
+        key: Key,
+        object: Bytes,
+        durability: Durability,
+        planned: Epoch,
+        merged: impl FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static,
+    ) {
+        tracing::trace!(target: "rondo::step", "merge into {key:?}");
+        // Either the store keeps the callback, or it returns an error. Both cases share `merged`, which is taken once.
+        let merged = Arc::new(Mutex::new(Some(merged)));
+        let later = merged.clone();
+        let claim = |concurrent| -> Option<WriteCallback> {
+            Some(Box::new(move |result: Result<(), EngineError>| {
+                call(&later, result.map(|()| concurrent).map_err(StoreError::from));
+            }))
+        };
+        match self.store.merge(&key, &object, durability, planned, IoMode::NonBlocking, claim) {
+            Ok(_) => {}
+            Err(StoreError::NeedsDisk) => {
+                self.disk.submit(MergeJob::new(key, object, durability, planned, move |result| call(&merged, result)));
+            }
+            Err(error) => call(&merged, Err(error)),
+        }
+    }
+
+    /// Carries out a request as the leader of its key ([`Store::propose`]). `proposed` gets the result. If it is `Ok`,
+    /// `durable` is called too, before or after that.
+    pub(crate) fn propose(
+        &self,
+        proposal: Proposal,
+        consulted: Option<Consulted>,
+        planned: Epoch,
+        may_begin: impl Fn() -> bool + Send + Sync + 'static,
+        proposed: impl FnOnce(Result<Proposed, StoreError>) + Send + 'static,
+        durable: impl FnOnce(Result<(), EngineError>) + Send + 'static,
+    ) {
+        tracing::trace!(target: "rondo::step", "propose {:?}", proposal.key);
+        let durable = Arc::new(Mutex::new(Some(durable)));
+        let propose = move |store: &Store, mode, is_wanted: &dyn Fn() -> bool| {
+            let durable = durable.clone();
+            let done = || -> WriteCallback { Box::new(move |result| call(&durable, result)) };
+            let claim = || (may_begin() && is_wanted()).then(done);
+            store.propose(&proposal, consulted.as_ref(), planned, mode, claim)
+        };
+        match propose(&self.store, IoMode::NonBlocking, &|| true) {
+            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(propose, proposed)),
+            result => proposed(result),
+        }
+    }
+
+    /// Writes a version that the leader of a round sends ([`Store::accept`]). `accepted` is called when it is durable, or
+    /// when it has failed.
+    #[allow(clippy::too_many_arguments, reason = "the parts of one message, passed on")]
+    pub(crate) fn accept(
+        &self,
+        key: Key,
+        n: ReplicationFactor,
+        round: Round,
+        object: Bytes,
+        durability: Durability,
+        planned: Epoch,
+        accepted: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    ) {
+        tracing::trace!(target: "rondo::step", "accept a version of {key:?}");
+        self.write_version(accepted, move |store, mode, claim| {
+            store.accept(&key, n, round, &object, durability, planned, mode, claim)
+        });
+    }
+
+    /// Writes a version of a register that a majority has ([`Store::merge_decided`]). `learnt` is called when it is
+    /// durable, or when it has failed.
+    pub(crate) fn learn(
+        &self,
+        key: Key,
+        object: Bytes,
+        planned: Epoch,
+        learnt: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    ) {
+        self.write_version(learnt, move |store, mode, claim| {
+            store.merge_decided(&key, &object, planned, mode, claim).map(drop)
+        });
+    }
+
+    fn write_version(
+        &self,
+        written: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+        write: impl Fn(&Store, IoMode, &mut dyn FnMut() -> Option<WriteCallback>) -> Result<(), StoreError>
+        + Send
+        + Sync
+        + 'static,
+    ) {
+        // Either the store keeps the callback, or it returns an error.
+        let written = Arc::new(Mutex::new(Some(written)));
+        let later = written.clone();
+        let write = move |store: &Store, mode, is_wanted: &dyn Fn() -> bool| {
+            let mut claim = || {
+                let written = later.clone();
+                let done = || -> WriteCallback {
+                    Box::new(move |result: Result<(), EngineError>| call(&written, result.map_err(StoreError::from)))
+                };
+                is_wanted().then(done)
+            };
+            write(store, mode, &mut claim)
+        };
+        let failed = move |result: Result<(), StoreError>| {
+            if result.is_err() {
+                call(&written, result);
+            }
+        };
+        match write(&self.store, IoMode::NonBlocking, &|| true) {
+            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(write, failed)),
+            result => failed(result),
+        }
+    }
+
+    /// Keeps an envelope as a hint for a node that could not be reached ([`Store::keep_hint`]). `kept` is called when
+    /// the hint is durable, or when it has failed.
+    pub(crate) fn keep_hint(
+        &self,
+        target: NodeId,
+        key: Key,
+        object: Bytes,
+        durability: Durability,
+        kept: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    ) {
+        let kept = move |result: Result<_, _>| kept(result.map(drop));
+        self.disk.submit(MergeJob::hint(target, key, object, durability, kept));
+    }
+
+    /// Reads a key ([`Store::read`]). The result is an error if the disk is too slow.
+    pub(crate) fn read(
+        &self,
+        key: Key,
+        planned: Epoch,
+        read: impl FnOnce(Result<Stored, StoreError>) + Send + 'static,
+    ) {
+        tracing::trace!(target: "rondo::step", "read {key:?}");
+        match self.store.try_read(&key, planned) {
+            Err(StoreError::NeedsDisk) => self.disk.submit(ReadJob::new(key, planned, read)),
+            result => read(result),
+        }
+    }
+
+    /// Reads the hints that are kept for a key ([`Store::read_hinted`]). The result is an error if the disk is too slow.
+    pub(crate) fn read_hints(&self, key: Key, read: impl FnOnce(Result<KeyHints, StoreError>) + Send + 'static) {
+        self.disk.submit(ReadJob::hinted(key, read));
+    }
+}
+
+/// Calls a shared callback, unless it was called before.
+fn call<T>(callback: &Mutex<Option<impl FnOnce(T)>>, result: T) {
+    let callback = callback.lock().take();
+    if let Some(callback) = callback {
+        callback(result);
+    }
+}

@@ -1,0 +1,178 @@
+//! Runs requests on linearizable buckets ([`Register`]), and serves those of other nodes.
+
+mod acceptor;
+mod elections;
+mod leases;
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_coordinator::put::Origin;
+use rondo_coordinator::register::{RegisterAction, RegisterEvent, StepNumber};
+use rondo_coordinator::{Failure, Now, Register, RegisterAnswer, RegisterRequest, Trace};
+use rondo_ring::{Epoch, View};
+use rondo_storage::Key;
+use rondo_storage::store::{Operation, StoreError};
+use rondo_storage::versions::ActorId;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
+
+use crate::lifecycle::panics::{vital, vital_call};
+use crate::request::drive::Driver;
+use crate::request::steps::{Answered, Steps};
+use crate::service::Service;
+
+pub(crate) use acceptor::serve;
+pub(crate) use elections::Elections;
+
+impl Service {
+    /// Carries out a client's request on a linearizable bucket. The trace is sent with every operation to the peers.
+    pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
+        match self.view() {
+            Some(view) => vital(self.driver.register(request, view, trace)).await,
+            None => Failure::Busy.into(),
+        }
+    }
+}
+
+impl Service {
+    /// A counter that a key of a linearizable bucket has reached. 0 if this node does not know the key.
+    pub fn counter_reached(&self, key: &Key) -> u64 {
+        vital_call(|| self.driver.local.store().counter_reached(key))
+    }
+}
+
+/// The time to settle a key. Anti-entropy tries again later.
+const SETTLING_TIMEOUT: Now = Now::from_secs(5);
+
+/// What every action of a request needs.
+struct Context<'a> {
+    key: &'a Key,
+    planned: Epoch,
+    trace: Option<&'a Trace>,
+    /// Bounded by the number of actions, which have one or two events each.
+    events: &'a UnboundedSender<(StepNumber, RegisterEvent)>,
+}
+
+impl Driver {
+    /// Carries out a request. Its work ends with the answer, or when the client disconnects.
+    pub(crate) async fn register(
+        self: &Arc<Self>,
+        mut request: RegisterRequest,
+        mut view: Arc<View>,
+        trace: Option<Arc<Trace>>,
+    ) -> Answered<RegisterAnswer> {
+        if let Some(answer) = self.read_leased(&mut request, &view) {
+            return Answered { result: Ok(answer), steps: None };
+        }
+        tracing::trace!(target: "rondo::step", "start a Register for {:?}", request.key);
+        let (key, n, deadline) = (request.key.clone(), request.n, request.deadline);
+        let generation = self.local.store().generation_of(key.bucket());
+        let mut wake_at = deadline;
+        let (began, mut took, mut steps) = (self.clock.now(), Duration::ZERO, Steps::default());
+        let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
+        let (events, mut received) = unbounded_channel();
+        loop {
+            let planned = register.planned();
+            for action in actions {
+                let context = Context { key: &key, planned, trace: trace.as_deref(), events: &events };
+                if let RegisterAction::Send { to, .. } = action {
+                    steps.ask(took, to);
+                }
+                match action {
+                    RegisterAction::Answer(mut result) => {
+                        if let Ok(RegisterAnswer::Read(read)) = result {
+                            result = read.in_generation(generation).map(RegisterAnswer::Read);
+                        }
+                        return Answered { result, steps: self.slow_steps(&steps, took) };
+                    }
+                    RegisterAction::WakeAt(at) => wake_at = at,
+                    RegisterAction::Elect { step, above } => {
+                        let events = events.clone();
+                        let elected = move |elected| drop(events.send((step, RegisterEvent::Elected(elected))));
+                        self.elect(key.token(), n, above, elected);
+                    }
+                    RegisterAction::NoteVersion { dot, confirmed_in } => {
+                        self.local.store().note_version(&key, dot, confirmed_in);
+                    }
+                    action => self.carry_out_on_register(action, &context),
+                }
+            }
+            let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
+            view = (self.newest_view)().unwrap_or(view);
+            let now = self.clock.now();
+            took = now.saturating_sub(began);
+            actions = match event {
+                Ok(event) => {
+                    let (step, event) = event.expect("invariant: `events` keeps the channel open");
+                    steps.note_of_register(took, &event);
+                    register.on_event(step, event, &view, now)
+                }
+                Err(_) => {
+                    wake_at = deadline;
+                    steps.note_of_register(took, &RegisterEvent::Wake);
+                    register.on_wake(&view, now)
+                }
+            };
+        }
+    }
+
+    /// Lets all owners of a key have the same version. After a success, this node has one with at least this counter. Reaping
+    /// relies on that.
+    pub(crate) async fn settle(self: Arc<Self>, key: Key, counter: u64) -> Result<(), Failure> {
+        let view = (self.newest_view)().ok_or(Failure::Busy)?;
+        let request = RegisterRequest {
+            n: self.buckets.get(key.bucket()).n,
+            key: key.clone(),
+            operation: Operation::Settle,
+            reached: 0,
+            was_attempted: false,
+            is_leased: false,
+            deadline: self.clock.now() + SETTLING_TIMEOUT,
+            origin: Origin::Client { write_id: NonZeroU64::MIN },
+        };
+        let planned = view.placement(key.token(), request.n).since;
+        let object = match self.register(request, view, None).await.result? {
+            RegisterAnswer::Read(read) if read.object.context.highest(ActorId::REGISTER) >= counter => read.object,
+            // The owner with that version has answered the leader too late.
+            _ => return Err(Failure::Busy),
+        };
+        let (sender, learnt) = oneshot::channel();
+        self.local.learn(key, object.encode(), planned, move |result| drop(sender.send(result)));
+        learnt.await.ok().and_then(Result::ok).ok_or(Failure::Busy)
+    }
+
+    fn carry_out_on_register(self: &Arc<Self>, action: RegisterAction, context: &Context<'_>) {
+        let (key, planned, events) = (context.key.clone(), context.planned, context.events.clone());
+        // The receiver is gone if the request has ended.
+        let deliver = move |event| drop(events.send(event));
+        match action {
+            RegisterAction::ReadHere(step) => {
+                self.local.read(key, planned, move |read| deliver((step, RegisterEvent::ReadHere(read.ok()))));
+            }
+            RegisterAction::ProposeHere { step, proposal, consulted, begin_until } => {
+                let (clock, later) = (self.clock, deliver.clone());
+                let may_begin = move || clock.now() <= begin_until;
+                let proposed = move |proposed| deliver((step, RegisterEvent::Proposed(proposed)));
+                let durable = move |result: Result<_, _>| later((step, RegisterEvent::Durable(result.is_ok())));
+                self.local.propose(*proposal, consulted, planned, may_begin, proposed, durable);
+            }
+            RegisterAction::LearnHere(object) => self.local.learn(key, object, planned, |_| {}),
+            RegisterAction::Send { step, to, request, deadline } => {
+                let reply = Box::new(move |result| deliver((step, RegisterEvent::Reply { from: to, result })));
+                self.replicas.send(to, request, planned, context.trace, deadline, reply);
+            }
+            RegisterAction::Elect { .. }
+            | RegisterAction::NoteVersion { .. }
+            | RegisterAction::WakeAt(_)
+            | RegisterAction::Answer(_) => unreachable!("`register` handles these"),
+        }
+    }
+}
+
+/// Whether an owner has to promise the round of a leader before it can serve it.
+fn lacks_promise<T>(result: &Result<T, StoreError>) -> bool {
+    matches!(result, Err(StoreError::NotPromised))
+}

@@ -1,0 +1,145 @@
+//! Serves messages about registers from other nodes.
+
+use std::sync::Arc;
+
+use rondo_coordinator::register::{RegisterMessage, RegisterReply};
+use rondo_coordinator::{MovedOwners, Now, ReplicaReply, ReplicaValue, ReplyTo, Trace, Want};
+use rondo_ring::{Epoch, ReplicationFactor, Token, View};
+use rondo_storage::Key;
+use rondo_storage::store::{Candidacy, StoreError, Stored};
+use rondo_storage::versions::{Object, Round};
+use tokio::sync::oneshot;
+
+use super::lacks_promise;
+use crate::request::drive::Driver;
+
+/// Serves a message that was sent at most `age` ago. Calls `reply` once.
+pub(crate) fn serve(
+    driver: &Arc<Driver>,
+    view: Arc<View>,
+    message: RegisterMessage,
+    age: Now,
+    planned: Epoch,
+    trace: Option<Arc<Trace>>,
+    reply: ReplyTo,
+) {
+    let driver = driver.clone();
+    match message {
+        RegisterMessage::Promise { group, round, .. } => drop(rondo_host::spawn(async move {
+            let promised = driver.promise(group, round, message.candidacy(), planned).await;
+            let (token, _) = view.partitions().tokens(group.partition);
+            let promised = promised.map(|()| ReplicaReply::Register(RegisterReply::Promised));
+            reply(Ok(driver.reply_about_register(promised, token, planned)));
+        })),
+        RegisterMessage::Lease { group, round } => {
+            let granted = driver.local.store().grant_lease(group, round, planned);
+            let granted = granted.map(|()| ReplicaReply::Register(RegisterReply::Promised));
+            let (token, _) = view.partitions().tokens(group.partition);
+            reply(Ok(driver.reply_about_register(granted, token, planned)));
+        }
+        RegisterMessage::Consult { key, n, round, digest } => drop(rondo_host::spawn(async move {
+            let copy = driver.copy_for_leader(&key, n, round, planned).await;
+            let copy = copy.map(|stored| ReplicaReply::Value(unless_same(stored, digest)));
+            reply(Ok(driver.reply_about_register(copy, key.token(), planned)));
+        })),
+        RegisterMessage::Accept { key, n, round, object, durability } => {
+            let (local, token) = (driver.local.clone(), key.token());
+            let (again, object_again) = (key.clone(), object.clone());
+            local.accept(key, n, round, object, durability, planned, move |accepted| {
+                if !lacks_promise(&accepted) {
+                    let accepted = accepted.map(|()| ReplicaReply::Merged);
+                    return reply(Ok(driver.reply_about_register(accepted, token, planned)));
+                }
+                // Called on this thread: only a write that was queued reports from another one.
+                rondo_host::spawn(async move {
+                    let promised = driver.promise_to_leader(token, n, round, planned).await;
+                    if promised.is_err() {
+                        let refused = promised.map(|()| ReplicaReply::Merged);
+                        return reply(Ok(driver.reply_about_register(refused, token, planned)));
+                    }
+                    let accepting = driver.clone();
+                    driver.local.accept(again, n, round, object_again, durability, planned, move |accepted| {
+                        let accepted = accepted.map(|()| ReplicaReply::Merged);
+                        reply(Ok(accepting.reply_about_register(accepted, token, planned)));
+                    });
+                });
+            });
+        }
+        RegisterMessage::Learn { key, object } => {
+            let (local, token) = (driver.local.clone(), key.token());
+            local.learn(key, object, planned, move |learnt| {
+                let learnt = learnt.map(|()| ReplicaReply::Merged);
+                reply(Ok(driver.reply_about_register(learnt, token, planned)));
+            });
+        }
+        RegisterMessage::Propose(proposal) => match proposal.into_request(age, driver.clock.now()) {
+            Err(refusal) => reply(Ok(ReplicaReply::Refused(refusal))),
+            Ok(request) => drop(rondo_host::spawn(async move {
+                let answer = driver.register(request, view, trace).await.result;
+                reply(Ok(ReplicaReply::Register(RegisterReply::Answered(answer))));
+            })),
+        },
+    }
+}
+
+/// Replaces the object by its digest if the leader has the same.
+fn unless_same(stored: Stored, digest: Option<u64>) -> ReplicaValue {
+    match ReplicaValue::of(stored, Want::Object) {
+        ReplicaValue::Object(object) if digest.is_some() && Object::digest(&object) == digest => {
+            digest.map_or(ReplicaValue::Missing, ReplicaValue::Digest)
+        }
+        value => value,
+    }
+}
+
+impl Driver {
+    fn reply_about_register(
+        &self,
+        result: Result<ReplicaReply, StoreError>,
+        token: Token,
+        planned: Epoch,
+    ) -> ReplicaReply {
+        // The N of a linearizable bucket never changes.
+        match (self.view_if_moved(&result), result) {
+            (Some(view), _) => ReplicaReply::Moved(Box::new(MovedOwners::new(&view, token, planned))),
+            (None, Ok(reply)) => reply,
+            (None, Err(error)) => RegisterReply::refused(&error),
+        }
+    }
+
+    /// Promises its round to a leader that a majority has elected.
+    async fn promise_to_leader(
+        &self,
+        token: Token,
+        n: ReplicationFactor,
+        round: Round,
+        planned: Epoch,
+    ) -> Result<(), StoreError> {
+        let group = self.local.store().group(token, n).ok_or(StoreError::NotBegun)?;
+        self.promise(group, round, Candidacy::Elected, planned).await
+    }
+
+    /// What this node holds of a key, for a leader that may rely on it: everything from earlier rounds was on disk before
+    /// the copy was read, and no later round was promised after that.
+    async fn copy_for_leader(
+        &self,
+        key: &Key,
+        n: ReplicationFactor,
+        round: Round,
+        planned: Epoch,
+    ) -> Result<Stored, StoreError> {
+        let store = self.local.store();
+        let group = store.group(key.token(), n).ok_or(StoreError::NotBegun)?;
+        let promised = store.has_promised(group, round);
+        if lacks_promise(&promised) {
+            self.promise_to_leader(key.token(), n, round, planned).await?;
+        } else {
+            promised?;
+        }
+        let (sender, read) = oneshot::channel();
+        self.local.read(key.clone(), planned, move |stored| drop(sender.send(stored)));
+        let stored = read.await.map_err(|_| StoreError::GivenUp)??;
+        store.has_promised(group, round)?;
+        Ok(stored)
+    }
+}

@@ -1,0 +1,158 @@
+//! Elections of this node, and the promises that it makes. Requests that need the same election share it.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rondo_coordinator::Failure;
+use rondo_coordinator::register::{Election, ElectionAction, ElectionActions, ElectionEvent};
+use rondo_ring::simulation::{mutant, reached};
+use rondo_ring::{Epoch, PartitionId, ReplicationFactor, Token, View};
+use rondo_storage::engine::EngineError;
+use rondo_storage::store::{Candidacy, Group, PROMISE_PAUSE, StoreError};
+use rondo_storage::versions::Round;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
+
+use crate::request::drive::Driver;
+
+/// Called when an election has ended.
+type Elected = Box<dyn FnOnce(Result<(), Failure>) + Send>;
+
+/// The elections that are under way. Shared by all workers.
+#[derive(Default)]
+pub(crate) struct Elections {
+    /// The requests that wait for each of them.
+    waiting: Mutex<HashMap<Group, Vec<Elected>>>,
+    /// The groups for which this node asks for a lease.
+    pub(super) leases: Mutex<HashSet<Group>>,
+}
+
+impl Driver {
+    /// Makes this node the leader of a key's group in a round above this one, unless it is already.
+    pub(crate) fn elect(
+        self: &Arc<Self>,
+        token: Token,
+        n: ReplicationFactor,
+        above: Round,
+        elected: impl FnOnce(Result<(), Failure>) + Send + 'static,
+    ) {
+        let store = self.local.store();
+        let (Some(group), Some(view)) = (store.group(token, n), (self.newest_view)()) else {
+            return elected(Err(Failure::Busy));
+        };
+        let mut under_way = self.elections.waiting.lock();
+        if let Some(waiting) = under_way.get_mut(&group) {
+            return waiting.push(Box::new(elected));
+        }
+        // Read while the elections are locked, so that one that has just ended counts.
+        if store.leads(group, view.placement(token, n).since).is_some_and(|round| round > above) {
+            drop(under_way);
+            return elected(Ok(()));
+        }
+        under_way.insert(group, vec![Box::new(elected)]);
+        drop(under_way);
+        let driver = self.clone();
+        rondo_host::spawn(async move {
+            let result = driver.hold_election(group, above, Election::start).await;
+            let waiting = driver.elections.waiting.lock().remove(&group).unwrap_or_default();
+            waiting.into_iter().for_each(|elected| elected(result.clone()));
+        });
+    }
+
+    /// Begins new rounds of partitions that this node has refilled. Until then its votes must not count. Returns the
+    /// partitions of which all owners have answered.
+    pub(crate) async fn elect_after_refill(self: &Arc<Self>, partitions: &[PartitionId]) -> Vec<PartitionId> {
+        let electing = partitions.iter().map(|&partition| {
+            let driver = self.clone();
+            rondo_host::spawn(async move { driver.begin_rounds(partition).await.is_ok().then_some(partition) })
+        });
+        let mut begun = Vec::new();
+        for electing in electing.collect::<Vec<_>>() {
+            begun.extend(electing.await.ok().flatten());
+        }
+        begun
+    }
+
+    async fn begin_rounds(self: Arc<Self>, partition: PartitionId) -> Result<(), Failure> {
+        let view = (self.newest_view)().ok_or(Failure::Busy)?;
+        for n in self.buckets.register_factors() {
+            if view.placement_of(partition, n).takes_writes(view.this()) {
+                self.hold_election(Group { partition, n }, Round(0), Election::after_refill).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn hold_election(
+        self: &Arc<Self>,
+        group: Group,
+        above: Round,
+        start: fn(Group, Round, &Arc<View>) -> (Election, ElectionActions),
+    ) -> Result<(), Failure> {
+        let (store, view) = (self.local.store(), (self.newest_view)().ok_or(Failure::Busy)?);
+        let (mut election, mut actions) = start(group, above.max(store.promised(group)), &view);
+        let (events, mut received) = unbounded_channel();
+        let (planned, deadline) = (election.planned(), self.clock.now() + Election::PATIENCE);
+        let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
+        loop {
+            for action in actions {
+                let (driver, events) = (self.clone(), events.clone());
+                match action {
+                    ElectionAction::PromiseHere(round) => drop(rondo_host::spawn(async move {
+                        let promised = driver.promise(group, round, candidacy, planned).await;
+                        drop(events.send(ElectionEvent::Promised(promised)));
+                    })),
+                    ElectionAction::Send { to, round, request } => {
+                        let event = move |result| ElectionEvent::Reply { from: to, round, result };
+                        let reply = Box::new(move |result| drop(events.send(event(result))));
+                        self.replicas.send(to, request, planned, None, deadline, reply);
+                    }
+                    ElectionAction::Finish(result) => {
+                        let round = result?;
+                        store.lead(group, round, planned);
+                        reached("leaders");
+                        tracing::debug!(partition = group.partition.0, n = group.n.get(), round = round.0, "leads");
+                        return Ok(());
+                    }
+                }
+            }
+            let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
+            let event = match timeout_at(self.clock.instant(until), received.recv()).await {
+                Ok(event) => event.expect("invariant: `events` keeps the channel open"),
+                Err(_) if until < deadline => ElectionEvent::Late((self.newest_view)().ok_or(Failure::Busy)?),
+                Err(_) => ElectionEvent::TimedOut,
+            };
+            actions = election.on_event(event);
+        }
+    }
+
+    /// Promises a round, and waits until everything from earlier rounds is on disk. If another node has a lease, it first
+    /// waits for its end.
+    pub(super) async fn promise(
+        &self,
+        group: Group,
+        round: Round,
+        candidacy: Candidacy,
+        planned: Epoch,
+    ) -> Result<(), StoreError> {
+        let (store, give_up_at) = (self.local.store(), self.clock.now() + Election::PATIENCE);
+        let (earlier, written) = loop {
+            let (sender, written) = oneshot::channel();
+            let done = Box::new(move |result| drop(sender.send(result)));
+            match store.promise(group, round, candidacy, planned, done) {
+                Err(StoreError::Leased(left)) if self.clock.now() + left < give_up_at => tokio::time::sleep(left).await,
+                promised => break (promised?, written),
+            }
+        };
+        if !mutant("promises at once") {
+            written.await.map_err(|_| EngineError::Closed)??;
+            while !store.are_done(earlier) {
+                tokio::time::sleep(PROMISE_PAUSE).await;
+            }
+        }
+        store.note_promise(group, round);
+        Ok(())
+    }
+}

@@ -1,0 +1,263 @@
+//! The replica's side: serves operations of other coordinators from the local store.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rondo_coordinator::message::Refusal;
+use rondo_coordinator::register::RegisterMessage;
+use rondo_coordinator::{
+    ForwardedWrite, ListQuery, MovedOwners, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyTo, Trace, Want,
+};
+use rondo_peers::{Arrival, PeerHandler, TrafficClass};
+use rondo_ring::{Epoch, NodeId, Token, View};
+use rondo_storage::Key;
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{KeyHints, StoreError, Stored};
+
+use crate::background::anti_entropy::AntiEntropy;
+use crate::background::backup::Backups;
+use crate::background::transfers::TransferTable;
+use crate::membership::Membership;
+use crate::observe::events::EventLog;
+use crate::observe::overview::Reporter;
+use crate::observe::usage::UsageCounter;
+use crate::request::drive::Driver;
+use crate::request::register;
+use crate::request::watch::ChangeLog;
+use rondo_traces::{Place, Span};
+
+/// Delivered hints are refused above this number of batches in the writer's queue: an eighth of its default limit.
+const BACKLOG_MAX: usize = 512;
+
+/// Handles the requests that arrive on the peer port of one worker.
+#[derive(Clone)]
+pub(crate) struct Handler {
+    /// Carries out replica operations.
+    pub(crate) driver: Arc<Driver>,
+    /// Answers membership messages.
+    pub(crate) membership: Membership,
+    /// Answers the questions of anti-entropy.
+    pub(crate) anti_entropy: Arc<AntiEntropy>,
+    /// Tells other nodes the progress of this node's transfers.
+    pub(crate) transfers: Arc<TransferTable>,
+    /// Tells other nodes what the buckets hold in this node's partitions.
+    pub(crate) usage: Arc<UsageCounter>,
+    /// Sends other nodes what they need for a backup.
+    pub(crate) backups: Arc<Backups>,
+    /// Tells a new member what happened before it joined.
+    pub(crate) history: EventLog,
+    /// The last writes of watched buckets.
+    pub(crate) changes: Arc<ChangeLog>,
+    /// Tells other nodes how this one is.
+    pub(crate) reporter: Arc<Reporter>,
+    /// Provides and processes the disk report of each message.
+    pub(crate) network: Arc<rondo_peers::Network>,
+}
+
+impl PeerHandler for Handler {
+    fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
+        tracing::trace!(target: "rondo::step", "serve {:?}", request.subject());
+        let age = time_queued(&request, arrival.remaining) + arrival.travelled;
+        if let ReplicaRequest::Merge { key, .. } = &request {
+            self.driver.local.store().note_peer_write(from, key);
+        }
+        if let Some(trace) = &arrival.trace {
+            let (operation, request_id, (_, key)) =
+                (TrafficClass::of(&request).name(), &trace.request_id, request.subject());
+            tracing::debug!(%request_id, %trace, %from, operation, key, "replica operation");
+        }
+        let reply = traced(&request, arrival.trace.as_deref(), reply);
+        serve(&self.driver, self.membership.now().view.clone(), request, age, arrival, reply);
+    }
+
+    fn control(
+        &self,
+        from: NodeId,
+        _from_addr: SocketAddr,
+        body: Bytes,
+    ) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
+        let handler = self.clone();
+        Box::pin(async move { handler.answer(from, &body).await })
+    }
+}
+
+/// Records the operation in the trace of the client's request, until its reply.
+fn traced(request: &ReplicaRequest, trace: Option<&Trace>, reply: ReplyTo) -> ReplyTo {
+    let place = trace.map(|trace| Place { trace: trace.trace_id, span: trace.parent_id, flags: trace.flags });
+    let name = match TrafficClass::of(request) {
+        TrafficClass::Read => "replica read",
+        TrafficClass::Write => "replica write",
+        TrafficClass::Forward => "forwarded write",
+        TrafficClass::List => "replica list",
+        TrafficClass::Background | TrafficClass::Hint => "repair",
+    };
+    match place.and_then(|place| Span::begin(name, Some(place))) {
+        Some(span) => Box::new(move |result| {
+            drop(span);
+            reply(result);
+        }),
+        None => reply,
+    }
+}
+
+/// How long a forwarded write waited for a connection at its sender, which did not know that when it stated the
+/// remaining time. If the write began as if it had just been sent, it could follow the same write by another owner, and
+/// even what has replaced that since.
+fn time_queued(request: &ReplicaRequest, remaining: Duration) -> Duration {
+    match request {
+        ReplicaRequest::Forward(write) => Duration::from_millis(write.remaining_ms.into()).saturating_sub(remaining),
+        ReplicaRequest::Merge { .. }
+        | ReplicaRequest::Read { .. }
+        | ReplicaRequest::List(_)
+        | ReplicaRequest::Hint { .. }
+        | ReplicaRequest::Deliver { .. } => Duration::ZERO,
+        ReplicaRequest::Register(message) => match &**message {
+            RegisterMessage::Propose(proposal) => {
+                Duration::from_millis(proposal.remaining_ms.into()).saturating_sub(remaining)
+            }
+            _ => Duration::ZERO,
+        },
+    }
+}
+
+/// Serves one operation that was sent at most `age` ago. Calls `reply` once. A merge is answered when it is durable.
+fn serve(
+    driver: &Arc<Driver>,
+    view: Option<Arc<View>>,
+    request: ReplicaRequest,
+    age: Duration,
+    arrival: Arrival,
+    reply: ReplyTo,
+) {
+    let Some(view) = view else { return reply(Ok(ReplicaReply::Refused(Refusal::Storage))) };
+    let Arrival { planned, trace, .. } = arrival;
+    match request {
+        ReplicaRequest::Merge { key, object, durability } => merge(driver, key, object, durability, planned, reply),
+        // This node has left its cluster, and will end.
+        ReplicaRequest::Hint { .. } if view.topology().member(view.this()).is_none() => {
+            reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
+        }
+        ReplicaRequest::Hint { target, key, object, durability } => {
+            let kept = move |kept| reply(Ok(ReplicaReply::to_merge(kept)));
+            driver.local.keep_hint(target, key, object, durability, kept);
+        }
+        // Client requests come first. The sender keeps the hint, and sends it again.
+        ReplicaRequest::Deliver { .. } if driver.local.store().backlog() > BACKLOG_MAX => {
+            reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
+        }
+        // The hint was read when this node was an owner. The sender reads it again, and chooses another receiver. A busy
+        // node would be sent the same hint for ever.
+        ReplicaRequest::Deliver { key, .. } if !view.may_hold(key.bucket(), key.token()) => {
+            reply(Ok(ReplicaReply::Refused(Refusal::NotOwner)));
+        }
+        ReplicaRequest::Deliver { key, object } => {
+            // A hint of an ended generation would be refused for ever. Without a plan, the store keeps it as a late write.
+            let planned = if driver.local.store().is_open_for(&key, &object) { planned } else { Epoch::ANY };
+            merge(driver, key, object, Durability::Fsync, planned, reply);
+        }
+        ReplicaRequest::Read { key, want: Want::Hinted } => {
+            let read = move |read: Result<KeyHints, _>| reply(Ok(value(read.map(|hints| hints.stored), Want::Hinted)));
+            driver.local.read_hints(key, read);
+        }
+        ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
+        ReplicaRequest::List(query) => listed(driver.clone(), *query, planned, reply),
+        ReplicaRequest::Forward(write) => forwarded(driver, &view, *write, age, trace, reply),
+        ReplicaRequest::Register(message) => register::serve(driver, view, *message, age, planned, trace, reply),
+    }
+}
+
+/// A refused read lets the coordinator ask another owner at once.
+fn value(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
+    read.map_or(ReplicaReply::Refused(Refusal::Busy), |stored| ReplicaReply::Value(ReplicaValue::of(stored, want)))
+}
+
+fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: ReplyTo) {
+    let (local, driver) = (driver.local.clone(), driver.clone());
+    local.read(key.clone(), planned, move |read| {
+        let moved = driver.moved_owners(&read, &key, planned);
+        reply(Ok(moved.map_or_else(|| value(read, want), ReplicaReply::Moved)));
+    });
+}
+
+fn merge(driver: &Arc<Driver>, key: Key, object: Bytes, durability: Durability, planned: Epoch, reply: ReplyTo) {
+    let (local, driver) = (driver.local.clone(), driver.clone());
+    local.merge(key.clone(), object, durability, planned, move |merged| {
+        if let Some(owners) = driver.moved_owners(&merged, &key, planned) {
+            return reply(Ok(ReplicaReply::Moved(owners)));
+        }
+        let (result, concurrent) = match merged {
+            Ok(concurrent) => (Ok(()), concurrent),
+            Err(error) => (Err(error), None),
+        };
+        reply(Ok(ReplicaReply::to_merge(result).with_concurrent(concurrent)));
+    });
+}
+
+fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
+    rondo_host::spawn(async move {
+        let page = driver.pages.read(driver.local.store(), query.clone(), planned).await;
+        let page = page.map_or_else(ReplicaReply::Refused, |page| ReplicaReply::Listed(Box::new(page)));
+        let owners = driver.view_after_move(&query, planned).map(|view| MovedOwners::new(&view, Token(0), planned));
+        reply(Ok(owners.map_or(page, |owners| ReplicaReply::Moved(Box::new(owners)))));
+    });
+}
+
+fn forwarded(
+    driver: &Arc<Driver>,
+    view: &Arc<View>,
+    write: ForwardedWrite,
+    age: Duration,
+    trace: Option<Arc<Trace>>,
+    reply: ReplyTo,
+) {
+    match write.into_request(age, driver.clock.now()) {
+        Err(refusal) => reply(Ok(ReplicaReply::Refused(refusal))),
+        Ok(request) => {
+            let writing = driver.write(request, view, trace);
+            rondo_host::spawn(async { reply(Ok(ReplicaReply::Forwarded(writing.await.result))) });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondo_coordinator::{ConsistencyLevel, QuorumKind};
+    use rondo_ring::ReplicationFactor;
+    use rondo_storage::store::{BlindPut, Change};
+    use rondo_storage::versions::{Conflict, Metadata};
+
+    /// A write waits in its sender's queue until the peer is back. By then, the sender has asked another owner.
+    #[test]
+    fn what_waited_for_a_connection_is_as_old_as_that() {
+        let change = Change {
+            context: None,
+            blind: BlindPut::Overwrite,
+            conflict: Conflict::Siblings,
+            condition: None,
+            value: None,
+            metadata: Metadata::default(),
+            ttl: None,
+            siblings_max: 100,
+            durability: Durability::Fsync,
+        };
+        let write = ForwardedWrite {
+            key: Key::new("b", "k").unwrap(),
+            change,
+            n: ReplicationFactor::new(3).unwrap(),
+            w: ConsistencyLevel::Quorum,
+            quorum: QuorumKind::Strict,
+            remaining_ms: 5_000,
+            start_within_ms: 400,
+            is_first: true,
+        };
+        let request = ReplicaRequest::Forward(Box::new(write.clone()));
+        let age = |remaining_ms| time_queued(&request, Duration::from_millis(remaining_ms));
+        assert_eq!((age(5_000), age(4_601)), (Duration::ZERO, Duration::from_millis(399)));
+        assert!(write.clone().into_request(age(4_601), Duration::ZERO).is_ok());
+        assert_eq!(write.into_request(age(4_600), Duration::ZERO).unwrap_err(), Refusal::Expired);
+    }
+}

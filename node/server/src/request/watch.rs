@@ -1,0 +1,466 @@
+//! Watching a bucket: every node can report every write of the whole cluster.
+//!
+//! Each node keeps a log of the last writes of watched buckets (`log`). A node with watchers asks all members for theirs, and
+//! reports each write once reads show it (`keys`). It is enough that one owner of each write can be asked.
+//!
+//! The id of an event is a stamp up to which all logs were read before it. A client that comes back with it, to any node, gets
+//! everything after that. It may get an event twice, but misses none without being told.
+
+mod keys;
+mod log;
+mod missed;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rondo_coordinator::{ConsistencyLevel, Visibility};
+use rondo_ring::{Liveness, NodeId};
+use rondo_storage::Key;
+use rondo_storage::store::WallClock;
+use rondo_storage::versions::Object;
+use tokio::runtime::Handle;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::catalogue::buckets::Buckets;
+use crate::control::PeerControl;
+use crate::membership::Membership;
+use crate::time::SystemClock;
+pub use keys::KeyStates;
+use keys::{Arrival, Judge};
+pub(crate) use log::{ChangeLog, ChangePage, WatchQuestion};
+use log::{KEPT, Question};
+pub use missed::Missed;
+
+/// Maximum number of watched buckets.
+const BUCKETS_MAX: usize = 1_000;
+/// Maximum number of events that wait for the slowest watcher. One that is further behind reads the logs instead.
+const EVENTS_WAITING_MAX: usize = 4_096;
+/// Maximum number of remembered changes of one bucket, and of all buckets.
+const CHANGES_MAX: usize = 50_000;
+const ALL_CHANGES_MAX: usize = 400_000;
+/// Time limit until all members note the writes of a bucket.
+const BEGIN_MAX: Duration = Duration::from_secs(2);
+/// Pause between two questions to a node that has changes, so that one answer has many.
+const PAUSE: Duration = Duration::from_millis(5);
+/// Pause after a question without an answer.
+const FAILED_PAUSE: Duration = Duration::from_millis(200);
+/// How often new members and unused buckets are looked for.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while no bucket is watched here. Other nodes may still use the logs.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// A member that has not answered for this long is out of reach. It answers each second, even without changes.
+const SILENT_MAX: Duration = Duration::from_secs(10);
+/// How long a bucket is watched after its last watcher has gone.
+const UNUSED_MAX: Duration = Duration::from_secs(30);
+/// Maximum difference between the clocks of two nodes that have lost the same writes, in µs.
+const SKEW_MAX_US: u64 = 1_000_000;
+
+/// A change of a key, for the watchers of its bucket.
+#[derive(Debug)]
+pub struct WatchEvent {
+    /// Everything up to this stamp was reported before.
+    pub id: u64,
+    /// The key. Empty if writes may be missing.
+    pub key: String,
+    /// What is left of all its versions, without their values.
+    pub object: Object,
+    /// The event as a client gets it, once the first watcher has written it.
+    pub text: OnceLock<Bytes>,
+}
+
+/// The watched buckets of this node. They have their own thread: a busy bucket must not delay gossip.
+pub(crate) struct Watches {
+    log: Arc<ChangeLog>,
+    peers: Arc<PeerControl>,
+    membership: Membership,
+    buckets: Arc<Buckets>,
+    /// The runtime that talks to other nodes.
+    control: Handle,
+    own: Handle,
+    watched: Mutex<BTreeMap<String, Arc<WatchedBucket>>>,
+    /// Changes when a bucket is added.
+    added: watch::Sender<()>,
+    roster: Mutex<Roster>,
+}
+
+/// The members when this node last looked, and those that were members before.
+#[derive(Default)]
+struct Roster {
+    members: Vec<NodeId>,
+    /// When they went away, in µs since 1970. Their logs went with them.
+    departed: BTreeMap<NodeId, u64>,
+}
+
+struct WatchedBucket {
+    state: Mutex<WatchState>,
+    events: broadcast::Sender<Arc<WatchEvent>>,
+    /// Changes with each answer of a node.
+    progress: watch::Sender<()>,
+}
+
+struct WatchState {
+    /// How far the log of each member was read.
+    positions: BTreeMap<NodeId, Position>,
+    /// Everything up to this stamp was reported.
+    id: u64,
+    /// All logs were read up to this stamp. Events may still wait.
+    read_upto: u64,
+    began: Instant,
+    keys: KeyStates,
+    /// The end of the last time whose writes each member has lost.
+    losses: BTreeMap<NodeId, u64>,
+    used: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    upto: u64,
+    /// The beginning of the log. `None` until the node has answered.
+    since: Option<u64>,
+    answered: Instant,
+}
+
+/// The events of a bucket for one client.
+pub struct Subscription {
+    bucket: Arc<WatchedBucket>,
+    events: broadcast::Receiver<Arc<WatchEvent>>,
+    /// The subscription has every write that is not covered by this id.
+    pub id: u64,
+}
+
+/// Why a bucket cannot be watched at this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchRefused {
+    /// Too many others are watched.
+    Full,
+    /// More than half of the members do not note its writes, because this node does not reach them or they have too many logs.
+    Unreachable,
+}
+
+impl Watches {
+    /// Starts the thread.
+    pub(crate) fn start(
+        log: Arc<ChangeLog>,
+        peers: Arc<PeerControl>,
+        membership: Membership,
+        buckets: Arc<Buckets>,
+    ) -> std::io::Result<Arc<Self>> {
+        let thread = rondo_host::Thread::new()?;
+        let (control, own) = (Handle::current(), thread.handle());
+        let (watched, added, roster) = (Mutex::default(), watch::Sender::new(()), Mutex::default());
+        let this = Arc::new(Self { log, peers, membership, buckets, control, own, watched, added, roster });
+        thread.run("watch", this.clone().run())?;
+        Ok(this)
+    }
+
+    /// The log of this node.
+    pub(crate) fn log(&self) -> &Arc<ChangeLog> {
+        &self.log
+    }
+
+    /// Asks the members for their changes, for as long as the process lives.
+    async fn run(self: Arc<Self>) {
+        let mut feeds: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
+        let mut added = self.added.subscribe();
+        loop {
+            self.log.forget_unused();
+            let members = self.members();
+            let is_idle = {
+                let mut watched = self.watched.lock();
+                watched.retain(|_, bucket| bucket.is_used());
+                watched.values().for_each(|bucket| bucket.state.lock().set_members(&members));
+                watched.is_empty()
+            };
+            feeds.retain(|node, feed| {
+                let stays = !is_idle && members.contains(node);
+                if !stays {
+                    feed.abort();
+                }
+                stays
+            });
+            for node in members.iter().filter(|_| !is_idle) {
+                feeds.entry(*node).or_insert_with(|| rondo_host::spawn(self.clone().follow(*node)).abort_handle());
+            }
+            // The sender lives as long as this.
+            let _ =
+                timeout(if is_idle && !members.is_empty() { IDLE_INTERVAL } else { CHECK_INTERVAL }, added.changed())
+                    .await;
+        }
+    }
+
+    /// Asks one node for its changes.
+    async fn follow(self: Arc<Self>, node: NodeId) {
+        let mut added = self.added.subscribe();
+        for round in 0.. {
+            added.mark_unchanged();
+            let mut watched: Vec<_> =
+                self.watched.lock().iter().map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
+            // An answer has a limit. Each bucket is the first one at times.
+            let first = round % watched.len().max(1);
+            watched.rotate_left(first);
+            let positions: Vec<_> = watched.iter().map(|(_, bucket)| bucket.state.lock().position(node)).collect();
+            let names = watched.iter().map(|(name, _)| name.clone());
+            let questions = names.zip(positions.iter().map(|position| position.upto)).collect();
+            let waits = positions.iter().all(|position| position.since.is_some());
+            let pages = tokio::select! {
+                biased;
+                pages = self.ask(node, questions, waits) => pages.unwrap_or_default(),
+                _ = added.changed() => continue,
+            };
+            let is_complete = pages.iter().flatten().count() == watched.len();
+            let has_changes = pages.iter().flatten().any(|page| !page.changes.is_empty());
+            let changes_max = CHANGES_MAX.min(ALL_CHANGES_MAX / watched.len().max(1));
+            for ((name, bucket), page) in watched.iter().zip(pages) {
+                if let Some(page) = page {
+                    bucket.take(node, page, self.writes_min(name), changes_max, &self.judge(name));
+                }
+            }
+            match (is_complete, has_changes) {
+                (false, _) => sleep(FAILED_PAUSE).await,
+                (true, true) => sleep(PAUSE).await,
+                (true, false) => {}
+            }
+        }
+    }
+
+    /// Asks a node, which can be this one. `None` if it does not answer.
+    async fn ask(&self, node: NodeId, questions: Vec<Question>, waits: bool) -> Option<Vec<Option<ChangePage>>> {
+        let is_own = self.membership.now().view.as_ref().is_some_and(|view| view.this() == node);
+        match is_own {
+            true if waits => Some(self.log.answer(&questions).await),
+            true => Some(self.log.pages(&questions)),
+            false => {
+                let (peers, question) = (self.peers.clone(), WatchQuestion { questions, waits });
+                let answer = self.control.spawn(rondo_host::task(async move { peers.watch(node, &question).await }));
+                // An error means that the process is ending.
+                answer.await.ok().flatten()
+            }
+        }
+    }
+
+    /// Returns the members, and notes which ones have gone since the last call.
+    fn members(&self) -> Vec<NodeId> {
+        let Roster { members, departed } = &mut *self.roster.lock();
+        if let Some(view) = &self.membership.now().view {
+            let before = std::mem::replace(members, view.topology().members().iter().map(|member| member.id).collect());
+            let now = SystemClock.now_us();
+            departed.extend(before.into_iter().map(|node| (node, now)));
+            departed.retain(|node, at| *at + KEPT.as_micros() as u64 > now && !members.contains(node));
+        }
+        members.clone()
+    }
+
+    fn is_down(&self, node: NodeId) -> bool {
+        self.membership.now().view.as_ref().is_none_or(|view| view.liveness(node) == Liveness::Down)
+    }
+
+    /// The number of owners that have every acknowledged write, unless a request asked for fewer.
+    fn writes_min(&self, bucket: &str) -> usize {
+        let properties = self.buckets.get(bucket);
+        let first = properties.first_n();
+        let n = self.membership.now().view.as_ref().map_or(first.into(), |view| view.replication(bucket, first));
+        let n = usize::from(n.before.min(n.after).min(properties.n).get());
+        match properties.w {
+            ConsistencyLevel::Count(w) if !properties.is_linearizable() => n.min(w.into()),
+            ConsistencyLevel::One if !properties.is_linearizable() => 1,
+            _ => n / 2 + 1,
+        }
+    }
+
+    /// Judges the writes of a bucket by its present owners and properties.
+    fn judge(&self, name: &str) -> impl Fn(&str, &[NodeId]) -> Visibility {
+        let (view, bucket) = (self.membership.now().view.clone(), self.buckets.get(name));
+        move |key, holders| match (&view, Key::new(name, key)) {
+            (Some(view), Ok(key)) => Visibility::of(view, &bucket, &key, holders),
+            _ => Visibility::Partial,
+        }
+    }
+
+    /// Begins to watch a bucket. All writes that begin after this are reported.
+    pub(crate) async fn subscribe(&self, name: &str) -> Result<Subscription, WatchRefused> {
+        let bucket = {
+            let mut watched = self.watched.lock();
+            if !watched.contains_key(name) {
+                if watched.len() >= BUCKETS_MAX {
+                    return Err(WatchRefused::Full);
+                }
+                watched.insert(name.to_owned(), WatchedBucket::new(&self.members()));
+                self.added.send_replace(());
+            }
+            let bucket = watched[name].clone();
+            bucket.state.lock().used = Instant::now();
+            bucket
+        };
+        let mut progress = bucket.progress.subscribe();
+        let begun = async {
+            while !bucket.state.lock().has_begun(|node| self.is_down(node)) {
+                // The sender lives as long as the bucket.
+                let _ = progress.changed().await;
+            }
+        };
+        // A member that does not answer is down, or will be soon.
+        let _ = timeout(BEGIN_MAX, begun).await;
+        let (events, id) = {
+            let state = bucket.state.lock();
+            if !state.has_half(Position::notes_writes) {
+                return Err(WatchRefused::Unreachable);
+            }
+            (bucket.events.subscribe(), state.id)
+        };
+        Ok(Subscription { bucket, events, id })
+    }
+}
+
+impl Subscription {
+    /// The next event.
+    pub async fn next(&mut self) -> Result<Arc<WatchEvent>, RecvError> {
+        self.events.recv().await
+    }
+
+    /// Whether most members are out of reach. The client then learns more at another node.
+    pub fn is_cut_off(&self) -> bool {
+        !self.bucket.state.lock().has_half(Position::is_in_reach)
+    }
+
+    /// The stamp up to which everything was received. `None` while events wait.
+    pub fn received_upto(&self) -> Option<u64> {
+        let id = self.bucket.state.lock().id;
+        self.events.is_empty().then_some(id)
+    }
+}
+
+impl WatchEvent {
+    fn new(id: u64, key: String, object: Object) -> Self {
+        Self { id, key, object, text: OnceLock::new() }
+    }
+
+    /// The same change with another state of the key.
+    #[must_use]
+    pub fn with(&self, object: Object) -> Self {
+        Self::new(self.id, self.key.clone(), object)
+    }
+}
+
+impl WatchedBucket {
+    fn new(members: &[NodeId]) -> Arc<Self> {
+        let mut state = WatchState {
+            positions: BTreeMap::new(),
+            id: 0,
+            read_upto: SystemClock.now_us(),
+            began: Instant::now(),
+            keys: KeyStates::new(CHANGES_MAX),
+            losses: BTreeMap::new(),
+            used: Instant::now(),
+        };
+        state.set_members(members);
+        state.advance(1);
+        let (events, progress) = (broadcast::Sender::new(EVENTS_WAITING_MAX), watch::Sender::new(()));
+        Arc::new(Self { state: Mutex::new(state), events, progress })
+    }
+
+    fn is_used(&self) -> bool {
+        let mut state = self.state.lock();
+        if self.events.receiver_count() > 0 {
+            state.used = Instant::now();
+        }
+        state.used.elapsed() < UNUSED_MAX
+    }
+
+    /// Reports the changes of a node.
+    fn take(&self, node: NodeId, page: ChangePage, writes_min: usize, changes_max: usize, judge: Judge<'_>) {
+        let mut state = self.state.lock();
+        let position = state.position(node).upto;
+        // Without a client, nothing was promised.
+        if page.lacks_some_after(position) && self.events.receiver_count() > 0 {
+            state.keys.note_gap(node);
+            state.losses.insert(node, page.since.max(position));
+            // Other nodes that have lost writes of the same time may have had the same ones.
+            if state.losses.values().filter(|upto| **upto + SKEW_MAX_US > position).count() >= writes_min {
+                self.report(WatchEvent::new(state.id, String::new(), Object::default()));
+            }
+        }
+        state.keys.set_max(changes_max);
+        let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
+        page.changes.iter().for_each(|change| state.keys.add(node, change, arrival, judge));
+        for (key, object) in state.keys.events(arrival.at_us) {
+            self.report(WatchEvent::new(state.id, key, object));
+        }
+        // Only now: a client that has got some of these events must get the others too.
+        state.positions.insert(node, Position { upto: page.upto, since: Some(page.since), answered: Instant::now() });
+        state.advance(writes_min);
+        self.progress.send_replace(());
+    }
+
+    /// Without watchers, nothing is sent.
+    fn report(&self, event: WatchEvent) {
+        let _ = self.events.send(Arc::new(event));
+    }
+}
+
+impl Position {
+    /// What a node writes from now on is unread.
+    fn unread() -> Self {
+        Self { upto: SystemClock.now_us(), since: None, answered: Instant::now() }
+    }
+
+    fn is_in_reach(&self) -> bool {
+        self.answered.elapsed() < SILENT_MAX
+    }
+
+    fn notes_writes(&self) -> bool {
+        self.since.is_some() && self.is_in_reach()
+    }
+}
+
+impl WatchState {
+    /// Forgets nodes that are no members. What a new member has from now on is unread.
+    fn set_members(&mut self, members: &[NodeId]) {
+        self.positions.retain(|node, _| members.contains(node));
+        self.losses.retain(|node, _| members.contains(node));
+        let unread = Position::unread();
+        for node in members {
+            self.positions.entry(*node).or_insert(unread);
+        }
+    }
+
+    fn position(&self, node: NodeId) -> Position {
+        self.positions.get(&node).copied().unwrap_or_else(Position::unread)
+    }
+
+    /// Whether all members note the writes of the bucket, except those that are down, and a client can go on from here.
+    fn has_begun(&self, is_down: impl Fn(NodeId) -> bool) -> bool {
+        let up = || self.positions.iter().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
+        let latest = up().filter_map(|position| position.since).max().unwrap_or_default();
+        up().all(|position| position.since.is_some() && position.upto + log::BEGIN_US >= latest)
+    }
+
+    /// Whether this holds for half of the members.
+    fn has_half(&self, holds: impl Fn(&Position) -> bool) -> bool {
+        self.positions.values().filter(|position| holds(position)).count() * 2 >= self.positions.len()
+    }
+
+    fn advance(&mut self, writes_min: usize) {
+        self.read_upto = self.lowest(writes_min);
+        self.id = self.keys.id(self.read_upto);
+    }
+
+    /// The stamp up to which all logs were read. A node that has not answered for a long time does not count, because the
+    /// others have forgotten by then what it still has. But if such nodes may be the only ones with a write, the id stands
+    /// still.
+    fn lowest(&self, writes_min: usize) -> u64 {
+        let read = self.positions.values().filter(|position| position.answered.elapsed() < KEPT);
+        if self.positions.len() - read.clone().count() >= writes_min {
+            return self.read_upto;
+        }
+        read.map(|position| position.upto).min().unwrap_or(self.read_upto)
+    }
+}
+
+#[cfg(test)]
+mod tests;
