@@ -1,5 +1,14 @@
 //! The data directory. It belongs to one process at a time, one node and one cluster, and has a format version.
 
+pub(super) mod disk_space;
+pub(super) mod files;
+pub(super) mod high_water_mark;
+pub(super) mod identity;
+pub(super) mod lifecycle;
+pub(super) mod migration;
+pub(super) mod notes;
+pub(super) mod starts;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -9,10 +18,10 @@ use fs4::{FileExt, TryLockError};
 use parking_lot::Mutex;
 use rondo_ring::{ClusterVersion, NodeId};
 
-use super::identity::{Identity, new_instance};
-use super::read_eligibility::UntrustedPartitions;
-use super::starts::{Start, StartHistory};
-use super::{DirectoryError, files};
+use super::DirectoryError;
+use super::recovery::read_eligibility::UntrustedPartitions;
+use identity::{Identity, new_instance};
+use starts::{Start, StartHistory};
 
 /// The highest format of a directory that this release reads. A directory begins with format 1, and then
 /// [follows the cluster version](DataDirectory::set_format).

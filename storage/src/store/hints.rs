@@ -27,11 +27,11 @@ use smallvec::SmallVec;
 pub(super) use account::HintAccount;
 pub use ledger::HintCount;
 
-use super::disk_space::AllowedWrites;
-use super::generations::Writer;
+use super::buckets::generations::Writer;
+use super::directory::disk_space::AllowedWrites;
+use super::rows::stripes::{StripeGuard, notify};
 use super::scan::IoMode;
 use super::status::add_one;
-use super::stripes::{StripeGuard, notify};
 use super::write::KeyAccess;
 use super::{Change, Inner, Session, StoreError, Stored, Updated, WriteCallback};
 use crate::Key;

@@ -7,12 +7,12 @@ use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, ReplicationFactor};
 use smallvec::SmallVec;
 
-use super::disk_space::AllowedWrites;
-use super::generations::Writer;
-use super::index::{IndexChange, IndexEntries};
-use super::merkle::ReplacedRow;
+use super::buckets::generations::Writer;
+use super::directory::disk_space::AllowedWrites;
+use super::partitions::merkle::ReplacedRow;
+use super::partitions::stable::StableContext;
+use super::rows::index::{IndexChange, IndexEntries};
 use super::scan::IoMode;
-use super::stable::StableContext;
 use super::status::add_one;
 use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use super::{Inner, MergeOutcome, Store, StoreError, WriteCallback};

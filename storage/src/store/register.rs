@@ -11,11 +11,11 @@ use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, ReplicationFactor};
 use smallvec::SmallVec;
 
-use super::disk_space::AllowedWrites;
-use super::generations::Writer;
-use super::index::{IndexChange, IndexEntries};
+use super::buckets::generations::Writer;
+use super::directory::disk_space::AllowedWrites;
 use super::merge::Sender;
-use super::merkle::ReplacedRow;
+use super::partitions::merkle::ReplacedRow;
+use super::rows::index::{IndexChange, IndexEntries};
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};

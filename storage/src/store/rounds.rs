@@ -2,7 +2,7 @@
 //!
 //! Keys of one partition in buckets with the same N have the same owners, so they share a leader: a [`Group`]. An owner
 //! that promises a round takes no version from a lower one any more. That is a fence, like those of
-//! [`fence`](super::fence): it is raised first, then the writes that had entered before are waited for. Otherwise a
+//! [`fence`](super::partitions::fence): it is raised first, then the writes that had entered before are waited for. Otherwise a
 //! version from an earlier leader could reach the disk after the new leader has looked at it.
 
 mod latest;

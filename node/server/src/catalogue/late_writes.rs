@@ -1,5 +1,5 @@
 //! Moves late writes into a bucket of their own. A node that was cut off has taken them for a bucket whose mode has changed
-//! (`storage/src/store/late_writes.rs`).
+//! (`storage/src/store/buckets/late_writes.rs`).
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

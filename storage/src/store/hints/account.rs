@@ -10,7 +10,7 @@ use super::ledger::{HintEntry, Ledger};
 use super::{HintCount, HintRow, QueuedHint, ROWS_AT_ONCE, row};
 use crate::engine::{Engine, EngineError, Keyspace};
 use crate::store::StoreError;
-use crate::store::backoff::Backoff;
+use crate::store::recovery::backoff::Backoff;
 use crate::store::status::add_one;
 
 /// The ledger, limit and counters of a store's hints.

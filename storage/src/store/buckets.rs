@@ -1,0 +1,5 @@
+//! What the store knows of buckets.
+
+pub(super) mod bucket_names;
+pub(super) mod generations;
+pub(super) mod late_writes;

@@ -1,0 +1,169 @@
+//! The generation and the mode of each bucket, and the one place in which writes are compared with them (S10).
+//!
+//! As with the [fences](crate::store::partitions::fence) of partitions, a write is compared after it is counted as in flight. So once the
+//! earlier writes are done, a bucket that is fenced acknowledges nothing new.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_ring::simulation::{mutant, reached};
+use rondo_ring::{Epoch, ReplicationFactor};
+use smallvec::SmallVec;
+
+use crate::Key;
+use crate::engine::Durability;
+use crate::store::rows::index::{IndexChange, IndexEntries};
+use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
+use crate::store::{Inner, IoMode, Store, StoreError};
+use crate::versions::{ActorId, Generation, Object};
+
+/// What the store knows of a bucket. The default is an eventual bucket that was never anything else.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BucketRule {
+    /// The present generation.
+    pub generation: Generation,
+    /// The N of the bucket if it is linearizable.
+    pub registers: Option<ReplicationFactor>,
+    /// Whether requests may not write, because a node is finding out whether the bucket is empty.
+    pub is_fenced: bool,
+}
+
+/// The rules of all buckets.
+#[derive(Debug, Default)]
+pub struct BucketRules {
+    /// The rules that differ from the default.
+    pub by_bucket: HashMap<String, BucketRule>,
+    /// Whether the voters have decided them. If not, any bucket may be linearizable on the other nodes.
+    pub are_decided: bool,
+}
+
+/// For whom a key is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::store) enum Writer {
+    /// A request on an eventual bucket.
+    Eventual,
+    /// The leader of registers with this N.
+    Leader(ReplicationFactor),
+    /// Repairs, copies and removals. No client waits for their acknowledgement.
+    Background,
+}
+
+/// The rule of one bucket at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct Gate {
+    rule: BucketRule,
+    is_decided: bool,
+}
+
+impl Gate {
+    pub(in crate::store) fn generation(self) -> Generation {
+        self.rule.generation
+    }
+
+    /// Refuses a write that was meant for another mode or generation. `sent`: that of an object from another node.
+    pub(in crate::store) fn check(self, writer: Writer, sent: Option<Generation>) -> Result<(), StoreError> {
+        let BucketRule { generation, registers, is_fenced } = self.rule;
+        let is_open =
+            (!is_fenced || mutant("ignores the fence of a bucket")) && sent.is_none_or(|sent| sent == generation);
+        let is_allowed = match writer {
+            Writer::Eventual => is_open && registers.is_none(),
+            Writer::Leader(n) => is_open && (registers == Some(n) || !self.is_decided),
+            Writer::Background => sent <= Some(generation),
+        };
+        if is_allowed || !is_fenced && mutant("takes writes of other modes") {
+            return Ok(());
+        }
+        reached("writes of other generations refused");
+        Err(StoreError::OtherGeneration)
+    }
+
+    /// Whether the object is from before the last change of the mode. Below cluster version 7, such a change began no
+    /// generation.
+    pub(in crate::store) fn has_ended(self, object: &Object) -> bool {
+        let has_other_mode = self.is_decided && self.rule.registers.is_some() && !self.is_register(object);
+        object.generation < self.rule.generation || object.generation == Generation::FIRST && has_other_mode
+    }
+
+    /// Whether only a leader may change the object. In an eventual bucket, a former register is an ordinary object.
+    pub(in crate::store) fn is_register(self, object: &Object) -> bool {
+        (self.rule.registers.is_some() || !self.is_decided) && object.context.highest(ActorId::REGISTER) > 0
+    }
+}
+
+impl Store {
+    /// Puts the rules of the buckets into force. They hold for all writes after [`earlier_writes`](Self::earlier_writes).
+    pub fn follow_buckets(&self, rules: BucketRules) {
+        let rules = Arc::new(rules);
+        let before = self.inner.buckets.swap(rules.clone());
+        let mode = |rule: &BucketRule| (rule.generation, rule.registers);
+        for (bucket, rule) in rules.by_bucket.iter().filter(|_| rules.are_decided) {
+            let earlier = before.by_bucket.get(bucket).filter(|_| before.are_decided).copied().unwrap_or_default();
+            if mode(&earlier) != mode(rule) {
+                self.inner.sweep.request(bucket);
+                if earlier.registers.is_some() {
+                    self.inner.latest_versions.clear();
+                }
+            }
+        }
+    }
+
+    /// The present generation of a bucket.
+    pub fn generation_of(&self, bucket: &str) -> Generation {
+        self.inner.gate(bucket).generation()
+    }
+
+    /// Whether an eventual request may write this envelope. If not, only a merge without a plan takes it.
+    pub fn is_open_for(&self, key: &Key, envelope: &[u8]) -> bool {
+        let gate = self.inner.gate(key.bucket());
+        gate.rule.registers.is_none() && Generation::of(envelope) >= gate.generation()
+    }
+}
+
+impl Inner {
+    pub(in crate::store) fn gate(&self, bucket: &str) -> Gate {
+        let rules = self.buckets.load();
+        Gate { rule: rules.by_bucket.get(bucket).copied().unwrap_or_default(), is_decided: rules.are_decided }
+    }
+
+    /// Locks a key for a write that its bucket allows, and reads its state. A row whose generation has ended is removed
+    /// first. For `writer` and `sent`, see [`Gate::check`].
+    pub(in crate::store) fn admit(
+        self: &Arc<Self>,
+        key: &Key,
+        writer: Writer,
+        sent: Option<Generation>,
+        planned: Epoch,
+        mode: IoMode,
+    ) -> Result<(KeyAccess<'_>, StoredState), StoreError> {
+        loop {
+            let access = self.access(key, planned, mode)?;
+            access.gate.check(writer, sent)?;
+            match self.stored_state(&access, key, mode)? {
+                StoredState::Found { envelope, object, .. } if access.gate.has_ended(&object) => {
+                    self.remove_ended(access, key, &envelope, &object)?;
+                }
+                // This node has lost its catalogue, and has yet to fetch it again.
+                StoredState::Found { object, .. } if object.generation > access.gate.generation() => {
+                    return Err(StoreError::OtherGeneration);
+                }
+                state => return Ok((access, state)),
+            }
+        }
+    }
+
+    fn remove_ended(
+        self: &Arc<Self>,
+        access: KeyAccess<'_>,
+        key: &Key,
+        envelope: &Bytes,
+        object: &Object,
+    ) -> Result<(), StoreError> {
+        // If this write fails, the removal fails too (E6).
+        self.keep_late_write(&access, key, object, Box::new(|_| ()))?;
+        let index = IndexChange { before: Some(IndexEntries::of(object)), after: IndexEntries::default() };
+        let (replaced, durability, hints) = (digest_of(envelope), Durability::Fsync, SmallVec::new());
+        let row = QueuedRow { replaced, object: Bytes::new(), durability, hints, index, cause: Cause::Upkeep };
+        self.commit(access, key, row, Box::new(|_| ()))
+    }
+}

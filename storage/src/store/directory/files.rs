@@ -1,0 +1,184 @@
+//! Small files that are replaced atomically: written beside the old file, fsynced and renamed, then the directory is
+//! fsynced.
+//!
+//! A start has to replace some of them, even on a full disk. A file of zeros therefore reserves space. It is removed if
+//! there is no other space, and created again at once in the space that the replaced file leaves free.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, fallocate};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::store::DirectoryError;
+
+/// The file that reserves space.
+const RESERVE_FILE: &str = "reserve";
+const RESERVE_BYTES: u64 = 1 << 20;
+/// The reserve grows in steps of this size. On a full disk it gets as many of them as possible.
+const RESERVE_STEP_BYTES: u64 = 64 << 10;
+
+/// Replaces a file, durably. After a crash it has the old or the new content.
+pub(in crate::store) fn replace(path: &Path, content: &[u8]) -> Result<(), DirectoryError> {
+    match replace_with_room(path, content) {
+        Err(DirectoryError::Io { source, .. }) if source.kind() == ErrorKind::StorageFull => {
+            let reserve = path.with_file_name(RESERVE_FILE);
+            // If there was no reserve, the second attempt returns the error.
+            let _ = fs::remove_file(&reserve);
+            let replaced = replace_with_room(path, content);
+            keep_reserve(&reserve);
+            replaced
+        }
+        replaced => replaced,
+    }
+}
+
+/// Reserves space in the directory for replacing its files.
+pub(in crate::store) fn reserve(directory: &Path) {
+    if !rondo_ring::simulation::is_running() {
+        keep_reserve(&directory.join(RESERVE_FILE));
+    }
+}
+
+/// Fills the reserve. An error is only logged: the file system may be full or may not support reservations.
+fn keep_reserve(reserve: &Path) {
+    let keep = || -> io::Result<()> {
+        let mut kept = fs::metadata(reserve).map_or(0, |metadata| metadata.len());
+        while kept < RESERVE_BYTES {
+            let file = OpenOptions::new().create(true).append(true).open(reserve)?;
+            fallocate(file, FallocateFlags::empty(), kept, RESERVE_STEP_BYTES)?;
+            kept += RESERVE_STEP_BYTES;
+        }
+        Ok(())
+    };
+    if let Err(error) = keep() {
+        tracing::debug!(%error, "no more space can be reserved for the files of the data directory");
+    }
+}
+
+fn replace_with_room(path: &Path, content: &[u8]) -> Result<(), DirectoryError> {
+    let temporary = path.with_extension("new");
+    // What a failed attempt has written would take the space that the next one needs.
+    write_whole(&temporary, content).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    fs::rename(&temporary, path).map_err(DirectoryError::io("replace", path))?;
+    sync_parent(path)
+}
+
+fn write_whole(path: &Path, content: &[u8]) -> Result<(), DirectoryError> {
+    let mut file = File::create(path).map_err(DirectoryError::io("create", path))?;
+    file.write_all(content).map_err(DirectoryError::io("write", path))?;
+    file.sync_all().map_err(DirectoryError::io("fsync", path))
+}
+
+/// Makes a rename or a creation in the directory of `path` durable.
+pub(in crate::store) fn sync_parent(path: &Path) -> Result<(), DirectoryError> {
+    let parent = path.parent().expect("every file of the store is inside the data directory");
+    let directory = File::open(parent).map_err(DirectoryError::io("open", parent))?;
+    directory.sync_all().map_err(DirectoryError::io("fsync", parent))
+}
+
+/// Reads a file. `None` if it does not exist.
+pub(in crate::store) fn read(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
+    match fs::read(path) {
+        Ok(content) => Ok(Some(content)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(DirectoryError::io("read", path)(error)),
+    }
+}
+
+/// JSON with a hash of its content. It is readable for people, and damage is detected.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Sealed<T> {
+    /// The xxh3-64 hash, in hex, of the content as compact JSON.
+    xxh3: String,
+    content: T,
+}
+
+fn seal_of(content: &impl Serialize) -> String {
+    let compact = serde_json::to_vec(content).expect("the store's own records always have a JSON form");
+    format!("{:016x}", xxh3_64(&compact))
+}
+
+/// The seal of the content as it stands in the file. A record of an earlier release lacks the fields that were added
+/// since, so it would have another seal if it were encoded again.
+fn seal_as_written(file: &[u8]) -> Option<String> {
+    const CONTENT: &[u8] = br#""content":"#;
+    let (mut compact, mut in_string, mut is_escaped) = (file.to_vec(), false, false);
+    compact.retain(|&byte| {
+        in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        in_string || !byte.is_ascii_whitespace()
+    });
+    let start = memchr::memmem::find(&compact, CONTENT)? + CONTENT.len();
+    Some(format!("{:016x}", xxh3_64(compact[start..].strip_suffix(b"}")?)))
+}
+
+/// Replaces a sealed JSON file, durably.
+pub(in crate::store) fn replace_sealed<T: Serialize>(path: &Path, content: &T) -> Result<(), DirectoryError> {
+    let sealed = Sealed { xxh3: seal_of(content), content };
+    let mut text = serde_json::to_vec_pretty(&sealed).expect("the store's own records always have a JSON form");
+    text.push(b'\n');
+    replace(path, &text)
+}
+
+/// Reads a sealed JSON file. `None` if it does not exist.
+pub(in crate::store) fn read_sealed<T: Serialize + DeserializeOwned>(path: &Path) -> Result<Option<T>, DirectoryError> {
+    let Some(text) = read(path)? else { return Ok(None) };
+    let damaged = |reason: String| DirectoryError::Damaged { path: path.into(), reason };
+    let sealed: Sealed<T> = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
+    if sealed.xxh3 != seal_of(&sealed.content) && Some(sealed.xxh3) != seal_as_written(&text) {
+        return Err(damaged("its checksum does not match".into()));
+    }
+    Ok(Some(sealed.content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sealed_file_comes_back_and_any_changed_letter_is_seen() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.json");
+        assert!(read_sealed::<Vec<u64>>(&path).unwrap().is_none());
+        replace_sealed(&path, &vec![1_u64, 2, 34]).unwrap();
+        assert_eq!(read_sealed::<Vec<u64>>(&path).unwrap(), Some(vec![1, 2, 34]));
+
+        let text = fs::read_to_string(&path).unwrap();
+        for at in (0..text.len()).filter(|&at| text.as_bytes()[at].is_ascii_alphanumeric()) {
+            let mut bytes = text.clone().into_bytes();
+            bytes[at] = if bytes[at] == b'7' { b'8' } else { b'7' };
+            fs::write(&path, bytes).unwrap();
+            let error = read_sealed::<Vec<u64>>(&path).unwrap_err();
+            assert!(matches!(error, DirectoryError::Damaged { .. }), "position {at}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_record_that_lacks_a_later_field_is_intact() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Later {
+            text: String,
+            added: Option<u8>,
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (path, text) = (dir.path().join("x.json"), r#"a " b \"#);
+        replace_sealed(&path, &serde_json::json!({ "text": text })).unwrap();
+        assert_eq!(read_sealed(&path).unwrap(), Some(Later { text: text.into(), added: None }));
+    }
+
+    #[test]
+    fn a_failed_replacement_leaves_the_old_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.json");
+        replace(&path, b"old").unwrap();
+        fs::create_dir(dir.path().join("x.new")).unwrap();
+        assert!(replace(&path, b"new").is_err());
+        assert_eq!(read(&path).unwrap().unwrap(), b"old");
+    }
+}

@@ -1,0 +1,249 @@
+//! The life cycle of a store in its data directory: it is opened, begins to serve, updates its mark once a second, and
+//! is closed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rondo_ring::PartitionCount;
+use smallvec::smallvec;
+
+use super::high_water_mark::{HighWaterMark, HighWaterMarkFile, SyncMode};
+use super::identity;
+use super::starts::StartVerdict;
+use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
+use crate::store::partitions::digests;
+use crate::store::partitions::merkle::Trees;
+use crate::store::recovery::quarantine::OpenEngine;
+use crate::store::recovery::read_eligibility::UntrustedPartitions;
+use crate::store::{DataDirectory, DirectoryError, Inner, ServingState, WallClock, WriteCallback};
+use crate::versions::ActorId;
+
+pub(in crate::store) const MARK_FILE: &str = "mark";
+const DIGESTS_FILE: &str = "digests";
+/// When a write of this row is durable, everything before it is too.
+const BARRIER_ROW: &[u8] = b"store/mark";
+
+/// The additional state of a store that has a data directory.
+pub(in crate::store) struct Lifecycle {
+    pub(in crate::store) directory: Arc<DataDirectory>,
+    pub(in crate::store) open_engine: OpenEngine,
+    pub(in crate::store) quarantined: usize,
+    mark: Mutex<HighWaterMarkFile>,
+    /// The mark found when the directory was opened. `None` if it is no longer valid.
+    opened_mark: Option<HighWaterMark>,
+    /// True if no peer can have seen a write of this instance.
+    instance_is_new: bool,
+    /// The engine's sequence number up to which everything is known to be durable.
+    durable: AtomicU64,
+    barrier: Barrier,
+}
+
+/// The barrier is a write that shows what is durable. The tick sends at most one per second, and only after other writes.
+#[derive(Debug, Default)]
+struct Barrier {
+    running: AtomicBool,
+    /// The number of writes queued before the last barrier.
+    writes: AtomicU64,
+}
+
+impl Lifecycle {
+    /// Opens the engine and compares it with the mark. An engine that is damaged as a whole is moved aside. Any other
+    /// error leaves the engine as it was.
+    pub(in crate::store) fn open(
+        directory: Arc<DataDirectory>,
+        clock: &dyn WallClock,
+        open_engine: OpenEngine,
+    ) -> Result<(Self, Arc<dyn Engine>), DirectoryError> {
+        let path = directory.engine_path();
+        let is_gone = !path.try_exists().map_err(DirectoryError::io("look for", &path))?;
+        let has_served = directory.starts().has_served();
+        if is_gone && has_served {
+            // Recorded before an empty engine exists, which the next start would take for this node's data.
+            directory.declare_lost(None)?;
+        }
+        let (engine, is_aside) = match open_engine(&path) {
+            Err(EngineError::Damaged(reason)) if !is_gone => {
+                let aside = directory.quarantine(clock.now_us())?;
+                tracing::error!(
+                    %reason, aside = %aside.display(),
+                    "the storage engine is damaged as a whole: it was moved aside, and the other owners refill this node"
+                );
+                (open_engine(&path)?, true)
+            }
+            opened => (opened?, false),
+        };
+        let (mark_file, mark) = HighWaterMarkFile::open(&directory.file(MARK_FILE))?;
+        let published = engine.published();
+        directory.note_opened(published);
+        let is_behind = mark.is_none_or(|mark| mark.published > published);
+        let is_lost = has_served && (is_gone || is_aside || is_behind);
+        if is_lost {
+            tracing::error!(
+                published,
+                marked = mark.map(|mark| mark.published),
+                "the storage engine may lack acknowledged writes: reads here count only after a refill"
+            );
+        }
+        if is_lost && !is_gone && !is_aside {
+            directory.declare_lost(None)?;
+        }
+        let lifecycle = Self {
+            quarantined: directory.quarantined()?,
+            instance_is_new: is_lost || directory.instance_is_new(),
+            directory,
+            open_engine,
+            mark: Mutex::new(mark_file),
+            opened_mark: mark.filter(|_| !is_lost),
+            durable: AtomicU64::new(published),
+            barrier: Barrier::default(),
+        };
+        Ok((lifecycle, engine))
+    }
+
+    /// The last dot counter. It is exact after a clean shutdown. After any other the instance is new and the value
+    /// hardly matters.
+    pub(in crate::store) fn counter(&self) -> u64 {
+        self.opened_mark.map_or(0, |mark| mark.counter)
+    }
+
+    /// Carries out the verdict on this start, durably. Returns the saved Merkle trees if they are valid.
+    pub(in crate::store) fn begin(
+        &self,
+        verdict: StartVerdict,
+        partitions: PartitionCount,
+        engine: &dyn Engine,
+    ) -> Result<Option<Trees>, DirectoryError> {
+        let clean = self.opened_mark.filter(|mark| mark.clean);
+        let never_served = !self.directory.starts().has_served();
+        let keeps = verdict == StartVerdict::Confirmed && (clean.is_some() || never_served);
+        let current = self.directory.start().instance;
+        let instance = if keeps || self.instance_is_new { current } else { identity::new_instance()? };
+        self.directory.change(|identity| {
+            identity.starts.serve(verdict, instance);
+            if matches!(verdict, StartVerdict::Stale { .. }) {
+                identity.distrust = UntrustedPartitions::Everything;
+            }
+            identity.distrust = std::mem::take(&mut identity.distrust).in_partitions(partitions);
+        })?;
+        let barrier = engine.get(Keyspace::Meta, BARRIER_ROW);
+        let same_engine =
+            |mark: &HighWaterMark| matches!(&barrier, Ok(Some(row)) if row[..] == mark.published.to_le_bytes());
+        let trees = clean
+            .filter(same_engine)
+            .and_then(|mark| digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark));
+        let mark =
+            HighWaterMark { published: self.durable.load(Ordering::Acquire), counter: self.counter(), clean: false };
+        self.mark.lock().write(mark, SyncMode::Now)?;
+        Ok(trees)
+    }
+
+    /// Records a clean shutdown after the engine was closed. Everything accepted is then in the engine.
+    fn end(&self, serving: &ServingState, actor: ActorId, counter: u64) -> Result<(), DirectoryError> {
+        if actor != self.directory.start().instance {
+            self.directory.change(|identity| identity.set_instance(actor, true))?;
+        }
+        let mark = HighWaterMark { published: self.durable.load(Ordering::Acquire), counter, clean: true };
+        if let Err(error) = digests::save(&self.directory.file(DIGESTS_FILE), &serving.trees, mark) {
+            // A remaining file is ignored, because it belongs to an earlier mark.
+            tracing::warn!(%error, "the Merkle trees were not saved: the next start has to rebuild them");
+        }
+        self.mark.lock().write(mark, SyncMode::Now)
+    }
+}
+
+impl Inner {
+    /// Runs once a second: checks the free disk space, handles damage, and updates the mark.
+    pub(in crate::store) fn tick(self: &Arc<Self>) {
+        self.seconds.tick();
+        if self.guard.check() {
+            let (low, available_bytes) = (self.guard.is_low(), self.guard.available_bytes());
+            tracing::warn!(low, available_bytes, "the disk guard now accepts other kinds of writes than before");
+        }
+        if !self.is_only_copying() {
+            self.save_peer_disks();
+        }
+        let Some(serving) = self.serving.get() else { return };
+        if let Err(error) = self.handle_damage(serving) {
+            tracing::error!(%error, "damage cannot be handled until the affected partitions are recorded");
+        }
+        self.hints.count_again(&*self.engine, self.seconds.now());
+        if let Some(lifecycle) = &self.lifecycle {
+            lifecycle.directory.reserve();
+            self.update_mark(lifecycle);
+        }
+    }
+
+    /// Whether copies have arrived since the last tick, and no other writes. Any other row would hold them up until they are
+    /// flushed.
+    fn is_only_copying(&self) -> bool {
+        let is_quiet = |it: &Lifecycle| it.barrier.writes.load(Ordering::Acquire) == self.sync_progress.total();
+        self.sync_progress.take_is_copying() && self.lifecycle.as_ref().is_some_and(is_quiet)
+    }
+
+    /// Writes the number of the last completed barrier into the mark, and sends the next barrier if there were writes
+    /// since. Only a barrier shows what is durable: a published write may not be on disk yet.
+    fn update_mark(self: &Arc<Self>, lifecycle: &Lifecycle) {
+        let mark = HighWaterMark {
+            published: lifecycle.durable.load(Ordering::Acquire),
+            counter: self.dots.last(),
+            clean: false,
+        };
+        if let Err(error) = lifecycle.mark.lock().write(mark, SyncMode::Later) {
+            tracing::warn!(%error, "the high-water mark could not be written");
+        }
+        let writes = self.sync_progress.total();
+        if writes != lifecycle.barrier.writes.load(Ordering::Acquire) {
+            self.send_barrier(lifecycle, writes);
+        }
+    }
+
+    fn send_barrier(self: &Arc<Self>, lifecycle: &Lifecycle, writes: u64) {
+        if lifecycle.barrier.running.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let inner = self.clone();
+        let done = Box::new(move |result: Result<(), EngineError>| {
+            let Some(lifecycle) = &inner.lifecycle else { return };
+            if result.is_ok() {
+                lifecycle.barrier.writes.store(writes, Ordering::Release);
+            }
+            lifecycle.barrier.running.store(false, Ordering::Release);
+        });
+        if self.sync(done).is_err() {
+            lifecycle.barrier.running.store(false, Ordering::Release);
+        }
+    }
+
+    /// Queues a barrier. When it is done, the mark and the peers can learn that all earlier writes are on disk.
+    pub(in crate::store) fn sync(self: &Arc<Self>, done: WriteCallback) -> Result<(), EngineError> {
+        let (inner, published, sync_point) = (self.clone(), self.engine.published(), self.sync_progress.sync_point());
+        let done = Box::new(move |result: Result<(), EngineError>| {
+            if result.is_ok() {
+                if let Some(lifecycle) = &inner.lifecycle {
+                    lifecycle.durable.fetch_max(published, Ordering::AcqRel);
+                }
+                inner.sync_progress.on_synced(sync_point, inner.engine.published());
+            }
+            done(result);
+        });
+        let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
+        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(BARRIER_ROW), value };
+        self.engine.submit(self.engine.generation(), smallvec![row], Durability::Fsync, done)
+    }
+
+    /// Closes the store. The mark gets the number of the last barrier, as always. A number without a log record would
+    /// look like a lost write at the next start.
+    pub(in crate::store) fn close(self: &Arc<Self>) -> Result<(), DirectoryError> {
+        if let Some(lifecycle) = &self.lifecycle {
+            self.send_barrier(lifecycle, self.sync_progress.total());
+        }
+        self.save_peer_disks();
+        self.engine.close()?;
+        match (&self.lifecycle, self.serving.get()) {
+            (Some(lifecycle), Some(serving)) => lifecycle.end(serving, self.session().actor, self.dots.last()),
+            _ => Ok(()),
+        }
+    }
+}

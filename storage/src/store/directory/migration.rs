@@ -1,0 +1,166 @@
+//! Migrates an engine of format 1 to the present format.
+//!
+//! The rows are copied into a new engine beside the old one, which is only read. The new engine is then closed, opened
+//! again and checked. Only after that are the two exchanged. The names in the directory tell the next start where an
+//! interrupted migration stands:
+//!
+//! | `engine` | `engine.new` | `engine.old` | next step |
+//! |---|---|---|---|
+//! | format 1 | missing or incomplete | | copy the remaining rows, check, rename `engine` |
+//! | | checked | format 1 | rename `engine.new` |
+//! | present format | | format 1, or a part | remove `engine.old` |
+
+mod copy;
+mod ledger;
+
+use std::fmt;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use rondo_format1::{OldEngine, ReadError};
+
+use super::files;
+use super::high_water_mark::HighWaterMarkFile;
+use super::lifecycle::MARK_FILE;
+use crate::engine::{DiskEngine, Engine, EngineOptions};
+use crate::store::{DataDirectory, DirectoryError};
+use copy::NewEngine;
+
+const NEW_DIR: &str = "engine.new";
+const OLD_DIR: &str = "engine.old";
+/// Takes the place of [`OLD_DIR`] if the old engine is damaged. It is never removed.
+const DAMAGED_DIR: &str = "quarantine-format-1";
+/// The last start of each other node. The present format has them in the engine.
+const STARTS_FILE: &str = "starts.json";
+
+/// How far a migration is, in percent of its current step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MigrationProgress {
+    /// The rows are written to the new engine.
+    Copied(u8),
+    /// The new engine is read back.
+    Checked(u8),
+}
+
+impl fmt::Display for MigrationProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Copied(percent) => write!(f, "{percent} % copied"),
+            Self::Checked(percent) => write!(f, "all copied, {percent} % checked"),
+        }
+    }
+}
+
+impl DataDirectory {
+    /// Returns true if the engine has an earlier format, so that [`migrate`](Self::migrate) has to read all of it.
+    pub fn needs_migration(&self) -> Result<bool, DirectoryError> {
+        Ok(OldEngine::is_in(&self.engine_path())?)
+    }
+
+    /// Brings the engine to the present format, unless it has that. Continues an interrupted migration. If the old
+    /// files are damaged, they are kept, and this node's reads count only after a refill.
+    ///
+    /// # Errors
+    /// The disk has too little space, or returned an error. No data is lost, and the call can be repeated.
+    pub fn migrate(&self, options: &EngineOptions, report: &dyn Fn(MigrationProgress)) -> Result<(), DirectoryError> {
+        let (engine, new, old) = (self.engine_path(), self.file(NEW_DIR), self.file(OLD_DIR));
+        if self.needs_migration()? {
+            let aside = self.build_new_engine(options, report)?;
+            rename(&engine, &self.file(aside))?;
+        }
+        if exists(&new)? {
+            let is_checked = !exists(&engine)? && (exists(&old)? || exists(&self.file(DAMAGED_DIR))?);
+            // Otherwise an operator has taken the old engine away in the middle.
+            if is_checked {
+                rename(&new, &engine)?
+            } else {
+                remove(&new)?
+            }
+            // If this fails, a small file stays that is never read.
+            let _ = fs::remove_file(self.file(STARTS_FILE));
+        }
+        if exists(&old)? && exists(&engine)? {
+            // The previous process may have ended between its rename and the sync.
+            files::sync_parent(&engine)?;
+            remove(&old)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the name that the old engine gets.
+    fn build_new_engine(
+        &self,
+        options: &EngineOptions,
+        report: &dyn Fn(MigrationProgress),
+    ) -> Result<&'static str, DirectoryError> {
+        options.validate()?;
+        let (old, path) = (OldEngine::open(&self.engine_path())?, self.file(NEW_DIR));
+        let resumed = NewEngine::resume(&path, &old, options)?;
+        self.check_space(&old, resumed.as_ref().map_or(0, NewEngine::bytes), options)?;
+        tracing::info!(bytes = old.bytes(), resumed = resumed.is_some(), "migrating the storage engine from format 1");
+        let new = resumed.map_or_else(|| NewEngine::create(&path, &old, options, &self.file(STARTS_FILE)), Ok)?;
+        let ledger = new.fill(&old, report)?;
+
+        let engine = DiskEngine::open(&path, options)?;
+        let is_complete = ledger.matches(&engine, report)?;
+        engine.close()?;
+        if !is_complete {
+            remove(&path)?;
+            return Err(DirectoryError::MigrationDiffers(self.path().into()));
+        }
+        tracing::info!("the migrated engine is checked, and replaces the old one");
+        // The release of format 1 would take the new engine for a damaged one, and begin with an empty one. It refuses a
+        // `node.json` that has this number.
+        self.change(|identity| identity.starts.note_opened(engine.published()))?;
+        self.record_old_damage(&old, ledger.damage.as_deref())
+    }
+
+    /// The new engine needs about as much space as the old one, and some for its log and its merges.
+    fn check_space(&self, old: &OldEngine, written_bytes: u64, options: &EngineOptions) -> Result<(), DirectoryError> {
+        let needed = (old.bytes() + old.bytes() / 4 + options.log_segment_bytes).saturating_sub(written_bytes);
+        match fs4::available_space(self.path()) {
+            Ok(free) if free < needed => {
+                Err(DirectoryError::NoRoomToMigrate { path: self.path().into(), needed, free })
+            }
+            // If the file system does not tell, the engine reports a full disk.
+            _ => Ok(()),
+        }
+    }
+
+    /// The mark is compared here, because the batches of the copy raise the new engine above it.
+    fn record_old_damage(&self, old: &OldEngine, damage: Option<&str>) -> Result<&'static str, DirectoryError> {
+        let (_, mark) = HighWaterMarkFile::open(&self.file(MARK_FILE))?;
+        let is_behind = mark.is_some_and(|mark| mark.published > old.last_sequence());
+        let damage = damage.or(is_behind.then_some("the end of the commit log is missing"));
+        let Some(reason) = damage.filter(|_| self.starts().has_served()) else { return Ok(OLD_DIR) };
+        tracing::error!(
+            reason, aside = %self.file(DAMAGED_DIR).display(),
+            "the old engine is damaged: its readable rows were migrated, its files are kept, and the other owners refill this node"
+        );
+        self.declare_lost(None)?;
+        Ok(DAMAGED_DIR)
+    }
+}
+
+impl From<ReadError> for DirectoryError {
+    fn from(ReadError { path, source }: ReadError) -> Self {
+        Self::Io { action: "read", path, source }
+    }
+}
+
+fn exists(path: &Path) -> Result<bool, DirectoryError> {
+    path.try_exists().map_err(DirectoryError::io("look for", path))
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), DirectoryError> {
+    fs::rename(from, to).map_err(DirectoryError::io("move an engine to", to))?;
+    files::sync_parent(to)
+}
+
+fn remove(dir: &Path) -> Result<(), DirectoryError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(DirectoryError::io("remove", dir)(error)),
+        _ => Ok(()),
+    }
+}

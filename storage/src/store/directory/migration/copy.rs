@@ -1,0 +1,154 @@
+//! Copies the rows of an engine of format 1. Objects and hints keep their bytes, and so their contexts and ETags.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::mpsc::sync_channel;
+
+use bytes::Bytes;
+use rondo_format1::{Keyspace as OldKeyspace, OldEngine};
+use rondo_ring::NodeId;
+
+use super::ledger::Ledger;
+use super::{MigrationProgress, exists, remove};
+use crate::engine::{Batch, DiskEngine, Engine, EngineError, EngineOptions, Keyspace, Write};
+use crate::store::directory::files;
+use crate::store::recovery::peer_disks;
+use crate::store::rows::index::{IndexChange, IndexEntries};
+use crate::store::{DirectoryError, ReportedDisk, Start};
+use crate::versions::Object;
+
+/// A batch ends after this many bytes, or after those of a memtable.
+const BATCH_BYTES: u64 = 1 << 20;
+/// The objects come last, because their tokens tell the progress.
+const KEYSPACES: [(OldKeyspace, Keyspace); 3] = [
+    (OldKeyspace::Meta, Keyspace::Meta),
+    (OldKeyspace::Hints, Keyspace::Hints),
+    (OldKeyspace::Objects, Keyspace::Objects),
+];
+
+/// The engine that is being filled.
+pub(super) struct NewEngine {
+    engine: DiskEngine,
+    ledger: Ledger,
+    batch: Batch,
+    batch_bytes: u64,
+    batch_bytes_max: u64,
+}
+
+impl NewEngine {
+    fn over(engine: DiskEngine, ledger: Ledger, options: &EngineOptions) -> Self {
+        let batch_bytes_max = BATCH_BYTES.min(options.memtable_bytes);
+        Self { engine, ledger, batch: Batch::new(), batch_bytes: 0, batch_bytes_max }
+    }
+
+    /// Opens what an earlier start has copied. Removes it if it cannot be read, or if the old engine was used since.
+    pub(super) fn resume(
+        path: &Path,
+        old: &OldEngine,
+        options: &EngineOptions,
+    ) -> Result<Option<Self>, DirectoryError> {
+        if exists(path)?
+            && let Ok(engine) = DiskEngine::open(path, options)
+            && let Some(ledger) = Ledger::read(&engine)
+            && ledger.source == old.fingerprint()
+            && engine.damage().is_empty()
+        {
+            return Ok(Some(Self::over(engine, ledger, options)));
+        }
+        remove(path).map(|()| None)
+    }
+
+    /// The batches continue the numbers of the old engine, so the high-water mark stays valid.
+    pub(super) fn create(
+        path: &Path,
+        old: &OldEngine,
+        options: &EngineOptions,
+        starts_file: &Path,
+    ) -> Result<Self, DirectoryError> {
+        let engine = DiskEngine::create_after(path, old.last_sequence(), options)?;
+        let mut new = Self::over(engine, Ledger { source: old.fingerprint(), ..Ledger::default() }, options);
+        new.add(Keyspace::Meta, Bytes::from_static(peer_disks::ROW), reported_disks(starts_file)?);
+        Ok(new)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.engine.status().table_bytes
+    }
+
+    /// Copies the remaining rows, and closes the engine. All of them are then on disk.
+    pub(super) fn fill(
+        mut self,
+        old: &OldEngine,
+        report: &dyn Fn(MigrationProgress),
+    ) -> Result<Ledger, DirectoryError> {
+        for (from, to) in KEYSPACES {
+            for row in old.rows(from, &self.ledger.after[to as usize])? {
+                let (key, value) = row?;
+                self.ledger.after[to as usize] = key.clone();
+                match to {
+                    Keyspace::Objects => self.add_object(key, value),
+                    _ => self.add(to, key, value),
+                }
+                if self.batch_bytes >= self.batch_bytes_max {
+                    self.commit(old)?;
+                    report(self.progress());
+                }
+            }
+        }
+        self.commit(old)?;
+        self.engine.close()?;
+        Ok(self.ledger)
+    }
+
+    /// Adds the entries of the index too. Format 1 has names of deleted keys, and nothing on expired or dead rows.
+    fn add_object(&mut self, row: Bytes, envelope: Bytes) {
+        let Ok(object) = Object::decode(&envelope) else {
+            self.ledger.damage.get_or_insert_with(|| "the envelope of an object is damaged".into());
+            return;
+        };
+        let mut entries = Batch::new();
+        IndexChange { before: Some(IndexEntries::default()), after: IndexEntries::of(&object) }
+            .write(&row, &mut entries);
+        // Siblings that expire at the same time share an entry, which the ledger must count once.
+        let entries: BTreeMap<_, _> =
+            entries.into_iter().filter_map(|it| Some(((it.keyspace, it.key), it.value?))).collect();
+        entries.into_iter().for_each(|((keyspace, key), value)| self.add(keyspace, key, value));
+        self.add(Keyspace::Objects, row, envelope);
+    }
+
+    fn add(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
+        self.ledger.written.add(keyspace, &key, &value);
+        self.batch_bytes += (key.len() + value.len()) as u64;
+        self.batch.push(Write { keyspace, key, value: Some(value) });
+    }
+
+    fn commit(&mut self, old: &OldEngine) -> Result<(), EngineError> {
+        self.ledger.damage = self.ledger.damage.take().or_else(|| old.damage().map(String::from));
+        self.batch.push(self.ledger.row());
+        self.batch_bytes = 0;
+        let (sender, written) = sync_channel(1);
+        let done = Box::new(move |result| drop(sender.try_send(result)));
+        self.engine.submit_copy(self.engine.generation(), std::mem::take(&mut self.batch), done)?;
+        written.recv().unwrap_or(Err(EngineError::Closed))
+    }
+
+    /// Row keys begin with a hash, so the last one tells which share of them is copied.
+    fn progress(&self) -> MigrationProgress {
+        let first_byte = self.ledger.after[Keyspace::Objects as usize].first().map_or(0, |&byte| u32::from(byte));
+        MigrationProgress::Copied((100 * first_byte / 256) as u8)
+    }
+}
+
+/// Converts the starts of the other nodes, which reveal an old copy of their disks.
+fn reported_disks(starts_file: &Path) -> Result<Bytes, DirectoryError> {
+    let starts: BTreeMap<NodeId, Start> = match files::read_sealed(starts_file) {
+        Err(error @ DirectoryError::Damaged { .. }) => {
+            tracing::error!(%error, "the last starts of the other nodes were dropped");
+            BTreeMap::new()
+        }
+        read => read?.unwrap_or_default(),
+    };
+    let disks: BTreeMap<_, _> =
+        starts.into_iter().map(|(node, start)| (node, ReportedDisk { start, durable: 0 })).collect();
+    Ok(serde_json::to_vec(&disks).expect("numbers have a JSON form").into())
+}

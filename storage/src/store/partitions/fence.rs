@@ -1,0 +1,252 @@
+//! Fences: which plans this node still accepts for a partition, and which it accepts already (S5).
+//!
+//! A request is planned with the topology of one view, and each of its operations carries the epoch of that topology.
+//! While a partition changes hands, its owners must not carry out operations whose plan names the wrong ones. So a node
+//! raises the partition's fence before it reports a topology as installed.
+//!
+//! A write is compared with the fence after it is counted as in flight, and a read after it has its value. In the
+//! opposite order, an operation could pass the fence, pause while the fence is raised and the data moves on, and then
+//! acknowledge a write that no owner keeps, or report as missing what was removed meanwhile.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_ring::simulation::mutant;
+use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, Token, Topology};
+
+use crate::Key;
+use crate::store::rows::in_flight::EarlierWrites;
+use crate::store::{Inner, ServingState, Store, StoreError};
+
+/// The pause before [`Store::install`] looks again. Most writes take longer than this, because they wait for an fsync.
+const INSTALL_PAUSE: Duration = Duration::from_millis(1);
+
+/// The epochs that a partition accepts, as a topology demands it of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fence {
+    /// The lowest epoch that reads and writes may have been planned with.
+    pub from: Epoch,
+    /// The highest epoch that writes may have been planned with.
+    pub upto: Epoch,
+}
+
+impl Fence {
+    /// Accepts only operations without a plan.
+    const CLOSED: Self = Self { from: Epoch::ANY, upto: Epoch::ANY };
+
+    /// The fence of a node that has installed this topology. It accepts what
+    /// [`Placement::accepts_read`](rondo_ring::Placement::accepts_read) and
+    /// [`accepts_write`](rondo_ring::Placement::accepts_write) accept for a bucket with the greatest N.
+    pub fn of(topology: &Topology, partition: PartitionId, node: NodeId) -> Self {
+        let placement = topology.placement(partition, topology.n());
+        let upto = if placement.read_set().contains(&node) { Epoch::ANY } else { topology.epoch() };
+        Self { from: placement.since, upto }
+    }
+}
+
+/// The fences of all partitions. Operations only read them, without a lock.
+#[derive(Debug)]
+pub(in crate::store) struct Fences {
+    partitions: PartitionCount,
+    fences: Box<[StoredFence]>,
+    /// The highest epoch that was installed. Locked while fences are raised.
+    installed: Mutex<Epoch>,
+    /// The same, once its fences are raised.
+    raised: AtomicU64,
+}
+
+/// Both epochs are in one cache line.
+#[derive(Debug)]
+#[repr(align(16))]
+struct StoredFence {
+    from: AtomicU64,
+    upto: AtomicU64,
+}
+
+impl StoredFence {
+    fn new(Fence { from, upto }: Fence) -> Self {
+        Self { from: AtomicU64::new(from.0), upto: AtomicU64::new(upto.0) }
+    }
+
+    /// Writes `from` first, and [`load`](Self::load) reads it last. So a new `upto` is never seen with an old `from`,
+    /// and an operation between the two gets through only if the old fence accepts it.
+    fn store(&self, Fence { from, upto }: Fence) {
+        self.from.store(from.0, Ordering::SeqCst);
+        self.upto.store(upto.0, Ordering::SeqCst);
+    }
+
+    fn load(&self) -> Fence {
+        let upto = Epoch(self.upto.load(Ordering::SeqCst));
+        Fence { from: Epoch(self.from.load(Ordering::SeqCst)), upto }
+    }
+}
+
+impl Fences {
+    /// Closed fences. A start does not know which topology this node had installed, so it must not accept a plan before
+    /// the first installation.
+    pub(in crate::store) fn new(partitions: PartitionCount) -> Self {
+        let fences = (0..partitions.get()).map(|_| StoredFence::new(Fence::CLOSED)).collect();
+        Self { partitions, fences, installed: Mutex::new(Epoch(0)), raised: AtomicU64::new(0) }
+    }
+
+    /// Raises the fences, unless a later topology was installed. Its fences are at least as high.
+    fn raise(&self, epoch: Epoch, fences: impl IntoIterator<Item = (PartitionId, Fence)>) {
+        let mut installed = self.installed.lock();
+        if epoch < *installed {
+            return;
+        }
+        *installed = epoch;
+        for (partition, fence) in fences {
+            self.fences[usize::from(partition.0)].store(fence);
+        }
+        self.raised.store(epoch.0, Ordering::SeqCst);
+    }
+
+    fn accept_read(&self, token: Token, planned: Epoch) -> bool {
+        self.of(token).load().from <= planned || mutant("serves old readers")
+    }
+
+    fn accept_write(&self, token: Token, planned: Epoch) -> bool {
+        let Fence { from, upto } = self.of(token).load();
+        planned == Epoch::ANY || (from <= planned && planned <= upto)
+    }
+
+    fn of(&self, token: Token) -> &StoredFence {
+        &self.fences[usize::from(self.partitions.partition_of(token).0)]
+    }
+}
+
+impl Store {
+    /// Installs a topology: raises the fences of its partitions, then waits until every write that had begun before is
+    /// done (S5). Waits as long as the disk does, so call it on a thread that may block. Several calls at once are
+    /// allowed, in any order of their epochs.
+    ///
+    /// # Errors
+    /// [`StoreError::NotBegun`]: call it again after [`begin`](Self::begin).
+    pub fn install(
+        &self,
+        epoch: Epoch,
+        fences: impl IntoIterator<Item = (PartitionId, Fence)>,
+    ) -> Result<(), StoreError> {
+        let earlier = self.raise_fences(epoch, fences)?;
+        while !self.are_done(earlier) {
+            std::thread::sleep(INSTALL_PAUSE);
+        }
+        Ok(())
+    }
+
+    /// The first half of [`install`](Self::install), which never waits. The topology is installed once the returned
+    /// writes [are done](Self::are_done).
+    pub fn raise_fences(
+        &self,
+        epoch: Epoch,
+        fences: impl IntoIterator<Item = (PartitionId, Fence)>,
+    ) -> Result<EarlierWrites, StoreError> {
+        self.inner.serving.get().ok_or(StoreError::NotBegun)?.fences.raise(epoch, fences);
+        Ok(self.inner.in_flight.earlier())
+    }
+
+    /// Returns true if all these writes are on disk or have failed. Never waits.
+    pub fn are_done(&self, earlier: EarlierWrites) -> bool {
+        self.inner.in_flight.are_done(earlier)
+    }
+}
+
+impl Inner {
+    /// Returns true if the fence accepts a read that was planned with this epoch. Call it after the value was read.
+    pub(in crate::store) fn accepts_read(&self, token: Token, planned: Epoch) -> bool {
+        self.serving.get().is_none_or(|serving| serving.fences.accept_read(token, planned))
+    }
+
+    /// Returns true if the fence accepts a write that was planned with this epoch. Call it after the write was counted.
+    pub(in crate::store) fn accepts_write(&self, token: Token, planned: Epoch) -> bool {
+        self.serving.get().is_none_or(|serving| serving.fences.accept_write(token, planned))
+    }
+
+    /// Like [`accepts_write`](Self::accepts_write). A node that is in the table, but no owner for the key's bucket, also waits
+    /// for the topology of the plan. It removes the bucket's rows before it installs that.
+    pub(in crate::store) fn accepts_write_of(&self, key: &Key, planned: Epoch) -> bool {
+        let may_keep = |serving: &ServingState| {
+            let is_known = planned == Epoch::ANY || planned.0 <= serving.fences.raised.load(Ordering::SeqCst);
+            is_known || serving.stable.owns(serving.fences.partitions.partition_of(key.token()), key.bucket())
+        };
+        self.serving.get().is_none_or(may_keep) && self.accepts_write(key.token(), planned)
+    }
+
+    /// Returns what was read, unless the partition has moved on since the read was planned. `read` is an argument, so
+    /// that the comparison comes after it.
+    pub(in crate::store) fn unless_moved<T>(&self, key: &Key, planned: Epoch, read: T) -> Result<T, StoreError> {
+        if self.accepts_read(key.token(), planned) { Ok(read) } else { Err(StoreError::Moved) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondo_ring::topology::{Change, Copied, Facts, Role};
+    use rondo_ring::{ReplicationFactor, TopologyMember};
+
+    use super::*;
+
+    const Q: u16 = 16;
+
+    fn member(id: u128) -> TopologyMember {
+        TopologyMember { id: NodeId(id), name: format!("n{id}"), zone: "z".into(), weight: 1, role: Role::Normal }
+    }
+
+    /// All topologies while a fifth node joins a cluster with N = 3.
+    fn join() -> Vec<Topology> {
+        let (q, n) = (PartitionCount::new(Q).unwrap(), ReplicationFactor::new(3).unwrap());
+        let founded = Topology::found((1..5).map(member).collect(), q, n).unwrap();
+        let next = |now: &Topology| {
+            let copied = |partition| {
+                let since = now.placement(partition, n).since;
+                now.handovers(partition).into_iter().map(move |h| Copied { receiver: h.receiver, partition, since })
+            };
+            now.advance(&Facts {
+                changes: vec![Change::Join(member(5))],
+                installed: now.members().iter().map(|member| (member.id, now.epoch())).collect(),
+                complete: (0..Q).map(PartitionId).flat_map(copied).collect(),
+                ..Facts::default()
+            })
+        };
+        std::iter::successors(Some(founded), next).take(100).collect()
+    }
+
+    fn all_of(topology: &Topology, node: NodeId) -> impl Iterator<Item = (PartitionId, Fence)> {
+        (0..Q).map(PartitionId).map(move |partition| (partition, Fence::of(topology, partition, node)))
+    }
+
+    #[test]
+    fn fences_accept_what_the_placement_accepts() {
+        let topologies = join();
+        assert!((4..100).contains(&topologies.len()), "the join has several steps and ends");
+        for node in (1..6).map(NodeId) {
+            let fences = Fences::new(PartitionCount::new(Q).unwrap());
+            for topology in &topologies {
+                fences.raise(topology.epoch(), all_of(topology, node));
+                for (partition, planned) in (0..Q).flat_map(|p| (0..20).map(move |e| (PartitionId(p), Epoch(e)))) {
+                    let (token, _) = fences.partitions.tokens(partition);
+                    let placement = topology.placement(partition, topology.n());
+                    assert_eq!(fences.accept_read(token, planned), placement.accepts_read(planned));
+                    assert_eq!(fences.accept_write(token, planned), placement.accepts_write(node, planned));
+                    assert!(fences.accept_read(token, Epoch::ANY) && fences.accept_write(token, Epoch::ANY));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_late_installation_lowers_no_fence() {
+        let fences = Fences::new(PartitionCount::new(2).unwrap());
+        let fence = |from| [(PartitionId(0), Fence { from: Epoch(from), upto: Epoch::ANY })];
+        let accepts = |planned| fences.accept_read(Token(0), Epoch(planned));
+        assert!(!accepts(u64::MAX - 1), "nothing is installed yet");
+        fences.raise(Epoch(7), fence(7));
+        fences.raise(Epoch(5), fence(5));
+        assert!(!accepts(6) && accepts(7));
+        fences.raise(Epoch(8), fence(7));
+        assert!(accepts(7), "a topology that does not move the partition leaves its fence");
+        assert!(!fences.accept_write(Token(u64::MAX), Epoch(8)), "the other partition is still closed");
+    }
+}

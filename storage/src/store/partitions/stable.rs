@@ -1,0 +1,446 @@
+//! Stable contexts: for each partition, the writes that this node has seen or that were replaced before it could.
+//!
+//! - **S7** Take a key that this node owns. Every acknowledged write of it that the partition's stable context covers is
+//!   here, or what replaced it is, or it is dead. So a row that is not here is an empty object with this context.
+//!
+//! That is what lets a dead row go ([`reap`](crate::store::reclaim::reap)): a late hint, a repair or an old disk may still bring the
+//! value that was deleted, and [`StableContext::drop_replaced`] recognises it. After "causal stability" (Wuu and
+//! Bernstein, PODC 1984; Gonçalves et al., "DottedDB", SRDS 2017). `antientropy/src/stability.rs` finds the contexts.
+//!
+//! A context only grows while this node owns the partition: it may be all that is left of a delete. While this node may lack
+//! rows, the context is suspended.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use rondo_ring::simulation::mutant;
+use rondo_ring::{PartitionCount, PartitionId, Token};
+use serde::{Deserialize, Serialize};
+
+use crate::Key;
+use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
+use crate::store::{EarlierWrites, Inner, ServingState, Store, StoreError, WriteCallback};
+use crate::versions::{ActorId, CausalContext, Dot, Object};
+
+/// The beginning of the rows in [`Keyspace::Meta`] that hold a partition's stable context. The partition follows.
+const ROW: &[u8] = b"stable/";
+/// The row with the N of each bucket.
+const REPLICATION_ROW: &[u8] = b"store/replication";
+/// The place of a node that is no owner.
+const NO_PLACE: u8 = u8::MAX;
+
+/// What all owners of a partition have seen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StableContext {
+    /// The writes that every owner has seen, or that were replaced before.
+    #[serde(with = "context_bytes")]
+    pub seen: CausalContext,
+    /// The time of the slowest clock among the members, in µs since 1970. What had expired then is dead everywhere.
+    pub expired_us: u64,
+    /// The storage instances in `seen` that write no more, sorted. Objects need not remember them.
+    pub gone: Vec<ActorId>,
+}
+
+impl StableContext {
+    /// Adds what another owner of the partition knows.
+    pub fn join(&mut self, other: &Self) {
+        self.seen.join(&other.seen);
+        self.expired_us = self.expired_us.max(other.expired_us);
+        self.gone.extend(&other.gone);
+        self.gone.sort_unstable();
+        self.gone.dedup();
+    }
+
+    /// Removes from a client's context what every owner has seen.
+    pub fn settle(&self, context: &mut CausalContext) {
+        context.settle(&self.seen);
+    }
+
+    /// Removes from an object that arrives what this owner has seen and `held` does not have: it was replaced. Returns
+    /// whether the object has changed.
+    pub(in crate::store) fn drop_replaced(&self, incoming: &mut Object, held: &Object) -> bool {
+        let is_late = incoming.drop_replaced(&self.seen, held);
+        self.forget_actors(incoming, held) | is_late
+    }
+
+    /// Removes instances that write no more from the context of an object that is about to be merged with `other`. Returns
+    /// whether there were any. Every owner must have seen all that the object has: one that lacks a write may still hold
+    /// what that write has replaced.
+    pub(in crate::store) fn forget_actors(&self, object: &mut Object, other: &Object) -> bool {
+        !self.gone.is_empty()
+            && self.seen.covers(&object.context)
+            && object.forget_actors(&self.gone, &self.seen, other)
+    }
+
+    /// Whether the row of this object can go: all of its versions are deleted or have expired, and every owner has seen
+    /// all that the object has.
+    pub fn can_reap(&self, object: &Object) -> bool {
+        object.is_dead(self.expired_us) && self.seen.covers(&object.context)
+    }
+}
+
+mod context_bytes {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::versions::CausalContext;
+
+    pub(in crate::store) fn serialize<S: Serializer>(
+        context: &CausalContext,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        bytes::Bytes::from(context).serialize(serializer)
+    }
+
+    pub(in crate::store) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CausalContext, D::Error> {
+        CausalContext::decode(&bytes::Bytes::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+/// What is known of one partition.
+#[derive(Debug, Default)]
+struct Partition {
+    context: Arc<StableContext>,
+    /// The context that will hold after the copy or refill that is under way ([`Store::expect_copy`]).
+    expected: Option<Arc<StableContext>>,
+    /// The number of the last time at which the context was suspended or forgotten.
+    forgotten: u64,
+}
+
+impl Partition {
+    fn expect(&mut self, context: &StableContext) {
+        Arc::make_mut(self.expected.get_or_insert_default()).join(context);
+    }
+}
+
+/// A moment. Contexts that were forgotten after it cannot be joined any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StableMoment(u64);
+
+/// The stable contexts of all partitions.
+#[derive(Debug)]
+pub(in crate::store) struct StableContexts {
+    count: PartitionCount,
+    partitions: Box<[RwLock<Partition>]>,
+    /// This node's place among the owners of each partition, or [`NO_PLACE`]. A bucket with N owners uses the first ones.
+    places: Box<[AtomicU8]>,
+    /// The partitions whose dead rows have not been looked through since their context has grown.
+    due: Box<[AtomicBool]>,
+    /// The partitions in which a row was merged that this node did not own.
+    foreign: Box<[AtomicBool]>,
+    /// How often contexts were forgotten.
+    forgets: AtomicU64,
+    /// The N of each bucket with properties, and under the empty name that of the others. Empty if every node owns
+    /// everything. Locked while contexts are written, so that the disk gets them in the same order as the memory.
+    replication: Mutex<BTreeMap<String, u8>>,
+    /// The smallest N of any bucket.
+    smallest_n: AtomicU8,
+}
+
+impl StableContexts {
+    /// Loads the contexts. Without one, nothing is lost, but a value that was deleted could come back until the owners
+    /// have agreed on the next one.
+    pub(in crate::store) fn load(engine: &dyn Engine, count: PartitionCount) -> Self {
+        let load = |partition| {
+            let context = engine.get(Keyspace::Meta, &row_of(PartitionId(partition)));
+            let context = context.map_err(|error| error.to_string()).and_then(|row| match row {
+                Some(row) => postcard::from_bytes(&row).map_err(|error| error.to_string()),
+                None => Ok(StableContext::default()),
+            });
+            let context = context.unwrap_or_else(|error| {
+                tracing::error!(partition, error, "the stable context of a partition cannot be read");
+                StableContext::default()
+            });
+            RwLock::new(Partition { context: Arc::new(context), ..Partition::default() })
+        };
+        let replication = engine.get(Keyspace::Meta, REPLICATION_ROW).ok().flatten();
+        let replication = replication.and_then(|known| serde_json::from_slice(&known).ok()).unwrap_or_default();
+        Self {
+            count,
+            partitions: (0..count.get()).map(load).collect(),
+            places: (0..count.get()).map(|_| AtomicU8::new(0)).collect(),
+            due: (0..count.get()).map(|_| AtomicBool::new(true)).collect(),
+            foreign: (0..count.get()).map(|_| AtomicBool::new(false)).collect(),
+            forgets: AtomicU64::new(0),
+            smallest_n: AtomicU8::new(smallest(&replication)),
+            replication: Mutex::new(replication),
+        }
+    }
+
+    pub(in crate::store) fn get(&self, partition: PartitionId) -> Arc<StableContext> {
+        self.partitions[usize::from(partition.0)].read().context.clone()
+    }
+
+    /// The context that applies to a key. Read it while the key is locked and after its row was read: a row that is gone
+    /// is then covered. Empty if this node does not own the key, since it may never have had its writes.
+    pub(in crate::store) fn of(&self, key: &Key) -> Arc<StableContext> {
+        let partition = self.count.partition_of(key.token());
+        if self.owns(partition, key.bucket()) { self.get(partition) } else { Arc::default() }
+    }
+
+    /// Notes that a row of this key is stored.
+    pub(in crate::store) fn note_merge(&self, key: &Key) {
+        let partition = self.count.partition_of(key.token());
+        if !self.owns(partition, key.bucket()) {
+            self.foreign[usize::from(partition.0)].store(true, Ordering::Release);
+        }
+    }
+
+    pub(in crate::store) fn owns(&self, partition: PartitionId, bucket: &str) -> bool {
+        let place = self.places[usize::from(partition.0)].load(Ordering::Acquire);
+        place < self.smallest_n.load(Ordering::Acquire) || place < n_of(&self.replication.lock(), bucket)
+    }
+
+    /// Whether an object may be a late one, whose versions were replaced, although this node lacks what has replaced them.
+    /// If not, the copy that is under way brings it.
+    pub(in crate::store) fn may_be_replaced(&self, token: Token, incoming: &Object, held: Option<&Object>) -> bool {
+        let partition = self.partitions[usize::from(self.count.partition_of(token).0)].read();
+        let is_old = |expected: &Arc<StableContext>| incoming.dots().all(|dot| expected.seen.contains(dot));
+        partition.expected.as_ref().is_some_and(is_old)
+            && !held.is_some_and(|held| incoming.dots().all(|dot| held.context.contains(dot)))
+    }
+
+    /// Takes the context of a partition out of force until it is refilled: what this node has lost was not replaced.
+    pub(in crate::store) fn suspend(&self, partition: PartitionId) {
+        let mut partition = self.partitions[usize::from(partition.0)].write();
+        partition.forgotten = self.forgets.fetch_add(1, Ordering::SeqCst) + 1;
+        let context = std::mem::take(&mut partition.context);
+        partition.expect(&context);
+    }
+
+    /// Forgets the context of a partition that this node owns no longer.
+    fn forget(&self, partition: PartitionId) {
+        let mut partition = self.partitions[usize::from(partition.0)].write();
+        let forgotten = self.forgets.fetch_add(1, Ordering::SeqCst) + 1;
+        *partition = Partition { forgotten, ..Partition::default() };
+    }
+
+    pub(in crate::store) fn suspend_all(&self) {
+        (0..self.count.get()).for_each(|partition| self.suspend(PartitionId(partition)));
+    }
+
+    /// Puts contexts into force, unless they were forgotten since this moment. Returns whether all are.
+    fn set(&self, contexts: Vec<(PartitionId, StableContext)>, since: StableMoment) -> bool {
+        let set = contexts.into_iter().map(|(id, context)| {
+            let mut partition = self.partitions[usize::from(id.0)].write();
+            let is_valid = partition.forgotten <= since.0;
+            if is_valid {
+                Arc::make_mut(&mut partition.context).join(&context);
+                partition.expected.take_if(|expected| context.seen.covers(&expected.seen));
+                self.due[usize::from(id.0)].store(true, Ordering::Release);
+            }
+            is_valid
+        });
+        set.fold(true, |all, one| all & one)
+    }
+
+    /// The next partition whose dead rows may be reaped by now.
+    pub(in crate::store) fn take_due(&self) -> Option<PartitionId> {
+        let is_due = |partition: &PartitionId| {
+            self.due[usize::from(partition.0)].swap(false, Ordering::AcqRel) && !self.get(*partition).seen.is_empty()
+        };
+        (0..self.count.get()).map(PartitionId).find(is_due)
+    }
+
+    /// Lets the next pass look through this partition again.
+    pub(in crate::store) fn set_due(&self, partition: PartitionId) {
+        self.due[usize::from(partition.0)].store(true, Ordering::Release);
+    }
+}
+
+fn n_of(replication: &BTreeMap<String, u8>, bucket: &str) -> u8 {
+    replication.get(bucket).or_else(|| replication.get("")).copied().unwrap_or(NO_PLACE)
+}
+
+fn smallest(replication: &BTreeMap<String, u8>) -> u8 {
+    replication.values().copied().min().unwrap_or(NO_PLACE)
+}
+
+pub(in crate::store) fn row_of(partition: PartitionId) -> Bytes {
+    [ROW, &partition.0.to_be_bytes()].concat().into()
+}
+
+impl Store {
+    /// Removes from a client's context what every owner of the key has seen, as far as this node knows. A read need not
+    /// look for it: the row may be gone.
+    #[must_use]
+    pub fn unsettled(&self, key: &Key, mut context: CausalContext) -> CausalContext {
+        if let Some(serving) = self.inner.serving.get() {
+            serving.stable.of(key).settle(&mut context);
+        }
+        context
+    }
+
+    /// What every owner of the partition has seen, as far as this node knows (S7).
+    pub fn stable_context(&self, partition: PartitionId) -> Arc<StableContext> {
+        self.inner.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
+    }
+
+    /// The present moment, for [`join_stable`](Self::join_stable). Read it before you check that the contexts are valid.
+    pub fn stable_moment(&self) -> StableMoment {
+        StableMoment(self.inner.serving.get().map_or(0, |serving| serving.stable.forgets.load(Ordering::SeqCst)))
+    }
+
+    /// Adds to the stable contexts of these partitions (S7). They are in force once `done` is called with success. It
+    /// fails if this node has forgotten one of them since `since`. On `Err`, `done` is not called.
+    pub fn join_stable(
+        &self,
+        contexts: Vec<(PartitionId, StableContext)>,
+        since: StableMoment,
+        done: WriteCallback,
+    ) -> Result<(), StoreError> {
+        self.inner.join_stable(contexts, since, done)
+    }
+
+    /// Prepares for the copy of a partition from an owner that has seen all of `context`. Until
+    /// [`accept_copies`](Self::accept_copies), [`merge`](Self::merge) refuses objects that have no later write: they may
+    /// have been replaced, and this node cannot tell yet.
+    pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
+        if let Some(serving) = self.inner.serving.get() {
+            serving.stable.partitions[usize::from(partition.0)].write().expect(context);
+        }
+    }
+
+    /// Notes that this node has copied these partitions from every source. So it has all that the sources have seen.
+    pub fn accept_copies(&self, partitions: &[PartitionId]) {
+        self.inner.accept_copies(partitions);
+    }
+
+    /// Sets this node's place among the owners that reads of each partition ask. `None` if it is no owner. Call it whenever
+    /// fences are raised.
+    pub fn follow_places(&self, places: impl IntoIterator<Item = (PartitionId, Option<u8>)>) {
+        if let Some(serving) = self.inner.serving.get() {
+            for (partition, place) in places {
+                serving.stable.places[usize::from(partition.0)].store(place.unwrap_or(NO_PLACE), Ordering::Release);
+            }
+        }
+    }
+
+    /// Sets the N of each bucket with properties, and under the empty name that of the others. Call it before a change
+    /// takes effect. The stable contexts also hold for a bucket that this node begins to own: it has copied the bucket in a
+    /// resize, or the bucket is empty.
+    pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
+        self.inner.follow_replication(replication)
+    }
+
+    /// Whether this node has merged a row of the partition that it did not own, since the last call.
+    pub fn take_foreign_merge(&self, partition: PartitionId) -> bool {
+        let take =
+            |serving: &ServingState| serving.stable.foreign[usize::from(partition.0)].swap(false, Ordering::AcqRel);
+        self.inner.serving.get().is_some_and(take)
+    }
+
+    /// The highest counter of each storage instance in the objects of a partition, including those that were reaped. So each
+    /// agreement tells every owner all that one of them knows. `None` until the Merkle tree is built.
+    pub fn counters_seen(&self, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
+        let mut seen = self.stable_context(partition).seen.clone();
+        if mutant("forgets deletes when n grows") {
+            seen = CausalContext::default();
+        }
+        for (actor, counter) in self.inner.serving.get()?.trees.counters_seen(partition)? {
+            seen.insert(Dot { actor, counter });
+        }
+        Some(seen.actors().collect())
+    }
+
+    /// The storage instances under which this node writes, and a counter that none of their dots has exceeded so far.
+    /// Every write that has such a dot has begun, so it is one of those that [`earlier_writes`](Self::earlier_writes)
+    /// returns after this.
+    pub fn counters_used(&self) -> ([ActorId; 2], u64) {
+        let session = self.inner.session();
+        ([session.actor, session.for_fallback(0).actor], self.inner.dots.last())
+    }
+
+    /// All writes that have begun by now. Wait for them with [`are_done`](Self::are_done).
+    pub fn earlier_writes(&self) -> EarlierWrites {
+        self.inner.in_flight.earlier()
+    }
+}
+
+impl Inner {
+    fn join_stable(
+        self: &Arc<Self>,
+        contexts: Vec<(PartitionId, StableContext)>,
+        since: StableMoment,
+        done: WriteCallback,
+    ) -> Result<(), StoreError> {
+        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
+        let _in_order = serving.stable.replication.lock();
+        let joined = contexts.into_iter().map(|(partition, new)| {
+            let mut joined = (*serving.stable.get(partition)).clone();
+            joined.join(&new);
+            (partition, joined)
+        });
+        let joined: Vec<_> = joined.collect();
+        let is_forgotten = |(partition, _): &(PartitionId, _)| {
+            serving.stable.partitions[usize::from(partition.0)].read().forgotten > since.0
+        };
+        if joined.iter().any(is_forgotten) {
+            return Err(StoreError::Distrusted);
+        }
+        let row = |(partition, context): &(PartitionId, StableContext)| Write {
+            keyspace: Keyspace::Meta,
+            key: row_of(*partition),
+            value: Some(postcard::to_stdvec(context).expect("a context has an encoding").into()),
+        };
+        let (batch, inner): (Batch, _) = (joined.iter().map(row).collect(), self.clone());
+        let finish = Box::new(move |result: Result<(), EngineError>| {
+            let set = || inner.serving.get().is_some_and(|serving| serving.stable.set(joined, since));
+            let forgotten = || EngineError::Write("the stable context was forgotten meanwhile".into());
+            done(result.and_then(|()| if set() { Ok(()) } else { Err(forgotten()) }));
+        });
+        Ok(self.engine.submit(self.engine.generation(), batch, Durability::Fsync, finish)?)
+    }
+
+    pub(in crate::store) fn accept_copies(self: &Arc<Self>, partitions: &[PartitionId]) {
+        let Some(serving) = self.serving.get() else { return };
+        let since = StableMoment(serving.stable.forgets.load(Ordering::SeqCst));
+        let is_whole = |partition: &&PartitionId| self.eligibility.covers(serving.stable.count.tokens(**partition).0);
+        let expected = partitions.iter().filter(is_whole).filter_map(|&partition| {
+            let expected = serving.stable.partitions[usize::from(partition.0)].read().expected.clone()?;
+            Some((partition, (*expected).clone()))
+        });
+        let expected: Vec<_> = expected.collect();
+        // Without it, the context stays empty until the owners agree again.
+        if let Err(error) = self.join_stable(expected, since, Box::new(|_| ())) {
+            tracing::debug!(%error, "the stable contexts of copied partitions stay empty for now");
+        }
+    }
+
+    fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
+        let Some(serving) = self.serving.get() else { return Ok(()) };
+        let stable = &serving.stable;
+        let mut known = stable.replication.lock();
+        if *known == *replication {
+            return Ok(());
+        }
+        if mutant("forgets deletes when n grows") && known.iter().any(|(bucket, n)| *n < n_of(replication, bucket)) {
+            let is_later = |partition: &u16| stable.places[usize::from(*partition)].load(Ordering::Acquire) > 0;
+            (0..stable.count.get()).filter(is_later).for_each(|partition| stable.forget(PartitionId(partition)));
+        }
+        let value = serde_json::to_vec(replication).expect("names and numbers have a JSON form");
+        let row =
+            Write { keyspace: Keyspace::Meta, key: Bytes::from_static(REPLICATION_ROW), value: Some(value.into()) };
+        self.engine.submit(
+            self.engine.generation(),
+            Batch::from_iter([row]),
+            Durability::Interval,
+            Box::new(|_| ()),
+        )?;
+        stable.smallest_n.store(smallest(replication), Ordering::Release);
+        known.clone_from(replication);
+        Ok(())
+    }
+
+    /// Forgets the stable context of a partition that this node owns no longer. Its row goes with the writes that are in
+    /// flight.
+    pub(in crate::store) fn forget_stable(self: &Arc<Self>, partition: PartitionId) -> Result<(), StoreError> {
+        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
+        let _in_order = serving.stable.replication.lock();
+        serving.stable.forget(partition);
+        self.remove_entry(&row_of(partition), self.engine.generation())
+    }
+}

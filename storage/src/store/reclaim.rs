@@ -1,0 +1,5 @@
+//! Gives back the space of what is expired, deleted, or of an ended generation.
+
+pub(super) mod expiry;
+pub(super) mod reap;
+pub(super) mod sweep;

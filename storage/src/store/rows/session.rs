@@ -1,0 +1,123 @@
+//! The storage instance under which dots are made.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rondo_ring::{PartitionCount, PartitionId};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::engine::Keyspace;
+use crate::store::partitions::merkle::Trees;
+use crate::store::{DirectoryError, Inner, ServingState, Store};
+use crate::versions::ActorId;
+
+/// The storage instance for one generation of the engine. A write may fail after its object has been sent to other
+/// replicas. This node then lacks the write, and no later dot of the same instance may cover it (S2).
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct Session {
+    pub(in crate::store) generation: u64,
+    pub(in crate::store) actor: ActorId,
+    /// The stored object contains every write of this instance with a higher counter.
+    pub(in crate::store) knows_after: u64,
+}
+
+impl Session {
+    /// The session of an owner, which keeps everything that it wrote.
+    pub(in crate::store) fn new(generation: u64, actor: ActorId) -> Self {
+        Self { generation, actor, knows_after: 0 }
+    }
+
+    /// The session of a fallback, which removes writes after it has delivered them to the owners. Its dots have their
+    /// own instance: this node may become an owner of the key, and an owner's dot covers all earlier writes of its
+    /// instance.
+    pub(in crate::store) fn for_fallback(self, knows_after: u64) -> Self {
+        let actor = ActorId(xxh3_64_with_seed(b"standing in for the owners", self.actor.0));
+        Self { actor, knows_after, ..self }
+    }
+}
+
+/// The partitions in which the current instance may have made a dot. Each instance that wrote a key stays in the key's
+/// context, so an instance is replaced only if it may have lost a write.
+#[derive(Debug)]
+pub(in crate::store) struct UsedPartitions(Box<[AtomicBool]>);
+
+impl UsedPartitions {
+    /// Starts with all partitions, because earlier processes may have used the same instance.
+    pub(in crate::store) fn new(partitions: PartitionCount) -> Self {
+        Self((0..partitions.get()).map(|_| AtomicBool::new(true)).collect())
+    }
+
+    pub(in crate::store) fn note(&self, partition: PartitionId) {
+        let made = &self.0[usize::from(partition.0)];
+        if !made.load(Ordering::Relaxed) {
+            made.store(true, Ordering::SeqCst);
+        }
+    }
+
+    fn any_of(&self, partitions: &[PartitionId]) -> bool {
+        partitions.iter().any(|partition| self.0[usize::from(partition.0)].load(Ordering::SeqCst))
+    }
+
+    fn clear(&self) {
+        self.0.iter().for_each(|made| made.store(false, Ordering::SeqCst));
+    }
+}
+
+impl Store {
+    /// A number that changes whenever a write fails (E6).
+    pub fn generation(&self) -> u64 {
+        self.inner.engine.generation()
+    }
+}
+
+impl Inner {
+    /// Begins to serve calls.
+    pub(in crate::store) fn serve(&self, actor: ActorId, trees: Trees) -> Result<(), DirectoryError> {
+        *self.session.lock() = Session::new(self.engine.generation(), actor);
+        let (serving, forgotten) = ServingState::new(trees, &*self.engine, self.clock.steady());
+        if !forgotten.is_empty() {
+            tracing::error!(
+                partitions = forgotten.len(),
+                "promises to leaders cannot be read; refilling their partitions"
+            );
+            self.record_loss(&serving, &forgotten)?;
+        }
+        self.handle_damage(&serving)?;
+        self.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.suspend(partition));
+        // Of two concurrent calls the first one wins. Both used the same directory.
+        let _ = self.serving.set(serving);
+        Ok(())
+    }
+
+    pub(in crate::store) fn is_empty(&self) -> bool {
+        self.engine.scan(Keyspace::Objects, &[], None, 1).is_ok_and(|rows| rows.is_empty())
+    }
+
+    /// The engine's generation and the instance for it. Read it before the state that a write builds on (E6).
+    pub(in crate::store) fn session(&self) -> Session {
+        let mut session = self.session.lock();
+        // Read under the lock, so that an instance never makes dots under two generations.
+        let generation = self.engine.generation();
+        if generation != session.generation {
+            let before = session.actor;
+            *session = Session::new(generation, successor(before, generation));
+            tracing::warn!(%before, now = %session.actor, "a write failed: new dots use a new storage instance");
+        }
+        *session
+    }
+
+    /// Replaces the instance because rows of these partitions are lost or removed. They may contain writes of this
+    /// instance that only another replica keeps, and a later dot of the same instance would cover them.
+    pub(in crate::store) fn forget_instance(&self, serving: &ServingState, lost: &[PartitionId]) {
+        let mut session = self.session.lock();
+        if serving.used_partitions.any_of(lost) {
+            // Cleared before the next instance becomes visible, so that its first dot is noted.
+            serving.used_partitions.clear();
+            session.actor = successor(session.actor, session.generation);
+        }
+    }
+}
+
+/// The next instance id. It is as random as the previous one, and the same in every run of a simulation.
+fn successor(actor: ActorId, generation: u64) -> ActorId {
+    ActorId(xxh3_64_with_seed(b"the storage instance after", actor.0 ^ generation.rotate_left(32)))
+}

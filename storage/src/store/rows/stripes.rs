@@ -1,0 +1,214 @@
+//! Locks on stripes of keys, held from the read until the write is queued (S1), and the queued writes of each stripe.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use rondo_ring::Token;
+
+use crate::Key;
+use crate::engine::{Durability, EngineError};
+use crate::store::WriteCallback;
+
+/// The number of stripes. Keys of different stripes never wait for each other. Keys of one stripe wait for at most one
+/// disk read.
+const STRIPES: usize = 1_024;
+
+/// A queued write whose `done` has not been called.
+struct QueuedWrite {
+    id: u64,
+    row: Bytes,
+    generation: u64,
+    durability: Durability,
+    object: Bytes,
+    /// The callbacks of merges that bring nothing beyond this write.
+    waiters: Vec<WriteCallback>,
+}
+
+/// The queued writes of one stripe, oldest first. All stripes together have as many as the engine's queue takes.
+#[derive(Default)]
+struct StripeQueue {
+    /// The id of the last write. While it is the same, no write has been queued.
+    next_id: u64,
+    writes: VecDeque<QueuedWrite>,
+}
+
+/// The locks of one stripe. They are separate because the engine's writer takes `queue` when a write is done. It must
+/// not wait for a thread that reads the disk while holding `exclusive`.
+#[derive(Default)]
+struct Stripe {
+    exclusive: Mutex<()>,
+    queue: Mutex<StripeQueue>,
+    /// The highest dot counter when a hint of the stripe was last removed or lost.
+    hints_forgotten_upto: AtomicU64,
+}
+
+impl Stripe {
+    fn forget_hint(&self, counter: u64) {
+        self.hints_forgotten_upto.fetch_max(counter, Ordering::SeqCst);
+    }
+}
+
+pub(in crate::store) struct Stripes {
+    stripes: Box<[Stripe]>,
+}
+
+/// The id of a stripe's last write at a moment when all writes were done.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct StripeVersion(u64);
+
+/// The state of a key after its last queued write.
+pub(in crate::store) struct LatestWrite {
+    pub(in crate::store) id: u64,
+    pub(in crate::store) object: Bytes,
+    pub(in crate::store) durability: Durability,
+}
+
+/// The exclusive right to read, change and queue the keys of one stripe.
+pub(in crate::store) struct StripeGuard<'a> {
+    stripe: &'a Stripe,
+    _held: MutexGuard<'a, ()>,
+}
+
+impl Stripes {
+    /// Creates the stripes. Hints may have been removed or lost while dots had counters up to this one.
+    pub(in crate::store) fn new(counter: u64) -> Self {
+        let stripe = |_| Stripe { hints_forgotten_upto: counter.into(), ..Stripe::default() };
+        Self { stripes: (0..STRIPES).map(stripe).collect() }
+    }
+
+    /// Locks the stripe of the key. Waits while another thread holds it.
+    pub(in crate::store) fn lock(&self, key: &Key) -> StripeGuard<'_> {
+        let stripe = self.of(key.token());
+        StripeGuard { stripe, _held: stripe.exclusive.lock() }
+    }
+
+    /// Locks the stripe of the key. `None` if another thread holds it, which may be waiting for the disk.
+    pub(in crate::store) fn try_lock(&self, key: &Key) -> Option<StripeGuard<'_>> {
+        let stripe = self.of(key.token());
+        Some(StripeGuard { stripe, _held: stripe.exclusive.try_lock()? })
+    }
+
+    /// Waits until every lock that is held now has been released.
+    pub(in crate::store) fn pass(&self) {
+        self.stripes.iter().for_each(|stripe| drop(stripe.exclusive.lock()));
+    }
+
+    /// The moment for [`if_unchanged`](Self::if_unchanged). Take it before the engine is read. `None` while a write is
+    /// queued: a reader may miss it although it is done by the time the read ends.
+    pub(in crate::store) fn version(&self, token: Token) -> Option<StripeVersion> {
+        let queue = self.of(token).queue.lock();
+        queue.writes.is_empty().then_some(StripeVersion(queue.next_id))
+    }
+
+    /// Calls `act` unless a write of the stripe was queued since this moment. Writes that are queued meanwhile wait for
+    /// `act`.
+    pub(in crate::store) fn if_unchanged(&self, token: Token, since: StripeVersion, act: impl FnOnce()) {
+        let queue = self.of(token).queue.lock();
+        if queue.next_id == since.0 {
+            act();
+        }
+    }
+
+    /// Removes a finished write from the queue and returns the callbacks that waited for it. `note` is called under the
+    /// queue's lock with the row, its envelope, and whether it is the last one. Otherwise a later write of the row, which
+    /// may already be published, is still queued.
+    pub(in crate::store) fn finish(
+        &self,
+        token: Token,
+        id: u64,
+        note: impl FnOnce(Bytes, Bytes, bool),
+    ) -> Vec<WriteCallback> {
+        let mut queue = self.of(token).queue.lock();
+        let at = queue.writes.iter().position(|pending| pending.id == id);
+        let Some(finished) = at.and_then(|at| queue.writes.remove(at)) else { return Vec::new() };
+        let is_last = !queue.writes.iter().any(|pending| pending.row == finished.row);
+        note(finished.row, finished.object, is_last);
+        finished.waiters
+    }
+
+    /// Like [`StripeGuard::forget_hint`], for all stripes.
+    pub(in crate::store) fn forget_hints(&self, counter: u64) {
+        self.stripes.iter().for_each(|stripe| stripe.forget_hint(counter));
+    }
+
+    /// Whether a write of the key is queued.
+    pub(in crate::store) fn is_queued(&self, key: &Key) -> bool {
+        self.of(key.token()).queue.lock().writes.iter().any(|pending| pending.row == key.row())
+    }
+
+    /// The number of queued writes in all stripes.
+    pub(in crate::store) fn pending(&self) -> usize {
+        self.stripes.iter().map(|stripe| stripe.queue.lock().writes.len()).sum()
+    }
+
+    fn of(&self, token: Token) -> &Stripe {
+        // The trailing bits select the stripe. The leading bits are the partition, and a node holds only some
+        // partitions.
+        &self.stripes[token.0 as usize % STRIPES]
+    }
+}
+
+impl StripeGuard<'_> {
+    /// The last queued write of the key, if it was queued under the engine's current generation. An older write has
+    /// failed or will fail (E6). Read the generation before this call.
+    pub(in crate::store) fn latest(&self, key: &Key, generation: u64) -> Option<LatestWrite> {
+        self.latest_row(key.row(), generation)
+    }
+
+    /// The same for any row that changes under this stripe's lock. A hint belongs to the stripe of its key.
+    pub(in crate::store) fn latest_row(&self, row: &Bytes, generation: u64) -> Option<LatestWrite> {
+        let queue = self.stripe.queue.lock();
+        let pending = queue.writes.iter().rev().find(|pending| pending.row == row)?;
+        (pending.generation == generation).then(|| LatestWrite {
+            id: pending.id,
+            object: pending.object.clone(),
+            durability: pending.durability,
+        })
+    }
+
+    /// Adds a write that is about to be queued, and returns its id.
+    pub(in crate::store) fn push(&self, row: Bytes, generation: u64, durability: Durability, object: Bytes) -> u64 {
+        let mut queue = self.stripe.queue.lock();
+        queue.next_id += 1;
+        let id = queue.next_id;
+        queue.writes.push_back(QueuedWrite { id, row, generation, durability, object, waiters: Vec::new() });
+        id
+    }
+
+    /// Records that a hint of the stripe is removed or lost. It may contain a write whose dot has a counter up to this
+    /// one.
+    pub(in crate::store) fn forget_hint(&self, counter: u64) {
+        self.stripe.forget_hint(counter);
+    }
+
+    /// The hints still contain every write with a higher counter that was coordinated here for absent owners.
+    pub(in crate::store) fn hints_forgotten_upto(&self) -> u64 {
+        self.stripe.hints_forgotten_upto.load(Ordering::SeqCst)
+    }
+
+    /// Removes a write that the engine did not accept.
+    pub(in crate::store) fn withdraw(&self, id: u64) {
+        self.stripe.queue.lock().writes.retain(|pending| pending.id != id);
+    }
+
+    /// Calls `done` together with the callback of a queued write. Returns `done` if that write has left the queue.
+    pub(in crate::store) fn join(&self, id: u64, done: WriteCallback) -> Result<(), WriteCallback> {
+        let mut queue = self.stripe.queue.lock();
+        match queue.writes.iter_mut().find(|pending| pending.id == id) {
+            Some(pending) => {
+                pending.waiters.push(done);
+                Ok(())
+            }
+            None => Err(done),
+        }
+    }
+}
+
+/// Calls all callbacks with the same result.
+pub(in crate::store) fn notify(waiters: Vec<WriteCallback>, result: &Result<(), EngineError>) {
+    for done in waiters {
+        done(result.clone());
+    }
+}

@@ -1,0 +1,155 @@
+//! Tracks which of the queued writes are on disk.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::store::directory::starts::Start;
+use crate::store::recovery::disk_report::DiskProgress;
+
+/// Writes with [`Durability::Interval`](crate::engine::Durability::Interval) are published before they are on disk. A
+/// replica write that brings nothing new can be acknowledged as durable at once only if no such write is outstanding.
+///
+/// Counters are enough: an fsync covers all writes that were queued before it. If it covers as many interval writes as
+/// were ever begun, all of them are on disk.
+#[derive(Debug)]
+pub(in crate::store) struct SyncProgress {
+    total: AtomicU64,
+    /// Whether a copy was begun since [`take_is_copying`](Self::take_is_copying) was last called.
+    is_copying: AtomicBool,
+    interval_begun: AtomicU64,
+    interval_queued: AtomicU64,
+    interval_synced: AtomicU64,
+    /// The value of `interval_queued` after the last copy.
+    last_copy: AtomicU64,
+    /// The highest sequence number of the engine that is known to be on disk.
+    durable: AtomicU64,
+    /// The number of disk reports sent to peers.
+    turn: AtomicU64,
+    /// Everything queued before this many reports is on disk.
+    over: AtomicU64,
+}
+
+/// What an fsync covers: the interval writes queued before it, and everything queued before this many disk reports.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct SyncPoint {
+    interval: u64,
+    turn: u64,
+}
+
+impl SyncProgress {
+    /// Starts with one outstanding interval write. It represents the log found at the start, which is on disk after the
+    /// first fsync.
+    pub(in crate::store) fn new() -> Self {
+        Self {
+            total: AtomicU64::new(0),
+            is_copying: AtomicBool::new(false),
+            interval_begun: AtomicU64::new(1),
+            interval_queued: AtomicU64::new(1),
+            interval_synced: AtomicU64::new(0),
+            last_copy: AtomicU64::new(0),
+            durable: AtomicU64::new(0),
+            turn: AtomicU64::new(0),
+            over: AtomicU64::new(0),
+        }
+    }
+
+    /// The number of writes with either durability, except for copies.
+    pub(in crate::store) fn total(&self) -> u64 {
+        self.total.load(Ordering::Acquire)
+    }
+
+    /// Call this before a write is queued.
+    pub(in crate::store) fn begin(&self, interval: bool) {
+        self.total.fetch_add(1, Ordering::AcqRel);
+        if interval {
+            self.interval_begun.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Like [`begin`](Self::begin), for a copy with interval durability. It is not in the [`total`](Self::total), so it causes
+    /// no barrier: the one who copies sends that.
+    pub(in crate::store) fn begin_copy(&self) {
+        self.is_copying.store(true, Ordering::Relaxed);
+        self.interval_begun.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Like [`end`](Self::end), for a copy.
+    pub(in crate::store) fn end_copy(&self) {
+        self.last_copy.fetch_max(self.interval_queued.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+    }
+
+    /// Whether a published copy may be neither in the log nor in a table. Call this after the row was read.
+    pub(in crate::store) fn has_unsynced_copies(&self) -> bool {
+        self.interval_synced.load(Ordering::SeqCst) < self.last_copy.load(Ordering::SeqCst)
+    }
+
+    /// Whether a copy was begun since the last call.
+    pub(in crate::store) fn take_is_copying(&self) -> bool {
+        self.is_copying.swap(false, Ordering::Relaxed)
+    }
+
+    /// Call this after the write was queued or refused.
+    pub(in crate::store) fn end(&self, interval: bool) {
+        if interval {
+            self.interval_queued.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Call this before a write with an fsync is queued.
+    pub(in crate::store) fn sync_point(&self) -> SyncPoint {
+        SyncPoint { interval: self.interval_queued.load(Ordering::SeqCst), turn: self.turn.load(Ordering::SeqCst) }
+    }
+
+    /// Call this when that write is done, with the engine's published sequence number.
+    pub(in crate::store) fn on_synced(&self, sync_point: SyncPoint, published: u64) {
+        self.interval_synced.fetch_max(sync_point.interval, Ordering::SeqCst);
+        self.durable.fetch_max(published, Ordering::SeqCst);
+        self.over.fetch_max(sync_point.turn, Ordering::SeqCst);
+    }
+
+    /// The progress for a message about to be sent. The writes in the message must already be queued.
+    pub(in crate::store) fn progress(&self, start: Start) -> DiskProgress {
+        let over = self.over.load(Ordering::SeqCst);
+        let durable = self.durable.load(Ordering::SeqCst);
+        DiskProgress { start, durable, turn: self.turn.fetch_add(1, Ordering::SeqCst), over }
+    }
+
+    /// Returns true if everything published is on disk. Call this after the row was read.
+    pub(in crate::store) fn all_synced(&self) -> bool {
+        self.interval_synced.load(Ordering::SeqCst) == self.interval_begun.load(Ordering::SeqCst)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_fsync_vouches_for_what_was_queued_before_it() {
+        let sync_progress = SyncProgress::new();
+        assert!(!sync_progress.all_synced(), "the log found at the start may not be on disk");
+        let sync_point = sync_progress.sync_point();
+        sync_progress.on_synced(sync_point, 1);
+        assert!(sync_progress.all_synced());
+
+        sync_progress.begin(true);
+        let too_early = sync_progress.sync_point();
+        sync_progress.end(true);
+        sync_progress.on_synced(too_early, 2);
+        assert!(!sync_progress.all_synced());
+        sync_progress.on_synced(sync_progress.sync_point(), 3);
+        assert!(sync_progress.all_synced());
+    }
+
+    #[test]
+    fn what_was_queued_before_a_word_is_over_with_the_next_write_that_is_done() {
+        let (sync_progress, start) = (SyncProgress::new(), Start { counter: 1, instance: crate::versions::ActorId(1) });
+        let before = sync_progress.sync_point();
+        let earlier = sync_progress.progress(start);
+        sync_progress.on_synced(before, 7);
+        let now = sync_progress.progress(start);
+        assert!(now.over <= earlier.turn, "another write may have been queued between the two");
+        assert_eq!(now.durable, 7);
+        sync_progress.on_synced(sync_progress.sync_point(), 8);
+        assert!(sync_progress.progress(start).over > earlier.turn);
+    }
+}
