@@ -1,5 +1,6 @@
 """Each call on a healthy cluster."""
 
+import asyncio
 import gzip
 import json
 import re
@@ -7,12 +8,13 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 from cluster import ADMIN_TOKEN, eventually
 
-from rondo import ConditionFailed, Conflict, Locked, LockLost, RondoError, Value
+from rondo import AsyncClient, ConditionFailed, Conflict, Locked, LockLost, RondoError, Value
 
 KEYS = ["..", ".", "a/../b", "/", "a b+c?d#e%2F", "é\u2028\x85\n"]
 
@@ -60,6 +62,35 @@ def test_updates_lose_nothing_and_keep_type_metadata_and_lifetime(db, bucket, na
     assert before.expires and db.get(bucket, name).value == replace(before, data=b"12")
 
 
+def test_an_update_keeps_odd_metadata_and_the_lack_of_a_lifetime(cluster, db, name):
+    cluster.put(f"{name}/k", "1", Rondo_Meta_Latin=b"Zo\xeb", Rondo_Meta_Utf="Zoë".encode())
+    assert cluster.send("PUT", f"/v1/buckets/{name}", b'{"ttl":100}').status == 200
+    db.update(name, "k", lambda _: "2")
+    headers = cluster.send("GET", f"/v1/kv/{name}/k").headers
+    assert [headers[f"Rondo-{name}"] for name in ("Meta-Latin", "Meta-Utf", "Expires")] == [
+        "Zo\xeb",
+        "Zo\xc3\xab",
+        None,
+    ]
+    assert db.update(name, "new", lambda _: "1") and db.get(name, "new").value.expires
+    db.put(name, "k", "3", ttl=timedelta(days=2), after=None)
+    assert db.get(name, "k").value.expires > datetime.now(UTC) + timedelta(days=1)
+
+
+def test_an_update_awaits_an_async_function(cluster, monkeypatch, name):
+    async def change(old):
+        await asyncio.sleep(0)
+        return "new"
+
+    async def update():
+        async with AsyncClient(cluster.url(), ca_file=f"{cluster.folder}/certs/ca.pem") as db:
+            await db.update(name, "k", change)
+
+    monkeypatch.setenv("RONDO_TOKEN_FILE", f"{cluster.folder}/token")
+    asyncio.run(update())
+    assert cluster.send("GET", f"/v1/kv/{name}/k").body == b"new"
+
+
 def test_conditions_and_mistakes_change_nothing(connect, db, name):
     first = db.put(name, "k", "1", if_absent=True)
     db.put(name, "k", "2", if_unchanged=first)
@@ -73,7 +104,9 @@ def test_conditions_and_mistakes_change_nothing(connect, db, name):
         (RondoError, "401", lambda: next(connect(token="wrong").watch(name))),
         (RondoError, "CERTIFICATE", lambda: connect(ca_file="").delete(name, "k")),
         (RondoError, "linearizable", lambda: db.lock("k", bucket=name).__enter__()),
-        (ValueError, "http://", lambda: connect("127.0.0.1:1")),
+        (ValueError, "http://", lambda: connect("ftp://127.0.0.1:1")),
+        (ValueError, "HOST:PORT", lambda: connect("127.0.0.1:x")),
+        (ValueError, "ASCII", lambda: connect(token="two\nlines")),
     ]:
         with pytest.raises(error, match=cause):
             call()

@@ -1,7 +1,9 @@
 """Nodes that are killed or paused, and proxies that fail."""
 
 import contextlib
+import select
 import signal
+import socket
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -96,3 +98,22 @@ def test_retry_after_is_obeyed(connect):
 def test_the_404_of_a_proxy_is_no_missing_key(connect):
     with proxy(404) as (url, _), pytest.raises(RondoError, match="404"):
         connect(url).get("b", "k")
+
+
+def test_the_login_page_of_a_proxy_is_no_result(connect):
+    with proxy(200, [("Content-Type", "text/html")]) as (url, _):
+        db = connect(url.removeprefix("http://"))
+        for call in (lambda: db.get("b", "k"), lambda: db.put("b", "k", "v"), lambda: next(db.watch("b"))):
+            with pytest.raises(RondoError, match="not from Rondo"):
+                call()
+
+
+def test_a_watch_does_not_begin_at_a_frozen_node_and_outlasts_a_quiet_time(cluster, connect, name):
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        endpoints = [f"127.0.0.1:{frozen.getsockname()[1]}", cluster.url()]
+        events = connect(endpoints, attempt_timeout=1).watch(name, silence=3600)
+        assert next(events).kind == "watching"
+        frozen.accept()[0].close()
+        threading.Timer(2, cluster.put, [f"{name}/k", "v"]).start()
+        assert next(events).key == "k"
+        assert not select.select([frozen], [], [], 0)[0], "the watch has left a node that was only quiet"

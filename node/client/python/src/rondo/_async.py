@@ -1,7 +1,7 @@
 """The client for asyncio."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import Self, Unpack, cast
 
@@ -44,7 +44,7 @@ class AsyncClient:
         return await self._run(calls.delete(self._nodes, bucket, key, options))
 
     async def update(self, bucket: str, key: str, change: Callable[[Entry], object]) -> Entry:
-        """Stores what `change` makes of the key. Calls it again if another client has written meanwhile."""
+        """Stores what `change`, which may be async, makes of the key. Calls it again after a concurrent write."""
         return await self._run(calls.update(self._nodes, bucket, key, change))
 
     async def add(self, bucket: str, key: str, amount: int = 1) -> int:
@@ -69,6 +69,7 @@ class AsyncClient:
             try:
                 async with aclosing(await self._http.send(watch.request(), stream=True)) as response:
                     if response.is_success:
+                        watch.begin(response)
                         async for piece in response.aiter_bytes():
                             for event in watch.read(piece):
                                 yield event
@@ -101,7 +102,7 @@ class AsyncClient:
             await self._run(holder.free())
 
     async def _run(self, plan: Plan[T]) -> T:
-        result: Result = None
+        result: object = None
         while True:
             try:
                 step = plan.send(result)
@@ -110,7 +111,7 @@ class AsyncClient:
             if isinstance(step, httpx.Request):
                 result = await self._send(step)
             else:
-                await asyncio.sleep(step)
+                result = await (step if isinstance(step, Awaitable) else asyncio.sleep(step))
 
     async def _send(self, request: httpx.Request) -> Result:
         try:

@@ -1,11 +1,13 @@
 """The calls on keys, as plans."""
 
 import base64
+import inspect
 import json
+import math
 import time
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TypedDict
 from urllib.parse import quote
 
@@ -14,19 +16,20 @@ from ._nodes import BATCH, Nodes, Plan, Reply, backoff
 from ._values import Entry, Value, Version
 
 Level = int | str | None
+Lifetime = int | str | timedelta | None
 META = "rondo-meta-"
 PAGE_KEYS = 1000
 
 
 class DeleteOptions(TypedDict, total=False):
-    after: Version
+    after: Version | None
     if_unchanged: Version
     w: Level
 
 
 class PutOptions(DeleteOptions, total=False):
     if_absent: bool
-    ttl: int | str
+    ttl: Lifetime
 
 
 def escaped(name: str) -> str:
@@ -46,9 +49,11 @@ def kind_of(error: RondoError) -> str:
 
 def value_of(reply: Reply) -> Value:
     headers = reply.headers
-    meta = {name.removeprefix(META): value for name, value in headers.items() if name.startswith(META)}
+    # httpx would read all headers as Latin-1 if one of them is not UTF-8.
+    exact = {name.decode().lower(): value.decode(errors="surrogateescape") for name, value in headers.raw}
+    meta = {name.removeprefix(META): value for name, value in exact.items() if name.startswith(META)}
     expires = datetime.fromisoformat(headers["Rondo-Expires"]) if "Rondo-Expires" in headers else None
-    return Value(reply.body, headers["Content-Type"], headers.get("Content-Encoding"), meta, expires)
+    return Value(reply.body, exact["content-type"], exact.get("content-encoding"), meta, expires)
 
 
 def get(nodes: Nodes, bucket: str, key: str, r: Level = None, after: Version | None = None) -> Plan[Entry]:
@@ -82,8 +87,8 @@ def write(nodes: Nodes, line: dict[str, object], options: DeleteOptions, timeout
     """Sends the line of a batch, because no header can say when exactly a value expires."""
     if unknown := options.keys() - (PutOptions if line["op"] == "put" else DeleteOptions).__optional_keys__:
         raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
-    if "after" in options:
-        line["context"] = options["after"].context
+    if (after := options.get("after")) is not None:
+        line["context"] = after.context
     if "if_unchanged" in options:
         etag = options["if_unchanged"].etag
         line |= {"if_match": etag} if etag else {"if_none_match": "*"}
@@ -92,17 +97,38 @@ def write(nodes: Nodes, line: dict[str, object], options: DeleteOptions, timeout
     return Version(written.get("etag"), written.get("context"))
 
 
+def in_json(text: str | None) -> object:
+    """The text of a header, which need not be UTF-8."""
+    data = (text or "").encode(errors="surrogateescape")
+    return (
+        text if text is None or data.decode(errors="replace") == text else {"base64": base64.b64encode(data).decode()}
+    )
+
+
+def in_words(ttl: Lifetime) -> int | str | None:
+    return math.ceil(ttl.total_seconds()) if isinstance(ttl, timedelta) else ttl
+
+
+def line_of(bucket: str, key: str, value: Value) -> dict[str, object]:
+    return {
+        "op": "put",
+        "bucket": bucket,
+        "key": key,
+        "base64": base64.b64encode(value.data).decode(),
+        "content_type": in_json(value.content_type),
+        "content_encoding": in_json(value.content_encoding),
+        "meta": {name: in_json(text) for name, text in value.meta.items()},
+        "expires": value.expires and value.expires.astimezone(UTC).isoformat(),
+    }
+
+
 def put(
     nodes: Nodes, bucket: str, key: str, value: object, options: PutOptions, timeout: float | None = None
 ) -> Plan[Version]:
-    value = Value.of(value)
-    line: dict[str, object] = {"op": "put", "bucket": bucket, "key": key, "meta": value.meta}
-    line |= {"content_type": value.content_type, "content_encoding": value.content_encoding}
-    line["base64"] = base64.b64encode(value.data).decode()
-    if "ttl" in options:
-        line["ttl"] = options["ttl"]
-    elif value.expires:
-        line["expires"] = value.expires.astimezone(UTC).isoformat()
+    line = line_of(bucket, key, Value.of(value)) | {"ttl": in_words(options.get("ttl"))}
+    # `null` would mean never, and not the bucket's lifetime.
+    if line["ttl"] is not None or line["expires"] is None:
+        del line["expires"]
     if options.get("if_absent"):
         line["if_none_match"] = "*"
     return write(nodes, line, options, timeout)
@@ -117,14 +143,18 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
     while True:
         old = yield from get(nodes, bucket, key)
         changed = change(old)
+        if inspect.isawaitable(changed):
+            changed = yield changed
         if changed is None:
             raise TypeError("the function has returned None, and not the new value")
         new = Value.of(changed)
+        writing = put(nodes, bucket, key, new, {"if_unchanged": old})
         if old and not isinstance(changed, Value):
             encoding = old.values[-1].content_encoding if isinstance(changed, bytes) else None
             new = replace(old.values[-1], data=new.data, content_encoding=encoding)
+            writing = write(nodes, line_of(bucket, key, new), {"if_unchanged": old})
         try:
-            written = yield from put(nodes, bucket, key, new, {"if_unchanged": old})
+            written = yield from writing
             # Without an ETag, the value has expired meanwhile and nothing was written.
             if written.etag:
                 return Entry(written.etag, written.context, (new,))

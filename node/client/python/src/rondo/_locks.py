@@ -45,7 +45,8 @@ class Holder:
         bucket = (yield from self.nodes.send("GET", f"/v1/buckets/{calls.escaped(self.bucket)}")).json()
         # With a ttl, the fencing numbers would expire and begin again.
         if bucket.get("mode") != "linearizable" or bucket.get("ttl"):
-            raise RondoError(f"a lock needs the bucket {self.bucket} to be linearizable and without a ttl")
+            command = f"rondo bucket set {self.bucket} mode=linearizable"
+            raise RondoError(f"a lock needs the bucket {self.bucket} to be linearizable ({command}) and without a ttl")
         while True:
             with contextlib.suppress(ConditionFailed):
                 self.version = Version(None, None)

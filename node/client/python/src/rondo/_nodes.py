@@ -1,13 +1,15 @@
 """Failover and retries, without I/O. A plan yields requests and pauses, and each of the two clients carries them out."""
 
+import contextlib
 import json
 import os
 import random
 import ssl
 import time
 import uuid
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Awaitable, Generator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, TypedDict, TypeVar
 
 import httpx
@@ -41,6 +43,10 @@ class Reply:
             return {}
         return parsed if isinstance(parsed, dict) else {}
 
+    def is_web_page(self) -> bool:
+        """True for a page that is no stored value, such as the login form of a proxy."""
+        return self.headers.get("Content-Type", "").startswith("text/html") and "Rondo-Context" not in self.headers
+
     def of_line(self) -> "Reply":
         """The reply to the only line of a batch."""
         line = self.json()
@@ -49,11 +55,27 @@ class Reply:
 
 T = TypeVar("T")
 Result = Reply | httpx.TransportError | None
-Plan = Generator[httpx.Request | float, Result, T]
+# A request gets its `Result`, a pause nothing, and an awaitable its value.
+Plan = Generator[httpx.Request | float | Awaitable[object], Any, T]
 
 
 def backoff(failures: int) -> float:
     return random.uniform(0.5, 1) * min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN * 2.0 ** min(failures, 16))
+
+
+def url_of(endpoint: str) -> str:
+    """Reads an address as the command line does, because both take `RONDO_ENDPOINT`."""
+    text = (endpoint if "://" in endpoint else f"http://{endpoint}").rstrip("/")
+    with contextlib.suppress(httpx.InvalidURL):
+        url = httpx.URL(text)
+        if url.scheme in ("http", "https") and url.host and (url.port or 0) < 1 << 16:
+            return text
+    raise ValueError(f"an endpoint is HOST:PORT, or a URL with http:// or https://: {endpoint!r}")
+
+
+def token_of_environment() -> str:
+    file = os.environ.get("RONDO_TOKEN_FILE")
+    return Path(file).expanduser().read_text("utf-8-sig") if file else os.environ.get("RONDO_TOKEN", "")
 
 
 class Nodes:
@@ -65,16 +87,19 @@ class Nodes:
         if endpoints is None:
             endpoints = os.environ.get("RONDO_ENDPOINT") or "http://127.0.0.1:7700"
         listed = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self.urls = [url.strip().rstrip("/") for url in listed if url.strip()]
-        if not self.urls or not all(url.lower().startswith(("http://", "https://")) for url in self.urls):
-            raise ValueError(f"endpoints must begin with http:// or https://: {endpoints!r}")
+        self.urls = [url_of(endpoint.strip()) for endpoint in listed if endpoint.strip()]
+        if not self.urls:
+            raise ValueError("there is no endpoint")
         self.current = 0
         self.timeout = settings.get("timeout", 30.0)
         self.attempt_timeout = settings.get("attempt_timeout", 6.0)
         self.tls = ssl.create_default_context(cafile=settings.get("ca_file") or os.environ.get("RONDO_CA_FILE") or None)
         # Python 3.13 would refuse certificates without key identifiers, which nodes and curl accept.
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        self.token = settings.get("token", os.environ.get("RONDO_TOKEN", "")).strip()
+        self.token = (settings["token"] if "token" in settings else token_of_environment()).strip()
+        # The error of httpx would show the token.
+        if not (self.token.isascii() and self.token.isprintable()):
+            raise ValueError("the access token has characters other than visible ASCII")
 
     def send(
         self,
@@ -90,10 +115,12 @@ class Nodes:
         while True:
             # A node that hangs must leave time for another one.
             seconds = min(self.attempt_timeout, attempts.seconds_left() / min(2, len(self.urls)))
-            result = yield attempts.request(path, headers, body, httpx.Timeout(max(seconds, PAUSE_SECONDS_MIN)))
-            if isinstance(result, Reply) and path == BATCH and result.status == 200:
+            result: Result = yield attempts.request(path, headers, body, max(seconds, PAUSE_SECONDS_MIN))
+            if isinstance(result, Reply) and path == BATCH and result.status == 200 and not result.is_web_page():
                 result = result.of_line()
             if isinstance(result, Reply) and result.status < 300:
+                if result.is_web_page():
+                    raise attempts.not_from_a_node()
                 return result
             yield attempts.fail(result)
 
@@ -109,13 +136,14 @@ class Attempts:
     def seconds_left(self) -> float:
         return self.deadline - time.monotonic()
 
-    def request(
-        self, path: str, headers: Mapping[str, str | int | None], body: bytes, timeout: httpx.Timeout
-    ) -> httpx.Request:
+    def request(self, path: str, headers: Mapping[str, str | int | None], body: bytes, seconds: float) -> httpx.Request:
         headers = {**headers, "Authorization": f"Bearer {self.nodes.token}" if self.nodes.token else None}
         sent = {name: str(value) for name, value in headers.items() if value is not None}
-        url, extensions = self.nodes.urls[self.node] + path, {"timeout": timeout.as_dict()}
+        url, extensions = self.nodes.urls[self.node] + path, {"timeout": httpx.Timeout(seconds).as_dict()}
         return httpx.Request(self.method, url, headers=sent, content=body, extensions=extensions)
+
+    def not_from_a_node(self) -> RondoError:
+        return RondoError(f"{self.nodes.urls[self.node]}: the response is not from Rondo", None, self.maybe_applied)
 
     def fail(self, result: Result) -> float:
         """Turns to the next node, and returns the seconds to wait. Raises if there is no next attempt."""

@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Self, Unpack, cast
 
@@ -69,6 +69,7 @@ class Client:
             try:
                 with closing(self._http.send(watch.request(), stream=True)) as response:
                     if response.is_success:
+                        watch.begin(response)
                         for piece in response.iter_bytes():
                             yield from watch.read(piece)
                     else:
@@ -98,7 +99,7 @@ class Client:
             self._run(holder.free())
 
     def _run(self, plan: Plan[T]) -> T:
-        result: Result = None
+        result: object = None
         while True:
             try:
                 step = plan.send(result)
@@ -106,6 +107,8 @@ class Client:
                 return cast(T, end.value)
             if isinstance(step, httpx.Request):
                 result = self._send(step)
+            elif isinstance(step, Awaitable):
+                raise TypeError("only an AsyncClient can call an async function")
             else:
                 time.sleep(step)
 

@@ -8,7 +8,7 @@ import httpx
 
 from ._calls import escaped
 from ._errors import RondoError
-from ._nodes import Attempts, Nodes
+from ._nodes import Attempts, Nodes, Reply
 
 # Nodes send a heartbeat every 15 s.
 SILENCE_SECONDS = 35.0
@@ -27,13 +27,19 @@ class Event:
 class Watch:
     def __init__(self, nodes: Nodes, bucket: str, prefix: str, after: str | None, silence: float) -> None:
         self.nodes, self.path, self.id = nodes, f"/v1/watch/{escaped(bucket)}?prefix={escaped(prefix)}", after
-        self.timeout = httpx.Timeout(nodes.attempt_timeout, read=silence)
+        self.silence = silence
         self.attempts = Attempts(nodes, "GET", silence + nodes.timeout)
         self.has_begun, self.rest = False, b""
 
     def request(self) -> httpx.Request:
         self.rest = b""
-        return self.attempts.request(self.path, {"Last-Event-ID": self.id}, b"", self.timeout)
+        return self.attempts.request(self.path, {"Last-Event-ID": self.id}, b"", self.nodes.attempt_timeout)
+
+    def begin(self, response: httpx.Response) -> None:
+        """Takes the head of a successful response. Only from now on may the node be silent for long."""
+        if Reply(response.status_code, response.headers, b"").is_web_page():
+            raise self.attempts.not_from_a_node()
+        response.request.extensions["timeout"]["read"] = self.silence
 
     def read(self, piece: bytes) -> Iterator[Event]:
         # Split as bytes, because a key can have characters that Python takes for line ends.
