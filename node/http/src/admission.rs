@@ -1,80 +1,143 @@
-//! Admission control. A request above a limit is refused before any work, instead of waiting in a queue until its
-//! deadline.
-//!
-//! One access token cannot use up a limit: it may hold three times as much as is still free. Alone, it thus gets three
-//! quarters, and two such tokens leave a seventh. (Choudhury and Hahne, *Dynamic queue length thresholds*, 1998.)
+//! Admission control: [`HttpState::admit`] gives a permit, or a 429 with a counted [`Reason`]. A request above a limit is
+//! refused before any work, instead of waiting in a queue until its deadline (`docs/decisions/0050-overload.md`).
 
 pub(crate) mod backlog;
 pub(crate) mod connection_limit;
 pub(crate) mod connection_share;
+pub(crate) mod in_flight;
+mod reason;
 pub(crate) mod refusal_pace;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use http::Response;
-use http_body_util::{BodyExt, Collected, Full};
-use hyper::body::Body;
+use rondo_coordinator::{Failure, Now, Outcome};
+use rondo_server::{RateLimits, memory};
 
+use crate::admission::backlog::{Backlog, Turn};
+use crate::admission::in_flight::{Held, Limited};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
-use rondo_config::HttpLimits;
-use rondo_coordinator::Now;
-use rondo_server::{InFlight, RecentSize, memory};
+use crate::state::HttpState;
+pub(crate) use reason::Reason;
 
-#[derive(Clone, Debug)]
-pub(crate) struct Admission(Arc<Inner>);
-
-#[derive(Debug)]
-struct Inner {
-    in_flight: InFlight,
-    requests_max: u64,
-    /// For uploads, for reads and for responses, each. So clients that read slowly do not stop the writes of others.
-    bytes_max: u64,
-}
-
-/// Maximum number of listings in flight. Each holds pages of keys in memory.
-const LISTINGS_MAX: u64 = 128;
-/// Smallest response that is counted. All smaller ones together take little memory.
+/// Smallest value that is counted while it is read or sent. All smaller ones together take little memory.
 const LARGE_BYTES: usize = 64 << 10;
-/// A GET holds its value about this many times: once from each owner, and in the response.
-const READ_COPIES: u64 = 4;
-/// This many GETs fit into the limit, whatever the size of their values. An access token has its share of them.
-const READS_MIN: u64 = 128;
-/// An access token may hold this many times what is still free.
-const SHARE_FACTOR: u64 = 3;
 
-/// What has a limit.
+/// What a request, or a step of it, asks to be admitted as. Sizes are in bytes.
 #[derive(Clone, Copy, Debug)]
-enum Limited {
-    Requests,
-    Listings,
-    UploadBytes,
-    ReadBytes,
-    ResponseBytes,
+pub(crate) enum Class<'a> {
+    /// Always admitted, so that probes and operators get answers in an overload.
+    Free,
+    /// A request on objects, or one of the operations of a request on many.
+    Request,
+    /// A request that holds pages of keys.
+    Listing,
+    /// One more request in this second, for the access token.
+    TokenRate,
+    /// The same for the bucket with this name and these limits.
+    BucketRate(&'a str, &'a RateLimits),
+    /// A body that is about to be read; see [`Permit::grow_to`].
+    Upload,
+    /// The value that a GET is about to wait for.
+    Download,
+    /// Values that wait to be sent.
+    Response(usize),
+    /// A read that goes to the coordinator now. This class and the next two want [`Permit::complete`].
+    Read,
+    /// A write of this size that goes to the coordinator now.
+    Write(usize),
+    /// The first page of a listing, of this expected size.
+    Page(usize),
 }
 
-/// A part of a limit, until this is dropped.
-#[derive(Debug)]
-pub(crate) struct Held {
-    node: Arc<Inner>,
-    client: Client,
-    what: Limited,
-    amount: u64,
+/// What was admitted. It counts until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) enum Permit {
+    #[default]
+    Free,
+    Held(Held),
+    Listing {
+        _listing: Held,
+        _request: Held,
+    },
+    Turn(Turn),
 }
 
-/// A listing in flight, until this is dropped.
-#[derive(Debug)]
-pub(crate) struct AdmittedListing {
-    _request: Held,
-    _listing: Held,
+impl HttpState {
+    /// Admits a request or a step of it, or returns a 429.
+    pub(crate) fn admit(&self, class: Class<'_>, client: &Client) -> Result<Permit, Problem> {
+        let (limits, now) = (&self.shared.in_flight, || self.service().now());
+        let take = |what, amount| limits.take(what, amount, client);
+        let request = || match memory::is_scarce() {
+            true => Err(refused(Reason::Memory, "this node's memory is nearly used up")),
+            false => take(Limited::Requests, 1),
+        };
+        let turn = |backlog: &Arc<Backlog>, bytes| {
+            let turn = backlog.admit_of(client, bytes, now()).map(Permit::Turn);
+            turn.ok_or_else(|| refused(Reason::Backlog, "too many requests wait for the disks or the other nodes"))
+        };
+        match class {
+            Class::Free => Ok(Permit::Free),
+            Class::Request => request().map(Permit::Held),
+            Class::Listing => Ok(Permit::Listing { _listing: take(Limited::Listings, 1)?, _request: request()? }),
+            Class::TokenRate => match client.sender().map(|sender| sender.rate.admit(now())) {
+                Some(Err(wait)) => Err(over_limit(Reason::TokenRate, "the access token", wait)),
+                _ => Ok(Permit::Free),
+            },
+            Class::BucketRate(name, rate) => match rate.admit(now()) {
+                Err(wait) => Err(over_limit(Reason::BucketRate, &format!("the bucket {name}"), wait)),
+                Ok(()) => Ok(Permit::Free),
+            },
+            Class::Upload => take(Limited::UploadBytes, 0).map(Permit::Held),
+            Class::Download => match limits.expected_read(client, now()) {
+                0 => Ok(Permit::Free),
+                bytes => take(Limited::ReadBytes, bytes).map(Permit::Held),
+            },
+            Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
+            Class::Response(bytes) => take(Limited::ResponseBytes, bytes).map(Permit::Held),
+            Class::Read => turn(&self.reads, 0),
+            Class::Write(bytes) => {
+                turn(&self.shared.writes, bytes).map_err(|refused| refused.outcome(Outcome::NotApplied))
+            }
+            Class::Page(bytes) => turn(&self.shared.listings, bytes),
+        }
+    }
+
+    /// Counts a request towards the limits of its bucket, and returns them.
+    pub(crate) fn admit_to(&self, bucket: &str) -> Result<Option<Arc<RateLimits>>, Problem> {
+        self.service().count_operation(bucket);
+        let Some(rate) = self.service().rate_limits(bucket) else { return Ok(None) };
+        self.admit(Class::BucketRate(bucket, &rate), &Client::ANYONE)?;
+        Ok(Some(rate))
+    }
 }
 
-/// A value that is being sent.
+impl Permit {
+    /// Lets an upload have this size in total, or returns a 429.
+    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), Problem> {
+        if let Self::Held(held) = self { held.grow_to(bytes) } else { Ok(()) }
+    }
+
+    /// Notes how the coordinator has answered. The backlog learns from this how much the node gets done.
+    pub(crate) fn complete<T>(self, answer: &Result<T, Failure>, now: Now) {
+        if let Self::Turn(turn) = self
+            && answer.as_ref().err().is_none_or(backlog::is_verdict)
+        {
+            turn.complete(now);
+        }
+    }
+
+    /// Keeps the permit until the value is sent.
+    pub(crate) fn attach(self, value: Bytes) -> Bytes {
+        if let Self::Free = self { value } else { Bytes::from_owner(Sending { value, _permit: self }) }
+    }
+}
+
 struct Sending {
     value: Bytes,
-    _held: Held,
+    _permit: Permit,
 }
 
 impl AsRef<[u8]> for Sending {
@@ -83,222 +146,11 @@ impl AsRef<[u8]> for Sending {
     }
 }
 
-impl Admission {
-    pub(crate) fn new(limits: &HttpLimits) -> Self {
-        Self::bounded(limits.requests_in_flight, limits.body_bytes_in_flight)
-    }
-
-    fn bounded(requests_max: u64, bytes_max: u64) -> Self {
-        Self(Arc::new(Inner { in_flight: InFlight::default(), requests_max, bytes_max }))
-    }
-
-    /// For bodies that are too small to be worth counting.
-    pub(crate) fn unlimited() -> Held {
-        Self::bounded(u64::MAX, u64::MAX).hold_upload(&Client::ANYONE)
-    }
-
-    /// Admits a request, or returns a 429 if too many are in flight.
-    pub(crate) fn admit(&self, client: &Client) -> Result<Held, Problem> {
-        if memory::is_scarce() {
-            return Err(Problem::new(Kind::Busy, "this node's memory is nearly used up; nothing was begun"));
-        }
-        self.take(Limited::Requests, 1, client)
-    }
-
-    /// Admits a listing, which also counts as a request.
-    pub(crate) fn admit_listing(&self, client: &Client) -> Result<AdmittedListing, Problem> {
-        Ok(AdmittedListing { _listing: self.take(Limited::Listings, 1, client)?, _request: self.admit(client)? })
-    }
-
-    /// For the value that a GET waits for. Its size is not known yet, so it counts like the client's recent ones.
-    pub(crate) fn hold_read(&self, client: &Client, now: Now) -> Result<Held, Problem> {
-        let expected = (READ_COPIES * self.read_size(client).get(now)).min(self.0.bytes_max / READS_MIN);
-        self.take(Limited::ReadBytes, expected as usize, client)
-    }
-
-    /// Notes the bytes that a GET has found.
-    pub(crate) fn note_read(&self, bytes: u64, client: &Client, now: Now) {
-        self.read_size(client).note(if bytes < LARGE_BYTES as u64 { 0 } else { bytes }, now);
-    }
-
-    fn read_size<'a>(&'a self, client: &'a Client) -> &'a RecentSize {
-        &client.sender().map_or(&self.0.in_flight, |sender| &sender.in_flight).read_size
-    }
-
-    /// For the values that a response reads and sends one after the other.
-    pub(crate) fn hold_response(&self, bytes: usize, client: &Client) -> Result<Held, Problem> {
-        self.take(Limited::ResponseBytes, bytes, client)
-    }
-
-    /// Counts a large part of a response until it is sent. Returns a 429 if too many bytes are being sent.
-    pub(crate) fn sending_part(&self, value: Bytes, client: &Client) -> Result<Bytes, Problem> {
-        if value.len() < LARGE_BYTES {
-            return Ok(value);
-        }
-        Ok(Bytes::from_owner(Sending { _held: self.hold_response(value.len(), client)?, value }))
-    }
-
-    /// Like [`sending_part`](Self::sending_part), for a whole response.
-    pub(crate) async fn sending(
-        &self,
-        response: Response<Full<Bytes>>,
-        client: &Client,
-    ) -> Result<Response<Full<Bytes>>, Problem> {
-        if (response.body().size_hint().lower() as usize) < LARGE_BYTES {
-            return Ok(response);
-        }
-        let (head, body) = response.into_parts();
-        let Ok(value) = body.collect().await.map(Collected::to_bytes);
-        Ok(Response::from_parts(head, Full::new(self.sending_part(value, client)?)))
-    }
-
-    /// The size of the largest upload that leaves room for other access tokens.
-    pub(crate) fn upload_bytes_max(&self, client: &Client) -> usize {
-        let free = client.sender().map_or(0, |_| self.0.bytes_max / (SHARE_FACTOR + 1));
-        (self.0.bytes_max - free) as usize
-    }
-
-    /// For a new upload; see [`Held::grow_to`].
-    pub(crate) fn hold_upload(&self, client: &Client) -> Held {
-        self.nothing_of(Limited::UploadBytes, client)
-    }
-
-    /// Requests and uploaded bytes in flight.
-    pub(crate) fn in_flight(&self) -> (u64, u64) {
-        let InFlight { requests, upload_bytes, .. } = &self.0.in_flight;
-        (requests.load(Ordering::Relaxed), upload_bytes.load(Ordering::Relaxed))
-    }
-
-    fn nothing_of(&self, what: Limited, client: &Client) -> Held {
-        Held { node: self.0.clone(), client: client.clone(), what, amount: 0 }
-    }
-
-    fn take(&self, what: Limited, amount: usize, client: &Client) -> Result<Held, Problem> {
-        let mut held = self.nothing_of(what, client);
-        held.grow_to(amount).map(|()| held)
-    }
+/// The problem of a request above the rate of its bucket or token.
+pub(crate) fn over_limit(reason: Reason, whose: &str, wait: Duration) -> Problem {
+    refused(reason, &format!("{whose} has reached its limit on this node")).retry_after(wait)
 }
 
-impl Limited {
-    fn counter(self, of: &InFlight) -> &AtomicU64 {
-        match self {
-            Self::Requests => &of.requests,
-            Self::Listings => &of.listings,
-            Self::UploadBytes => &of.upload_bytes,
-            Self::ReadBytes => &of.read_bytes,
-            Self::ResponseBytes => &of.response_bytes,
-        }
-    }
-
-    /// The limit, and the name of what it counts.
-    fn limit(self, node: &Inner) -> (u64, &'static str) {
-        match self {
-            Self::Requests => (node.requests_max, "requests"),
-            Self::Listings => (LISTINGS_MAX, "listings"),
-            Self::UploadBytes => (node.bytes_max, "bytes of uploads"),
-            Self::ReadBytes => (node.bytes_max, "expected bytes of reads"),
-            Self::ResponseBytes => (node.bytes_max, "bytes of responses"),
-        }
-    }
-}
-
-impl Held {
-    /// Holds `amount` in total. Returns a 429 if the node, or the share of the access token, has no room for it. What is
-    /// alone is admitted whatever its size.
-    pub(crate) fn grow_to(&mut self, amount: usize) -> Result<(), Problem> {
-        let (amount, before) = (amount as u64, self.amount);
-        if amount <= before {
-            return Ok(());
-        }
-        self.amount = amount;
-        let others = |of: &InFlight| self.what.counter(of).fetch_add(amount - before, Ordering::Relaxed) - before;
-        let of_node = others(&self.node.in_flight);
-        let of_token = self.client.sender().map_or(0, |sender| others(&sender.in_flight));
-        let (max, name) = self.what.limit(&self.node);
-        let free = max.checked_sub(of_node + amount);
-        let detail = if of_node > 0 && free.is_none() {
-            format!("{of_node} {name} are in flight, and the limit is {max}")
-        } else if of_token > 0 && of_token + amount > free.unwrap_or(0).saturating_mul(SHARE_FACTOR) {
-            format!("the access token has {of_token} {name} in flight, which is its share of {max}")
-        } else {
-            return Ok(());
-        };
-        Err(Problem::new(Kind::Busy, detail + "; nothing was begun"))
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        self.what.counter(&self.node.in_flight).fetch_sub(self.amount, Ordering::Relaxed);
-        if let Some(sender) = self.client.sender() {
-            self.what.counter(&sender.in_flight).fetch_sub(self.amount, Ordering::Relaxed);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ANY: &Client = &Client::ANYONE;
-
-    #[test]
-    fn one_request_too_many_is_turned_away_until_another_ends() {
-        let admission = Admission::bounded(2, 0);
-        let (first, _second) = (admission.admit(ANY).unwrap(), admission.admit(ANY).unwrap());
-        assert_eq!(admission.admit(ANY).unwrap_err().kind(), Kind::Busy);
-        assert_eq!(admission.in_flight().0, 2);
-        drop(first);
-        assert!(admission.admit(ANY).is_ok());
-    }
-
-    #[test]
-    fn listings_have_a_bound_of_their_own() {
-        let admission = Admission::bounded(1_000, 0);
-        let all: Vec<_> = (0..LISTINGS_MAX).map(|_| admission.admit_listing(ANY).unwrap()).collect();
-        assert_eq!(admission.admit_listing(ANY).unwrap_err().kind(), Kind::Busy);
-        assert!(admission.admit(ANY).is_ok() && admission.in_flight().0 == LISTINGS_MAX);
-        drop(all);
-        assert!(admission.admit_listing(ANY).is_ok());
-    }
-
-    #[tokio::test]
-    async fn large_responses_do_not_stop_uploads() {
-        let admission = Admission::bounded(1, LARGE_BYTES as u64);
-        let large = || Response::new(Full::new(Bytes::from(vec![0; LARGE_BYTES])));
-        let sending = admission.sending(large(), ANY).await.unwrap();
-        assert_eq!(admission.sending(large(), ANY).await.unwrap_err().kind(), Kind::Busy);
-        assert!(
-            admission.sending(Response::default(), ANY).await.is_ok() && admission.hold_upload(ANY).grow_to(9).is_ok()
-        );
-        drop(sending);
-        assert!(admission.sending(large(), ANY).await.is_ok());
-    }
-
-    #[test]
-    fn reads_count_like_the_recent_ones() {
-        let (admission, now) = (Admission::bounded(1, 256 << 20), Now::ZERO);
-        let admitted_after = |bytes| {
-            (0..500).for_each(|_| admission.note_read(bytes, ANY, now));
-            (0..10_000).map_while(|_| admission.hold_read(ANY, now).ok()).collect::<Vec<_>>().len() as u64
-        };
-        assert_eq!([256 << 10, 8 << 20, LARGE_BYTES as u64 - 1].map(admitted_after), [256, READS_MIN, 10_000]);
-    }
-
-    #[test]
-    fn bytes_are_counted_once_and_given_back() {
-        let admission = Admission::bounded(1, 10);
-        let mut first = admission.hold_upload(ANY);
-        first.grow_to(4).unwrap();
-        first.grow_to(6).unwrap();
-        first.grow_to(5).unwrap();
-        assert_eq!(admission.in_flight().1, 6);
-        let mut second = admission.hold_upload(ANY);
-        assert_eq!(second.grow_to(5).unwrap_err().kind(), Kind::Busy);
-        drop(second);
-        assert_eq!(admission.in_flight().1, 6);
-        drop(first);
-        assert_eq!(admission.in_flight().1, 0);
-        assert!(admission.hold_upload(ANY).grow_to(11).is_ok(), "a value that is alone");
-    }
+fn refused(reason: Reason, why: &str) -> Problem {
+    Problem::new(Kind::Refused(reason), format!("{why}; nothing was begun"))
 }

@@ -31,7 +31,6 @@ use tokio_rustls::server::TlsStream;
 
 use crate::admission::connection_limit::ConnectionPermit;
 use crate::admission::refusal_pace::LastRefusal;
-use crate::auth::audit::AuditedRequest;
 use crate::connection::guard::{ActivityFlag, Guard};
 use crate::problem::{Kind, Problem};
 use crate::router::Http;
@@ -111,13 +110,12 @@ async fn serve(
     });
     let (draining, last_refusal) = (AtomicBool::new(false), LastRefusal::default());
     let age = AgeLimit::new(state.limits(), client);
-    let service = service_fn(|mut request| {
-        AuditedRequest::begin(&mut request, client);
+    let service = service_fn(|request| {
         let (working, draining, last_refusal) = (busy.begin(), &draining, &last_refusal);
         let http = http.clone();
         async move {
             // Boxed, because hyper keeps room for this on every connection, also on idle ones.
-            let mut response = Box::pin(http.answer(request)).await;
+            let mut response = Box::pin(http.answer(request, client)).await;
             // The rest of a large upload is only read for a short time. A later response could be lost in a reset.
             if !response.headers().contains_key(CONNECTION) {
                 http.state().refusals.wait(response.status(), last_refusal).await;

@@ -2,8 +2,8 @@
 //!
 //! The path of a request: [`accept`] takes the connection and hands it to a connection worker. [`serve_connection`]
 //! drives it with hyper over a `Guard`, which enforces timeouts and refuses bad heads. `router` gives the request an
-//! id, routes it and counts it. `routes::kv` and the other handlers check the request and call the
-//! [`Service`](rondo_server::Service).
+//! id, and finds its row in `routes::table`. The row names the scope, the admission class and the handler, which checks the
+//! request and calls the [`Service`](rondo_server::Service).
 //!
 //! - **H1** Every response is a success of the contract or `application/problem+json`. The only exceptions are errors
 //!   that hyper answers itself.
@@ -13,8 +13,8 @@
 //!   [`HttpLimits`](rondo_config::HttpLimits).
 //! - **H4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.
 //!
-//! Deliberately absent: `axum::serve` (it has no timeout for heads), queues in front of the handlers (a request above a
-//! limit gets a 429), and JSON around a single value.
+//! Deliberately absent: queues in front of the handlers (a request above a limit gets a 429), and JSON around a single
+//! value.
 
 mod admission;
 mod auth;

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use axum::response::IntoResponse;
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -13,100 +12,81 @@ use rondo_server::panics::Panicked;
 use serde::Serialize;
 use smallvec::SmallVec;
 
-/// The kind of an error. Scripts may rely on the `type` that belongs to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    BadRequest,
-    BadParameter,
-    BadContext,
-    Unauthorized,
-    Forbidden,
-    UnknownHost,
-    BackupRefused,
-    NoSuchKey,
-    Deleted,
-    NoSuchVersion,
-    NoSuchMember,
-    NoSuchToken,
-    NoSuchRoute,
-    MethodNotAllowed,
-    BodyStalled,
-    Siblings,
-    TooManySiblings,
-    TooManyBuckets,
-    BucketHoldsData,
-    TokenExists,
-    NotANumber,
-    ChangeRefused,
-    ConditionFailed,
-    ValueTooLarge,
-    UriTooLong,
-    MediaType,
-    NoSuchRange,
-    ExpectationFailed,
-    IdempotencyKeyReused,
-    Locked,
-    HeadTooLarge,
-    TooMuchMetadata,
-    Busy,
-    RateLimited,
-    Internal,
-    Unavailable,
-    ContextNotReached,
-    NotReady,
-    NotStored,
-    TimedOut,
-    LowDisk,
+use crate::admission::Reason;
+
+macro_rules! kinds {
+    ($($kind:ident = $status:literal, $name:literal, $title:literal;)+) => {
+        /// The kind of an error. Scripts may rely on the `type` that belongs to it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Kind {
+            $($kind,)+
+            /// A 429. There is none without a reason.
+            Refused(Reason),
+        }
+
+        impl Kind {
+            /// One kind for each `type`.
+            #[cfg(test)]
+            pub(crate) const ALL: &[Self] =
+                &[$(Self::$kind,)+ Self::Refused(Reason::Requests), Self::Refused(Reason::TokenRate)];
+
+            /// The status, the end of the `type`, and the title.
+            pub(crate) fn parts(self) -> (u16, &'static str, &'static str) {
+                match self {
+                    $(Self::$kind => ($status, $name, $title),)+
+                    Self::Refused(Reason::TokenRate | Reason::BucketRate) => {
+                        (429, "rate-limited", "The bucket or access token has reached its limit")
+                    }
+                    Self::Refused(_) => (429, "busy", "The node is too busy"),
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    BadRequest = 400, "bad-request", "The request is malformed";
+    BadParameter = 400, "bad-parameter", "A header, parameter or field is invalid";
+    BadContext = 400, "bad-context", "The context is not valid for this key";
+    Unauthorized = 401, "unauthorized", "The request needs a valid access token";
+    Forbidden = 403, "forbidden", "The access token does not allow the request";
+    UnknownHost = 403, "unknown-host", "The node does not answer under this name";
+    BackupRefused = 409, "backup-refused", "The node cannot begin a backup";
+    NoSuchKey = 404, "no-such-key", "There is no value under this key";
+    Deleted = 404, "deleted", "The value under this key was deleted";
+    NoSuchVersion = 404, "no-such-version", "The key has no such version";
+    NoSuchMember = 404, "no-such-member", "The cluster has no such member";
+    NoSuchToken = 404, "no-such-token", "The cluster has no such access token";
+    NoSuchRoute = 404, "no-such-route", "There is no such path";
+    MethodNotAllowed = 405, "method-not-allowed", "The path does not support this method";
+    BodyStalled = 408, "body-stalled", "The body stopped arriving";
+    Siblings = 409, "siblings", "The key has several versions";
+    TooManySiblings = 409, "too-many-siblings", "The key would have too many versions";
+    TooManyBuckets = 409, "too-many-buckets", "There are too many buckets or tokens";
+    BucketHoldsData = 409, "bucket-holds-data", "The bucket holds data";
+    TokenExists = 409, "token-exists", "There is an access token of this name";
+    NotANumber = 409, "not-a-number", "The value cannot be added to";
+    ChangeRefused = 409, "change-refused", "The members cannot change like this now";
+    ConditionFailed = 412, "condition-failed", "The condition of the write does not hold";
+    ValueTooLarge = 413, "too-large", "The body is too large";
+    UriTooLong = 414, "key-too-long", "The key or path is too long";
+    MediaType = 415, "media-type", "The body has an unsupported media type";
+    NoSuchRange = 416, "no-such-range", "The range is outside of the value";
+    ExpectationFailed = 417, "expectation-failed", "The expectation cannot be met";
+    IdempotencyKeyReused = 422, "idempotency-key-reused", "The Idempotency-Key names another write";
+    Locked = 423, "locked", "The client does not have the lock of the state";
+    HeadTooLarge = 431, "head-too-large", "The head of the request is too large";
+    TooMuchMetadata = 431, "too-much-metadata", "There is too much metadata";
+    Internal = 500, "internal", "The node has failed at this request";
+    Unavailable = 503, "quorum-unavailable", "Not enough of the key's owners can be reached";
+    ContextNotReached = 503, "context-not-reached", "No reachable owner has the write in the context";
+    NotReady = 503, "not-ready", "The node is not ready";
+    NotStored = 503, "not-stored", "The change could not be stored";
+    TimedOut = 504, "timed-out", "The deadline passed";
+    LowDisk = 507, "low-disk", "The disk is nearly full";
 }
 
 impl Kind {
-    /// The status, the end of the `type`, and the title.
-    pub(crate) fn parts(self) -> (u16, &'static str, &'static str) {
-        match self {
-            Self::BadRequest => (400, "bad-request", "The request is malformed"),
-            Self::BadParameter => (400, "bad-parameter", "A header, parameter or field is invalid"),
-            Self::BadContext => (400, "bad-context", "The context is not valid for this key"),
-            Self::Unauthorized => (401, "unauthorized", "The request needs a valid access token"),
-            Self::Forbidden => (403, "forbidden", "The access token does not allow the request"),
-            Self::UnknownHost => (403, "unknown-host", "The node does not answer under this name"),
-            Self::BackupRefused => (409, "backup-refused", "The node cannot begin a backup"),
-            Self::NoSuchKey => (404, "no-such-key", "There is no value under this key"),
-            Self::Deleted => (404, "deleted", "The value under this key was deleted"),
-            Self::NoSuchVersion => (404, "no-such-version", "The key has no such version"),
-            Self::NoSuchMember => (404, "no-such-member", "The cluster has no such member"),
-            Self::NoSuchToken => (404, "no-such-token", "The cluster has no such access token"),
-            Self::NoSuchRoute => (404, "no-such-route", "There is no such path"),
-            Self::MethodNotAllowed => (405, "method-not-allowed", "The path does not support this method"),
-            Self::BodyStalled => (408, "body-stalled", "The body stopped arriving"),
-            Self::Siblings => (409, "siblings", "The key has several versions"),
-            Self::TooManySiblings => (409, "too-many-siblings", "The key would have too many versions"),
-            Self::TooManyBuckets => (409, "too-many-buckets", "There are too many buckets or tokens"),
-            Self::BucketHoldsData => (409, "bucket-holds-data", "The bucket holds data"),
-            Self::TokenExists => (409, "token-exists", "There is an access token of this name"),
-            Self::NotANumber => (409, "not-a-number", "The value cannot be added to"),
-            Self::ChangeRefused => (409, "change-refused", "The members cannot change like this now"),
-            Self::ConditionFailed => (412, "condition-failed", "The condition of the write does not hold"),
-            Self::ValueTooLarge => (413, "too-large", "The body is too large"),
-            Self::UriTooLong => (414, "key-too-long", "The key or path is too long"),
-            Self::MediaType => (415, "media-type", "The body has an unsupported media type"),
-            Self::NoSuchRange => (416, "no-such-range", "The range is outside of the value"),
-            Self::ExpectationFailed => (417, "expectation-failed", "The expectation cannot be met"),
-            Self::IdempotencyKeyReused => (422, "idempotency-key-reused", "The Idempotency-Key names another write"),
-            Self::Locked => (423, "locked", "The client does not have the lock of the state"),
-            Self::HeadTooLarge => (431, "head-too-large", "The head of the request is too large"),
-            Self::TooMuchMetadata => (431, "too-much-metadata", "There is too much metadata"),
-            Self::Busy => (429, "busy", "The node is too busy"),
-            Self::RateLimited => (429, "rate-limited", "The bucket or access token has reached its limit"),
-            Self::Internal => (500, "internal", "The node has failed at this request"),
-            Self::Unavailable => (503, "quorum-unavailable", "Not enough of the key's owners can be reached"),
-            Self::ContextNotReached => (503, "context-not-reached", "No reachable owner has the write in the context"),
-            Self::NotReady => (503, "not-ready", "The node is not ready"),
-            Self::NotStored => (503, "not-stored", "The change could not be stored"),
-            Self::TimedOut => (504, "timed-out", "The deadline passed"),
-            Self::LowDisk => (507, "low-disk", "The disk is nearly full"),
-        }
-    }
-
     pub(crate) fn status(self) -> StatusCode {
         StatusCode::from_u16(self.parts().0).expect("the codes of the table are from 100 to 999")
     }
@@ -156,7 +136,11 @@ struct Members {
 }
 
 impl Problem {
+    /// Also counts the reason of a 429.
     pub(crate) fn new(kind: Kind, detail: impl Into<String>) -> Self {
+        if let Kind::Refused(reason) = kind {
+            reason.count();
+        }
         let (status, name, title) = kind.parts();
         let members = Members {
             kind: format!("urn:rondo:problem:{name}"),
@@ -219,8 +203,8 @@ impl Problem {
     }
 
     /// Adds an `Allow` header with these methods.
-    pub(crate) fn allow(self, methods: &'static str) -> Self {
-        self.header(ALLOW, HeaderValue::from_static(methods))
+    pub(crate) fn allow(self, methods: String) -> Self {
+        self.header(ALLOW, HeaderValue::try_from(methods).expect("the names of methods are ASCII"))
     }
 
     /// Adds `Connection: close`, for a connection that cannot be used after this response.
@@ -330,34 +314,20 @@ impl fmt::Debug for Problem {
     }
 }
 
-/// Handlers of the router do not know the request's id. Their empty response carries the problem until the id is known.
-impl IntoResponse for Problem {
-    fn into_response(self) -> axum::response::Response {
-        let mut response = Response::new(axum::body::Body::empty());
-        *response.status_mut() = self.kind().status();
-        response.extensions_mut().insert(self);
-        response
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// The ends of all types, sorted. They are read from the source of [`Kind::parts`].
-    pub(crate) fn names() -> Vec<String> {
-        let rows = include_str!("problem.rs").lines().filter(|line| line.trim_start().starts_with("Self::"));
-        let mut names: Vec<String> =
-            rows.filter_map(|row| Some(row.split_once("=> (")?.1.split('"').nth(1)?.to_owned())).collect();
+    /// The ends of all types, sorted.
+    pub(crate) fn names() -> Vec<&'static str> {
+        let mut names: Vec<_> = Kind::ALL.iter().map(|kind| kind.parts().1).collect();
         names.sort_unstable();
-        names.dedup();
         names
     }
 
     #[test]
     fn the_documentation_has_every_problem_and_no_other() {
-        assert!(names().len() > 20 && names().contains(&"too-many-siblings".into()), "{:?}", names());
         let page = include_str!("../../../docs/api.md");
         let table = page.split("| `type` |").nth(1).and_then(|rest| rest.split("\n\n").next()).unwrap();
         let name = |row: &'static str| row.split_once("| `")?.1.split_once("` |").map(|(name, _)| name);
@@ -400,7 +370,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_raw_form_is_a_whole_answer() {
-        let raw = Problem::new(Kind::Busy, "full").raw("id-2");
+        let raw = Problem::new(Kind::Refused(Reason::Queues), "full").raw("id-2");
         let text = std::str::from_utf8(&raw).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 429 Too Many Requests\r\n") && head.contains("\r\nretry-after: 1"));

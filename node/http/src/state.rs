@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rondo_api::reports::RequestCounts;
@@ -9,15 +10,15 @@ use rondo_config::{HttpLimits, Settings};
 use rondo_coordinator::Bucket;
 use rondo_metrics::Metrics;
 use rondo_ring::View;
-use rondo_server::{RateLimits, Readiness, Service, panics};
+use rondo_server::{Readiness, Service, panics};
 use rondo_storage::versions::ContextTokens;
 use tower_http::cors::CorsLayer;
 
-use crate::admission::Admission;
 use crate::admission::backlog::Backlog;
+use crate::admission::in_flight::Limits;
 use crate::admission::refusal_pace::RefusalPace;
 use crate::auth::access::Client;
-use crate::auth::{access, cross_origin};
+use crate::auth::cross_origin;
 use crate::problem::{Kind, Problem};
 use crate::routes::admin::log::Log;
 use crate::telemetry::metrics::HttpCounters;
@@ -29,9 +30,9 @@ pub struct SharedHttpState {
     pub(crate) limits: Arc<HttpLimits>,
     metrics: Arc<Metrics>,
     pub(crate) counters: Arc<HttpCounters>,
-    admission: Admission,
-    pub(crate) writes: Backlog,
-    pub(crate) listings: Backlog,
+    pub(crate) in_flight: Arc<Limits>,
+    pub(crate) writes: Arc<Backlog>,
+    pub(crate) listings: Arc<Backlog>,
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
     /// Empty if clients need access tokens, which no foreign page has.
@@ -48,17 +49,17 @@ impl SharedHttpState {
         let limits = settings.limits.clone();
         let counters = HttpCounters::register(&metrics);
         metrics.register_total("panics", "Internal errors that ended a request or a backup", panics::contained_total);
-        let admission = Admission::new(&limits);
-        let (requests, bytes) = (admission.clone(), admission.clone());
+        let in_flight = Limits::new(limits.requests_in_flight, limits.body_bytes_in_flight);
+        let (requests, bytes) = (in_flight.clone(), in_flight.clone());
         metrics.register_gauge("http_requests_in_flight", "Object requests in flight", None, move || {
-            requests.in_flight().0 as f64
+            requests.in_flight.requests.load(Ordering::Relaxed) as f64
         });
         let unit = Some(prometheus_client::registry::Unit::Bytes);
         metrics.register_gauge(
             "http_uploads_in_flight",
             "Bytes of uploads and large responses in flight",
             unit,
-            move || bytes.in_flight().1 as f64,
+            move || bytes.in_flight.upload_bytes.load(Ordering::Relaxed) as f64,
         );
         let cross_origin = cross_origin::allowing(&settings.cors_origins);
         let (public_metrics, slow) = (settings.public_metrics, SlowLog::new(settings.log.slow()));
@@ -66,7 +67,7 @@ impl SharedHttpState {
             limits: Arc::new(limits),
             metrics,
             counters,
-            admission,
+            in_flight,
             writes: Backlog::of_objects(),
             listings: Backlog::of_listings(),
             cross_origin,
@@ -95,7 +96,7 @@ pub(crate) struct HttpState {
     service: Arc<Service>,
     pub(crate) shared: Arc<SharedHttpState>,
     /// Each worker has its own, so that reads share no lock.
-    pub(crate) reads: Backlog,
+    pub(crate) reads: Arc<Backlog>,
     pub(crate) refusals: RefusalPace,
     ids: RequestIds,
 }
@@ -114,16 +115,6 @@ impl HttpState {
         &self.shared.limits
     }
 
-    /// Counts a request towards the limits of its bucket, and returns them. A 429 if they are used up.
-    pub(crate) fn admit_to(&self, bucket: &str) -> Result<Option<Arc<RateLimits>>, Problem> {
-        self.service.count_operation(bucket);
-        let rate = self.service.rate_limits(bucket);
-        match rate.as_ref().map(|rate| rate.admit(self.service.now())) {
-            Some(Err(wait)) => Err(access::over_limit(&format!("the bucket {bucket}"), wait)),
-            _ => Ok(rate),
-        }
-    }
-
     /// The largest value that a bucket takes from a client, in bytes.
     pub(crate) fn value_bytes_max(&self, bucket: &Bucket, client: &Client) -> usize {
         let limits = [bucket.limits.value_bytes, client.sender().and_then(|sender| sender.grant.limits.value_bytes)];
@@ -136,10 +127,6 @@ impl HttpState {
 
     pub(crate) fn counters(&self) -> &Arc<HttpCounters> {
         &self.shared.counters
-    }
-
-    pub(crate) fn admission(&self) -> &Admission {
-        &self.shared.admission
     }
 
     pub(crate) fn ids(&self) -> &RequestIds {

@@ -1,15 +1,15 @@
 //! Refuses a request that would have to wait for more than a second (`docs/decisions/0050-a-second-of-work.md`).
 //!
-//! The fixed limits of [`admission`](crate::admission) protect the memory. With a slow disk, large values or long listings, a node
+//! The fixed limits of [`in_flight`](super::in_flight) protect the memory. With a slow disk, large values or long listings, a node
 //! needs many seconds for that much. Each request then ends after its deadline, and the node works in vain. So the limit here is
 //! what it has completed in its best recent second. By Little's law, a request then waits for about a second. The limit applies
 //! only while all requests of the kind are slow: those that wait for one owner must not keep out the others.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_coordinator::Failure;
-use rondo_server::Service;
 
 use crate::auth::access::Client;
 
@@ -51,41 +51,28 @@ struct State {
 
 /// A request in flight, until this is dropped.
 #[derive(Debug)]
-struct Admitted<'a> {
-    backlog: &'a Backlog,
+pub(crate) struct Turn {
+    backlog: Arc<Backlog>,
     bytes: u64,
     admitted: Duration,
 }
 
 impl Backlog {
     /// For reads, or for writes.
-    pub(crate) fn of_objects() -> Self {
-        Self(Mutex::new(State { requests_min: OBJECTS_MIN, ..State::default() }))
+    pub(crate) fn of_objects() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State { requests_min: OBJECTS_MIN, ..State::default() })))
     }
 
-    pub(crate) fn of_listings() -> Self {
-        Self(Mutex::new(State { requests_min: LISTINGS_MIN, ..State::default() }))
+    pub(crate) fn of_listings() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State { requests_min: LISTINGS_MIN, ..State::default() })))
     }
 
-    /// Carries out a request of this size, unless those in flight are a second's work. An access token may always have one.
-    pub(crate) async fn carry_out<T, F: Future<Output = Result<T, Failure>>>(
-        &self,
-        clock: &Service,
-        client: &Client,
-        bytes: usize,
-        request: impl FnOnce() -> F,
-    ) -> Result<T, Failure> {
-        let now = clock.now();
-        let alone = || client.has_one_request().then(|| self.enter(&mut self.0.lock(), bytes, now));
-        let admitted = self.admit(bytes, now).or_else(alone).ok_or(Failure::Busy)?;
-        let answer = request().await;
-        if answer.as_ref().err().is_none_or(is_verdict) {
-            admitted.complete(clock.now());
-        }
-        answer
+    /// Admits a request of this size, unless those in flight are a second's work. An access token may always have one.
+    pub(super) fn admit_of(self: &Arc<Self>, client: &Client, bytes: usize, now: Duration) -> Option<Turn> {
+        self.admit(bytes, now).or_else(|| client.has_one_request().then(|| self.enter(&mut self.0.lock(), bytes, now)))
     }
 
-    fn admit(&self, bytes: usize, now: Duration) -> Option<Admitted<'_>> {
+    fn admit(self: &Arc<Self>, bytes: usize, now: Duration) -> Option<Turn> {
         let mut state = self.0.lock();
         state.advance(now);
         if state.is_full(now) {
@@ -96,16 +83,16 @@ impl Backlog {
         Some(self.enter(&mut state, bytes, now))
     }
 
-    fn enter(&self, state: &mut State, bytes: usize, now: Duration) -> Admitted<'_> {
+    fn enter(self: &Arc<Self>, state: &mut State, bytes: usize, now: Duration) -> Turn {
         let bytes = REQUEST_BYTES + bytes as u64;
         state.requests += 1;
         state.bytes += bytes;
-        Admitted { backlog: self, bytes, admitted: now }
+        Turn { backlog: self.clone(), bytes, admitted: now }
     }
 }
 
 /// Whether the owners have done the work of a request, and refused it for what the key holds.
-fn is_verdict(failure: &Failure) -> bool {
+pub(super) fn is_verdict(failure: &Failure) -> bool {
     matches!(failure, Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. } | Failure::NotANumber)
 }
 
@@ -134,9 +121,9 @@ impl State {
     }
 }
 
-impl Admitted<'_> {
+impl Turn {
     /// Notes that the owners have carried out or judged the request.
-    fn complete(self, now: Duration) {
+    pub(super) fn complete(self, now: Duration) {
         let mut state = self.backlog.0.lock();
         state.completed[0] += self.bytes;
         if now < self.admitted + FAST {
@@ -145,7 +132,7 @@ impl Admitted<'_> {
     }
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for Turn {
     fn drop(&mut self) {
         let mut state = self.backlog.0.lock();
         state.requests -= 1;
@@ -171,13 +158,13 @@ mod tests {
 
     /// A disk that completes writes in the order of their arrival.
     struct Disk<'a> {
-        backlog: &'a Backlog,
-        queue: VecDeque<(Duration, Admitted<'a>)>,
+        backlog: &'a Arc<Backlog>,
+        queue: VecDeque<(Duration, Turn)>,
         now: Duration,
     }
 
     impl<'a> Disk<'a> {
-        fn new(backlog: &'a Backlog) -> Self {
+        fn new(backlog: &'a Arc<Backlog>) -> Self {
             Self { backlog, queue: VecDeque::new(), now: Duration::from_secs(100) }
         }
 

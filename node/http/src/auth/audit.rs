@@ -4,12 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use http::{Extensions, Method, Request};
+use http::{Extensions, Request};
 use rondo_api::json::Json;
 use rondo_server::{AuditEntry, Scope, Sender, Service};
-
-use crate::routes::cluster::local::LOCAL;
-use crate::routes::cluster::replicas::REPLICAS;
 
 /// Maximum size of a noted body, in characters. It has names and numbers, but no values.
 const BODY_CHARS_MAX: usize = 2_000;
@@ -18,10 +15,13 @@ const ACTION_CHARS_MAX: usize = 400;
 /// The fields of a token that are noted.
 const TOKEN_FIELDS: [&str; 6] = ["name", "scopes", "buckets", "expires", "limits", "grant"];
 
-/// Why a request is audited.
+/// Whether and why a route is audited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Audited {
+pub(crate) enum Audit {
+    No,
     Change,
+    /// A change of an access token. Its body may have a secret.
+    Token,
     /// An administrator reads the replicas of a key.
     Read,
     /// A page of a backup.
@@ -33,17 +33,16 @@ enum Audited {
 pub(crate) struct AuditedRequest {
     client: IpAddr,
     action: String,
-    kind: Audited,
+    kind: Audit,
     sender: OnceLock<Arc<Sender>>,
     body: OnceLock<String>,
 }
 
 impl AuditedRequest {
     /// Begins to note a request, if it is one for the audit log. Others do without, because it takes allocations.
-    pub(crate) fn begin<B>(request: &mut Request<B>, client: Option<SocketAddr>) {
-        let (method, path) = (request.method(), request.uri().path());
-        let Some((client, kind)) = client.zip(Audited::of(method, path)) else { return };
-        let action = format!("{method} {path}").chars().take(ACTION_CHARS_MAX).collect();
+    pub(crate) fn begin<B>(request: &mut Request<B>, client: Option<SocketAddr>, kind: Audit) {
+        let Some(client) = client.filter(|_| kind != Audit::No) else { return };
+        let action = format!("{} {}", request.method(), request.uri().path()).chars().take(ACTION_CHARS_MAX).collect();
         let (client, sender, body) = (client.ip().to_canonical(), OnceLock::new(), OnceLock::new());
         request.extensions_mut().insert(Arc::new(Self { client, action, kind, sender, body }));
     }
@@ -78,15 +77,16 @@ impl Drop for AuditNote<'_> {
         let Self { request, service, request_id, status } = self;
         let sender = request.sender();
         let is_noted = match request.kind {
-            Audited::Change => true,
-            Audited::Read => sender.is_some(),
-            Audited::Page => sender.is_some_and(|sender| sender.notes_page(service.now())),
+            Audit::No => false,
+            Audit::Change | Audit::Token => true,
+            Audit::Read => sender.is_some(),
+            Audit::Page => sender.is_some_and(|sender| sender.notes_page(service.now())),
         };
         if !is_noted {
             return;
         }
         // Only these entries of the scope `backup` are too few to push out those of administrators.
-        let copies = |sender: &Sender| request.kind == Audited::Page && sender.grant.allows_backups();
+        let copies = |sender: &Sender| request.kind == Audit::Page && sender.grant.allows_backups();
         let is_trusted = |sender: &Sender| sender.grant.scopes.contains(&Scope::Admin) || copies(sender);
         let is_admin = sender.is_some_and(is_trusted) && *status != Some(403);
         service.audit(&AuditEntry {
@@ -104,8 +104,8 @@ impl Drop for AuditNote<'_> {
 /// Notes what a request for an administrative action asks for.
 pub(crate) fn note_body(extensions: &Extensions, body: &Bytes) {
     if let Some(audited) = extensions.get::<Arc<AuditedRequest>>() {
-        let is_token = audited.action.contains(" /v1/tokens") || audited.action.contains(" /v1/admin/tokens");
-        let text = if is_token { without_secrets(body).into() } else { String::from_utf8_lossy(body) };
+        let text =
+            if audited.kind == Audit::Token { without_secrets(body).into() } else { String::from_utf8_lossy(body) };
         let _ = audited.body.set(text.chars().take(BODY_CHARS_MAX).collect());
     }
 }
@@ -118,47 +118,22 @@ fn without_secrets(body: &Bytes) -> String {
     format!("{{{}}}", kept.join(","))
 }
 
-impl Audited {
-    /// `None` for a request that is not audited.
-    fn of(method: &Method, path: &str) -> Option<Self> {
-        let is_below = |prefixes: &[&str]| prefixes.iter().any(|prefix| path.starts_with(prefix));
-        let is_change = !matches!(*method, Method::GET | Method::HEAD);
-        if is_below(&["/v1/admin/backup/"]) {
-            Some(Self::Page)
-        } else if is_below(&[LOCAL, REPLICAS]) {
-            Some(Self::Read)
-        } else {
-            (is_change && is_below(&["/v1/admin/", "/v1/buckets/", "/v1/tokens"])).then_some(Self::Change)
-        }
-    }
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
     /// A request of this client, as a connection passes it on.
     pub(crate) fn audited(path: &str, client: &str) -> Option<Arc<AuditedRequest>> {
-        let mut request = Request::builder().method(Method::POST).uri(path).body(()).unwrap();
-        AuditedRequest::begin(&mut request, Some(client.parse().unwrap()));
+        let mut request = Request::post(path).body(()).unwrap();
+        AuditedRequest::begin(&mut request, Some(client.parse().unwrap()), Audit::Change);
         note_body(request.extensions(), &"{}".into());
         request.extensions().get().cloned()
     }
 
     #[test]
-    fn changes_are_audited_and_requests_for_data_are_not() {
+    fn a_change_is_noted_with_its_client_and_body() {
         let change = audited("/v1/admin/leave", "[::ffff:10.0.0.7]:50000").unwrap();
         assert_eq!((change.client.to_string(), &*change.action), ("10.0.0.7".into(), "POST /v1/admin/leave"));
         assert_eq!(change.body.get().map(String::as_str), Some("{}"));
-        assert!(audited("/v1/kv/b/k", "10.0.0.7:1").is_none());
-        let read = |method: Method, path: &str| Audited::of(&method, path);
-        assert_eq!(
-            (read(Method::GET, "/v1/tokens"), read(Method::DELETE, "/v1/tokens/ci")),
-            (None, Some(Audited::Change))
-        );
-        assert_eq!(
-            (read(Method::GET, "/v1/local/b/k"), read(Method::POST, "/v1/admin/backup/7")),
-            (Some(Audited::Read), Some(Audited::Page))
-        );
     }
 }

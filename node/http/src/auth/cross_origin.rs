@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{HeaderValue, Method, Request, Response};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer, ExposeHeaders};
 
 use crate::problem::{Kind, Problem};
+use crate::router::Stream;
 
 /// Before a page posts one of these types to another origin, its browser asks for permission.
 const ASKED_FOR: [&str; 2] = ["application/json", "application/x-ndjson"];
@@ -52,9 +52,9 @@ pub(crate) async fn answered<B: Send, F>(
     layer: &CorsLayer,
     request: Request<B>,
     answer: impl Fn(Request<B>) -> F,
-) -> Response<Body>
+) -> Response<Stream>
 where
-    F: Future<Output = Response<Body>>,
+    F: Future<Output = Response<Stream>>,
 {
     let plain = service_fn(|request| async { Ok::<_, Infallible>(answer(request).await) });
     match layer.layer(plain).oneshot(request).await {

@@ -7,6 +7,7 @@ use rondo_server::memory;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
+use crate::admission::Reason;
 use crate::admission::connection_limit::{ConnectionLimit, ConnectionPermit, PermitSource};
 use crate::connection::until_signalled;
 use crate::problem::{Kind, Problem};
@@ -76,7 +77,10 @@ fn deal(stream: TcpStream, permit: ConnectionPermit, dispatch: &mut impl FnMut(s
 fn refuse(stream: &TcpStream, http: &SharedHttpState) {
     http.counters.refused();
     let connections = http.limits.connections;
-    let problem = Problem::new(Kind::Busy, format!("{connections} connections are open, which is the limit"));
+    let problem = Problem::new(
+        Kind::Refused(Reason::Connections),
+        format!("{connections} connections are open, which is the limit"),
+    );
     let _ = stream.try_write(&problem.raw("-"));
 }
 

@@ -27,7 +27,6 @@ use tokio::time::Instant;
 
 use crate::admission::connection_limit::ConnectionPermit;
 use crate::admission::refusal_pace::LastRefusal;
-use crate::auth::audit::AuditedRequest;
 use crate::connection::{AgeLimit, until_signalled};
 use crate::problem::{Kind, Problem};
 use crate::request::body::{BYTES_PER_SECOND_MIN, PAUSES_MAX};
@@ -56,12 +55,11 @@ pub(crate) async fn serve(
     let limits = http.state().limits().clone();
     let _connected = http.state().counters().connected();
     let requests = Arc::new(Requests::new(permit.clone()));
-    let service = service_fn(|mut request: Request<Incoming>| {
-        AuditedRequest::begin(&mut request, client);
+    let service = service_fn(|request: Request<Incoming>| {
         let (http, open) = (http.clone(), OpenRequest::begin(&requests));
         async move {
             let patience = PATIENCE.with(Arc::clone);
-            let response = answer(&http, request).await;
+            let response = answer(&http, request, client).await;
             http.state().refusals.wait(response.status(), &open.0.last_refusal).await;
             Ok::<_, Infallible>(response.map(|body| SentBody { body, rest: Bytes::new(), patience, _open: open }))
         }
@@ -99,10 +97,10 @@ pub(crate) async fn serve(
     }
 }
 
-async fn answer(http: &Http, request: Request<Incoming>) -> Response<Body> {
+async fn answer(http: &Http, request: Request<Incoming>, client: Option<SocketAddr>) -> Response<Body> {
     let fields_max = http.state().limits().header_fields;
     if request.headers().len() as u64 <= fields_max {
-        return http.answer(request).await;
+        return http.answer(request, client).await;
     }
     let problem = Problem::new(Kind::HeadTooLarge, format!("the request has more than {fields_max} header fields"));
     problem.respond(&http.state().ids().request_id()).map(Either::Left)

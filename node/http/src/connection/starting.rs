@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::response::Response;
-use http::{HeaderValue, Method, Request};
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -78,7 +78,7 @@ impl Answers {
         builder.serve_connection(TokioIo::new(stream), service).await.map_err(std::io::Error::other)
     }
 
-    fn answer(&self, request: &Request<Incoming>) -> Response {
+    fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         let is_read = [Method::GET, Method::HEAD].contains(request.method());
         match request.uri().path() {
             "/livez" if is_read => with_type("text/plain; charset=utf-8", "ok\n"),
@@ -91,7 +91,7 @@ impl Answers {
             _ => {
                 let problem = Problem::new(Kind::NotReady, format!("it waits for {}", self.waiting_for));
                 let problem = if is_read { problem } else { problem.outcome(rondo_coordinator::Outcome::NotApplied) };
-                problem.respond(&self.request_id).map(Body::new)
+                problem.respond(&self.request_id)
             }
         }
     }

@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use tokio::time::Instant;
 
-use crate::admission::{Admission, Held};
+use crate::admission::Permit;
 use crate::problem::{Kind, Problem};
 
 /// Limits of a request body.
@@ -36,7 +36,7 @@ const ANNOUNCED_MAX: usize = 4 << 20;
 const DOUBLING_MAX: usize = 1 << 20;
 
 /// Reads the whole body. A single piece is returned without a copy. Several pieces are joined in one buffer.
-pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &mut Held) -> Result<Bytes, Problem> {
+pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &mut Permit) -> Result<Bytes, Problem> {
     let declared = body.size_hint().exact();
     let declared = usize::try_from(declared.unwrap_or(0)).unwrap_or(usize::MAX);
     check_length(declared, limits.bytes_max)?;
@@ -96,7 +96,7 @@ pub(crate) fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem
 
 /// [`collect`] for small bodies, which do not count as uploads in flight.
 pub(crate) async fn collect_small<B: Upload>(body: &mut B, limits: BodyLimits) -> Result<Bytes, Problem> {
-    collect(body, limits, &mut Admission::unlimited()).await
+    collect(body, limits, &mut Permit::Free).await
 }
 
 #[cfg(test)]

@@ -22,10 +22,10 @@ const VALUES_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 8;
 
 /// Reads a body as UTF-8, and notes it for the audit log.
-pub(crate) async fn read(state: &HttpState, parts: &Parts, mut incoming: impl Upload) -> Result<Bytes, Problem> {
+pub(crate) async fn read(state: &HttpState, parts: &Parts, incoming: &mut impl Upload) -> Result<Bytes, Problem> {
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BYTES_MAX, stall: state.limits().body_stall() };
-    let text = decoded(&body::collect_small(&mut incoming, limits).await?)?;
+    let text = decoded(&body::collect_small(incoming, limits).await?)?;
     audit::note_body(&parts.extensions, &text);
     Ok(text)
 }

@@ -25,6 +25,14 @@ pub(crate) fn parse(rest: &str) -> Result<PathTarget, Problem> {
     }
 }
 
+/// Parses `{bucket}/{key...}`.
+pub(crate) fn key(rest: &str) -> Result<Key, Problem> {
+    match parse(rest)? {
+        PathTarget::Object(key) => Ok(key),
+        PathTarget::Bucket(_) => Err(Problem::new(Kind::BadRequest, "a bucket and a key are needed").naming("key", "")),
+    }
+}
+
 /// Decodes and checks the name of a bucket in a path.
 pub(crate) fn bucket(raw: &str) -> Result<String, Problem> {
     let name = decode(raw)?;

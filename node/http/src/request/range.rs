@@ -7,7 +7,8 @@ use http_body_util::{BodyExt, Full};
 use http_range_header::{EndPosition, StartPosition, SyntacticallyCorrectRange};
 
 use crate::problem::{Kind, Problem};
-use crate::routes::kv::objects::{HandlerResult, header_text};
+use crate::routes::HandlerResult;
+use crate::routes::kv::objects::header_text;
 
 /// Cuts the response down to the part that the request asks for. The whole value is returned if the request has several
 /// ranges, an invalid range, or an `If-Range` or `If-Unmodified-Since` of another version.

@@ -28,6 +28,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admission::Reason;
     use crate::problem::Kind;
     use std::cell::Cell;
 
@@ -41,8 +42,8 @@ mod tests {
             });
             (result.await.is_ok(), count.get())
         };
-        assert_eq!(attempts(Kind::Busy, 0).await, (true, 1));
-        assert_eq!(attempts(Kind::Busy, 3).await, (true, 4));
+        assert_eq!(attempts(Kind::Refused(Reason::Queues), 0).await, (true, 1));
+        assert_eq!(attempts(Kind::Refused(Reason::Queues), 3).await, (true, 4));
         assert_eq!(attempts(Kind::Unavailable, 99).await, (false, ATTEMPTS_MAX));
         assert_eq!(attempts(Kind::BadRequest, 99).await, (false, 1));
     }

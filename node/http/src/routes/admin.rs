@@ -17,12 +17,10 @@ pub(crate) mod repair;
 pub(crate) mod tokens;
 pub(crate) mod upgrade;
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
+use bytes::Bytes;
 use http::header::LOCATION;
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Response, StatusCode};
+use http_body_util::Full;
 use rondo_ring::topology::{Change, ChangeRefused};
 use rondo_ring::{NodeId, Topology};
 use rondo_server::ChangeError;
@@ -30,7 +28,7 @@ use serde::Serialize;
 
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 use changes::{ChangeBody, Join, Members};
 pub(crate) use changes::{Leave, Remove, Replace, Stay, Weight, Zone};
 use command::Command;
@@ -52,11 +50,8 @@ struct AcceptedChange<'a> {
 }
 
 /// `POST /v1/admin/{command}`: requests a change, or with `?plan=true` computes what it would move.
-pub(crate) async fn change<B: ChangeBody>(
-    State(state): State<Arc<HttpState>>,
-    request: Request,
-) -> Result<Response, Problem> {
-    let Command { body, is_plan, by } = Command::<B>::read(&state, request, B::ALLOWED).await?;
+pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    let Command { body, is_plan, by } = Command::<B>::read(state, parts, incoming, B::ALLOWED).await?;
     let view = state.view()?;
     let (member, change) = body.change(&Members(&view))?;
     let refused = |error| refused(&error, view.topology());
@@ -70,8 +65,8 @@ pub(crate) async fn change<B: ChangeBody>(
 }
 
 /// `POST /v1/admin/join?plan=true`: computes what a new node would move. The node itself requests the change.
-pub(crate) async fn plan_join(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let Command { body, is_plan, .. } = Command::<Join>::read(&state, request, Join::ALLOWED).await?;
+pub(crate) async fn plan_join(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    let Command { body, is_plan, .. } = Command::<Join>::read(state, parts, incoming, Join::ALLOWED).await?;
     if !is_plan {
         return Err(Problem::parameter("plan", "", "true: a node with an empty data directory joins by itself"));
     }
@@ -83,7 +78,7 @@ pub(crate) async fn plan_join(State(state): State<Arc<HttpState>>, request: Requ
 }
 
 /// A 202 response with what was accepted, and a link to the progress.
-fn accepted(change: &impl Serialize) -> Response {
+fn accepted(change: &impl Serialize) -> Response<Full<Bytes>> {
     let mut response = json(change);
     *response.status_mut() = StatusCode::ACCEPTED;
     response.headers_mut().insert(LOCATION, HeaderValue::from_static(PROGRESS));
@@ -111,6 +106,8 @@ fn with_names(message: String, topology: &Topology) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use rondo_ring::topology::Role;
     use rondo_ring::{Liveness, PartitionCount, ReplicationFactor, TopologyMember, View};

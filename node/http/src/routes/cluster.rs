@@ -16,8 +16,6 @@ pub(crate) mod transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_api::reports::Findings;
 use rondo_api::{Cluster, Disk, Member, Partitions};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
@@ -32,6 +30,7 @@ use crate::router::json;
 use crate::routes::admin::upgrade;
 use crate::routes::cluster::advice::add_advice;
 use crate::routes::kv::absence;
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
 /// The number of members that are named for what deleted objects wait for.
@@ -58,12 +57,12 @@ impl Health {
 }
 
 /// `GET /v1/cluster`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
-    let sender = request.extensions().get::<Arc<Sender>>().cloned();
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    let sender = parts.extensions.get::<Arc<Sender>>().cloned();
     let findings = state.service().findings(&*state.view()?).await;
     let is_shown = |bucket: &str| sender.as_ref().is_none_or(|sender| sender.grant.has_bucket(bucket));
-    Ok(json(&checked(&state, findings, is_shown)?))
+    Ok(json(&checked(state, findings, is_shown)?))
 }
 
 /// The cluster as this node sees it, with the results of all checks. `is_shown` selects the buckets that may be named.

@@ -1,18 +1,15 @@
 //! `/ui/`: the console, a page that shows the cluster. It uses only the API that everyone has.
 
-use axum::extract::{Path, Request};
-use axum::response::Response;
 use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
 
 use crate::problem::{Kind, Problem};
+use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
+use crate::routes::{Call, HandlerResult};
 
-/// The path of the page.
-pub(crate) const CONSOLE: &str = "/ui/";
-/// The same, as people type it.
-pub(crate) const WITHOUT_SLASH: &str = "/ui";
 /// The page may load nothing from elsewhere, run no text as a script, and be in no frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob: data:; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -30,22 +27,22 @@ const FILES: &[(&str, &str)] = embedded! {
 };
 
 /// `GET /ui/`
-pub(crate) async fn page(request: Request) -> Result<Response, Problem> {
-    file("index.html", &request)
+pub(crate) async fn page(Call { parts, .. }: Call<'_>) -> HandlerResult {
+    file("index.html", parts)
 }
 
 /// `GET /ui`. The page names its files by relative addresses, because a proxy may serve it under any path.
-pub(crate) async fn page_without_slash(request: Request) -> Result<Response, Problem> {
-    Ok(page(request).await?.map(|_| include_str!("../../ui/index.html").replace("=\"./", "=\"ui/").into()))
+pub(crate) async fn page_without_slash(Call { parts, .. }: Call<'_>) -> HandlerResult {
+    Ok(file("index.html", parts)?.map(|_| include_str!("../../ui/index.html").replace("=\"./", "=\"ui/").into()))
 }
 
 /// `GET /ui/{file}`
-pub(crate) async fn part(Path(name): Path<String>, request: Request) -> Result<Response, Problem> {
-    file(&name, &request)
+pub(crate) async fn part(Call { parts, rest, .. }: Call<'_>) -> HandlerResult {
+    file(&path::decode(rest)?, parts)
 }
 
-fn file(name: &str, request: &Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+fn file(name: &str, parts: &Parts) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let found = FILES.iter().find(|(known, _)| *known == name);
     let Some((_, content)) = found else {
         return Err(Problem::new(Kind::NoSuchRoute, format!("the console has no file {name}")));

@@ -1,22 +1,23 @@
 //! `GET /`: a short introduction for new users.
 
-use axum::extract::Request;
-use axum::response::{IntoResponse as _, Redirect, Response};
-use http::header::{ACCEPT, HOST};
+use http::header::{ACCEPT, HOST, LOCATION};
+use http::{HeaderValue, Response, StatusCode};
 
-use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
-use crate::routes::console::CONSOLE;
+use crate::routes::{Call, HandlerResult};
 
 /// A browser is sent to the console. Other clients get five curl commands with the address from the request's `Host`.
-pub(crate) async fn page(request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
-    if request.headers().get(ACCEPT).is_some_and(|value| value.as_bytes().starts_with(b"text/html")) {
+pub(crate) async fn page(Call { parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    if parts.headers.get(ACCEPT).is_some_and(|value| value.as_bytes().starts_with(b"text/html")) {
         // Relative, because a proxy may serve the node under any path.
-        return Ok(Redirect::to(&format!(".{CONSOLE}")).into_response());
+        let mut response = Response::default();
+        *response.status_mut() = StatusCode::SEE_OTHER;
+        response.headers_mut().insert(LOCATION, HeaderValue::from_static("./ui/"));
+        return Ok(response);
     }
-    let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).filter(|host| is_address(host));
+    let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).filter(|host| is_address(host));
     Ok(with_type("text/plain; charset=utf-8", text(host.unwrap_or("127.0.0.1:7700"))))
 }
 

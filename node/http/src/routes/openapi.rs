@@ -6,20 +6,18 @@
 
 use std::sync::LazyLock;
 
-use axum::extract::Request;
-use axum::response::Response;
 use bytes::Bytes;
 
-use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
+use crate::routes::{Call, HandlerResult};
 
 static DOCUMENT: LazyLock<Bytes> =
     LazyLock::new(|| include_str!("openapi.json").replacen("{version}", env!("CARGO_PKG_VERSION"), 1).into());
 
 /// `GET /openapi.json`
-pub(crate) async fn document(request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn document(Call { parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     Ok(with_type("application/json", DOCUMENT.clone()))
 }
 
@@ -29,7 +27,7 @@ mod tests {
     use serde_json::Value;
 
     use crate::problem::tests::names;
-    use crate::router::tests::paths;
+    use crate::routes::table::PATHS;
 
     fn parsed() -> Value {
         serde_json::from_slice(&DOCUMENT).unwrap()
@@ -45,7 +43,9 @@ mod tests {
         let document = parsed();
         let mut described: Vec<&str> = document["paths"].as_object().unwrap().keys().map(String::as_str).collect();
         described.sort_unstable();
-        assert_eq!(described, paths());
+        let mut paths: Vec<_> = PATHS.iter().map(|path| path.template).filter(|path| *path != "/ui").collect();
+        paths.sort_unstable();
+        assert_eq!(described, paths);
     }
 
     #[test]

@@ -15,6 +15,8 @@ use prometheus_client::registry::Unit;
 use rondo_api::reports::{BOUNDS_US, RequestCounts};
 use rondo_metrics::{Metrics, gauge, total};
 
+use crate::admission::Reason;
+
 /// The kind of a request, by which it is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
@@ -211,6 +213,11 @@ impl Collector for HttpCounters {
         total(&mut encoder, "http_connections_displaced", help, load(&self.connections_displaced_total))?;
         let refused = load(&self.heads_refused_total);
         total(&mut encoder, "http_heads_refused", "Requests refused because of their head", refused)?;
+        let help = "Requests, and operations of batches and streams, that were refused with 429, by reason";
+        let mut family = encoder.encode_descriptor("http_refusals", help, None, MetricType::Counter)?;
+        for (reason, count) in Reason::counts() {
+            family.encode_family(&[("reason", reason)])?.encode_counter::<NoLabelSet, u64, u64>(&count, None)?;
+        }
         self.encode_requests(&mut encoder)?;
         self.encode_latencies(&mut encoder)
     }

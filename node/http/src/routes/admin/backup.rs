@@ -1,10 +1,6 @@
 //! `/v1/admin/backup`: the pages that `rondo backup` copies, and the note of the last complete backup.
 //! `/v1/admin/backups`: the backups that a node writes itself.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use rondo_api::backup::{FinishedBackup, LastBackup, PAGE_TYPE, PageRequest};
@@ -19,10 +15,8 @@ use crate::request::body::{self, BodyLimits};
 use crate::request::query::{Query, SupportedParams};
 use crate::router::{json, with_type};
 use crate::routes::kv::siblings::rfc3339;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
-/// The route of the pages, without the partition.
-const PAGES: &str = "/v1/admin/backup/";
 /// Maximum size of a request for a page. It names rows of an earlier backup, with at most 20 bytes for each.
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// What the body of a note can be.
@@ -33,36 +27,36 @@ const TEXT_CHARS_MAX: usize = 1_000;
 const AHEAD_MAX: u64 = 3_600;
 
 /// `GET /v1/admin/backup`
-pub(crate) async fn last(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn last(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     let mut last = state.service().last_backup().await;
-    if !Client::of(request.extensions()).sees_backups() {
+    if !Client::of(&parts.extensions).sees_backups() {
         last.iter_mut().for_each(|backup| backup.target.clear());
     }
     Ok(json(&LastBackup { last }))
 }
 
 /// `GET /v1/admin/backup/definitions`
-pub(crate) async fn definitions(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn definitions(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     Ok(json(&state.service().backup_definitions()))
 }
 
 /// `POST /v1/admin/backup`: notes a complete backup, unless a later one is noted already.
-pub(crate) async fn note(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn note(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let Command { body, by, .. } = Command::<FinishedBackup>::read(&state, request, ALLOWED).await?;
+    let Command { body, by, .. } = Command::<FinishedBackup>::read(state, parts, incoming, ALLOWED).await?;
     let backup = checked(body, state.service().wall_us() / 1_000_000)?;
     state.service().note_backup(backup, by).await;
     Ok(json(&LastBackup { last: state.service().last_backup().await }))
 }
 
 /// `GET /v1/admin/backups`
-pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     Ok(json(&state.service().backups().await))
 }
 
@@ -72,10 +66,10 @@ pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) 
 struct BackupWanted {}
 
 /// `POST /v1/admin/backups`: this node begins a backup to its `backup_target`.
-pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let Command { by, .. } = Command::<BackupWanted>::read(&state, request, "{}").await?;
+    let Command { by, .. } = Command::<BackupWanted>::read(state, parts, incoming, "{}").await?;
     state.service().begin_backup(by).map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
     let mut response = json(&state.service().backups().await);
     *response.status_mut() = StatusCode::ACCEPTED;
@@ -83,14 +77,13 @@ pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request)
 }
 
 /// `POST /v1/admin/backup/{partition}`: a page of a partition's rows.
-pub(crate) async fn page(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
-    let partition = partition(request.uri().path().strip_prefix(PAGES).unwrap_or_default())?;
+pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    let partition = partition(rest)?;
     state.view()?;
-    let (parts, mut incoming) = request.into_parts();
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
-    let wanted = PageRequest::decode_bounded(&body::collect_small(&mut incoming, limits).await?);
+    let wanted = PageRequest::decode_bounded(&body::collect_small(incoming, limits).await?);
     let detail = "the body is not a request for a page of this release; use `rondo backup` of the same release";
     let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, detail))?;
     let page = state.service().backup_page(partition, wanted).await.map_err(|error| refused(&error))?;

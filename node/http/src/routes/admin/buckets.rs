@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
+use http::request::Parts;
 use rondo_coordinator::{Bucket, FieldError};
 use rondo_gossip::catalogue::EditError;
 use rondo_server::{BucketError, BucketUsage, Sender};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::admission::Reason;
 use crate::problem::{Kind, Problem};
 use crate::request::json_body;
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::kv::siblings::rfc3339;
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
 #[derive(Serialize)]
@@ -38,13 +39,13 @@ struct ListedBucket<'a> {
 }
 
 /// `GET /v1/buckets`: all buckets that hold data or whose properties were set, by name. An access token shows only its own.
-pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let service = state.service();
     let counted = service.usage().await.ok_or_else(|| state.not_ready())?;
     let as_of = rfc3339(service.wall_us().saturating_sub(counted.age.as_micros() as u64));
     let properties: Vec<Arc<Bucket>> = counted.buckets.keys().map(|name| service.bucket(name)).collect();
-    let sender = request.extensions().get::<Arc<Sender>>();
+    let sender = parts.extensions.get::<Arc<Sender>>();
     let is_shown = |name: &str| sender.is_none_or(|sender| sender.grant.has_bucket(name));
     let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| is_shown(name));
     let buckets = listed.map(|((name, usage), properties)| ListedBucket { name, properties, usage, as_of: &as_of });
@@ -53,34 +54,33 @@ pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) 
 }
 
 /// `GET /v1/buckets/{bucket}`: the properties of a bucket, or the defaults if they were never set.
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let name = bucket_name(&request)?;
+pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
+    let name = bucket_name(parts, rest)?;
     Ok(json(&*state.service().bucket(&name)))
 }
 
 /// `PUT /v1/buckets/{bucket}`: changes the properties that are in the body.
-pub(crate) async fn set(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let name = bucket_name(&request)?;
+pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
+    let name = bucket_name(parts, rest)?;
     state.view()?;
-    let (parts, incoming) = request.into_parts();
-    let fields = fields(&json_body::read(&state, &parts, incoming).await?)?;
-    change(&state, &name, Some(fields)).await
+    let fields = fields(&json_body::read(state, parts, incoming).await?)?;
+    change(state, &name, Some(fields)).await
 }
 
 /// `DELETE /v1/buckets/{bucket}`: sets the properties back to the defaults. The data stays.
-pub(crate) async fn reset(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let name = bucket_name(&request)?;
+pub(crate) async fn reset(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
+    let name = bucket_name(parts, rest)?;
     state.view()?;
-    change(&state, &name, None).await
+    change(state, &name, None).await
 }
 
-async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>>) -> Result<Response, Problem> {
+async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>>) -> HandlerResult {
     Ok(json(&state.service().set_bucket(name, fields).await.map_err(|error| failed(&error))?))
 }
 
-fn bucket_name(request: &Request) -> Result<String, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
-    path::bucket(request.uri().path().strip_prefix("/v1/buckets/").unwrap_or_default())
+fn bucket_name(parts: &Parts, rest: &str) -> Result<String, Problem> {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    path::bucket(rest)
 }
 
 pub(crate) fn fields(body: &[u8]) -> Result<Map<String, Value>, Problem> {
@@ -102,7 +102,7 @@ pub(crate) fn failed(error: &BucketError) -> Problem {
         BucketError::HoldsData { .. } | BucketError::Resized { .. } => Kind::BucketHoldsData,
         BucketError::TooMany(_) | BucketError::TooManyTokens(_) => Kind::TooManyBuckets,
         BucketError::Revoked => Kind::TokenExists,
-        BucketError::Undecided(EditError::Busy) | BucketError::Contended => Kind::Busy,
+        BucketError::Undecided(EditError::Busy) | BucketError::Contended => Kind::Refused(Reason::Changes),
         BucketError::Undecided(EditError::NotInForce) | BucketError::Slow(_) => Kind::TimedOut,
         BucketError::Undecided(_) | BucketError::MayHoldData | BucketError::NotServing => Kind::Unavailable,
         BucketError::Storage(_) => Kind::NotStored,

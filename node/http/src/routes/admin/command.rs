@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use axum::extract::Request;
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::de::DeserializeOwned;
 
 use crate::auth::audit::AuditedRequest;
+use crate::connection::unread_body::RequestBody;
 use crate::problem::Problem;
 use crate::request::json_body;
 use crate::request::params::title;
@@ -30,11 +31,15 @@ pub(super) struct Command<B> {
 
 impl<B: DeserializeOwned> Command<B> {
     /// `allowed`: what the body can be, for the response to an invalid one.
-    pub(super) async fn read(state: &HttpState, request: Request, allowed: &str) -> Result<Self, Problem> {
-        let is_plan = Query::parse(request.uri().query(), &PARAMS)?.get("plan").is_some();
-        let (parts, incoming) = request.into_parts();
+    pub(super) async fn read(
+        state: &HttpState,
+        parts: &Parts,
+        incoming: &mut RequestBody,
+        allowed: &str,
+    ) -> Result<Self, Problem> {
+        let is_plan = Query::parse(parts.uri.query(), &PARAMS)?.get("plan").is_some();
         let by = sender(&parts.headers, parts.extensions.get::<Arc<AuditedRequest>>().map(|audited| &**audited))?;
-        let body = json_body::parse_or_empty(&json_body::read(state, &parts, incoming).await?, allowed)?;
+        let body = json_body::parse_or_empty(&json_body::read(state, parts, incoming).await?, allowed)?;
         Ok(Self { body, is_plan, by })
     }
 }

@@ -1,10 +1,6 @@
 //! `/v1/admin/drain`: a member tells clients to go elsewhere, so that it can be stopped without a failed request. It keeps
 //! its data, and goes on serving.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use http::StatusCode;
 use rondo_api::nodes::Nodes;
 use rondo_api::reports::Drain;
@@ -15,8 +11,7 @@ use super::changes::Members;
 use super::command::Command;
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::routes::cluster;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult, cluster};
 
 /// What the body can be.
 const ALLOWED: &str = r#"{} for this node, {"node":"n2"}, or {"node":"n2","undo":true}"#;
@@ -32,8 +27,8 @@ struct DrainWanted {
 }
 
 /// `POST /v1/admin/drain`
-pub(crate) async fn drain(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let Command { body, is_plan, by } = Command::<DrainWanted>::read(&state, request, ALLOWED).await?;
+pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    let Command { body, is_plan, by } = Command::<DrainWanted>::read(state, parts, incoming, ALLOWED).await?;
     let (view, service) = (state.view()?, state.service());
     let members = Members(&view);
     let member = body.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;

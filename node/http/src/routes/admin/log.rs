@@ -1,10 +1,7 @@
 //! `/v1/admin/log`: the last lines of this node's log, and how much it logs.
 
 use std::fmt;
-use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
 use parking_lot::Mutex;
 use rondo_config::LogOptions;
 use serde::{Deserialize, Serialize};
@@ -13,7 +10,7 @@ use super::command::Command;
 use crate::problem::{Kind, Problem};
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 /// The log of this process. Its level can change while the node runs.
 pub struct Log {
@@ -60,15 +57,16 @@ struct Level {
 }
 
 /// `GET /v1/admin/log`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let log = &state.shared.log;
     Ok(json(&Shown { level: log.level.lock().clone(), lines: (log.recent)() }))
 }
 
 /// `POST /v1/admin/log`: changes the level until the node restarts. With `?plan=true` it only checks the level.
-pub(crate) async fn set(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let Command { body: asked, is_plan, by } = Command::<Level>::read(&state, request, r#"{"level": "debug"}"#).await?;
+pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    let Command { body: asked, is_plan, by } =
+        Command::<Level>::read(state, parts, incoming, r#"{"level": "debug"}"#).await?;
     if !LogOptions::is_level(&asked.level) {
         let detail = format!("{:?} is no level; {} are allowed", asked.level, LogOptions::LEVELS);
         return Err(Problem::new(Kind::BadRequest, detail).naming("level", &asked.level));

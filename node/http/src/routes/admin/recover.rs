@@ -1,11 +1,8 @@
 //! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the owners of a partition.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_coordinator::Outcome;
 use rondo_gossip::decisions::RecoverRefused;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
@@ -17,7 +14,7 @@ use super::command::Command;
 use super::{accepted, name_of, with_names};
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 /// Time limit for the survivors to agree. It takes them seconds.
 const AGREED_WITHIN: Duration = Duration::from_secs(60);
@@ -55,8 +52,8 @@ struct LostPartitions {
 }
 
 /// `POST /v1/admin/recover`: continues without members that are lost for good, with their data.
-pub(crate) async fn recover(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let Command { body, is_plan, by } = Command::<Recover>::read(&state, request, ALLOWED).await?;
+pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    let Command { body, is_plan, by } = Command::<Recover>::read(state, parts, incoming, ALLOWED).await?;
     let view = state.view()?;
     let lost = lost_members(&body, &Members(&view))?;
     let (service, is_confirmed) = (state.service(), body.confirm && !is_plan);

@@ -1,10 +1,7 @@
 //! `/v1/repair`: the progress of anti-entropy, the sync status with other nodes, and the progress of the scrub.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
 use http::StatusCode;
 use rondo_api::{Repair, Scrub, SyncPeer};
 use rondo_gossip::NodeInfo;
@@ -16,7 +13,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::request::{body, json_body};
 use crate::router::json;
 use crate::routes::kv::siblings::rfc3339;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 /// Maximum size of the request's body: enough for `{"scrub":true}` and white space.
 const BODY_BYTES_MAX: usize = 1 << 10;
@@ -35,8 +32,8 @@ struct StartedRepair {
 }
 
 /// `GET /v1/repair`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     let service = state.service();
     let (status, scrub, members) = (service.repair_status(), service.scrub_status(), service.members());
@@ -69,11 +66,10 @@ pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) 
 }
 
 /// `POST /v1/admin/repair`: begins a comparison with all peers at once. Answers 202 with their names.
-pub(crate) async fn begin(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let (parts, incoming) = request.into_parts();
-    if parse_request(&json_body::read(&state, &parts, incoming).await?)?.scrub {
+    if parse_request(&json_body::read(state, parts, incoming).await?)?.scrub {
         state.service().begin_scrub();
     }
     let members = state.service().members();

@@ -1,11 +1,8 @@
 //! `/v1/tokens`: the access tokens of the cluster.
 
 use std::num::NonZeroU64;
-use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
-use http::StatusCode;
+use http::{Response, StatusCode};
 use rondo_api::backup::SavedToken;
 use rondo_api::{AccessToken, AccessTokens, NewAccessToken};
 use rondo_config::is_name;
@@ -25,6 +22,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::admin::buckets::failed;
 use crate::routes::kv::siblings::rfc3339;
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
 /// What the body of a request for a new token can be.
@@ -59,24 +57,23 @@ fn scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, D::E
 }
 
 /// `GET /v1/tokens`: all tokens, without their texts.
-pub(crate) async fn list(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let tokens = state.service().access_tokens().iter().map(|sender| shown(sender)).collect();
     Ok(json(&AccessTokens { tokens }))
 }
 
 /// `POST /v1/tokens`: creates a token. Only this response has its text.
-pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn create(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let (parts, incoming) = request.into_parts();
-    let sent = json_body::read(&state, &parts, incoming).await?;
+    let sent = json_body::read(state, parts, incoming).await?;
     let mut wanted = parse::<Wanted>(&sent, ALLOWED)?;
     let given = wanted.token.take();
     let (name, grant) = wanted.checked(state.service().wall_us() / 1_000_000)?;
-    check_version(&state, &grant)?;
+    check_version(state, &grant)?;
     if let Some(token) = given {
-        return set(&state, name, token, grant).await;
+        return set(state, name, token, grant).await;
     }
     let mut random = [0; 20];
     let detail = "the system has no random numbers";
@@ -93,7 +90,7 @@ pub(crate) async fn create(State(state): State<Arc<HttpState>>, request: Request
 }
 
 /// Gives the token of this name a text that the client has chosen, and these rights. The request can be repeated.
-async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -> Result<Response, Problem> {
+async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -> HandlerResult {
     if !GIVEN_BYTES.contains(&token.len()) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Problem::parameter("token", "…", "32 to 256 random ASCII characters without spaces"));
     }
@@ -119,13 +116,12 @@ fn check_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
 }
 
 /// `POST /v1/admin/tokens`: brings back a token of a backup. It replaces none, and the request can be repeated.
-pub(crate) async fn restore(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn restore(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let (parts, incoming) = request.into_parts();
-    let saved: SavedToken = parse(&json_body::read(&state, &parts, incoming).await?, "a token of a backup")?;
+    let saved: SavedToken = parse(&json_body::read(state, parts, incoming).await?, "a token of a backup")?;
     let (name, grant) = checked_saved(&saved)?;
-    check_version(&state, &grant)?;
+    check_version(state, &grant)?;
     let (service, mut response) = (state.service(), json(&described(name.clone(), &grant)));
     let exists = |name: &str| Problem::new(Kind::TokenExists, format!("there is another access token {name}"));
     if let Some(known) = service.access_tokens().iter().find(|known| known.saved().hash == saved.hash) {
@@ -149,10 +145,10 @@ fn checked_saved(SavedToken { name, hash, grant }: &SavedToken) -> Result<(Strin
 }
 
 /// `DELETE /v1/tokens/{name}`: revokes a token on every node.
-pub(crate) async fn revoke(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn revoke(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let name = path::decode(request.uri().path().strip_prefix("/v1/tokens/").unwrap_or_default())?;
+    let name = path::decode(rest)?;
     let revoked = state.service().revoke_access_token(&name).await.map_err(|error| failed(&error))?;
     if !revoked {
         let name: String = name.chars().take(100).collect();

@@ -1,9 +1,5 @@
 //! `/v1/admin/upgrade`: an operator holds the way back to the previous release open, or closes it.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_api::Upgrade;
 use rondo_gossip::upgrade::{Stage, Status};
 use rondo_ring::{ClusterVersion, View};
@@ -13,7 +9,7 @@ use serde::Deserialize;
 use super::command::Command;
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 /// What the body can be.
 const ALLOWED: &str = r#"{"action":"hold"} or {"action":"finish"}"#;
@@ -25,8 +21,8 @@ struct UpgradeWanted {
 }
 
 /// `POST /v1/admin/upgrade`
-pub(crate) async fn command(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let Command { body, is_plan, by } = Command::<UpgradeWanted>::read(&state, request, ALLOWED).await?;
+pub(crate) async fn command(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    let Command { body, is_plan, by } = Command::<UpgradeWanted>::read(state, parts, incoming, ALLOWED).await?;
     let command = match &*rondo_text::word(&body.action) {
         "hold" => UpgradeCommand::Hold,
         "finish" => UpgradeCommand::Finish,

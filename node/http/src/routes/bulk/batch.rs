@@ -9,27 +9,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::request::Parts;
-use http::{HeaderMap, Method, Request, Response};
+use http::{HeaderMap, Response};
 use rondo_coordinator::Trace;
 use tokio::time::Instant;
 
-use crate::admission::Held;
+use crate::admission::{Class, Permit};
 use crate::auth::access::Client;
-use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::{json_body, params};
 use crate::router::Body;
+use crate::routes::Call;
 use crate::routes::bulk::stream::{self, NDJSON};
-use crate::routes::kv::objects;
-use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
-use crate::telemetry::request_timing::RequestTiming;
 pub(crate) use line::refusal;
 
-pub(crate) const PATH: &str = "/v1/batch";
 const LINES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
 
@@ -42,45 +37,30 @@ struct BatchRequest {
     /// The trace that every operation carries to the other nodes.
     trace: Option<Arc<Trace>>,
     client: Client,
-    _admitted: Held,
-    _held: Held,
+    _admitted: Permit,
+    _held: Permit,
 }
 
 /// Carries out nothing before the whole batch has arrived: a 413 means that nothing was done.
-pub(crate) async fn answer(
-    state: &Arc<HttpState>,
-    request: Request<RequestBody>,
-    id: &str,
-    timing: &mut RequestTiming,
-) -> Result<Response<Body>, Problem> {
-    let (parts, mut incoming) = request.into_parts();
-    let batch = BatchRequest::read(state, &parts, &mut incoming, id, timing).await?;
+pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
+    let (state, id) = (call.state, call.id);
+    let batch = BatchRequest::read(call).await?;
     let (pieces, response) = stream::lines();
     stream::spawn(pieces.clone(), id, run::run(Arc::new(batch), state.clone(), pieces));
     Ok(response)
 }
 
 impl BatchRequest {
-    async fn read(
-        state: &HttpState,
-        parts: &Parts,
-        incoming: &mut RequestBody,
-        id: &str,
-        timing: &mut RequestTiming,
-    ) -> Result<Self, Problem> {
-        if parts.method != Method::POST {
-            return Err(objects::not_allowed("POST"));
-        }
-        let client = Client::of(&parts.extensions);
-        let admitted = state.admission().admit(&client)?;
+    async fn read(Call { state, parts, incoming, id, timing, permit, .. }: Call<'_>) -> Result<Self, Problem> {
+        let (client, admitted) = (Client::of(&parts.extensions), std::mem::take(permit));
         Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
         refuse_choices(&parts.headers)?;
         check_type(&parts.headers)?;
         let idempotency = IdempotencyKey::read(&parts.headers)?;
         state.view()?;
-        let bytes_max = BYTES_MAX.min(state.admission().upload_bytes_max(&client));
+        let bytes_max = BYTES_MAX.min(state.shared.in_flight.upload_bytes_max(&client));
         let limits = BodyLimits { bytes_max, stall: state.limits().body_stall() };
-        let mut held = state.admission().hold_upload(&client);
+        let mut held = state.admit(Class::Upload, &client)?;
         let began = Instant::now();
         let body = body::collect(incoming, limits, &mut held).await;
         timing.body = Some(began.elapsed());

@@ -2,22 +2,24 @@
 
 use std::convert::Infallible;
 
-use axum::body::Body;
 use http::{Request, Response};
+use http_body_util::BodyExt;
 use tower::{Layer, ServiceExt, service_fn};
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 
+use crate::router::Stream;
+
 /// Compresses the response with the best encoding that the request accepts. Uses the fastest level, because the worker
 /// thread serves other requests too.
-pub(crate) async fn compressed<B: Send, F>(request: Request<B>, answer: impl Fn(Request<B>) -> F) -> Response<Body>
+pub(crate) async fn compressed<B: Send, F>(request: Request<B>, answer: impl Fn(Request<B>) -> F) -> Response<Stream>
 where
-    F: Future<Output = Response<Body>>,
+    F: Future<Output = Response<Stream>>,
 {
     let layer = CompressionLayer::new().quality(CompressionLevel::Fastest);
     let plain = service_fn(|request| async { Ok::<_, Infallible>(answer(request).await) });
     match layer.layer(plain).oneshot(request).await {
-        Ok(response) => response.map(Body::new),
+        Ok(response) => response.map(BodyExt::boxed_unsync),
         Err(impossible) => match impossible {},
     }
 }

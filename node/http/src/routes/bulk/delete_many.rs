@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Response;
-use http::request::Parts;
 use rondo_coordinator::{ListAnswer, ListItem, Trace};
 use rondo_server::panics::contained;
 use rondo_storage::Key;
@@ -14,7 +13,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::admission::AdmittedListing;
+use crate::admission::{Class, Permit};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::params::{self, RequestOptions, RondoHeaders};
@@ -22,6 +21,7 @@ use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::request::retry::retried;
 use crate::router::Body;
+use crate::routes::Call;
 use crate::routes::bulk::listing::ListingRequest;
 use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
 use crate::routes::kv::objects::ObjectRequest;
@@ -56,15 +56,9 @@ struct Deletes {
 }
 
 /// The first page of keys decides the status. Everything else is in the lines of the response.
-pub(crate) async fn answer(
-    state: &Arc<HttpState>,
-    bucket: String,
-    parts: &Parts,
-    id: &str,
-    timing: &mut RequestTiming,
-) -> Result<Response<Body>, Problem> {
-    let client = Client::of(&parts.extensions);
-    let admitted = state.admission().admit_listing(&client)?;
+pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
+    let Call { state, parts, rest, id, timing, permit, .. } = call;
+    let (bucket, client, admitted) = (path::bucket(rest)?, Client::of(&parts.extensions), std::mem::take(permit));
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     if !query.has("prefix") {
         let detail = "prefix is missing: it names the keys to delete; an empty one, ?prefix=, deletes all keys";
@@ -85,7 +79,7 @@ pub(crate) async fn answer(
 
 impl Deletes {
     /// Deletes page after page. Stops when the client is gone.
-    async fn run(mut self, first: ListAnswer, id: String, _admitted: AdmittedListing) {
+    async fn run(mut self, first: ListAnswer, id: String, _admitted: Permit) {
         let mut line = Vec::new();
         match self.delete_all(first).await {
             Ok(()) => push_line(&mut line, &Progress { end: true, deleted: self.deleted }),
@@ -159,7 +153,7 @@ async fn delete(
 ) -> Result<(), Problem> {
     retried(|| async {
         let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
-        let _admitted = state.admission().admit(&client)?;
+        let _admitted = state.admit(Class::Request, &client)?;
         let removal = WriteContent { value: None, metadata: Metadata::default(), condition: None };
         put::coordinate(&state, &asked, removal, &mut RequestTiming::of(trace.clone())).await.map(drop)
     })

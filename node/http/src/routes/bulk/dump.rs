@@ -13,6 +13,7 @@ use rondo_server::panics::contained;
 use rondo_storage::Key;
 use tokio::task::JoinHandle;
 
+use crate::admission::Class;
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::params::RequestOptions;
@@ -110,7 +111,7 @@ async fn read(
 ) -> Result<Vec<u8>, Problem> {
     let read = retried(|| async {
         let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
-        let _admitted = state.admission().admit(&client)?;
+        let _admitted = state.admit(Class::Request, &client)?;
         let read = get::fetch(&state, &asked, &mut RequestTiming::of(trace.clone())).await;
         read.map_err(|failure| failed(&state, failure, &asked, RequestKind::Read))
     });

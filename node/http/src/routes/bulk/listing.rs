@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
 use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
 use rondo_storage::Key;
 use serde::Serialize;
 
-use crate::admission::{AdmittedListing, Held};
+use crate::admission::{Class, Permit, Reason};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::params::{self, RequestOptions, RondoHeaders};
@@ -20,6 +19,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::request::retry::retried;
 use crate::request::{content_negotiation, cursor, path};
 use crate::router::Body;
+use crate::routes::Call;
 use crate::routes::bulk::dump;
 use crate::routes::bulk::stream::{self, BodySender, NDJSON, Stopped, push_line};
 use crate::routes::kv::objects;
@@ -84,15 +84,9 @@ impl<'a> Item<'a> {
 }
 
 /// The first page decides the status. A stream continues with further pages.
-pub(crate) async fn answer(
-    state: &Arc<HttpState>,
-    bucket: String,
-    parts: &Parts,
-    id: &str,
-    timing: &mut RequestTiming,
-) -> Result<Response<Body>, Problem> {
-    let client = Client::of(&parts.extensions);
-    let admitted = state.admission().admit_listing(&client)?;
+pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
+    let Call { state, parts, rest, id, timing, permit, .. } = call;
+    let (bucket, client, admitted) = (path::bucket(rest)?, Client::of(&parts.extensions), std::mem::take(permit));
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_listing()?;
@@ -105,7 +99,7 @@ pub(crate) async fn answer(
     }
     let asked = if asked.with_values { asked.with_a_majority(state) } else { asked };
     let bytes = if asked.with_values { dump::BYTES_MAX as usize } else { 0 };
-    let held = state.admission().hold_response(bytes, &asked.client)?;
+    let held = state.admit(Class::Response(bytes), &asked.client)?;
     let first = asked.first_page(state, as_lines, timing).await?;
     let mut response = match as_lines {
         false => asked.json(&first),
@@ -126,7 +120,7 @@ pub(crate) async fn answer(
 }
 
 /// What a stream holds until it ends.
-type Kept = (AdmittedListing, Held);
+type Kept = (Permit, Permit);
 
 fn lines_of(items: &[ListItem]) -> Vec<u8> {
     let mut lines = Vec::with_capacity(ITEM_BYTES * items.len());
@@ -195,11 +189,10 @@ impl ListingRequest {
     ) -> Result<ListAnswer, Problem> {
         let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
         let deadline = began + self.options.timeout;
-        let list = || async {
-            state.service().wait_for_page(self.options.timeout).await;
-            self.list(state, self.after.clone(), limit, deadline).await
-        };
-        let first = state.shared.listings.carry_out(state.service(), &self.client, ITEM_BYTES * limit, list).await;
+        let turn = state.admit(Class::Page(ITEM_BYTES * limit), &self.client)?;
+        state.service().wait_for_page(self.options.timeout).await;
+        let first = self.list(state, self.after.clone(), limit, deadline).await;
+        turn.complete(&first, state.service().now());
         timing.quorum = Some(state.service().now().saturating_sub(began));
         first.map_err(|failure| failed(&failure, self.options.timeout))
     }
@@ -314,7 +307,7 @@ fn failed(failure: &Failure, timeout: Duration) -> Problem {
                 format!("after {after} ms, only {acked} of the {required} owners needed have answered for some keys");
             Problem::new(Kind::TimedOut, detail).counting(required, acked, n)
         }
-        _ => Problem::new(Kind::Busy, "too many requests in flight; nothing was begun"),
+        _ => Problem::new(Kind::Refused(Reason::Queues), "too many requests in flight; nothing was begun"),
     }
 }
 

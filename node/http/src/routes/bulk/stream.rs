@@ -1,17 +1,17 @@
 //! A response body that is produced while it is being sent.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
-use http_body_util::Either;
+use http_body_util::{BodyExt, Either};
 use hyper::body::Frame;
 use rondo_server::panics::contained;
 use serde::Serialize;
 use tokio::sync::mpsc;
+use tower::BoxError;
 
 use crate::problem::Problem;
 use crate::router::Body;
@@ -34,17 +34,16 @@ struct StreamBody(mpsc::Receiver<Bytes>);
 
 impl hyper::body::Body for StreamBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = BoxError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         self.0.poll_recv(cx).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
     }
 }
 
 /// A 200 response with newline-delimited JSON. The body ends when the sender is dropped.
 pub(crate) fn lines() -> (BodySender, Response<Body>) {
-    let (pieces, response) = begin(NDJSON);
-    (pieces, response.map(Either::Right))
+    begin(NDJSON)
 }
 
 /// Runs the task that sends lines to `pieces`. If it panics, the response ends with an error instead of looking complete.
@@ -61,13 +60,13 @@ pub(crate) fn spawn(pieces: BodySender, request_id: &str, task: impl Future<Outp
 }
 
 /// A 200 response with server-sent events. The body ends when the sender is dropped.
-pub(crate) fn events() -> (BodySender, Response<axum::body::Body>) {
+pub(crate) fn events() -> (BodySender, Response<Body>) {
     begin("text/event-stream")
 }
 
-fn begin(content_type: &'static str) -> (BodySender, Response<axum::body::Body>) {
+fn begin(content_type: &'static str) -> (BodySender, Response<Body>) {
     let (pieces, received) = mpsc::channel(1);
-    let mut response = Response::new(axum::body::Body::new(StreamBody(received)));
+    let mut response = Response::new(Either::Right(StreamBody(received).boxed_unsync()));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     // Otherwise nginx holds the pieces back until its buffer is full.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

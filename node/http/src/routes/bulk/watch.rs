@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, Response};
 use rondo_server::panics::contained;
 use rondo_server::{KeyStates, Missed, Subscription, WatchEvent, WatchRefused};
 use rondo_storage::Key;
@@ -14,17 +12,17 @@ use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, interval_at};
 
+use crate::admission::Reason;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
-use crate::router::json_text;
+use crate::router::{Body, json_text};
+use crate::routes::Call;
 use crate::routes::bulk::stream::{self, BodySender};
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 
-/// The path without the bucket.
-pub(crate) const WATCHES: &str = "/v1/watch/";
 const PARAMS: SupportedParams = SupportedParams { values: &["prefix"], flags: &[] };
 const LAST_EVENT_ID: &str = "Last-Event-ID";
 /// Longest pause in a response.
@@ -64,22 +62,22 @@ struct Watcher {
 struct Ended;
 
 /// `GET /v1/watch/{bucket}`
-pub(crate) async fn watch(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let query = Query::parse(request.uri().query(), &PARAMS)?;
-    let bucket = path::bucket(request.uri().path().strip_prefix(WATCHES).unwrap_or_default())?;
-    let after = last_event_id(request.headers())?;
+pub(crate) async fn watch(Call { state, parts, rest, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
+    let query = Query::parse(parts.uri.query(), &PARAMS)?;
+    let bucket = path::bucket(rest)?;
+    let after = last_event_id(&parts.headers)?;
     state.view()?;
     state.admit_to(&bucket)?;
     let prefix = query.get("prefix").unwrap_or_default().to_owned();
     let events = state.service().watch(&bucket).await.map_err(|refused| match refused {
-        WatchRefused::Full => Problem::new(Kind::Busy, "too many buckets are watched at this node"),
+        WatchRefused::Full => Problem::new(Kind::Refused(Reason::Watches), "too many buckets are watched at this node"),
         WatchRefused::Unreachable => {
             Problem::new(Kind::NotReady, "most members do not report writes to this node; try another one")
         }
     })?;
     let (pieces, response) = stream::events();
-    let (client, id) = (Client::of(request.extensions()), after.unwrap_or(events.id));
-    let watcher = Watcher { state, bucket, prefix, client, pieces, id, sent: None };
+    let (client, id) = (Client::of(&parts.extensions), after.unwrap_or(events.id));
+    let watcher = Watcher { state: state.clone(), bucket, prefix, client, pieces, id, sent: None };
     // It ends with the client.
     tokio::spawn(contained("a watch", async move { drop(watcher.run(events, after.is_some()).await) }));
     Ok(response)

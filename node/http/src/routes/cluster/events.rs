@@ -1,9 +1,5 @@
 //! `/v1/events`: the event history of the cluster, as this node has noted it.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_server::{Event, EventKind};
 use serde::Serialize;
 
@@ -12,7 +8,7 @@ use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::kv::siblings::rfc3339;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 const PARAMS: SupportedParams = SupportedParams { values: &["limit", "before"], flags: &[] };
 const LIMIT_DEFAULT: usize = 100;
@@ -40,13 +36,13 @@ struct ShownEvent {
 }
 
 /// `GET /v1/events`: newest first.
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let query = Query::parse(request.uri().query(), &PARAMS)?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let limit = query.get("limit").map(limit).transpose()?.unwrap_or(LIMIT_DEFAULT);
     let before = query.get("before").map(before).transpose()?;
     // One event more than the page has shows whether there is a next page.
     let mut events = state.service().events(before, limit + 1);
-    if !Client::of(request.extensions()).sees_backups() {
+    if !Client::of(&parts.extensions).sees_backups() {
         events.iter_mut().filter(|event| event.kind == EventKind::Backup).for_each(hide_target);
     }
     Ok(json(&page(events, limit)))

@@ -1,11 +1,11 @@
 //! `/livez`, `/readyz`, `/metrics`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
+use bytes::Bytes;
+use http::Response;
 use http::header::ACCEPT;
+use http_body_util::Full;
 use rondo_metrics::Format;
 use rondo_server::Readiness;
 
@@ -13,6 +13,7 @@ use crate::auth::access;
 use crate::problem::{Kind, Problem};
 use crate::request::query::{Query, SupportedParams};
 use crate::router::{json, with_type};
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::cluster_metrics::ClusterMetrics;
 
@@ -20,21 +21,21 @@ use crate::telemetry::cluster_metrics::ClusterMetrics;
 const DRAINED: &str = "a restart or `rondo drain --undo`: this node is drained";
 
 /// Answers 200 and checks nothing. If it depended on load or on other nodes, an orchestrator would kill healthy nodes.
-pub(crate) async fn live(request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn live(Call { parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     Ok(with_type("text/plain; charset=utf-8", "ok\n"))
 }
 
 /// Answers 200 when clients should send requests to this node, and 503 otherwise.
-pub(crate) async fn ready(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let query = Query::parse(request.uri().query(), &SupportedParams { values: &[], flags: &["verbose"] })?;
+pub(crate) async fn ready(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &SupportedParams { values: &[], flags: &["verbose"] })?;
     let readiness = match state.service().readiness() {
         Readiness::Ready if state.service().is_drained() => Readiness::Waiting(DRAINED.into()),
         readiness => readiness,
     };
     if query.get("verbose").is_some() {
-        let has_details = access::may_see_details(&state, request.headers());
-        return Ok(verbose(&state, &readiness, has_details));
+        let has_details = access::may_see_details(state, &parts.headers);
+        return Ok(verbose(state, &readiness, has_details));
     }
     match readiness {
         Readiness::Ready => Ok(with_type("text/plain; charset=utf-8", "ready\n")),
@@ -43,7 +44,7 @@ pub(crate) async fn ready(State(state): State<Arc<HttpState>>, request: Request)
     }
 }
 
-fn verbose(state: &HttpState, readiness: &Readiness, has_details: bool) -> Response {
+fn verbose(state: &HttpState, readiness: &Readiness, has_details: bool) -> Response<Full<Bytes>> {
     let view = state.service().view();
     let ready = *readiness == Readiness::Ready;
     let mut response = json(&rondo_api::Readiness {
@@ -66,10 +67,10 @@ fn verbose(state: &HttpState, readiness: &Readiness, has_details: bool) -> Respo
 }
 
 /// `GET /metrics`, in the OpenMetrics format if the client names it, and else in that of Prometheus.
-pub(crate) async fn metrics(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
-    let accepted = request.headers().get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+pub(crate) async fn metrics(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    let accepted = parts.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let names_it = accepted.into_iter().any(|value| value.contains("application/openmetrics-text"));
     let format = if names_it { Format::OpenMetrics } else { Format::Prometheus };
-    Ok(with_type(format.content_type(), state.metrics().render(ClusterMetrics::of(&state), format)))
+    Ok(with_type(format.content_type(), state.metrics().render(ClusterMetrics::of(state), format)))
 }

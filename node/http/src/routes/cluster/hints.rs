@@ -1,20 +1,15 @@
 //! `/v1/hints`: the hints that this node keeps for other nodes.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_api::{HintTarget, HintTotal, Hints};
 use rondo_ring::NodeId;
 
-use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 /// `GET /v1/hints`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let service = state.service();
     let (members, now_us) = (service.members(), service.wall_us());
     let target = |(id, kept): (NodeId, rondo_storage::store::HintCount)| HintTarget {

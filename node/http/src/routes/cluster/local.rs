@@ -1,11 +1,6 @@
 //! `/v1/local`: what this node's disk holds of a key. Does not ask other nodes and repairs nothing.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use bytes::Bytes;
-use http::Uri;
 use rondo_api::reports::KeyCopy;
 use rondo_ring::{NodeId, View};
 use rondo_server::Service;
@@ -13,32 +8,22 @@ use rondo_storage::Key;
 use rondo_storage::versions::{Conflict, ETag, Object, Sibling};
 use serde_json::json;
 
+use crate::admission::Reason;
 use crate::problem::{Kind, Problem};
-use crate::request::path::{self, PathTarget};
+use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
 use crate::routes::kv::siblings::{etag, push, push_rest, rfc3339};
-use crate::state::HttpState;
-
-/// Path prefix of this route. The rest of the path is bucket and key.
-pub(crate) const LOCAL: &str = "/v1/local/";
+use crate::routes::{Call, HandlerResult};
 
 /// `GET /v1/local/{bucket}/{key}`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let (key, service) = (requested_key(request.uri(), LOCAL)?, state.service());
-    let slow = || Problem::new(Kind::Busy, "this node's disk did not answer in time");
+pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    let (key, service) = (path::key(rest)?, state.service());
+    let slow = || Problem::new(Kind::Refused(Reason::Queues), "this node's disk did not answer in time");
     let copy = service.own_copy(key.clone()).await.ok_or_else(slow)?;
     let held = LocalCopy::new(service, &key, service.node_id(), &copy);
     Ok(with_type("application/json", held.json(service.wall_us())))
-}
-
-/// The key in the path of a request, behind the prefix of its route.
-pub(crate) fn requested_key(uri: &Uri, prefix: &str) -> Result<Key, Problem> {
-    Query::parse(uri.query(), &SupportedParams::NONE)?;
-    let PathTarget::Object(key) = path::parse(uri.path().strip_prefix(prefix).unwrap_or_default())? else {
-        return Err(Problem::new(Kind::BadRequest, "a bucket and a key are needed").naming("key", ""));
-    };
-    Ok(key)
 }
 
 /// What one node holds of a key.

@@ -1,17 +1,13 @@
 //! `/v1/partitions`: the owners of every partition, as the console draws them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_ring::{NodeId, PartitionId, ReplicationFactor, View};
 use serde::Serialize;
 
-use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Partitions {
@@ -26,8 +22,8 @@ struct Partitions {
 }
 
 /// `GET /v1/partitions`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     Ok(json(&partitions(&*state.view()?, state.service().default_bucket().n)))
 }
 

@@ -1,26 +1,23 @@
 //! `/v1/replicas`: what the disk of each member holds of a key. Repairs nothing.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_ring::{NodeId, View};
 
+use crate::admission::Reason;
 use crate::problem::{Kind, Problem};
+use crate::request::path;
+use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
 use crate::routes::admin::name_of;
-use crate::routes::cluster::local::{LocalCopy, requested_key};
+use crate::routes::cluster::local::LocalCopy;
 use crate::routes::kv::siblings::push;
-use crate::state::HttpState;
-
-/// Path prefix of this route. The rest of the path is bucket and key.
-pub(crate) const REPLICAS: &str = "/v1/replicas/";
+use crate::routes::{Call, HandlerResult};
 
 /// `GET /v1/replicas/{bucket}/{key}`: the owners in their order, then other members that hold something of the key.
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let key = requested_key(request.uri(), REPLICAS)?;
+pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    let key = path::key(rest)?;
     let (view, service) = (state.view()?, state.service());
-    let busy = || Problem::new(Kind::Busy, "this node collects the copies of too many keys");
+    let busy = || Problem::new(Kind::Refused(Reason::Queues), "this node collects the copies of too many keys");
     let mut copies = service.copies(&view, &key).await.ok_or_else(busy)?;
     let owners = view.owners(key.token(), service.replication(&view, key.bucket())).to_vec();
     let mut shown: Vec<_> = owners.iter().map(|owner| (*owner, copies.remove(owner))).collect();

@@ -1,23 +1,18 @@
 //! `/v1/ring`: the partition and the owners of a key.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_api::{KeyPlacement, Node};
 use rondo_gossip::NodeInfo;
 use rondo_ring::{NodeId, View};
 use rondo_storage::Key;
 
-use crate::problem::Problem;
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 /// `GET /v1/ring?bucket=&key=`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let query = Query::parse(request.uri().query(), &SupportedParams { values: &["bucket", "key"], flags: &[] })?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &SupportedParams { values: &["bucket", "key"], flags: &[] })?;
     let key = Key::new(query.required("bucket")?, query.required("key")?).map_err(path::refused)?;
     let view = state.view()?;
     let (members, n) = (state.service().members(), state.service().replication(&view, key.bucket()));

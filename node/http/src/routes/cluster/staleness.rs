@@ -1,9 +1,5 @@
 //! `/v1/staleness`: an estimate of how stale reads are, and of how long requests wait for their replicas.
 
-use std::sync::Arc;
-
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_api::{AgeProbability, Staleness, StalenessEstimate, TooFewSamples};
 use rondo_gossip::NodeInfo;
 use rondo_ring::ReplicationFactor;
@@ -12,11 +8,11 @@ use rondo_server::{AGES_MS, Estimate, Report, SAMPLES_MIN};
 use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 /// `GET /v1/staleness`
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    let query = Query::parse(request.uri().query(), &SupportedParams { values: &["n"], flags: &[] })?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &SupportedParams { values: &["n"], flags: &[] })?;
     let n = query.get("n").map(replicas).transpose()?.unwrap_or(state.service().default_bucket().n);
     state.view()?;
     let report = state.service().staleness(n).await;

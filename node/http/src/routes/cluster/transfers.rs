@@ -1,21 +1,17 @@
 //! `/v1/transfers`: the partitions that move between members, and how far they are.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
-use axum::response::Response;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, Phase, Topology};
 use rondo_server::{MemberTransfers, Obstacle, PartitionProgress, Progress};
 use serde::Serialize;
 
-use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::admin::name_of;
-use crate::state::HttpState;
+use crate::routes::{Call, HandlerResult};
 
 #[derive(Serialize)]
 struct Transfers {
@@ -87,8 +83,8 @@ struct MemberObstacle {
 }
 
 /// `GET /v1/transfers`: asks every member, and waits for a second at most.
-pub(crate) async fn read(State(state): State<Arc<HttpState>>, request: Request) -> Result<Response, Problem> {
-    Query::parse(request.uri().query(), &SupportedParams::NONE)?;
+pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     let transfers = state.service().transfers().await;
     // The topology may have changed in the meantime.

@@ -1,26 +1,24 @@
 //! DELETE.
 
 use http::HeaderValue;
-use http::request::Parts;
-use rondo_storage::Key;
 use rondo_storage::store::Condition;
 use rondo_storage::versions::Metadata;
 
-use crate::auth::access::Client;
 use crate::request::conditions::Preconditions;
 use crate::request::params::refuse_metadata;
 use crate::request::query::{Query, SupportedParams};
-use crate::request::unmodified_since;
-use crate::routes::kv::objects::{HandlerResult, ObjectRequest, SIBLINGS};
+use crate::request::{path, unmodified_since};
+use crate::routes::kv::objects::{ObjectRequest, SIBLINGS};
 use crate::routes::kv::put::{WriteContent, acknowledge, coordinate, empty};
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
 const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout"], flags: &[] };
 
 /// `DELETE /v1/kv/{bucket}/{key...}`
-pub(crate) async fn delete(state: &HttpState, key: Key, parts: &Parts, timing: &mut RequestTiming) -> HandlerResult {
-    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
+pub(crate) async fn delete(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let condition = Preconditions::read(&parts.headers)?.of_change()?;
     refuse_metadata(&parts.headers)?;

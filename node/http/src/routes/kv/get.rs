@@ -2,28 +2,27 @@
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, IF_MATCH};
-use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
 use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::{Failure, ReadAnswer};
 use rondo_server::Answered;
-use rondo_storage::Key;
 use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling};
 use smallvec::SmallVec;
 
-use crate::auth::access::Client;
+use crate::admission::Class;
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::{self, Preconditions};
 use crate::request::content_negotiation::{ListFormat, ResponseFormat};
-use crate::request::params;
 use crate::request::query::{Query, SupportedParams};
 use crate::request::range;
 use crate::request::representation_headers::{add_times, confine, describe};
+use crate::request::{params, path};
 use crate::routes::kv::multipart::{self, Multipart};
-use crate::routes::kv::objects::{self, CONTEXT, DELETED, HandlerResult, ObjectRequest, SIBLINGS};
+use crate::routes::kv::objects::{self, CONTEXT, DELETED, ObjectRequest, SIBLINGS};
 use crate::routes::kv::registers;
 use crate::routes::kv::siblings;
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -31,16 +30,18 @@ const PARAMS: SupportedParams =
     SupportedParams { values: &["r", "w", "quorum", "timeout", "siblings", "sibling"], flags: &[] };
 
 /// `GET | HEAD /v1/kv/{bucket}/{key...}`
-pub(crate) async fn get(state: &HttpState, key: Key, parts: &Parts, timing: &mut RequestTiming) -> HandlerResult {
-    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
+pub(crate) async fn get(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let format = ResponseFormat::read(&parts.headers, &query)?;
     let known = Unchanged::read(&Preconditions::read(&parts.headers)?)?;
     params::refuse_metadata(&parts.headers)?;
     let asked = ObjectRequest::new(state, key, parts, &query)?;
-    let _reading = state.admission().hold_read(&asked.client, state.service().now())?;
+    let _reading = state.admit(Class::Download, &asked.client)?;
     let response = read(state, &asked, &format, &known, timing).await?;
-    let response = state.admission().sending(response, &asked.client).await?;
+    let response = response.map(|body| body.into_inner().unwrap_or_default());
+    let sending = state.admit(Class::Response(response.body().len()), &asked.client)?;
+    let response = response.map(|value| Full::new(sending.attach(value)));
     if parts.method == Method::GET { range::part(response, &parts.headers).await } else { Ok(response) }
 }
 
@@ -52,12 +53,13 @@ pub(crate) async fn read(
     known: &Unchanged<'_>,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
-    // The size of the value is not known yet.
-    let read = state.reads.carry_out(state.service(), &asked.client, 0, || fetch(state, asked, timing)).await;
+    let turn = state.admit(Class::Read, &asked.client)?;
+    let read = fetch(state, asked, timing).await;
+    turn.complete(&read, state.service().now());
     let read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
     let now_us = state.service().wall_us();
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
-    state.admission().note_read(bytes as u64, &asked.client, state.service().now());
+    state.shared.in_flight.note_read(bytes, &asked.client, state.service().now());
     answer(asked, &read, now_us, format, known)
 }
 

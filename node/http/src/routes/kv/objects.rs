@@ -13,16 +13,14 @@ use rondo_server::RateLimits;
 use rondo_storage::Key;
 use rondo_storage::versions::{CausalContext, ContextTokens, ETag};
 
+use crate::admission::Reason;
 use crate::auth::access::Client;
-use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
 use crate::request::params::{RequestOptions, RondoHeaders};
-use crate::request::path::{self, PathTarget};
 use crate::request::query::Query;
-use crate::routes::kv::{absence, delete, get, patch, put, registers};
+use crate::routes::kv::absence;
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
-use crate::telemetry::request_timing::RequestTiming;
 
 pub(crate) const ACKS: HeaderName = HeaderName::from_static("rondo-acks");
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("rondo-context");
@@ -34,9 +32,6 @@ pub(crate) const SIBLINGS: HeaderName = HeaderName::from_static("rondo-siblings"
 
 /// How often an operation that waits for a limit checks its access token.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The result of an object handler. The body of the response is in one piece.
-pub(crate) type HandlerResult = Result<Response<Full<Bytes>>, Problem>;
 
 /// The parts of a request that all object handlers need, with the defaults filled in.
 pub(crate) struct ObjectRequest {
@@ -155,35 +150,6 @@ fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<CausalContex
     })
 }
 
-/// Handles the requests under `/v1/kv/` that concern a single key.
-pub(crate) async fn answer(
-    state: &HttpState,
-    parts: Parts,
-    mut incoming: RequestBody,
-    timing: &mut RequestTiming,
-) -> HandlerResult {
-    let rest = parts.uri.path().strip_prefix(crate::router::OBJECTS).unwrap_or_default();
-    match path::parse(rest)? {
-        PathTarget::Bucket(bucket) => match parts.method {
-            Method::POST => put::post(state, &bucket, &parts, &mut incoming, timing).await,
-            _ => Err(not_allowed("GET, HEAD, POST, DELETE")),
-        },
-        PathTarget::Object(key) => match parts.method {
-            Method::GET | Method::HEAD => get::get(state, key, &parts, timing).await,
-            Method::PUT => put::put(state, key, &parts, &mut incoming, timing).await,
-            Method::PATCH => patch::patch(state, key, &parts, &mut incoming, timing).await,
-            Method::DELETE => delete::delete(state, key, &parts, timing).await,
-            Method::POST => registers::add(state, key, &parts, timing).await,
-            _ => Err(not_allowed("GET, HEAD, POST, PUT, PATCH, DELETE")),
-        },
-    }
-}
-
-/// A 405 that lists the allowed methods.
-pub(crate) fn not_allowed(methods: &'static str) -> Problem {
-    Problem::new(Kind::MethodNotAllowed, format!("this path supports {methods}")).allow(methods)
-}
-
 /// The error response for a failed request. For a write it contains the outcome.
 pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest, kind: RequestKind) -> Problem {
     let telling =
@@ -219,7 +185,10 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             Outcome::NotApplied,
         ),
         Failure::Busy => telling(
-            Problem::new(Kind::Busy, "too many requests wait for the disks or the other nodes; nothing was begun"),
+            Problem::new(
+                Kind::Refused(Reason::Queues),
+                "too many requests wait for the disks or the other nodes; nothing was begun",
+            ),
             Outcome::NotApplied,
         ),
         // Only a node that forwarded a write gets this. It asks the present owners.

@@ -10,26 +10,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::request::Parts;
 use rondo_coordinator::{Failure, Outcome, ReadAnswer};
-use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
 use rondo_storage::versions::{Metadata, Sibling};
 
-use crate::auth::access::Client;
+use crate::admission::Class;
 use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::conditions::{Preconditions, PreferredReturn};
 use crate::request::params::{self, RondoHeaders};
 use crate::request::query::{Query, SupportedParams};
-use crate::request::unmodified_since;
-use crate::routes::kv::objects::{
-    EXPIRES, HandlerResult, ObjectRequest, RequestKind, condition_failed, failed, header_text,
-};
+use crate::request::{path, unmodified_since};
+use crate::routes::kv::objects::{EXPIRES, ObjectRequest, RequestKind, condition_failed, failed, header_text};
 use crate::routes::kv::put::{CompletedWrite, WriteContent};
 use crate::routes::kv::siblings::rfc3339;
 use crate::routes::kv::{get, put};
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -39,14 +36,8 @@ const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", 
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// `PATCH /v1/kv/{bucket}/{key...}`
-pub(crate) async fn patch(
-    state: &HttpState,
-    key: Key,
-    parts: &Parts,
-    incoming: &mut RequestBody,
-    timing: &mut RequestTiming,
-) -> HandlerResult {
-    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
+pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let condition = Preconditions::read(&parts.headers)?.of_change()?;
     params::refuse_metadata(&parts.headers)?;
@@ -85,7 +76,7 @@ async fn renew(
     preferred: PreferredReturn,
     timing: &mut RequestTiming,
 ) -> Result<CompletedWrite, Problem> {
-    let mut held = state.admission().hold_upload(&asked.client);
+    let mut held = state.admit(Class::Upload, &asked.client)?;
     let mut has_met_another = false;
     while state.service().now() < asked.deadline {
         let read = match get::fetch(state, &asked, timing).await {
@@ -105,7 +96,7 @@ async fn renew(
         let represented = (preferred == PreferredReturn::Representation).then(|| writing.clone());
         // The condition names the version that is replaced. A context could leave it as a sibling.
         asked.context = None;
-        match put::attempt(state, &asked, writing, timing).await {
+        match put::attempt(state, &asked, writing, timing).await? {
             Ok(written) => return Ok(CompletedWrite::new(asked, written, represented)),
             Err(Failure::ConditionFailed { context, .. }) => {
                 // Otherwise the next read could miss what the coordinator of the write has.

@@ -16,7 +16,7 @@ use rondo_storage::store::{Change, Condition};
 use rondo_storage::versions::{ETag, Metadata, Sibling};
 use smallvec::SmallVec;
 
-use crate::auth::access::Client;
+use crate::admission::Class;
 use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
@@ -26,34 +26,25 @@ use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::request::unmodified_since;
 use crate::routes::kv::get;
-use crate::routes::kv::objects::{self, CONTEXT, HINTED, HandlerResult, ObjectRequest, SIBLINGS};
+use crate::routes::kv::objects::{self, CONTEXT, HINTED, ObjectRequest, SIBLINGS};
 use crate::routes::kv::registers;
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
 const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
 
 /// `PUT /v1/kv/{bucket}/{key...}`
-pub(crate) async fn put(
-    state: &HttpState,
-    key: Key,
-    parts: &Parts,
-    incoming: &mut RequestBody,
-    timing: &mut RequestTiming,
-) -> HandlerResult {
+pub(crate) async fn put(Call { state, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
     let condition = Preconditions::read(&parts.headers)?.of_put()?;
     write(state, key, parts, incoming, condition, timing).await.map(|put| put.response())
 }
 
 /// `POST /v1/kv/{bucket}`. The new key begins with the time, so that a listing has such keys in the order of their
 /// creation.
-pub(crate) async fn post(
-    state: &HttpState,
-    bucket: &str,
-    parts: &Parts,
-    incoming: &mut RequestBody,
-    timing: &mut RequestTiming,
-) -> HandlerResult {
+pub(crate) async fn post(Call { state, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let bucket = &path::bucket(rest)?;
     let chosen = format!("{:014x}{:016x}", state.service().wall_us(), state.ids().number());
     let key = Key::new(bucket, &chosen).map_err(path::refused)?;
     let put = write(state, key, parts, incoming, None, timing).await?;
@@ -104,11 +95,10 @@ async fn write(
     condition: Option<Condition>,
     timing: &mut RequestTiming,
 ) -> Result<CompletedWrite, Problem> {
-    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let mut asked = ObjectRequest::new(state, key, parts, &query)?;
     let (metadata, preferred) = (metadata(&parts.headers)?, PreferredReturn::read(&parts.headers));
-    let mut held = state.admission().hold_upload(&asked.client);
+    let mut held = state.admit(Class::Upload, &asked.client)?;
     let limits = BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() };
     let value = body::collect(incoming, limits, &mut held).await;
     timing.body = Some(asked.elapsed(state));
@@ -155,20 +145,21 @@ pub(crate) async fn coordinate(
     writing: WriteContent,
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Problem> {
-    let written = attempt(state, asked, writing, timing).await;
+    let written = attempt(state, asked, writing, timing).await?;
     written.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Write))
 }
 
-/// Passes a write or a delete to the coordinator, unless too many wait already.
+/// Passes a write or a delete to the coordinator, and returns its answer. A 429 if too many wait already.
 pub(crate) async fn attempt(
     state: &HttpState,
     asked: &ObjectRequest,
     writing: WriteContent,
     timing: &mut RequestTiming,
-) -> Result<WriteAnswer, Failure> {
-    let value_bytes = writing.value.as_ref().map_or(0, Bytes::len);
-    let write = || carry_out(state, asked, writing, timing);
-    state.shared.writes.carry_out(state.service(), &asked.client, value_bytes, write).await
+) -> Result<Result<WriteAnswer, Failure>, Problem> {
+    let turn = state.admit(Class::Write(writing.value.as_ref().map_or(0, Bytes::len)), &asked.client)?;
+    let written = carry_out(state, asked, writing, timing).await;
+    turn.complete(&written, state.service().now());
+    Ok(written)
 }
 
 async fn carry_out(

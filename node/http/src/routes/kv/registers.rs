@@ -2,25 +2,24 @@
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::request::Parts;
 use http::{HeaderValue, Response};
 use http_body_util::Full;
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, WriteAnswer};
 use rondo_server::Answered;
-use rondo_storage::Key;
 use rondo_storage::store::{BlindPut, Change, Operation};
 use rondo_storage::versions::register::NO_VALUE;
 use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata};
 
-use crate::auth::access::Client;
+use crate::admission::Class;
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::Preconditions;
 use crate::request::params::refuse_metadata;
 use crate::request::query::{Query, SupportedParams};
-use crate::request::unmodified_since;
-use crate::routes::kv::objects::{HandlerResult, ObjectRequest, RequestKind, failed, quoted};
+use crate::request::{path, unmodified_since};
+use crate::routes::kv::objects::{ObjectRequest, RequestKind, failed, quoted};
 use crate::routes::kv::put::{WriteContent, acknowledge};
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -65,8 +64,8 @@ pub(crate) async fn write(
 }
 
 /// `POST /v1/kv/{bucket}/{key...}?add=N`: adds to the number that the register holds, and returns the new one.
-pub(crate) async fn add(state: &HttpState, key: Key, parts: &Parts, timing: &mut RequestTiming) -> HandlerResult {
-    let _admitted = state.admission().admit(&Client::of(&parts.extensions))?;
+pub(crate) async fn add(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let text = query.required("add")?;
     let summand = text
@@ -85,9 +84,11 @@ pub(crate) async fn add(state: &HttpState, key: Key, parts: &Parts, timing: &mut
     // The value is that of the request, so that an Idempotency-Key cannot be used for another one.
     let writing = WriteContent { value: Some(Bytes::copy_from_slice(text.as_bytes())), metadata, condition };
     let operation = Operation::Add(summand, Box::new(change(state, &asked, writing)));
-    let add = || carry_out(state, &asked, operation, timing);
-    let answer = state.shared.writes.carry_out(state.service(), &asked.client, text.len(), add).await.and_then(written);
-    let (write, sum) = answer.map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
+    let turn = state.admit(Class::Write(text.len()), &asked.client)?;
+    let answer = carry_out(state, &asked, operation, timing).await;
+    turn.complete(&answer, state.service().now());
+    let (write, sum) =
+        answer.and_then(written).map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
     let mut response = Response::new(Full::new(Bytes::from(format!("{}\n", sum.unwrap_or_default()))));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     acknowledge(&mut response, &asked, &write);

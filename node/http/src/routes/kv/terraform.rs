@@ -24,24 +24,22 @@ use rondo_storage::Key;
 use rondo_storage::store::Condition;
 use rondo_storage::versions::Metadata;
 
-use crate::auth::access::{self, Client};
-use crate::connection::unread_body::RequestBody;
+use crate::admission;
+use crate::admission::{Class, Reason};
+use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::json_body;
 use crate::request::params::{self, RequestOptions, RondoHeaders};
 use crate::request::path::{self, PathTarget};
 use crate::request::query::{Query, SupportedParams};
-use crate::routes::kv::objects::{HandlerResult, ObjectRequest, RequestKind, failed, not_allowed};
+use crate::routes::kv::objects::{ObjectRequest, RequestKind, failed};
 use crate::routes::kv::put::WriteContent;
 use crate::routes::kv::{get, put};
+use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// Path prefix of states. The rest of the path is the bucket and the name of the state.
-pub(crate) const STATES: &str = "/v1/terraform/";
-
-const METHODS: &str = "GET, HEAD, POST, DELETE, LOCK, UNLOCK";
 /// The lock of the state `a` is the object `a.tflock`.
 const LOCK_SUFFIX: &str = ".tflock";
 /// How long a change waits for the limits of its bucket. Terraform repeats a request only twice.
@@ -51,27 +49,29 @@ const UPLOAD_PARAMS: SupportedParams = SupportedParams { values: &["ID"], flags:
 /// The members of [`LockInfo`] that a client shows when another one has the lock.
 const SHOWN: [&str; 7] = ["ID", "Operation", "Info", "Who", "Version", "Created", "Path"];
 
-/// Handles the requests under `/v1/terraform/`.
-pub(crate) async fn answer(
-    http: &HttpState,
-    parts: &Parts,
-    mut incoming: RequestBody,
-    timing: &mut RequestTiming,
-) -> HandlerResult {
-    let PathTarget::Object(key) = path::parse(parts.uri.path().strip_prefix(STATES).unwrap_or_default())? else {
-        return Err(Problem::new(Kind::NoSuchRoute, format!("states are at {STATES}{{bucket}}/{{name}}")));
+/// `GET | HEAD /v1/terraform/{bucket}/{name}`
+pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
+    requested_key(call.state, call.rest)?;
+    get::get(call).await
+}
+
+/// The key of a state or of its lock, in a bucket that is fit for it.
+fn requested_key(http: &HttpState, rest: &str) -> Result<Key, Problem> {
+    let PathTarget::Object(key) = path::parse(rest)? else {
+        return Err(Problem::new(Kind::NoSuchRoute, "states are at /v1/terraform/{bucket}/{name}"));
     };
-    let is_read = matches!(parts.method, Method::GET | Method::HEAD);
-    let operation = if is_read { None } else { Some(Operation::of(&parts.method, &key)?) };
-    check_mode(key.bucket(), &http.service().bucket(key.bucket()))?;
-    let Some(operation) = operation else { return get::get(http, key, parts, timing).await };
-    let client = Client::of(&parts.extensions);
-    let _admitted = http.admission().admit(&client)?;
+    check_mode(key.bucket(), &http.service().bucket(key.bucket())).map(|()| key)
+}
+
+/// `POST | DELETE | LOCK | UNLOCK /v1/terraform/{bucket}/{name}`
+pub(crate) async fn change(Call { state: http, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = requested_key(http, rest)?;
+    let (operation, client) = (Operation::of(&parts.method, &key), Client::of(&parts.extensions));
     let query = Query::parse(parts.uri.query(), operation.params())?;
-    let mut held = http.admission().hold_upload(&client);
+    let mut held = http.admit(Class::Upload, &client)?;
     let bytes_max = http.value_bytes_max(&http.service().bucket(key.bucket()), &client);
     let limits = BodyLimits { bytes_max, stall: http.limits().body_stall() };
-    let body = body::collect(&mut incoming, limits, &mut held).await?;
+    let body = body::collect(incoming, limits, &mut held).await?;
     let mut request = StateRequest::new(http, &key, parts, timing).await?;
     match operation {
         Operation::Upload if body.is_empty() => {
@@ -96,13 +96,12 @@ enum Operation {
 
 impl Operation {
     /// The key of the lock also takes POST and DELETE, for clients behind a proxy that refuses LOCK and UNLOCK.
-    fn of(method: &Method, key: &Key) -> Result<Self, Problem> {
+    fn of(method: &Method, key: &Key) -> Self {
         match (method.as_str(), key.key().ends_with(LOCK_SUFFIX)) {
-            ("LOCK", _) | ("POST", true) => Ok(Self::Lock),
-            ("UNLOCK", _) | ("DELETE", true) => Ok(Self::Unlock),
-            ("POST", false) => Ok(Self::Upload),
-            ("DELETE", false) => Ok(Self::Delete),
-            _ => Err(not_allowed(METHODS)),
+            ("LOCK", _) | ("POST", true) => Self::Lock,
+            ("POST", false) => Self::Upload,
+            ("DELETE", false) => Self::Delete,
+            _ => Self::Unlock,
         }
     }
 
@@ -152,7 +151,8 @@ impl<'a> StateRequest<'a> {
         // The limits of the access token have counted this request already.
         let admitted = ObjectRequest::of_many(http, &Client::ANYONE, state, options);
         let admitted = tokio::time::timeout(LIMIT_PATIENCE, admitted).await;
-        let admitted = admitted.map_err(|_| access::over_limit("the bucket", LIMIT_PATIENCE))??;
+        let admitted =
+            admitted.map_err(|_| admission::over_limit(Reason::BucketRate, "the bucket", LIMIT_PATIENCE))??;
         client.confirm(http)?;
         let state = ObjectRequest { client: client.clone(), ..admitted };
         let lock = ObjectRequest::admitted(http, &client, lock, options)?;
@@ -256,7 +256,7 @@ async fn write(
     let content_type = if value.is_some() { "application/json" } else { "" };
     let metadata = Metadata { content_type: Bytes::from_static(content_type.as_bytes()), ..Metadata::default() };
     let writing = WriteContent { value, metadata, condition: Some(condition) };
-    match put::attempt(http, asked, writing, timing).await {
+    match put::attempt(http, asked, writing, timing).await? {
         Ok(_) => Ok(true),
         Err(Failure::ConditionFailed { .. }) => Ok(false),
         Err(failure) => Err(failed(http, failure, asked, RequestKind::Write)),
@@ -300,7 +300,7 @@ mod tests {
     fn the_key_of_the_lock_takes_the_methods_of_an_object() {
         let of = |method: &str, name: &str| {
             let key = Key::new("infra", name).unwrap();
-            Operation::of(&method.parse().unwrap(), &key).map_err(|problem| problem.kind())
+            Operation::of(&method.parse().unwrap(), &key)
         };
         for (method, of_state, of_lock) in [
             ("POST", Operation::Upload, Operation::Lock),
@@ -308,11 +308,11 @@ mod tests {
             ("LOCK", Operation::Lock, Operation::Lock),
             ("UNLOCK", Operation::Unlock, Operation::Unlock),
         ] {
-            assert_eq!((of(method, "a/b"), of(method, "a/b.tflock")), (Ok(of_state), Ok(of_lock)), "{method}");
-            assert!(METHODS.split(", ").any(|allowed| allowed == method));
+            assert_eq!((of(method, "a/b"), of(method, "a/b.tflock")), (of_state, of_lock), "{method}");
         }
         for method in ["PUT", "PATCH", "lock", "PROPFIND"] {
-            assert_eq!(of(method, "a"), Err(Kind::MethodNotAllowed), "{method}");
+            let route = crate::routes::route::Found::of(&method.parse().unwrap(), "/v1/terraform/infra/a").route("");
+            assert_eq!(route.unwrap_err().kind(), Kind::MethodNotAllowed, "{method}");
         }
     }
 

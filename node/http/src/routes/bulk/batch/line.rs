@@ -11,6 +11,7 @@ use rondo_coordinator::Bucket;
 use rondo_server::Scope;
 use rondo_storage::Key;
 
+use crate::admission::Class;
 use crate::auth::access;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
@@ -19,8 +20,9 @@ use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::RondoHeaders;
 use crate::request::path;
 use crate::request::query::Query;
+use crate::routes::HandlerResult;
 use crate::routes::kv::get::Unchanged;
-use crate::routes::kv::objects::{CONTEXT, EXPIRES, HandlerResult, ObjectRequest, RequestKind};
+use crate::routes::kv::objects::{CONTEXT, EXPIRES, ObjectRequest, RequestKind};
 use crate::routes::kv::put::PutOptions;
 use crate::routes::kv::siblings::{DEFAULT_TYPE, push, push_metadata, push_value};
 use crate::routes::kv::{delete, get, put};
@@ -107,7 +109,7 @@ fn check_access(state: &HttpState, line: &Line, client: &Client) -> Result<(), P
     client.confirm(state)?;
     let scope = if line.is_read() { Scope::Read } else { Scope::Write };
     access::require(sender, scope, &line.bucket)?;
-    access::admit(state, sender)
+    state.admit(Class::TokenRate, client).map(drop)
 }
 
 async fn carry_out(
@@ -121,7 +123,7 @@ async fn carry_out(
     let key = Key::new(&line.bucket, &line.key).map_err(path::refused)?;
     let options = line.options()?;
     let (headers, conditions) = headers(&options);
-    let _admitted = state.admission().admit(client)?;
+    let _admitted = state.admit(Class::Request, client)?;
     // The batch as a whole counts among the uploads. Its lines do not count again.
     let operation = line.operation(state.value_bytes_max(&state.service().bucket(&line.bucket), client))?;
     refuse_ttl(&operation, &headers)?;

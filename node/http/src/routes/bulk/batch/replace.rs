@@ -6,10 +6,9 @@ use rondo_coordinator::{Bucket, Outcome};
 use rondo_storage::versions::{Conflict, ETag};
 
 use crate::problem::Problem;
+use crate::routes::HandlerResult;
 use crate::routes::kv::get;
-use crate::routes::kv::objects::{
-    CONTEXT, HandlerResult, ObjectRequest, RequestKind, SIBLINGS, failed, header_text, quoted,
-};
+use crate::routes::kv::objects::{CONTEXT, ObjectRequest, RequestKind, SIBLINGS, failed, header_text, quoted};
 use crate::routes::kv::put::{WriteContent, coordinate, empty};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;

@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::BatchRequest;
 use super::line::{self, ObjectName, Parsed};
+use crate::admission::Class;
 use crate::routes::bulk::stream::{BodySender, Stopped};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -91,7 +92,8 @@ impl Run {
                 false => text.into(),
                 true if waiting.load(Ordering::Relaxed) + text.len() > waiting_max => return Err(text.len()),
                 true => {
-                    let counted = state.admission().sending_part(text.into(), client);
+                    let counted =
+                        state.admit(Class::Response(text.len()), client).map(|permit| permit.attach(text.into()));
                     counted.unwrap_or_else(|problem| line::failed(name.as_ref(), problem, request_id).into())
                 }
             };

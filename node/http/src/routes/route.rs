@@ -1,0 +1,187 @@
+//! The rows of the [`table`](super::table), and how a request finds its row.
+
+use bytes::Bytes;
+use http::Method;
+use http_body_util::{Either, Full};
+
+use crate::admission::Class;
+use crate::auth::access::Need;
+use crate::auth::audit::Audit;
+use crate::problem::{Kind, Problem};
+use crate::router::{Body, OBJECTS};
+use crate::routes::table::{Handler, PATHS};
+use crate::telemetry::metrics::Operation;
+
+/// One method on one path.
+#[derive(Debug)]
+pub(crate) struct Route {
+    /// `GET` stands for `HEAD` too.
+    pub(crate) method: &'static str,
+    pub(crate) handler: Handler,
+    pub(crate) need: Need,
+    pub(crate) audit: Audit,
+    pub(crate) metric: Operation,
+    pub(crate) class: Class<'static>,
+}
+
+/// A path with its routes.
+#[derive(Debug)]
+pub(crate) struct Path {
+    /// The path as OpenAPI writes it. A single variable stands for one segment, and two stand for all the rest.
+    pub(crate) template: &'static str,
+    pub(crate) routes: &'static [Route],
+    /// The template up to its first variable.
+    fixed: &'static str,
+    variables: u8,
+}
+
+impl Path {
+    pub(super) const fn new(template: &'static str, routes: &'static [Route]) -> Self {
+        let (mut at, mut fixed, mut variables) = (template.len(), template, 0);
+        while at > 0 {
+            at -= 1;
+            if template.as_bytes()[at] == b'{' {
+                (fixed, variables) = (template.split_at(at).0, variables + 1);
+            }
+        }
+        Self { template, routes, fixed, variables }
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        path.strip_prefix(self.fixed).is_some_and(|rest| match self.variables {
+            0 => rest.is_empty(),
+            1 => !rest.is_empty() && !rest.contains('/'),
+            _ => true,
+        })
+    }
+
+    fn not_allowed(&self) -> Problem {
+        let methods = self.routes.iter().map(|route| if route.method == "GET" { "GET, HEAD" } else { route.method });
+        let methods = methods.collect::<Vec<_>>().join(", ");
+        Problem::new(Kind::MethodNotAllowed, format!("this path supports {methods}")).allow(methods)
+    }
+}
+
+/// What the table has for a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Found {
+    path: Option<&'static Path>,
+    route: Option<&'static Route>,
+}
+
+impl Found {
+    pub(crate) fn of(method: &Method, path: &str) -> Self {
+        let method = if method == Method::HEAD { "GET" } else { method.as_str() };
+        let path = PATHS.iter().find(|known| known.matches(path));
+        Self { path, route: path.and_then(|path| path.routes.iter().find(|route| route.method == method)) }
+    }
+
+    /// The route, or a 404 or 405.
+    pub(crate) fn route(self, path: &str) -> Result<&'static Route, Problem> {
+        let not_found = || {
+            let path: String = path.chars().take(100).collect();
+            Problem::new(Kind::NoSuchRoute, format!("there is no {path}; objects are at {OBJECTS}{{bucket}}/{{key}}"))
+        };
+        self.route.ok_or_else(|| self.path.map_or_else(not_found, Path::not_allowed))
+    }
+
+    /// The path from its first variable on.
+    pub(crate) fn rest(self, path: &str) -> &str {
+        self.path.and_then(|known| path.get(known.fixed.len()..)).unwrap_or_default()
+    }
+
+    /// Only a client with a token learns that there is no such route, unless the path is open to all.
+    pub(crate) fn need(self) -> Need {
+        let is_open = |path: &Path| path.routes.iter().all(|route| route.need == Need::Nothing);
+        match self.route {
+            Some(route) => route.need,
+            None if self.path.is_some_and(is_open) => Need::Nothing,
+            None => Need::Token,
+        }
+    }
+
+    pub(crate) fn audit(self) -> Audit {
+        self.route.map_or(Audit::No, |route| route.audit)
+    }
+
+    pub(crate) fn metric(self) -> Operation {
+        self.route.map_or(Operation::Other, |route| route.metric)
+    }
+}
+
+/// The bodies that handlers return.
+pub(super) trait IntoBody {
+    fn into_body(self) -> Body;
+}
+
+impl IntoBody for Body {
+    fn into_body(self) -> Body {
+        self
+    }
+}
+
+impl IntoBody for Full<Bytes> {
+    fn into_body(self) -> Body {
+        Either::Left(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondo_server::Scope::{Admin, Read, Write};
+
+    fn found(request: &str) -> Found {
+        let (method, path) = request.split_once(' ').unwrap();
+        Found::of(&method.parse().unwrap(), path)
+    }
+
+    #[test]
+    fn no_path_hides_a_later_one() {
+        for path in PATHS {
+            assert_eq!(Found::of(&Method::GET, path.template).path.unwrap().template, path.template);
+        }
+    }
+
+    #[test]
+    fn every_request_needs_what_it_does() {
+        for (need, requests) in [
+            (Need::Bucket(&[Read]), "GET /v1/kv/b/k, HEAD /v1/kv/b, GET /v1/terraform/b/s, GET /v1/watch/b"),
+            (Need::Bucket(&[Read]), "GET /v1/buckets/b"),
+            (Need::Bucket(&[Write]), "PUT /v1/kv/b/k, DELETE /v1/kv/b/k, DELETE /v1/kv/b, POST /v1/kv/b"),
+            (Need::Bucket(&[Write]), "DELETE /v1/terraform/b/s, LOCK /v1/terraform/b/s"),
+            (Need::Bucket(&[Read, Write]), "POST /v1/kv/b/k, PATCH /v1/kv/b/k"),
+            (Need::Bucket(&[Admin]), "HEAD /v1/local/b/k, GET /v1/replicas/b/k, PUT /v1/buckets/b"),
+            (Need::Cluster, "GET /v1/tokens, DELETE /v1/tokens/a, POST /v1/admin/leave, GET /v1/admin/log"),
+            (Need::Backups, "POST /v1/admin/backup/7, GET /v1/admin/backups, GET /v1/admin/backup/definitions"),
+            (Need::Token, "GET /v1/nodes, GET /v1/admin/backup, GET /v1/cluster, GET /v1/later, PUT /v1/kv/b"),
+            (Need::Nothing, "GET /readyz, POST /readyz, GET /ui/app.js"),
+        ] {
+            requests.split(", ").for_each(|request| assert_eq!(found(request).need(), need, "{request}"));
+        }
+    }
+
+    #[test]
+    fn changes_are_audited_and_requests_for_data_are_not() {
+        for path in PATHS {
+            let is_of_data = ["/v1/kv/", "/v1/terraform/", "/v1/batch"].contains(&path.fixed);
+            for route in path.routes.iter().filter(|route| is_of_data || route.method != "GET") {
+                assert_eq!(route.audit == Audit::No, is_of_data, "{route:?}");
+            }
+        }
+        let audits = ["GET /v1/tokens", "POST /v1/tokens", "GET /v1/local/b/k", "POST /v1/admin/backup/7"];
+        assert_eq!(audits.map(|request| found(request).audit()), [Audit::No, Audit::Token, Audit::Read, Audit::Page]);
+    }
+
+    #[test]
+    fn the_documentation_lists_every_route() {
+        let page = include_str!("../../../../docs/api.md");
+        let section = page.split("## Routes").nth(1).and_then(|rest| rest.split("\n## ").next()).unwrap();
+        for path in PATHS.iter().map(|path| path.template).filter(|path| *path != "/ui") {
+            // The commands for the members share a row.
+            let command = path.strip_prefix("/v1/admin/").unwrap_or(path);
+            let is_listed = |name: &&str| ["`", "?"].iter().any(|end| section.contains(&format!("`{name}{end}")));
+            assert!([path, command].iter().any(is_listed), "{path} is not in docs/api.md");
+        }
+    }
+}

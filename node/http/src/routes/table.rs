@@ -1,0 +1,162 @@
+//! Every route, once. A row that lacks a column does not compile.
+//!
+//! The operation is the `operationId` under which [`openapi`] describes the route. The further columns are a [`Need`], an
+//! [`Audit`], an [`Operation`] and a [`Class`]. A request gets the first path that matches, so those of objects come first.
+
+use http::Response;
+use rondo_server::Scope::{Admin, Read, Write};
+
+use crate::admission::Class;
+use crate::auth::access::Need;
+use crate::auth::audit::Audit;
+use crate::problem::Problem;
+use crate::router::Body;
+use crate::routes::admin::{Leave, Remove, Replace, Stay, Weight, Zone, backup, buckets, log, repair, tokens, upgrade};
+use crate::routes::bulk::{batch, delete_many, listing, watch};
+use crate::routes::cluster::{events, health, hints, local, nodes, partitions, replicas, ring, staleness, transfers};
+use crate::routes::kv::{delete, get, patch, put, registers, terraform};
+use crate::routes::route::{IntoBody, Path, Route};
+use crate::routes::{Call, admin, cluster, console, index, openapi};
+use crate::telemetry::metrics::Operation;
+
+macro_rules! routes {
+    ($($path:literal $(
+        $method:ident $name:ident $handler:expr, $need:ident $(($scopes:expr))?, $audit:ident, $metric:ident, $class:ident;
+    )+)+) => {
+        pub(crate) static PATHS: &[Path] = &[$(Path::new($path, &[$(Route {
+            method: stringify!($method),
+            handler: Handler::$name,
+            need: Need::$need $(($scopes))?,
+            audit: Audit::$audit,
+            metric: Operation::$metric,
+            class: Class::$class,
+        }),+])),+];
+
+        /// The handler of a route. A pointer to it would need an allocation for the future of each request.
+        #[derive(Clone, Copy, Debug)]
+        #[allow(non_camel_case_types, reason = "the names are those of OpenAPI")]
+        pub(crate) enum Handler {
+            $($($name,)+)+
+        }
+
+        impl Handler {
+            pub(crate) async fn answer(self, call: Call<'_>) -> Result<Response<Body>, Problem> {
+                match self {
+                    $($(Self::$name => Ok($handler(call).await?.map(IntoBody::into_body)),)+)+
+                }
+            }
+        }
+    };
+}
+
+routes! {
+    //  method operation              handler                     scope                   audit   metric      class
+    "/v1/kv/{bucket}"
+        GET    listKeys               listing::answer,            Bucket(&[Read]),        No,     List,       Listing;
+        POST   postObject             put::post,                  Bucket(&[Write]),       No,     Post,       Request;
+        DELETE deleteObjects          delete_many::answer,        Bucket(&[Write]),       No,     DeleteMany, Listing;
+    "/v1/kv/{bucket}/{key}"
+        GET    getObject              get::get,                   Bucket(&[Read]),        No,     Get,        Request;
+        // An addition returns the sum, and a PATCH can return the value.
+        POST   addToObject            registers::add,             Bucket(&[Read, Write]), No,     Post,       Request;
+        PUT    putObject              put::put,                   Bucket(&[Write]),       No,     Put,        Request;
+        PATCH  patchObject            patch::patch,               Bucket(&[Read, Write]), No,     Patch,      Request;
+        DELETE deleteObject           delete::delete,             Bucket(&[Write]),       No,     Delete,     Request;
+    "/v1/batch"
+        // Each line is checked for its own bucket.
+        POST   batch                  batch::answer,              Token,                  No,     Batch,      Request;
+    "/v1/terraform/{bucket}/{name}"
+        GET    getState               terraform::get,             Bucket(&[Read]),        No,     Terraform,  Request;
+        POST   postState              terraform::change,          Bucket(&[Write]),       No,     Terraform,  Request;
+        DELETE deleteState            terraform::change,          Bucket(&[Write]),       No,     Terraform,  Request;
+        LOCK   lockState              terraform::change,          Bucket(&[Write]),       No,     Terraform,  Request;
+        UNLOCK unlockState            terraform::change,          Bucket(&[Write]),       No,     Terraform,  Request;
+    "/v1/watch/{bucket}"
+        GET    watchBucket            watch::watch,               Bucket(&[Read]),        No,     Other,      Free;
+    "/v1/buckets"
+        GET    getBuckets             buckets::list,              Token,                  No,     Bucket,     Free;
+    "/v1/buckets/{bucket}"
+        GET    getBucket              buckets::read,              Bucket(&[Read]),        No,     Bucket,     Free;
+        PUT    putBucket              buckets::set,               Bucket(&[Admin]),       Change, Bucket,     Free;
+        DELETE deleteBucket           buckets::reset,             Bucket(&[Admin]),       Change, Bucket,     Free;
+    "/v1/tokens"
+        GET    listTokens             tokens::list,               Cluster,                No,     Other,      Free;
+        POST   createToken            tokens::create,             Cluster,                Token,  Other,      Free;
+    "/v1/tokens/{name}"
+        DELETE revokeToken            tokens::revoke,             Cluster,                Token,  Other,      Free;
+    "/v1/admin/tokens"
+        POST   restoreToken           tokens::restore,            Cluster,                Token,  Other,      Free;
+    "/v1/cluster"
+        GET    getCluster             cluster::read,              Token,                  No,     Cluster,    Free;
+    "/v1/nodes"
+        GET    getNodes               nodes::read,                Token,                  No,     Cluster,    Free;
+    "/v1/partitions"
+        GET    getPartitions          partitions::read,           Token,                  No,     Cluster,    Free;
+    "/v1/ring"
+        GET    getRing                ring::read,                 Token,                  No,     Cluster,    Free;
+    "/v1/staleness"
+        GET    getStaleness           staleness::read,            Token,                  No,     Cluster,    Free;
+    "/v1/hints"
+        GET    getHints               hints::read,                Token,                  No,     Other,      Free;
+    "/v1/repair"
+        GET    getRepair              repair::read,               Token,                  No,     Cluster,    Free;
+    "/v1/transfers"
+        GET    getTransfers           transfers::read,            Token,                  No,     Cluster,    Free;
+    "/v1/events"
+        GET    getEvents              events::read,               Token,                  No,     Cluster,    Free;
+    "/v1/local/{bucket}/{key}"
+        GET    getLocal               local::read,                Bucket(&[Admin]),       Read,   Local,      Free;
+    "/v1/replicas/{bucket}/{key}"
+        GET    getReplicas            replicas::read,             Bucket(&[Admin]),       Read,   Local,      Free;
+    "/v1/admin/repair"
+        POST   beginRepair            repair::begin,              Cluster,                Change, Other,      Free;
+    "/v1/admin/log"
+        GET    readLog                log::read,                  Cluster,                No,     Other,      Free;
+        POST   setLogLevel            log::set,                   Cluster,                Change, Other,      Free;
+    "/v1/admin/join"
+        POST   planJoin               admin::plan_join,           Cluster,                Change, Other,      Free;
+    "/v1/admin/leave"
+        POST   leave                  admin::change::<Leave>,     Cluster,                Change, Other,      Free;
+    "/v1/admin/stay"
+        POST   stay                   admin::change::<Stay>,      Cluster,                Change, Other,      Free;
+    "/v1/admin/remove"
+        POST   remove                 admin::change::<Remove>,    Cluster,                Change, Other,      Free;
+    "/v1/admin/replace"
+        POST   replace                admin::change::<Replace>,   Cluster,                Change, Other,      Free;
+    "/v1/admin/weight"
+        POST   setWeight              admin::change::<Weight>,    Cluster,                Change, Other,      Free;
+    "/v1/admin/zone"
+        POST   setZone                admin::change::<Zone>,      Cluster,                Change, Other,      Free;
+    "/v1/admin/drain"
+        POST   drain                  admin::drain,               Cluster,                Change, Other,      Free;
+    "/v1/admin/upgrade"
+        POST   upgrade                upgrade::command,           Cluster,                Change, Other,      Free;
+    "/v1/admin/recover"
+        POST   recover                admin::recover,             Cluster,                Change, Other,      Free;
+    "/v1/admin/backup"
+        GET    getLastBackup          backup::last,               Token,                  No,     Other,      Free;
+        POST   noteBackup             backup::note,               Backups,                Change, Other,      Free;
+    "/v1/admin/backup/definitions"
+        GET    getBackupDefinitions   backup::definitions,        Backups,                Page,   Other,      Free;
+    "/v1/admin/backup/{partition}"
+        POST   copyPartition          backup::page,               Backups,                Page,   Other,      Free;
+    "/v1/admin/backups"
+        GET    getBackups             backup::list,               Backups,                No,     Other,      Free;
+        POST   beginBackup            backup::begin,              Backups,                Change, Other,      Free;
+    "/livez"
+        GET    getLivez               health::live,               Nothing,                No,     Probe,      Free;
+    "/readyz"
+        GET    getReadyz              health::ready,              Nothing,                No,     Probe,      Free;
+    "/metrics"
+        GET    getMetrics             health::metrics,            Metrics,                No,     Probe,      Free;
+    "/openapi.json"
+        GET    getOpenapi             openapi::document,          Nothing,                No,     Other,      Free;
+    "/"
+        GET    getWelcome             index::page,                Nothing,                No,     Other,      Free;
+    "/ui"
+        GET    getConsoleWithoutSlash console::page_without_slash, Nothing,                No,     Other,      Free;
+    "/ui/"
+        GET    getConsole             console::page,              Nothing,                No,     Other,      Free;
+    "/ui/{file}"
+        GET    getConsoleFile         console::part,              Nothing,                No,     Other,      Free;
+}
