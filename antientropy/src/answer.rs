@@ -28,7 +28,7 @@ pub enum Reply {
     /// the other node's data is complete, or else with [`Answer::Refused`].
     CompleteRound(NodeId, Vec<PartitionId>),
     /// Join these stable contexts, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails. Read the
-    /// [`stable_moment`](rondo_storage::store::Store::stable_moment), then check that [`Pair::replication`] is still this.
+    /// [`stable_moment`](rondo_storage::store::Stability::moment), then check that [`Pair::replication`] is still this.
     JoinStable(Vec<(PartitionId, StableContext)>, u64),
 }
 
@@ -52,10 +52,12 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
         {
             Answer::NotInstalled
         }
-        Question::Rounds { partition, .. } if pair.store.sync_status(partition) != PartitionSyncStatus::Complete => {
+        Question::Rounds { partition, .. }
+            if pair.store.recovery().sync_status(partition) != PartitionSyncStatus::Complete =>
+        {
             Answer::Recovering
         }
-        Question::Rounds { partition, .. } => Answer::Rounds(pair.store.promises(partition)),
+        Question::Rounds { partition, .. } => Answer::Rounds(pair.store.registers().promises(partition)),
         Question::Leaves { partition, .. } => leaves(pair, partition),
         Question::Rows { spans, after, .. } => rows(pair, &spans, after, 1),
         Question::ManyRows { spans, after, .. } => rows(pair, &spans, after, LARGE_PAGE),
@@ -77,7 +79,7 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
         Question::Standing(partitions) => return Reply::Standing(partitions),
         Question::Seal(counters) => {
             let sealed =
-                counters.into_iter().try_for_each(|(partition, upto)| pair.store.seal_registers(partition, upto));
+                counters.into_iter().try_for_each(|(partition, upto)| pair.store.registers().seal(partition, upto));
             sealed.map_or(Answer::Refused, |()| Answer::Merged)
         }
         Question::CompleteRound { peer, partitions } => return Reply::CompleteRound(peer, partitions),
@@ -88,9 +90,9 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
             if is_usable { Answer::StableContexts(contexts) } else { Answer::NotInstalled }
         }
         Question::JoinStable { contexts, configuration, instance } if configuration == pair.configuration() => {
-            let (instances, _) = pair.store.counters_used();
+            let (instances, _) = pair.store.stability().counters_used();
             let can_join = |(partition, _): &(PartitionId, _)| {
-                pair.store.sync_status(*partition) == PartitionSyncStatus::Complete && pair.owns(*partition)
+                pair.store.recovery().sync_status(*partition) == PartitionSyncStatus::Complete && pair.owns(*partition)
             };
             if instances[0] == instance && contexts.iter().all(can_join) {
                 return Reply::JoinStable(contexts, configuration.1);
@@ -104,8 +106,9 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
 
 /// What this node has seen of a partition, or nothing if it may lack some of it.
 fn stable_context(pair: &Pair<'_>, partition: PartitionId) -> StableContext {
-    let context = pair.store.stable_context(partition);
-    let is_whole = pair.owns(partition) && pair.store.sync_status(partition) == PartitionSyncStatus::Complete;
+    let context = pair.store.stability().context(partition);
+    let is_whole =
+        pair.owns(partition) && pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete;
     if is_whole { (*context).clone() } else { StableContext::default() }
 }
 
@@ -116,7 +119,7 @@ fn all_digests(pair: &Pair<'_>, groups: &[Group]) -> Answer {
         return Answer::Refused;
     }
     // Check trust after the digests were computed, so that digests of data that was lost before are not sent.
-    let is_whole = |group: &Group| pair.store.sync_status(group.partition) == PartitionSyncStatus::Complete;
+    let is_whole = |group: &Group| pair.store.recovery().sync_status(group.partition) == PartitionSyncStatus::Complete;
     let of = |group: &Group| {
         pair.shares(group.partition).then(|| digests(pair.store, group)).flatten().filter(|_| is_whole(group))
     };
@@ -164,8 +167,8 @@ fn leaves(pair: &Pair<'_>, partition: PartitionId) -> Answer {
     if !pair.is_in_table(pair.view.this(), partition) {
         return Answer::Refused;
     }
-    let leaves = pair.store.leaves(partition);
-    let leaves = leaves.filter(|_| pair.store.sync_status(partition) == PartitionSyncStatus::Complete);
+    let leaves = pair.store.merkle().leaves(partition);
+    let leaves = leaves.filter(|_| pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete);
     Answer::Digests(vec![leaves.map(|leaves| packed(&leaves))])
 }
 
@@ -176,7 +179,7 @@ fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> 
     }
     let page = pass::read(pair.store, spans, after, pages, |row| pair.hands_over_row(row));
     // Check this last, so that data lost while the page was read is taken into account.
-    let is_whole = |span: &Span| pair.store.sync_status(span.partition) == PartitionSyncStatus::Complete;
+    let is_whole = |span: &Span| pair.store.recovery().sync_status(span.partition) == PartitionSyncStatus::Complete;
     match page {
         Ok(page) if spans.iter().all(is_whole) => Answer::Rows(page),
         Ok(_) | Err(StoreError::Damaged) => Answer::Recovering,

@@ -114,7 +114,7 @@ impl Pair<'_> {
 
     /// The number of levels below the root of each tree; 0 before the store has begun.
     pub(crate) fn height(&self) -> u8 {
-        self.store.leaf_count().map_or(0, |count| count.ilog2() as u8)
+        self.store.merkle().leaf_count().map_or(0, |count| count.ilog2() as u8)
     }
 
     fn count(&self) -> PartitionCount {
@@ -134,10 +134,10 @@ pub struct Roots {
 impl Roots {
     /// The current roots of the partitions in `shared` that can be compared.
     pub fn of(store: &Store, shared: &PartitionSet) -> Self {
-        let untrusted = store.untrusted();
+        let untrusted = store.recovery().untrusted();
         let (mut partitions, mut roots) = (PartitionSet::empty(shared.of()), Vec::new());
         for partition in shared.iter().filter(|partition| untrusted.binary_search(partition).is_err()) {
-            if let Some(root) = store.digest(partition) {
+            if let Some(root) = store.merkle().root(partition) {
                 partitions.insert(partition);
                 roots.push(root);
             }
@@ -175,7 +175,7 @@ impl Roots {
 
 /// The digests that a group asks for. Returns `None` if there is no tree, or if the group does not fit it.
 pub(crate) fn digests(store: &Store, group: &Group) -> Option<Vec<u64>> {
-    let leaves = store.leaves(group.partition)?;
+    let leaves = store.merkle().leaves(group.partition)?;
     let (height, depth, below) = (leaves.len().ilog2(), u32::from(group.depth), u32::from(group.below));
     let width = 1_usize << height.checked_sub(depth + below)?;
     let count = group.nodes.len().checked_mul(1 << below).filter(|&count| count <= DIGESTS_MAX)?;

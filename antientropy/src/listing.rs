@@ -29,8 +29,8 @@ pub(crate) fn list(
     let mut listing = Listing::default();
     for span in spans {
         let (Some((first, _)), Some((_, last))) = (
-            pair.store.leaf_tokens(span.partition, span.first as usize),
-            pair.store.leaf_tokens(span.partition, span.last as usize),
+            pair.store.merkle().leaf_tokens(span.partition, span.first as usize),
+            pair.store.merkle().leaf_tokens(span.partition, span.last as usize),
         ) else {
             continue;
         };
@@ -45,7 +45,7 @@ pub(crate) fn list(
         }
     }
     // Check this last, so that data lost during the listing is taken into account.
-    let standings = spans.iter().map(|span| pair.store.sync_status(span.partition));
+    let standings = spans.iter().map(|span| pair.store.recovery().sync_status(span.partition));
     listing.sync_status = standings.fold(listing.sync_status, PartitionSyncStatus::max);
     Ok(listing)
 }
@@ -95,7 +95,7 @@ impl Listing {
 
 /// Whether the object is dead and every owner has seen it. Then its row goes soon, and may be gone on the other node.
 fn is_about_to_go(pair: &Pair<'_>, row: &[u8], envelope: &Bytes) -> bool {
-    let stable = pair.store.stable_context(pair.view.partition_of(token_of(row)));
+    let stable = pair.store.stability().context(pair.view.partition_of(token_of(row)));
     !stable.seen.is_empty() && Object::decode_verified(envelope).is_ok_and(|object| stable.can_reap(&object))
 }
 

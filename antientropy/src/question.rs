@@ -108,7 +108,7 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks an owner to [seal](rondo_storage::store::Store::seal_registers) the registers of each partition up to a counter. From
+    /// Asks an owner to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter. From
     /// cluster version 7 on.
     Seal(Vec<(PartitionId, u64)>),
 }

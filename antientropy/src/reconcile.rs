@@ -112,7 +112,7 @@ impl Reconciliation {
     fn skip_finished(&mut self, pair: &Pair<'_>) {
         let Some(after) = self.after.as_deref().map(token_of) else { return };
         let is_over = |span: &Span| {
-            let tokens = pair.store.leaf_tokens(span.partition, span.last as usize);
+            let tokens = pair.store.merkle().leaf_tokens(span.partition, span.last as usize);
             tokens.is_none_or(|(_, last)| last < after)
         };
         while self.spans.front().is_some_and(is_over) {
@@ -246,7 +246,7 @@ impl Reconciliation {
 
 /// A row here that may have to forget storage instances, as the other node has done. Merged with itself, it does.
 fn outdated(pair: &Pair<'_>, row: &Bytes) -> Option<(Bytes, Bytes)> {
-    let stable = pair.store.stable_context(pair.view.partition_of(token_of(row)));
+    let stable = pair.store.stability().context(pair.view.partition_of(token_of(row)));
     let held = pair.store.row(row).ok()?.filter(|_| !stable.gone.is_empty())?;
     let object = Object::decode(&held).ok()?;
     object.context.actors().any(|(actor, _)| stable.gone.binary_search(&actor).is_ok()).then(|| (row.clone(), held))

@@ -91,8 +91,8 @@ impl Refill {
     /// in which this node owns no keys needs no round. A node that is becoming an owner needs one with each old owner.
     /// Members that were declared lost have nothing to give.
     pub fn new(store: &Store, view: &View, n_max: ReplicationFactor) -> Self {
-        let mut refill = Self::of([], LEAVES_MAX / store.leaf_count().unwrap_or(LEAVES_MAX));
-        refill.take_up(store.untrusted(), view, n_max);
+        let mut refill = Self::of([], LEAVES_MAX / store.merkle().leaf_count().unwrap_or(LEAVES_MAX));
+        refill.take_up(store.recovery().untrusted(), view, n_max);
         refill
     }
 

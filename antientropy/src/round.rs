@@ -236,7 +236,7 @@ impl Round {
         self.stable = partitions.iter().copied().zip(contexts).collect();
         if *is_refill {
             let contexts = self.stable.iter();
-            contexts.for_each(|(partition, context)| pair.store.expect_copy(*partition, context));
+            contexts.for_each(|(partition, context)| pair.store.stability().expect_copy(*partition, context));
         }
         self.descend_all(pair)
     }
@@ -245,7 +245,7 @@ impl Round {
         let RoundPurpose::Complete { partitions, is_refill } = &self.purpose else { return self.finish(false) };
         // A partition that was lost is listed as a whole, because all of it differs.
         let is_compared =
-            |partition: &PartitionId| !is_refill || pair.store.digest(*partition).is_some_and(|root| root != 0);
+            |partition: &PartitionId| !is_refill || pair.store.merkle().root(*partition).is_some_and(|root| root != 0);
         let (compared, listed) = partitions.iter().copied().partition::<Vec<_>, _>(is_compared);
         self.partial = listed.into_iter().collect();
         let root = |partition| Group { partition, depth: 0, below: 0, nodes: vec![0] };

@@ -5,7 +5,7 @@
 //! 1. It asks **every member** which storage instances it writes under, for the highest counter it has used, for its
 //!    clock, and in which of the partitions it keeps a hint. Owners add the counters that they have seen. A member
 //!    answers once all writes that it had begun are done. If they have seen deleted registers, the owners then
-//!    [seal](rondo_storage::store::Store::seal_registers) the highest counter of those.
+//!    [seal](rondo_storage::store::Registers::seal) the highest counter of those.
 //! 2. After [`AntiEntropyOptions::reap_interval_ms`](crate::AntiEntropyOptions), no request from before step 1 is under
 //!    way any more. The leader asks again, and goes on if no member has begun a new instance or keeps a hint.
 //! 3. Every two owners complete a [`Round`](crate::Round) that covers the partition, one in each direction.
@@ -43,7 +43,7 @@ pub struct Standing {
     pub seen: Vec<(PartitionId, Vec<(ActorId, u64)>)>,
 }
 
-/// Tells how this member stands. `counters`: what [`Store::counters_used`](rondo_storage::store::Store::counters_used)
+/// Tells how this member stands. `counters`: what [`Stability::counters_used`](rondo_storage::store::Stability::counters_used)
 /// returned before the caller waited for all earlier writes.
 pub fn standing(
     pair: &Pair<'_>,
@@ -51,14 +51,14 @@ pub fn standing(
     (instances, used): ([ActorId; 2], u64),
     clock_us: u64,
 ) -> Standing {
-    let hinted = partitions.iter().copied().filter(|partition| pair.store.oldest_hint(Some(*partition)).is_some());
+    let hinted = partitions.iter().copied().filter(|partition| pair.store.hints().oldest(Some(*partition)).is_some());
     let seen = partitions.iter().filter(|partition| pair.owns(**partition)).filter_map(|&partition| {
-        let mut seen = pair.store.counters_seen(partition)?;
+        let mut seen = pair.store.stability().counters_seen(partition)?;
         seen.retain(|(actor, _)| {
             *actor != ActorId::REGISTER || pair.view.cluster_version() >= ClusterVersion::UPGRADES
         });
         // Check this last, so that data lost meanwhile is taken into account.
-        (pair.store.sync_status(partition) == PartitionSyncStatus::Complete).then_some((partition, seen))
+        (pair.store.recovery().sync_status(partition) == PartitionSyncStatus::Complete).then_some((partition, seen))
     });
     let (hinted, seen) = (hinted.collect(), seen.collect());
     Standing { configuration: pair.configuration(), instances, used, clock_us, hinted, seen }

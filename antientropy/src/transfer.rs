@@ -265,7 +265,7 @@ impl Transfers {
             let placement = topology.placement(partition, topology.n());
             let is_known = self.removing.contains(&partition) || self.preparation.partitions.contains(&partition);
             let is_owner = placement.takes_writes(self.this);
-            let digest = store.digest(partition);
+            let digest = store.merkle().root(partition);
             self.leftovers_are_known &= is_owner || digest.is_some();
             if !is_owner && !is_known && digest.is_some_and(|root| root != 0) {
                 let mut answering =
@@ -399,7 +399,7 @@ impl Transfers {
     /// The complete copies, for the voters. Report them until the topology has moved on. A partition that has lost rows
     /// since is left out until it is refilled.
     pub fn copied(&self, store: &Store) -> Vec<Copied> {
-        let untrusted = store.untrusted();
+        let untrusted = store.recovery().untrusted();
         let complete = self.receiving.iter().filter(|(p, r)| r.source().is_none() && !untrusted.contains(p));
         complete.map(|(&partition, r)| Copied { receiver: self.this, partition, since: r.since }).collect()
     }

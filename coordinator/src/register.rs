@@ -91,7 +91,7 @@ pub struct StepNumber(u32);
 pub enum RegisterAction {
     /// Read the key from this node's store.
     ReadHere(StepNumber),
-    /// Carry out the request as the leader ([`Store::propose`](rondo_storage::store::Store::propose)). Answered with
+    /// Carry out the request as the leader ([`Registers::propose`](rondo_storage::store::Registers::propose)). Answered with
     /// `Proposed`, and if that is `Ok` also with `Durable`.
     ProposeHere {
         /// The step that needs it.
@@ -111,7 +111,7 @@ pub enum RegisterAction {
         /// The highest round in which the request cannot succeed.
         above: Round,
     },
-    /// Note that a majority has this version, or a later one ([`Store::note_version`](rondo_storage::store::Store::note_version)). No event
+    /// Note that a majority has this version, or a later one ([`Registers::note_version`](rondo_storage::store::Registers::note_version)). No event
     /// follows.
     NoteVersion {
         /// The version.

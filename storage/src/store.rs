@@ -6,10 +6,10 @@
 //!   write that this instance made and lost: after a possible loss the store continues as another instance
 //!   (`docs/decisions/0004-storage-instances.md`).
 //! - **S3** Damaged data is *unknown*: never a value, and never "missing".
-//! - **S4** No call except [`Store::install`] waits for the writer. [`Store::try_read`], and [`Store::update`] and
+//! - **S4** No call except [`Partitions::install`] waits for the writer. [`Store::try_read`], and [`Store::update`] and
 //!   [`Store::merge`] with [`IoMode::NonBlocking`], also never wait for the disk, or for a lock whose holder waits for
 //!   the disk. The other calls may.
-//! - **S5** Once [`Store::install`] has returned, a write that the new fences refuse is either done or never will be. A
+//! - **S5** Once [`Partitions::install`] has returned, a write that the new fences refuse is either done or never will be. A
 //!   read that they refuse returns nothing that was read after they were raised.
 //! - **S6** A removed partition leaves no row, no name and nothing in its Merkle tree. No later dot covers a write that
 //!   was removed with it.
@@ -21,8 +21,8 @@
 //!   row. If it may have been acknowledged, it is kept as a late write.
 //!
 //! A node calls [`DataDirectory::open`] and [`Store::open`], then asks its peers what they remember of it
-//! ([`Store::disk_record_of`] on their side). It calls [`judge_start`], [`DataDirectory::join`] and [`Store::begin`],
-//! merges the rows that its peers returned, calls [`Store::note_all_reported`] and [`Store::install`], and serves.
+//! ([`DiskRecords::record_of`] on their side). It calls [`judge_start`], [`DataDirectory::join`] and [`Store::begin`],
+//! merges the rows that its peers returned, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`], and serves.
 //! [`Store::tick`] runs once a second, and [`Store::close`] at the end. Every message to a peer carries a
 //! [`DiskReport`].
 
@@ -84,7 +84,7 @@ pub use status::StoreStatus;
 pub use ttl::{Lifetime, Ttl, TtlError};
 
 use crate::Key;
-use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions, ScrubProgress};
+use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions};
 use crate::versions::{ActorId, Object};
 use directory::disk_space;
 use directory::lifecycle::Lifecycle;
@@ -171,7 +171,7 @@ struct WriteLimits {
     hints: hints::HintAccount,
 }
 
-/// The storage of one node. Share it through an `Arc`.
+/// The storage of one node. Share it through an `Arc`. It reads and writes objects itself, and lends out its other parts.
 pub struct Store {
     inner: Arc<Inner>,
 }
@@ -219,7 +219,7 @@ impl Store {
         let mut starts = StartHistory::default();
         starts.count(actor);
         let store = Self::over_distrusting(engine, clock, starts, partitions, &[]);
-        store.follow_leases([]);
+        store.registers().follow_leases([]);
         store
     }
 
@@ -348,31 +348,6 @@ impl Store {
         }
     }
 
-    /// The partitions whose reads do not count, sorted.
-    pub fn untrusted(&self) -> Vec<PartitionId> {
-        self.inner.eligibility.untrusted()
-    }
-
-    /// Trusts partitions again after a refill, when the data of every other owner has been merged here durably.
-    /// `status` is the worst sync status that any of them reported. If other owners lack data too, reads count again
-    /// only after everything left on the disks has been read. Otherwise, or if more data was lost meanwhile, another
-    /// refill is needed.
-    pub fn trust(&self, partitions: &[PartitionId], status: PartitionSyncStatus) -> Result<(), DirectoryError> {
-        let is_refilled = |&partition: &PartitionId| {
-            status == PartitionSyncStatus::Complete
-                || status.max(self.inner.sync_status(partition)) == PartitionSyncStatus::Recovered
-        };
-        let refilled: Vec<_> = partitions.iter().copied().filter(is_refilled).collect();
-        self.inner.eligibility.add(&refilled, |untrusted| self.inner.save_untrusted(untrusted))?;
-        self.inner.accept_copies(&refilled);
-        Ok(())
-    }
-
-    /// The sync status of a partition on this node. A node that lost its own data asks for it.
-    pub fn sync_status(&self, partition: PartitionId) -> PartitionSyncStatus {
-        self.inner.sync_status(partition)
-    }
-
     /// Returns the rows between two tokens, both inclusive, that follow the row key `after`. The page ends at
     /// `rows_max` rows or once it has `bytes_max` bytes. For anti-entropy.
     pub fn scan_tokens(
@@ -405,42 +380,6 @@ impl Store {
         self.inner.list(range, planned, rows_max, bytes_max)
     }
 
-    /// The root of a partition's Merkle tree. `None` until the tree is built, or if its scan failed. Equal roots mean
-    /// equal rows, except with a probability of 2⁻⁶⁴.
-    pub fn digest(&self, partition: PartitionId) -> Option<u64> {
-        self.inner.serving.get()?.trees.root(partition)
-    }
-
-    /// The leaves of a partition's tree. They cover equal ranges of tokens, and their number depends only on Q. Each
-    /// inner node is the exclusive-or of the leaves below it.
-    pub fn leaves(&self, partition: PartitionId) -> Option<Vec<u64>> {
-        self.inner.serving.get()?.trees.leaves(partition)
-    }
-
-    /// The number of leaves per tree, a power of two. `None` before [`begin`](Self::begin).
-    pub fn leaf_count(&self) -> Option<usize> {
-        Some(self.inner.serving.get()?.trees.leaf_count())
-    }
-
-    /// The first and last token of a leaf, both inclusive.
-    pub fn leaf_tokens(&self, partition: PartitionId, leaf: usize) -> Option<(Token, Token)> {
-        let trees = &self.inner.serving.get()?.trees;
-        (leaf < trees.leaf_count()).then(|| trees.leaf_tokens(partition, leaf))
-    }
-
-    /// Performs one step of background work, on a thread that may wait for the disk: reads engines that were moved
-    /// aside, then rewrites damaged names, builds missing Merkle trees, drops expired values, and reaps dead rows. Call
-    /// it after [`begin`](Self::begin) until it is finished, and from time to time later.
-    pub fn rebuild_digests(&self) -> Rebuild {
-        self.inner.rebuild_step()
-    }
-
-    /// Reads and checks the next part of the files, about `bytes_max` bytes. Waits for the disk. [`tick`](Self::tick)
-    /// handles the damage that it finds.
-    pub fn scrub(&self, bytes_max: u64) -> Result<ScrubProgress, EngineError> {
-        self.inner.engine.scrub(bytes_max)
-    }
-
     /// Makes all earlier writes durable, including those with the durability `Interval`. `done` gets an error if this
     /// fails, or if one of those writes fails in the queue. A write that had failed before the call changes nothing: its
     /// own callback got the error.
@@ -448,19 +387,104 @@ impl Store {
         self.inner.sync(done)
     }
 
-    /// Periodic maintenance: disk guard, damage, high-water mark. Call it about once a second, on a thread that may
-    /// wait for the disk.
-    pub fn tick(&self) {
-        self.inner.tick();
+    /// All writes that have begun by now. Wait for them with [`are_done`](Self::are_done).
+    pub fn earlier_writes(&self) -> EarlierWrites {
+        self.inner.in_flight.earlier()
     }
 
-    /// The state and counters of the store.
-    pub fn status(&self) -> StoreStatus {
-        self.inner.status()
+    /// Returns true if all these writes are on disk or have failed. Never waits.
+    pub fn are_done(&self, earlier: EarlierWrites) -> bool {
+        self.inner.in_flight.are_done(earlier)
     }
 
-    /// Writes everything that was accepted, saves the Merkle trees and marks the shutdown as clean. Later writes fail.
-    pub fn close(&self) -> Result<(), DirectoryError> {
-        self.inner.close()
+    /// The number of batches that wait for the engine's writer. Work that is not urgent should wait while it is high.
+    pub fn backlog(&self) -> usize {
+        self.inner.engine.backlog()
+    }
+}
+
+/// The writes that this node keeps for owners that it could not reach.
+pub struct Hints<'a> {
+    account: &'a hints::HintAccount,
+    inner: &'a Arc<Inner>,
+}
+
+/// The keys of linearizable buckets, with their promises, leaders and leases (S8).
+pub struct Registers<'a> {
+    leases: &'a rounds::Leases,
+    latest: &'a rounds::LatestVersions,
+    inner: &'a Arc<Inner>,
+}
+
+/// What every owner of a partition has seen, which lets dead rows go (S7).
+pub struct Stability<'a> {
+    inner: &'a Arc<Inner>,
+}
+
+/// What this node remembers of other nodes' disks, and tells them of its own.
+pub struct DiskRecords<'a> {
+    disks: &'a peer_disks::PeerDisks,
+    inner: &'a Arc<Inner>,
+}
+
+/// The Merkle trees, which replicas compare.
+pub struct Merkle<'a> {
+    trees: Option<&'a Trees>,
+}
+
+/// Which partitions may lack writes, and the work that finds and mends damage.
+pub struct Recovery<'a> {
+    inner: &'a Arc<Inner>,
+}
+
+/// The fences of the partitions, and the removal of those that have moved (S5, S6).
+pub struct Partitions<'a> {
+    inner: &'a Arc<Inner>,
+}
+
+/// The buckets on this disk: their names, rules and late writes (S10).
+pub struct Buckets<'a> {
+    inner: &'a Arc<Inner>,
+}
+
+impl Store {
+    /// See [`Hints`].
+    pub fn hints(&self) -> Hints<'_> {
+        Hints { account: &self.inner.hints, inner: &self.inner }
+    }
+
+    /// See [`Registers`].
+    pub fn registers(&self) -> Registers<'_> {
+        Registers { leases: &self.inner.leases, latest: &self.inner.latest_versions, inner: &self.inner }
+    }
+
+    /// See [`Stability`].
+    pub fn stability(&self) -> Stability<'_> {
+        Stability { inner: &self.inner }
+    }
+
+    /// See [`DiskRecords`].
+    pub fn peer_disks(&self) -> DiskRecords<'_> {
+        DiskRecords { disks: &self.inner.peer_disks, inner: &self.inner }
+    }
+
+    /// See [`Merkle`].
+    pub fn merkle(&self) -> Merkle<'_> {
+        Merkle { trees: self.inner.serving.get().map(|serving| &serving.trees) }
+    }
+
+    /// See [`Recovery`].
+    pub fn recovery(&self) -> Recovery<'_> {
+        Recovery { inner: &self.inner }
+    }
+
+    /// See [`Partitions`].
+    pub fn partitions(&self) -> Partitions<'_> {
+        Partitions { inner: &self.inner }
+    }
+
+    /// See [`Buckets`].
+    pub fn buckets(&self) -> Buckets<'_> {
+        Buckets { inner: &self.inner }
     }
 }

@@ -68,7 +68,7 @@ impl Copying {
                     return self.promise(rounds, pair).map(|()| Action::Sync);
                 }
                 if self.is_last {
-                    pair.store.accept_copies(&[self.partition]);
+                    pair.store.stability().accept_copies(&[self.partition]);
                 }
                 return Ok(Action::Finish);
             }
@@ -103,7 +103,7 @@ impl Copying {
         match (&mut self.left, answer) {
             (None, Some(Answer::StableContexts(contexts))) if !self.knows_seen && contexts.len() == 1 => {
                 // What was replaced must not come back while the rows arrive.
-                pair.store.expect_copy(self.partition, &contexts[0]);
+                pair.store.stability().expect_copy(self.partition, &contexts[0]);
                 self.knows_seen = true;
             }
             // A node of an earlier release does not know the question.
@@ -135,7 +135,7 @@ impl Copying {
 
     fn promise(&mut self, rounds: Vec<Round>, pair: &Pair<'_>) -> Result<(), Obstacle> {
         let generation = pair.store.generation();
-        pair.store.take_over_promises(self.partition, &rounds).map_err(|_| Obstacle::Disk)?;
+        pair.store.registers().take_over_promises(self.partition, &rounds).map_err(|_| Obstacle::Disk)?;
         self.promises = Some((rounds, generation));
         Ok(())
     }

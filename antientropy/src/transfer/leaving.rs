@@ -53,7 +53,7 @@ impl Leaving {
     }
 
     fn compare(&mut self, pair: &Pair<'_>) -> Result<Action, Obstacle> {
-        self.root = Some(pair.store.digest(self.partition).ok_or(Obstacle::Disk)?);
+        self.root = Some(pair.store.merkle().root(self.partition).ok_or(Obstacle::Disk)?);
         Ok(self.ask(Stage::Comparing, Question::Leaves { partition: self.partition, since: self.since }))
     }
 
@@ -73,7 +73,7 @@ impl Leaving {
                 return Ok(self.ask(Stage::Offering(page.rows), Question::Offer(offer.ok_or(Obstacle::Disk)?)));
             }
         }
-        if pair.store.digest(self.partition) == self.root { Ok(Action::Finish) } else { self.compare(pair) }
+        if pair.store.merkle().root(self.partition) == self.root { Ok(Action::Finish) } else { self.compare(pair) }
     }
 
     fn send(&mut self, rows: &[(Bytes, Bytes)], indexes: &[u32], pair: &Pair<'_>) -> Result<Action, Obstacle> {

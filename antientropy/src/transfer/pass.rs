@@ -26,10 +26,10 @@ impl Pass {
     /// Begins a pass through the leaves that differ from those of the other node, or through all leaves if one of the
     /// two trees cannot be compared.
     pub(super) fn new(store: &Store, partition: PartitionId, theirs: Option<&Bytes>) -> Self {
-        let spans = match (store.leaves(partition), theirs) {
+        let spans = match (store.merkle().leaves(partition), theirs) {
             (Some(ours), Some(theirs)) if theirs.len() == size_of_val(&ours[..]) => differing(partition, &ours, theirs),
             _ => {
-                let leaves = store.leaf_count().unwrap_or(1);
+                let leaves = store.merkle().leaf_count().unwrap_or(1);
                 VecDeque::from([Span { partition, first: 0, last: leaves as u32 - 1 }])
             }
         };
@@ -76,8 +76,8 @@ fn share_of(store: &Store, span: &Span, token: Token) -> f64 {
 }
 
 fn tokens_of(store: &Store, span: &Span) -> Option<(Token, Token)> {
-    let (first, _) = store.leaf_tokens(span.partition, span.first as usize)?;
-    let (_, last) = store.leaf_tokens(span.partition, span.last as usize)?;
+    let (first, _) = store.merkle().leaf_tokens(span.partition, span.first as usize)?;
+    let (_, last) = store.merkle().leaf_tokens(span.partition, span.last as usize)?;
     (first <= last).then_some((first, last))
 }
 

@@ -42,7 +42,7 @@ impl Shedding {
         for partition in partitions(topology) {
             let place = topology.place_of(partition, this);
             let has_fallen = self.places.insert(partition, place).flatten().is_some_and(|before| Some(before) < place);
-            self.arrived[0].extend(store.take_foreign_merge(partition).then_some(partition));
+            self.arrived[0].extend(store.stability().take_foreign_merge(partition).then_some(partition));
             if has_fallen || is_new_resize {
                 self.due.insert(partition);
             }

@@ -48,7 +48,7 @@ fn a_node_gets_what_it_owns_and_nothing_else() {
     for at in 0..6 {
         world.restore(at, empty());
         world.refill(at, |_, _| true);
-        assert!(world.nodes[at].store.untrusted().is_empty());
+        assert!(world.nodes[at].store.recovery().untrusted().is_empty());
         let (mut has, should) = (world.rows(at), owned(&world, at));
         // Keys with a single owner are lost with it.
         has.retain(|(row, _)| Key::from_row(row.clone()).unwrap().bucket() != "n1");
@@ -122,5 +122,5 @@ fn what_cannot_be_compared_is_listed() {
     assert!(refilled(&world, 2).0);
     world.refill(1, |_, _| true);
     assert_eq!(refilled(&world, 1), (true, 540), "each value is sent once to a node that lacked it");
-    assert!([1, 2].iter().all(|&at| world.nodes[at].store.untrusted().is_empty()));
+    assert!([1, 2].iter().all(|&at| world.nodes[at].store.recovery().untrusted().is_empty()));
 }

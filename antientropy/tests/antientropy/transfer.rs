@@ -485,7 +485,7 @@ fn a_larger_page_has_the_rows_of_four() {
     cluster.decide(&[Change::Join(member(NEW))]);
     (0..=NEW).for_each(|at| cluster.install(at));
     let (partition, source) = copies(&cluster, NEW)[0];
-    let last = cluster.world.nodes[source].store.leaf_count().unwrap() as u32 - 1;
+    let last = cluster.world.nodes[source].store.merkle().leaf_count().unwrap() as u32 - 1;
     let (spans, since) = (vec![Span { partition, first: 0, last }], cluster.topology.epoch());
     let rows = |installed, question| match reply_installed(&cluster.world.pair(source, NEW), installed, question) {
         Reply::Answer(Answer::Rows(page)) => Some(page.rows),
@@ -504,7 +504,7 @@ fn a_copy_is_complete_only_with_the_promises_of_its_source() {
     cluster.decide(&[Change::Join(member(NEW))]);
     (0..=NEW).for_each(|at| cluster.install(at));
     let (partition, source) = copies(&cluster, NEW)[0];
-    cluster.world.nodes[source].store.take_over_promises(partition, &[Round(5)]).unwrap();
+    cluster.world.nodes[source].store.registers().take_over_promises(partition, &[Round(5)]).unwrap();
     let mut fails_the_promises = |cluster: &mut Cluster, question: &Question| {
         if matches!(question, Question::Rounds { partition: asked, .. } if *asked == partition) {
             cluster.world.nodes[NEW].engine.fail_next(EngineError::Write("on request".into()));
@@ -515,7 +515,7 @@ fn a_copy_is_complete_only_with_the_promises_of_its_source() {
     let copied = cluster.movers[NEW].transfers.copied(&cluster.world.nodes[NEW].store);
     assert!(copied.iter().any(|copied| copied.partition == partition));
     cluster.restart(NEW);
-    assert_eq!(cluster.world.nodes[NEW].store.promises(partition)[0], Round(5));
+    assert_eq!(cluster.world.nodes[NEW].store.registers().promises(partition)[0], Round(5));
 }
 
 #[test]

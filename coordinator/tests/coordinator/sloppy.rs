@@ -78,7 +78,7 @@ impl World {
     }
 
     fn targets(&self, node: NodeId) -> Vec<NodeId> {
-        self.store(node).hint_counts().into_iter().map(|(target, _)| target).collect()
+        self.store(node).hints().counts().into_iter().map(|(target, _)| target).collect()
     }
 
     fn held(&self, node: NodeId) -> Vec<String> {
@@ -89,10 +89,12 @@ impl World {
     fn deliver(&self) {
         for holder in (1..=self.stores.len() as u128).map(NodeId) {
             for target in self.targets(holder) {
-                for hint in self.store(holder).hint_page(target, None, 100, 1 << 20).unwrap().hints {
+                for hint in self.store(holder).hints().page(target, None, 100, 1 << 20).unwrap().hints {
                     let request = ReplicaRequest::Deliver { key: hint.key.clone(), object: hint.object };
                     assert!(matches!(self.serve(target, request), ReplicaReply::Merged));
-                    assert!(self.store(holder).remove_hint(target, &hint.key, hint.digest, Box::new(|_| ())).unwrap());
+                    assert!(
+                        self.store(holder).hints().remove(target, &hint.key, hint.digest, Box::new(|_| ())).unwrap()
+                    );
                 }
             }
         }
@@ -109,7 +111,7 @@ impl World {
                 }
                 Action::UpdateHints { key, change, hint_for, .. } => {
                     events.extend(updated(|done| {
-                        self.store(node).update_hinted(&key, &change, &hint_for, Epoch::ANY, || Some(done))
+                        self.store(node).hints().update(&key, &change, &hint_for, Epoch::ANY, || Some(done))
                     }));
                 }
                 Action::CatchUp(_) => panic!("these tests have no condition that an owner judges"),
@@ -121,7 +123,7 @@ impl World {
                 }
                 Action::ReadHere { key } => events.push(Event::ReadHere(self.store(node).stored(&key))),
                 Action::ReadHintsHere { key } => {
-                    events.push(Event::ReadHere(self.store(node).hinted(&key).stored));
+                    events.push(Event::ReadHere(self.store(node).hints().stored(&key).stored));
                 }
                 Action::Send { to, .. } if self.unreachable.contains(&to) => {
                     events.push(Event::Reply { from: to, result: Err(ReplicaError::NotSent) });
@@ -151,7 +153,7 @@ impl World {
         object: &Bytes,
         durability: Durability,
     ) -> Result<(), StoreError> {
-        self.store(node).keep_hint(target, key, object, durability, || Some(Box::new(|result| result.unwrap())))
+        self.store(node).hints().keep(target, key, object, durability, || Some(Box::new(|result| result.unwrap())))
     }
 
     fn serve(&self, node: NodeId, request: ReplicaRequest) -> ReplicaReply {
@@ -166,7 +168,7 @@ impl World {
                 ReplicaReply::to_merge(self.keep(node, target, &key, &object, durability))
             }
             ReplicaRequest::Read { key, want: Want::Hinted } => {
-                ReplicaReply::Value(ReplicaValue::of(self.store(node).hinted(&key).stored, Want::Hinted))
+                ReplicaReply::Value(ReplicaValue::of(self.store(node).hints().stored(&key).stored, Want::Hinted))
             }
             ReplicaRequest::Read { key, want } => {
                 ReplicaReply::Value(ReplicaValue::of(self.store(node).stored(&key), want))
@@ -436,7 +438,7 @@ fn the_next_one_is_asked_where_one_refuses() {
     let answer = world.put(owners[0], 3, SLOPPY, "red").unwrap();
     assert_eq!((answer.acks, answer.sloppy), (3, true));
     assert_eq!(world.targets(fallbacks[1]), [owners[1]]);
-    assert!(matches!(world.store(fallbacks[0]).hinted(&key()).stored, Stored::Missing));
+    assert!(matches!(world.store(fallbacks[0]).hints().stored(&key()).stored, Stored::Missing));
 }
 
 /// A silent owner is not waited for until the deadline. After a while its fallback is asked, and one of the two counts.

@@ -91,7 +91,8 @@ impl Cluster {
                     events.push(Event::CaughtUp(Box::new(self.run_read(node, *read, actions))));
                 }
                 Action::HintHere { target, key, object, durability } => {
-                    let kept = self.store(node).keep_hint(target, &key, &object, durability, || Some(Box::new(|_| ())));
+                    let kept =
+                        self.store(node).hints().keep(target, &key, &object, durability, || Some(Box::new(|_| ())));
                     events.push(Event::Hinted(kept));
                 }
                 Action::UpdateHints { .. } | Action::ReadHintsHere { .. } => panic!("every quorum is strict"),

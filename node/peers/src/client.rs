@@ -67,14 +67,14 @@ impl Network {
         let _ = self.store.set(store);
     }
 
-    /// Calls [`Store::disk_report_for`]. Default before there is a store.
+    /// Calls [`DiskRecords::report_for`]. Default before there is a store.
     pub fn disk_report_for(&self, node: NodeId) -> DiskReport {
-        self.store.get().map(|store| store.disk_report_for(node)).unwrap_or_default()
+        self.store.get().map(|store| store.peer_disks().report_for(node)).unwrap_or_default()
     }
 
-    /// Calls [`Store::on_disk_report`]. `true` before there is a store.
+    /// Calls [`DiskRecords::on_report`]. `true` before there is a store.
     pub fn on_disk_report(&self, from: NodeId, report: &DiskReport) -> bool {
-        self.store.get().is_none_or(|store| store.on_disk_report(from, report))
+        self.store.get().is_none_or(|store| store.peer_disks().on_report(from, report))
     }
 
     /// The identity of this node.

@@ -95,7 +95,9 @@ impl Handler {
             }
             Some(&DISK_RECORD) => {
                 let record = match postcard::from_bytes(&body[1..]) {
-                    Ok(token) => spawn_blocking(move || store.disk_record_of(from, token, ROWS_BYTES_MAX).ok()).await,
+                    Ok(token) => {
+                        spawn_blocking(move || store.peer_disks().record_of(from, token, ROWS_BYTES_MAX).ok()).await
+                    }
                     Err(_) => Ok(None),
                 };
                 framed(DISK_RECORD, &record.ok().flatten().map(|all| encode(&all)).unwrap_or_default())

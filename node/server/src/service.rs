@@ -194,7 +194,7 @@ impl Service {
 
     /// Counts of the hints that this node keeps, by owner.
     pub fn hints(&self) -> Vec<(NodeId, HintCount)> {
-        self.driver.local.store().hint_counts()
+        self.driver.local.store().hints().counts()
     }
 
     /// Makes and checks causal contexts. `None` until the cluster is formed.

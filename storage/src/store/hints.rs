@@ -5,7 +5,7 @@
 //! - **H3** Hints take at most [`StoreOptions::hint_bytes`](super::StoreOptions::hint_bytes). Above that limit, or on a
 //!   disk that is nearly full, no hint is stored.
 //! - **H4** A hint is removed only if it still is the version that its target has acknowledged.
-//! - **H5** [`Store::oldest_hint`](super::Store::oldest_hint) is never later than the time of the oldest hint that may
+//! - **H5** [`Hints::oldest`] is never later than the time of the oldest hint that may
 //!   exist, including hints that are being removed. A tombstone may be removed only if no older hint exists.
 //!
 //! Hints are separate from the objects, because a fallback is not an owner. They are in no listing and no Merkle tree,
@@ -15,7 +15,6 @@ mod account;
 mod ledger;
 mod page;
 mod row;
-mod store;
 
 use std::sync::Arc;
 
@@ -33,7 +32,7 @@ use super::rows::stripes::{StripeGuard, notify};
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::KeyAccess;
-use super::{Change, Inner, Session, StoreError, Stored, Updated, WriteCallback};
+use super::{Change, Hints, Inner, Session, StoreError, Stored, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
 use crate::versions::Object;
@@ -53,7 +52,7 @@ pub struct Hint {
     pub key: Key,
     /// The envelope to deliver.
     pub object: Bytes,
-    /// The digest of the envelope. It identifies the version for [`Store::remove_hint`](super::Store::remove_hint).
+    /// The digest of the envelope. It identifies the version for [`Hints::remove`].
     pub digest: u64,
     /// The time when the oldest write in the hint was stored, in µs since 1970.
     pub since_us: u64,
@@ -103,28 +102,105 @@ pub(super) fn parts_of(row: &Bytes, value: &Bytes) -> Option<(NodeId, Key, Bytes
     Some((target, key, row::decode(value)?.envelope))
 }
 
-impl Inner {
-    /// Stores a hint for a node that could not be reached. Waits for the disk, then calls `claim`. The callback that
-    /// `claim` returns is called when the hint is durable. On `Err` it is not called.
-    pub(super) fn keep_hint(
-        self: &Arc<Self>,
+impl Hints<'_> {
+    /// Coordinates a write as a fallback while no owner can be reached. The write is stored only as a hint for each
+    /// node in `hint_for`. A write with a condition is refused, because a condition refers to the data of the owners.
+    /// For `planned` and `claim`, see [`Store::update`](crate::store::Store::update).
+    pub fn update(
+        &self,
+        key: &Key,
+        change: &Change,
+        targets: &[NodeId],
+        planned: Epoch,
+        claim: impl FnOnce() -> Option<WriteCallback>,
+    ) -> Result<Updated, StoreError> {
+        let inner = self.inner;
+        inner.check_space(AllowedWrites::for_values([&change.value]))?;
+        if change.condition.is_some() {
+            // A condition refers to the data of the owners.
+            return Err(StoreError::Distrusted);
+        }
+        let access = inner.access(key, planned, IoMode::Blocking)?;
+        access.gate.check(Writer::Eventual, None)?;
+        let kept = inner.stored_hints(&access, key, &inner.candidates(targets), IoMode::Blocking)?;
+        let Some(done) = claim() else { return Err(StoreError::GivenUp) };
+        let mut held = Object::empty(access.gate.generation());
+        kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
+        tell(|| held.clone());
+        let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
+        let (mut updated, _) = inner.change(key, standing_in, held, change, inner.clock.now_us())?;
+        tell(|| (key.clone(), change.clone(), updated.clone()));
+        let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
+        for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {
+            match inner.hint(target, key, &updated.object, None, hint) {
+                Ok(row) => rows.push(row),
+                Err(error) => {
+                    inner.withdraw(&rows);
+                    return Err(error);
+                }
+            }
+        }
+        updated.hinted = u8::try_from(rows.len()).unwrap_or(u8::MAX);
+        inner.queue_hints(access, key, rows, change.durability, done)?;
+        add_one(&inner.counters.updates);
+        Ok(updated)
+    }
+
+    /// Stores an envelope as a hint for a node that could not be reached, merged with the existing hint for the key
+    /// (H2). Returns [`StoreError::HintsFull`] if there is no room (H3). For `claim`, see [`Store::update`](crate::store::Store::update).
+    pub fn keep(
+        &self,
         target: NodeId,
         key: &Key,
         incoming: &Bytes,
         durability: Durability,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
+        let inner = self.inner;
         let object = Object::decode(incoming)?;
-        self.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
-        let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
+        inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
+        let access = inner.access(key, Epoch::ANY, IoMode::Blocking)?;
         access.gate.check(Writer::Eventual, Some(object.generation))?;
-        let kept = self.stored_hints(&access, key, &[target], IoMode::Blocking)?;
+        let kept = inner.stored_hints(&access, key, &[target], IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let held = kept.into_iter().next().and_then(|(_, held)| held);
-        let row = self.hint(target, key, incoming, Some(&object), held)?;
-        self.queue_hints(access, key, smallvec::smallvec![row], durability, done)
+        let row = inner.hint(target, key, incoming, Some(&object), held)?;
+        inner.queue_hints(access, key, smallvec::smallvec![row], durability, done)
     }
 
+    /// Removes a hint if it still is the version with this digest (H4), and returns whether it was. `done` is called
+    /// when the removal is on disk.
+    pub fn remove(&self, target: NodeId, key: &Key, digest: u64, done: WriteCallback) -> Result<bool, StoreError> {
+        let inner = self.inner;
+        let row = row::row_of(target, key.row());
+        let access = inner.access(key, Epoch::ANY, IoMode::Blocking)?;
+        let held = inner.stored_hint(&access, &row, IoMode::Blocking)?;
+        let Some(held) = held.filter(|held| Object::digest(&held.envelope) == Some(digest)) else {
+            done(Ok(()));
+            return Ok(false);
+        };
+        let bytes = (row.len() + row::HEADER + held.envelope.len()) as u64;
+        let removes = Some(HintEntry { target, token: key.token(), bytes, since_us: held.since_us });
+        access.stripe.forget_hint(inner.dots.last());
+        let removal = HintRow { row, value: Bytes::new(), adds: None, removes };
+        inner.queue_hints(access, key, smallvec::smallvec![removal], Durability::Fsync, done)?;
+        Ok(true)
+    }
+
+    /// The time when the oldest hint of the partition, or of all partitions, was stored, in µs since 1970. Never later
+    /// than the actual time (H5).
+    pub fn oldest(&self, partition: Option<PartitionId>) -> Option<u64> {
+        let partitions = self.inner.serving.get()?.trees.partitions();
+        self.account.oldest(partitions, partition)
+    }
+
+    /// The nodes for which there are hints, and how many.
+    pub fn counts(&self) -> Vec<(NodeId, HintCount)> {
+        self.account.counts()
+    }
+}
+
+impl Inner {
     /// The hints to queue together with a write of this node (H1). If there is no room for a hint, the write proceeds
     /// without it.
     pub(super) fn hints_for_batch(&self, key: &Key, envelope: &Bytes, kept: StoredHints) -> SmallVec<[HintRow; 1]> {
@@ -152,47 +228,6 @@ impl Inner {
             kept.push((target, held));
         }
         Ok(kept)
-    }
-
-    /// Coordinates a write although this node does not own the key. The write builds on the hints for the key, and its
-    /// result is stored as a hint for each of `targets`.
-    pub(super) fn update_hinted(
-        self: &Arc<Self>,
-        key: &Key,
-        change: &Change,
-        targets: &[NodeId],
-        planned: Epoch,
-        claim: impl FnOnce() -> Option<WriteCallback>,
-    ) -> Result<Updated, StoreError> {
-        self.check_space(AllowedWrites::for_values([&change.value]))?;
-        if change.condition.is_some() {
-            // A condition refers to the data of the owners.
-            return Err(StoreError::Distrusted);
-        }
-        let access = self.access(key, planned, IoMode::Blocking)?;
-        access.gate.check(Writer::Eventual, None)?;
-        let kept = self.stored_hints(&access, key, &self.candidates(targets), IoMode::Blocking)?;
-        let Some(done) = claim() else { return Err(StoreError::GivenUp) };
-        let mut held = Object::empty(access.gate.generation());
-        kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
-        tell(|| held.clone());
-        let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
-        let (mut updated, _) = self.change(key, standing_in, held, change, self.clock.now_us())?;
-        tell(|| (key.clone(), change.clone(), updated.clone()));
-        let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
-        for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {
-            match self.hint(target, key, &updated.object, None, hint) {
-                Ok(row) => rows.push(row),
-                Err(error) => {
-                    self.withdraw(&rows);
-                    return Err(error);
-                }
-            }
-        }
-        updated.hinted = u8::try_from(rows.len()).unwrap_or(u8::MAX);
-        self.queue_hints(access, key, rows, change.durability, done)?;
-        add_one(&self.counters.updates);
-        Ok(updated)
     }
 
     /// All nodes for which there may be hints, and the targets.
@@ -350,35 +385,6 @@ impl Inner {
         if matches!(result, Err(EngineError::DiskFull)) {
             self.guard.full();
         }
-    }
-
-    /// Removes a hint if it still is the version with this digest (H4), and returns whether it was. `done` is called
-    /// when the removal is on disk.
-    pub(super) fn remove_hint(
-        self: &Arc<Self>,
-        target: NodeId,
-        key: &Key,
-        digest: u64,
-        done: WriteCallback,
-    ) -> Result<bool, StoreError> {
-        let row = row::row_of(target, key.row());
-        let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
-        let held = self.stored_hint(&access, &row, IoMode::Blocking)?;
-        let Some(held) = held.filter(|held| Object::digest(&held.envelope) == Some(digest)) else {
-            done(Ok(()));
-            return Ok(false);
-        };
-        let bytes = (row.len() + row::HEADER + held.envelope.len()) as u64;
-        let removes = Some(HintEntry { target, token: key.token(), bytes, since_us: held.since_us });
-        access.stripe.forget_hint(self.dots.last());
-        let removal = HintRow { row, value: Bytes::new(), adds: None, removes };
-        self.queue_hints(access, key, smallvec::smallvec![removal], Durability::Fsync, done)?;
-        Ok(true)
-    }
-
-    pub(super) fn oldest_hint(&self, partition: Option<PartitionId>) -> Option<u64> {
-        let partitions = self.serving.get()?.trees.partitions();
-        self.hints.oldest(partitions, partition)
     }
 }
 

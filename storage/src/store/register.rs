@@ -19,7 +19,7 @@ use super::rows::index::{IndexChange, IndexEntries};
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use super::{Change, Inner, Store, StoreError, WriteCallback};
+use super::{Change, Inner, Registers, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::register::number_text;
@@ -144,9 +144,9 @@ impl Held {
     }
 }
 
-impl Store {
+impl Registers<'_> {
     /// Carries out a request as the leader of the key (S8). `consulted` is needed after a [`StoreError::FirstTouch`]. See
-    /// [`update`](Self::update) for `planned`, `mode` and `claim`.
+    /// [`update`](crate::store::Store::update) for `planned`, `mode` and `claim`.
     ///
     /// # Errors
     /// [`StoreError::NotLeader`], with the round that this node has promised: first get the promise of a majority, and
@@ -159,7 +159,7 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Proposed, StoreError> {
-        let (inner, key) = (&self.inner, &proposal.key);
+        let (inner, key) = (self.inner, &proposal.key);
         inner.check_space(AllowedWrites::for_values(proposal.change().map(|change| &change.value)))?;
         let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
         let (access, state) = inner.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
@@ -182,7 +182,7 @@ impl Store {
         inner.decide(access, proposal, round, held, Some((consulted, digest)), claim)
     }
 
-    /// Writes a version that the leader of a round sends, unless a later one is here. See [`update`](Self::update) for the
+    /// Writes a version that the leader of a round sends, unless a later one is here. See [`update`](crate::store::Store::update) for the
     /// other arguments.
     ///
     /// # Errors

@@ -17,7 +17,7 @@ use rondo_ring::{Epoch, PartitionCount, PartitionId, ReplicationFactor, Token};
 use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{EarlierWrites, Inner, ServingState, Store, StoreError, WriteCallback};
+use super::{EarlierWrites, Inner, Registers, ServingState, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
 use crate::versions::{ActorId, Dot, Round};
@@ -32,7 +32,7 @@ pub(super) use leases::Leases;
 const ROW: &[u8] = b"rounds/";
 /// The number of values that N can have.
 const N_VALUES: usize = ReplicationFactor::MAX as usize;
-/// The pause before [`Store::promise`] looks again. Most writes take longer than this, because they wait for an fsync.
+/// The pause before [`Registers::promise`] looks again. Most writes take longer than this, because they wait for an fsync.
 pub const PROMISE_PAUSE: Duration = Duration::from_millis(1);
 
 /// Keys that share a leader: those of one partition in buckets with the same N.
@@ -62,7 +62,7 @@ struct GroupRounds {
     promised: Round,
     /// The highest round for which all earlier versions are on disk.
     settled: Round,
-    /// No new version gets a counter up to this one ([`Store::seal_registers`]).
+    /// No new version gets a counter up to this one ([`Registers::seal`]).
     sealed: u64,
     leading: Option<Leading>,
     granted: Granted,
@@ -193,8 +193,8 @@ fn row_of(partition: PartitionId) -> Bytes {
     [ROW, &partition.0.to_be_bytes()].concat().into()
 }
 
-impl Store {
-    /// The group of a key in a bucket with this N. `None` before [`begin`](Self::begin).
+impl Registers<'_> {
+    /// The group of a key in a bucket with this N. `None` before [`begin`](crate::store::Store::begin).
     pub fn group(&self, token: Token, n: ReplicationFactor) -> Option<Group> {
         Some(self.inner.serving.get()?.rounds.group(token, n))
     }
@@ -205,7 +205,7 @@ impl Store {
     }
 
     /// Promises a round: from now on, no version of a lower round is written here. The promise is made once `done` was
-    /// called with success, and all returned writes [are done](Self::are_done). Then call
+    /// called with success, and all returned writes [are done](crate::store::Store::are_done). Then call
     /// [`note_promise`](Self::note_promise). Never waits.
     ///
     /// A node that may have forgotten promises makes new ones only to other nodes that were refilled. Another leader could
@@ -236,7 +236,7 @@ impl Store {
             return Err(StoreError::Outvoted(promised));
         }
         if candidacy != Candidacy::Elected {
-            self.inner.leases.check(group, &mut groups[place(group)].granted, self.steady())?;
+            self.leases.check(group, &mut groups[place(group)].granted, self.inner.clock.steady())?;
         }
         groups[place(group)].promised = round;
         self.inner.write_promises(group.partition, &groups, done)?;
@@ -250,13 +250,13 @@ impl Store {
         groups.iter().flatten().map(|group| group.promised).collect()
     }
 
-    /// Makes the promises of an owner whose place this node takes. They are on disk after the next [`sync`](Self::sync),
-    /// if the [`generation`](Self::generation) is still the same.
+    /// Makes the promises of an owner whose place this node takes. They are on disk after the next [`sync`](crate::store::Store::sync),
+    /// if the [`generation`](crate::store::Store::generation) is still the same.
     pub fn take_over_promises(&self, partition: PartitionId, rounds: &[Round]) -> Result<(), StoreError> {
         let mut groups = self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.of(partition);
         for (group, round) in groups.iter_mut().zip(rounds) {
             group.promised = group.promised.max(*round);
-            group.granted.forget(self.steady());
+            group.granted.forget(self.inner.clock.steady());
         }
         let engine = &self.inner.engine;
         Ok(engine.submit_copy(engine.generation(), promises_row(partition, &groups), Box::new(|_| {}))?)
@@ -264,8 +264,8 @@ impl Store {
 
     /// Lets no new version in the partition get a counter up to this one, so that a stable context may cover it. A leader of
     /// its round goes on above it, and those of lower rounds are outvoted. That is durable once the
-    /// [earlier writes](Self::earlier_writes) are done, if this node still has the same storage instance.
-    pub fn seal_registers(&self, partition: PartitionId, counter: u64) -> Result<(), StoreError> {
+    /// [earlier writes](crate::store::Store::earlier_writes) are done, if this node still has the same storage instance.
+    pub fn seal(&self, partition: PartitionId, counter: u64) -> Result<(), StoreError> {
         let mut groups = self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.of(partition);
         for group in groups.iter_mut() {
             (group.promised, group.sealed) = (group.promised.max(round_of(counter)), group.sealed.max(counter));

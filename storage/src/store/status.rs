@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::Inner;
+use super::Store;
 use crate::engine::EngineStatus;
 use crate::versions::ActorId;
 
@@ -103,36 +103,38 @@ pub(super) fn add_one(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-impl Inner {
-    pub(super) fn status(&self) -> StoreStatus {
+impl Store {
+    /// The state and counters of the store.
+    pub fn status(&self) -> StoreStatus {
+        let inner = &self.inner;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let engine = self.engine.status();
-        let hints = self.hints.counts();
+        let engine = inner.engine.status();
+        let hints = inner.hints.counts();
         StoreStatus {
-            instance: self.session.lock().actor,
-            serving: self.serving.get().is_some(),
-            updates_total: read(&self.counters.updates),
-            merges_total: read(&self.counters.merges),
-            merges_unchanged_total: read(&self.counters.unchanged),
-            write_failures_total: read(&self.counters.failures),
-            too_many_siblings_total: read(&self.counters.too_many_siblings),
-            conditions_failed_total: read(&self.counters.conditions_failed),
-            damaged_total: read(&self.counters.damaged),
-            repaired_total: read(&self.counters.repaired),
-            reaped_total: read(&self.counters.reaped),
-            untrusted_partitions: self.eligibility.untrusted().len(),
-            quarantined_engines: self.lifecycle.as_ref().map_or(0, |lifecycle| lifecycle.quarantined),
-            digests_ready: self.serving.get().map_or(0, |serving| serving.trees.ready()),
-            digests_failed: self.serving.get().map_or(0, |serving| serving.trees.failed()),
-            pending_writes: self.stripes.pending(),
-            low_disk: self.guard.is_low(),
+            instance: inner.session.lock().actor,
+            serving: inner.serving.get().is_some(),
+            updates_total: read(&inner.counters.updates),
+            merges_total: read(&inner.counters.merges),
+            merges_unchanged_total: read(&inner.counters.unchanged),
+            write_failures_total: read(&inner.counters.failures),
+            too_many_siblings_total: read(&inner.counters.too_many_siblings),
+            conditions_failed_total: read(&inner.counters.conditions_failed),
+            damaged_total: read(&inner.counters.damaged),
+            repaired_total: read(&inner.counters.repaired),
+            reaped_total: read(&inner.counters.reaped),
+            untrusted_partitions: inner.eligibility.untrusted().len(),
+            quarantined_engines: inner.lifecycle.as_ref().map_or(0, |lifecycle| lifecycle.quarantined),
+            digests_ready: inner.serving.get().map_or(0, |serving| serving.trees.ready()),
+            digests_failed: inner.serving.get().map_or(0, |serving| serving.trees.failed()),
+            pending_writes: inner.stripes.pending(),
+            low_disk: inner.guard.is_low(),
             hints: hints.iter().map(|(_, kept)| kept.count).sum(),
             hints_bytes: hints.iter().map(|(_, kept)| kept.bytes).sum(),
-            hints_kept_total: read(&self.hints.counters.kept),
-            hints_refused_total: read(&self.hints.counters.refused),
-            hints_delivered_total: read(&self.hints.counters.forgotten),
-            hints_lost_total: read(&self.hints.counters.lost),
-            disk_available_bytes: self.guard.available_bytes(),
+            hints_kept_total: read(&inner.hints.counters.kept),
+            hints_refused_total: read(&inner.hints.counters.refused),
+            hints_delivered_total: read(&inner.hints.counters.forgotten),
+            hints_lost_total: read(&inner.hints.counters.lost),
+            disk_available_bytes: inner.guard.available_bytes(),
             disk_used_bytes: engine.table_bytes + engine.log_bytes,
             engine,
         }

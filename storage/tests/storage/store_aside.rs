@@ -97,16 +97,16 @@ fn damaged() -> EngineError {
 
 /// Refills the store: merges all rows of the other stores, then trusts the partitions.
 fn refill(store: &Store, others: &[&Store]) {
-    for partition in store.untrusted() {
+    for partition in store.recovery().untrusted() {
         let mut worst = PartitionSyncStatus::Complete;
         for other in others {
             let page = other.scan_tokens(q(8).tokens(partition), None, usize::MAX, usize::MAX).unwrap();
-            worst = worst.max(other.sync_status(partition));
+            worst = worst.max(other.recovery().sync_status(partition));
             for (row, object) in page.rows {
                 merge(store, &rondo_storage::Key::from_row(row).unwrap(), &object);
             }
         }
-        store.trust(&[partition], worst).unwrap();
+        store.recovery().trust(&[partition], worst).unwrap();
     }
 }
 
@@ -125,7 +125,10 @@ fn an_error_ends_the_start_and_changes_nothing() {
         }
         node.disk.lock().broken.clear();
         let store = node.open().unwrap();
-        assert_eq!((values(&store, &key("a")), store.untrusted(), node.aside()), (vec!["1".into()], vec![], vec![]));
+        assert_eq!(
+            (values(&store, &key("a")), store.recovery().untrusted(), node.aside()),
+            (vec!["1".into()], vec![], vec![])
+        );
     }
 }
 
@@ -136,22 +139,22 @@ fn a_damaged_engine_is_moved_aside_and_read_back() {
     let store = node.open().unwrap();
     let before = write(&store, &key("a"), put("1")).dot.actor;
     let hinted = write(&store_over(&Arc::default(), 9), &key("b"), put("2")).object;
-    store.keep_hint(PEER, &key("b"), &hinted, Durability::Fsync, || Some(WriteResults::default().done())).unwrap();
+    store.hints().keep(PEER, &key("b"), &hinted, Durability::Fsync, || Some(WriteResults::default().done())).unwrap();
     node.breaks(store, damaged());
 
     let store = node.open().unwrap();
     assert_ne!(store.actor(), before);
-    assert_eq!((store.untrusted().len(), store.status().quarantined_engines, node.aside().len()), (8, 1, 1));
+    assert_eq!((store.recovery().untrusted().len(), store.status().quarantined_engines, node.aside().len()), (8, 1, 1));
     assert_eq!(store.stored(&key("a")), Stored::Unknown(None), "the key must not count as missing");
-    assert_eq!(store.sync_status(PartitionId(0)), PartitionSyncStatus::Recovering);
+    assert_eq!(store.recovery().sync_status(PartitionId(0)), PartitionSyncStatus::Recovering);
     seconds(&store, 2);
-    assert_eq!(store.sync_status(PartitionId(0)), PartitionSyncStatus::Recovered);
+    assert_eq!(store.recovery().sync_status(PartitionId(0)), PartitionSyncStatus::Recovered);
     let Stored::Unknown(Some(_)) = store.stored(&key("a")) else {
         panic!("the value is back, but is no vote before a refill")
     };
-    assert_eq!(store.hint_page(PEER, None, 9, 1 << 20).unwrap().hints[0].object, hinted);
+    assert_eq!(store.hints().page(PEER, None, 9, 1 << 20).unwrap().hints[0].object, hinted);
     refill(&store, &[&store_over(&Arc::default(), 2)]);
-    assert_eq!((values(&store, &key("a")), store.untrusted()), (vec!["1".into()], vec![]));
+    assert_eq!((values(&store, &key("a")), store.recovery().untrusted()), (vec!["1".into()], vec![]));
     assert_eq!(node.aside().len(), 1, "an engine that was moved aside is never deleted");
 }
 
@@ -175,12 +178,15 @@ fn nodes_that_are_all_damaged_trust_nothing_before_all_is_read_back() {
         }
     };
     (0..3).for_each(|_| refill_all());
-    assert!(stores.iter().all(|store| store.untrusted().len() == 8), "an empty disk was treated as complete");
+    assert!(
+        stores.iter().all(|store| store.recovery().untrusted().len() == 8),
+        "an empty disk was treated as complete"
+    );
 
     nodes.iter().for_each(|node| node.disk.lock().unreadable = false);
     (0..2).for_each(|_| refill_all());
     for store in &stores {
-        assert!(store.untrusted().is_empty());
+        assert!(store.recovery().untrusted().is_empty());
         assert_eq!(values(store, &key("of all")), ["0", "1", "2"]);
         assert!(["0", "1", "2"].iter().all(|name| values(store, &key(name)) == ["of one"]));
     }
@@ -214,7 +220,7 @@ fn a_start_that_was_cut_short_while_it_moved_an_engine_is_taken_up() {
             }
         }
         let store = node.open().unwrap();
-        assert_eq!((store.untrusted().len(), node.aside().len()), (8, 1), "step {step}");
+        assert_eq!((store.recovery().untrusted().len(), node.aside().len()), (8, 1), "step {step}");
         seconds(&store, 2);
         assert!(matches!(store.stored(&key("a")), Stored::Unknown(Some(_))), "step {step}");
     }
@@ -237,7 +243,7 @@ fn nothing_of_a_node_that_left_comes_back() {
     let store = node.open().unwrap();
     seconds(&store, 2);
     assert_eq!([key("a"), key("b")].map(|key| store.stored(&key)), [Stored::Missing, Stored::Missing]);
-    assert_eq!((store.untrusted(), store.status().quarantined_engines, node.aside()), (vec![], 0, vec![]));
+    assert_eq!((store.recovery().untrusted(), store.status().quarantined_engines, node.aside()), (vec![], 0, vec![]));
 }
 
 #[test]
@@ -258,6 +264,6 @@ fn an_engine_that_is_gone_is_a_loss() {
     drop(store);
     fs::remove_dir_all(node.path("engine")).unwrap();
     let store = node.open().unwrap();
-    assert_eq!((store.untrusted().len(), store.stored(&key("a"))), (8, Stored::Unknown(None)));
-    assert_eq!(store.sync_status(PartitionId(0)), PartitionSyncStatus::Recovered, "nothing is left to read");
+    assert_eq!((store.recovery().untrusted().len(), store.stored(&key("a"))), (8, Stored::Unknown(None)));
+    assert_eq!(store.recovery().sync_status(PartitionId(0)), PartitionSyncStatus::Recovered, "nothing is left to read");
 }

@@ -11,7 +11,7 @@ use rondo_storage::engine::MemoryEngine;
 #[test]
 fn every_bucket_is_named_once_and_in_order() {
     let store = store_over(&Arc::new(MemoryEngine::new()), 1);
-    assert!(store.bucket_names(None, 9).unwrap().is_empty());
+    assert!(store.buckets().names(None, 9).unwrap().is_empty());
     let expected = ["A", "a", "a-", "a.b", "a0", "aa", "b"];
     for bucket in expected.iter().rev() {
         for name in ["1", "\u{1}", "\u{10ffff}"] {
@@ -20,11 +20,11 @@ fn every_bucket_is_named_once_and_in_order() {
     }
     write(&store, &Key::new("b", "1").unwrap(), delete());
     write(&store, &Key::new("gone", "1").unwrap(), delete());
-    assert_eq!(store.bucket_names(None, 99).unwrap(), expected);
-    assert_eq!(store.bucket_names(None, 2).unwrap(), expected[..2]);
-    assert_eq!(store.bucket_names(Some("a"), 99).unwrap(), expected[2..]);
-    assert_eq!(store.bucket_names(Some("a+"), 1).unwrap(), ["a-"], "the bucket to begin after need not exist");
-    assert!(store.bucket_names(Some("b"), 99).unwrap().is_empty());
+    assert_eq!(store.buckets().names(None, 99).unwrap(), expected);
+    assert_eq!(store.buckets().names(None, 2).unwrap(), expected[..2]);
+    assert_eq!(store.buckets().names(Some("a"), 99).unwrap(), expected[2..]);
+    assert_eq!(store.buckets().names(Some("a+"), 1).unwrap(), ["a-"], "the bucket to begin after need not exist");
+    assert!(store.buckets().names(Some("b"), 99).unwrap().is_empty());
 }
 
 #[test]
@@ -34,8 +34,8 @@ fn a_small_bucket_has_its_own_keys_only() {
         write(&store, &Key::new(bucket, name).unwrap(), put("v"));
     }
     write(&store, &Key::new("a", "w").unwrap(), delete());
-    let keys = store.keys_of_small_bucket("a", 2).unwrap().unwrap();
+    let keys = store.buckets().keys_of_small_bucket("a", 2).unwrap().unwrap();
     assert_eq!(keys, ["x", "y"].map(|name| Key::new("a", name).unwrap()));
-    assert_eq!(store.keys_of_small_bucket("a", 1).unwrap(), None);
-    assert_eq!(store.keys_of_small_bucket("none", 0).unwrap(), Some(Vec::new()));
+    assert_eq!(store.buckets().keys_of_small_bucket("a", 1).unwrap(), None);
+    assert_eq!(store.buckets().keys_of_small_bucket("none", 0).unwrap(), Some(Vec::new()));
 }

@@ -169,10 +169,9 @@ fn who_may_lack_writes_judges_nothing() {
     let create = || only_if(Condition::Absent, put("1"));
     assert_eq!(refused(&store, &key("a"), create()), StoreError::Distrusted);
     assert_eq!(write(&store, &key("b"), put("1")).siblings, 1, "a write without a condition is accepted");
-    store
-        .untrusted()
-        .into_iter()
-        .for_each(|partition| store.trust(&[partition], rondo_storage::store::PartitionSyncStatus::Complete).unwrap());
+    store.recovery().untrusted().into_iter().for_each(|partition| {
+        store.recovery().trust(&[partition], rondo_storage::store::PartitionSyncStatus::Complete).unwrap()
+    });
     assert_eq!(write(&store, &key("a"), create()).siblings, 1);
 }
 

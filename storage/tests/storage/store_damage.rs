@@ -31,9 +31,10 @@ fn listed(store: &Store) -> Result<Vec<String>, StoreError> {
 
 fn trust_all(store: &Store) {
     store
+        .recovery()
         .untrusted()
         .into_iter()
-        .for_each(|partition| store.trust(&[partition], PartitionSyncStatus::Complete).unwrap());
+        .for_each(|partition| store.recovery().trust(&[partition], PartitionSyncStatus::Complete).unwrap());
 }
 
 /// The value was acknowledged by this node only. A peer's write must not replace it while the disk does not respond.
@@ -54,7 +55,7 @@ fn a_disk_that_does_not_answer_loses_nothing() {
     store.tick();
     engine.answer_reads();
     assert_eq!(values(&store, &key("a")), ["acknowledged here"]);
-    assert_eq!((store.status().damaged_total, store.untrusted().len()), (0, 0), "nothing is damaged");
+    assert_eq!((store.status().damaged_total, store.recovery().untrusted().len()), (0, 0), "nothing is damaged");
 }
 
 #[test]
@@ -63,14 +64,14 @@ fn a_disk_that_does_not_answer_costs_no_hint() {
     let store = store_over(&engine, 1);
     let object = write(&store_over(&self::engine(), 2), &key("a"), put("1")).object;
     let keep = |store: &Store| {
-        store.keep_hint(PEER, &key("a"), &object, Durability::Fsync, || Some(WriteResults::default().done()))
+        store.hints().keep(PEER, &key("a"), &object, Durability::Fsync, || Some(WriteResults::default().done()))
     };
     keep(&store).unwrap();
     engine.refuse_reads();
     assert!(matches!(keep(&store), Err(StoreError::Engine(EngineError::Read(_)))));
-    assert_eq!(store.hinted(&key("a")).stored, Stored::Unknown(None));
+    assert_eq!(store.hints().stored(&key("a")).stored, Stored::Unknown(None));
     engine.answer_reads();
-    assert!(matches!(store.hinted(&key("a")).stored, Stored::Found(_)));
+    assert!(matches!(store.hints().stored(&key("a")).stored, Stored::Found(_)));
     assert_eq!(store.status().damaged_total, 0);
 }
 
@@ -88,9 +89,9 @@ fn damaged_objects_are_distrusted_and_given_up() {
     engine.damage_row(Keyspace::Objects, key("a").row());
     seconds(&store, 1);
     let partition = q(8).partition_of(key("a").token());
-    assert_eq!((store.untrusted(), engine.damage()), (vec![partition], vec![]));
+    assert_eq!((store.recovery().untrusted(), engine.damage()), (vec![partition], vec![]));
     assert_eq!(store.stored(&key("a")), Stored::Unknown(None), "a row that was given up is not missing");
-    assert_eq!(store.digest(partition), Some(0), "the tree covers the remaining rows");
+    assert_eq!(store.merkle().root(partition), Some(0), "the tree covers the remaining rows");
 
     // The next write of the key must not cover the lost write.
     let next = write(&store, &key("a"), put("3"));
@@ -114,11 +115,11 @@ fn damage_during_a_refill_takes_another_one() {
     merge(&store, &key("a"), &object);
     engine.damage_row(Keyspace::Objects, key("a").row());
     store.tick();
-    store.trust(&[partition], PartitionSyncStatus::Complete).unwrap();
-    assert_eq!(store.untrusted(), [partition]);
+    store.recovery().trust(&[partition], PartitionSyncStatus::Complete).unwrap();
+    assert_eq!(store.recovery().untrusted(), [partition]);
     assert_eq!(store.stored(&key("a")), Stored::Unknown(None));
     merge(&store, &key("a"), &object);
-    store.trust(&[partition], PartitionSyncStatus::Complete).unwrap();
+    store.recovery().trust(&[partition], PartitionSyncStatus::Complete).unwrap();
     assert_eq!(store.stored(&key("a")), Stored::Found(object));
 }
 
@@ -155,7 +156,7 @@ fn damaged_names_are_written_again_from_the_objects() {
     assert_eq!(listed(&store), Err(StoreError::Damaged), "the listing must be refused");
     seconds(&store, 8);
     assert_eq!(listed(&store).unwrap(), names);
-    assert_eq!((engine.damage(), store.untrusted()), (vec![], vec![]), "no object was lost");
+    assert_eq!((engine.damage(), store.recovery().untrusted()), (vec![], vec![]), "no object was lost");
 }
 
 #[test]
@@ -165,14 +166,14 @@ fn damaged_hints_are_dropped_and_no_longer_counted() {
     let object = write(&store_over(&self::engine(), 2), &key("a"), put("1")).object;
     let names: Vec<Key> = ["a", "b", "c"].map(key).into();
     for key in &names {
-        store.keep_hint(PEER, key, &object, Durability::Fsync, || Some(WriteResults::default().done())).unwrap();
+        store.hints().keep(PEER, key, &object, Durability::Fsync, || Some(WriteResults::default().done())).unwrap();
     }
     engine.damage_row(Keyspace::Hints, &[&PEER.0.to_be_bytes()[..], names[1].row()].concat());
     seconds(&store, 3);
-    assert_eq!((store.hint_counts()[0].1.count, engine.damage()), (2, vec![]));
-    assert_eq!(store.hint_page(PEER, None, 10, 1 << 20).unwrap().hints.len(), 2);
-    assert_eq!(store.hint_counts(), store_over(&engine, 3).hint_counts());
-    assert!(store.untrusted().is_empty());
+    assert_eq!((store.hints().counts()[0].1.count, engine.damage()), (2, vec![]));
+    assert_eq!(store.hints().page(PEER, None, 10, 1 << 20).unwrap().hints.len(), 2);
+    assert_eq!(store.hints().counts(), store_over(&engine, 3).hints().counts());
+    assert!(store.recovery().untrusted().is_empty());
 }
 
 /// After a failed scan, the tree of a partition is built later.
@@ -184,10 +185,10 @@ fn a_tree_that_could_not_be_read_is_tried_again() {
     let partition = q(8).partition_of(key("a").token());
     engine.refuse_reads();
     seconds(&store, 10);
-    assert_eq!(store.digest(partition), None);
+    assert_eq!(store.merkle().root(partition), None);
     engine.answer_reads();
     seconds(&store, 64);
-    assert!(store.digest(partition).is_some_and(|root| root != 0));
+    assert!(store.merkle().root(partition).is_some_and(|root| root != 0));
     assert_eq!(store.status().digests_ready, 8);
 }
 
@@ -219,15 +220,15 @@ fn what_is_remembered_of_other_nodes_outlives_damage() {
     let machine = Machine::new();
     let store = machine.start(StartVerdict::Confirmed);
     let start = Start { counter: 3, instance: ActorId(9) };
-    store.on_disk_report(
+    store.peer_disks().on_report(
         PEER,
         &DiskReport { sender: Some(DiskProgress { start, durable: 7, turn: 1, over: 0 }), receiver: None },
     );
-    let seen = store.last_reported(PEER);
+    let seen = store.peer_disks().last_reported(PEER);
     assert!(seen.is_some());
     store.tick();
     machine.engine.lock().lose(Keyspace::Meta, b"store/seen");
     seconds(&store, 2);
     machine.crash(store, CrashLoss::Process);
-    assert_eq!(machine.open().last_reported(PEER), seen);
+    assert_eq!(machine.open().peer_disks().last_reported(PEER), seen);
 }

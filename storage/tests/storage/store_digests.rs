@@ -14,7 +14,7 @@ use rondo_storage::versions::ActorId;
 
 fn rebuild(store: &Store) {
     for _ in 0..1_000 {
-        if store.rebuild_digests() == Rebuild::Finished {
+        if store.recovery().rebuild() == Rebuild::Finished {
             return;
         }
     }
@@ -24,7 +24,7 @@ fn rebuild(store: &Store) {
 type Digests = Vec<(Option<u64>, Option<Vec<u64>>)>;
 
 fn digests(store: &Store) -> Digests {
-    (0..8).map(|p| (store.digest(PartitionId(p)), store.leaves(PartitionId(p)))).collect()
+    (0..8).map(|p| (store.merkle().root(PartitionId(p)), store.merkle().leaves(PartitionId(p)))).collect()
 }
 
 /// The trees that another store builds from the same rows.
@@ -44,26 +44,26 @@ fn rebuilt(engine: &Arc<MemoryEngine>) -> Digests {
 fn an_empty_store_has_its_trees_at_once() {
     let store = store_over(&Arc::default(), 1);
     assert_eq!(store.status().digests_ready, 8);
-    assert_eq!(store.digest(PartitionId(3)), Some(0));
+    assert_eq!(store.merkle().root(PartitionId(3)), Some(0));
     let key = key("a");
     let partition = q(8).partition_of(key.token());
     write(&store, &key, put("1"));
-    let (root, leaves) = (store.digest(partition).unwrap(), store.leaves(partition).unwrap());
+    let (root, leaves) = (store.merkle().root(partition).unwrap(), store.merkle().leaves(partition).unwrap());
     assert_ne!(root, 0);
     let marked: Vec<usize> = (0..leaves.len()).filter(|&leaf| leaves[leaf] != 0).collect();
     assert_eq!((marked.len(), leaves.iter().fold(0, |all, leaf| all ^ leaf)), (1, root));
-    let (first, last) = store.leaf_tokens(partition, marked[0]).unwrap();
+    let (first, last) = store.merkle().leaf_tokens(partition, marked[0]).unwrap();
     assert!((first..=last).contains(&key.token()));
     assert_eq!(store.scan_tokens((first, last), None, 9, 9_999).unwrap().rows.len(), 1);
-    assert_eq!(store.leaf_tokens(partition, leaves.len()), None);
+    assert_eq!(store.merkle().leaf_tokens(partition, leaves.len()), None);
 }
 
 #[test]
 fn leaves_tile_the_partition() {
     let store = store_over(&Arc::default(), 1);
     let (first, last) = q(8).tokens(PartitionId(5));
-    let leaves = store.leaves(PartitionId(5)).unwrap().len();
-    let tokens: Vec<_> = (0..leaves).map(|leaf| store.leaf_tokens(PartitionId(5), leaf).unwrap()).collect();
+    let leaves = store.merkle().leaves(PartitionId(5)).unwrap().len();
+    let tokens: Vec<_> = (0..leaves).map(|leaf| store.merkle().leaf_tokens(PartitionId(5), leaf).unwrap()).collect();
     assert_eq!((tokens[0].0, tokens[leaves - 1].1), (first, last));
     assert!(tokens.windows(2).all(|pair| pair[0].1.0 + 1 == pair[1].0.0));
 }
@@ -79,9 +79,10 @@ fn replicas_with_the_same_objects_have_the_same_trees() {
     assert_eq!(digests(&a), digests(&b));
     let newer = write(&b, &key("7"), put("newer")).object;
     let partition = q(8).partition_of(key("7").token());
-    let differing: Vec<_> = (0..8).filter(|&p| a.digest(PartitionId(p)) != b.digest(PartitionId(p))).collect();
+    let differing: Vec<_> =
+        (0..8).filter(|&p| a.merkle().root(PartitionId(p)) != b.merkle().root(PartitionId(p))).collect();
     assert_eq!(differing, [partition.0]);
-    let (left, right) = (a.leaves(partition).unwrap(), b.leaves(partition).unwrap());
+    let (left, right) = (a.merkle().leaves(partition).unwrap(), b.merkle().leaves(partition).unwrap());
     assert_eq!((0..left.len()).filter(|&leaf| left[leaf] != right[leaf]).count(), 1);
     merge(&a, &key("7"), &newer);
     assert_eq!(digests(&a), digests(&b));
@@ -102,7 +103,7 @@ fn writes_during_a_rebuild_are_counted_exactly_once() {
         let store = store_over(&engine, round);
         engine.hold();
         let mut finished = false;
-        let mut removal = store.remove_partition(PartitionId(0));
+        let mut removal = store.partitions().remove(PartitionId(0));
         for _ in 0..2_000 {
             match rng.next_u32() % 7 {
                 0 | 1 => {
@@ -116,9 +117,9 @@ fn writes_during_a_rebuild_are_counted_exactly_once() {
                 2 if rng.next_u32().is_multiple_of(20) => engine.fail_next(EngineError::Write("injected".into())),
                 2 | 3 => while engine.step() && !rng.next_u32().is_multiple_of(8) {},
                 4 if removal.advance() == Ok(Rebuild::Finished) => {
-                    removal = store.remove_partition(PartitionId(rng.next_u32() as u16 % 8));
+                    removal = store.partitions().remove(PartitionId(rng.next_u32() as u16 % 8));
                 }
-                _ => match store.rebuild_digests() {
+                _ => match store.recovery().rebuild() {
                     Rebuild::Finished => finished = true,
                     Rebuild::Waiting => waited += 1,
                     Rebuild::Advanced => {}
@@ -154,10 +155,10 @@ fn writes_of_many_threads_during_a_rebuild_and_installations_are_counted_exactly
                     }
                 });
             }
-            scope.spawn(|| while store.rebuild_digests() != Rebuild::Finished {});
+            scope.spawn(|| while store.recovery().rebuild() != Rebuild::Finished {});
             for epoch in 1..3 {
                 let store = &store;
-                scope.spawn(move || (0..50).for_each(|_| store.install(Epoch(epoch), []).unwrap()));
+                scope.spawn(move || (0..50).for_each(|_| store.partitions().install(Epoch(epoch), []).unwrap()));
             }
         });
         rebuild(&store);
@@ -195,8 +196,8 @@ fn damage_takes_the_digest_away_until_it_is_repaired() {
     for store in [&store, &fresh] {
         engine.damage_row(Keyspace::Objects, key("a").row());
         merge(store, &key("a"), &object);
-        assert_eq!(store.digest(partition), None, "the damaged row's part of the leaf is unknown");
+        assert_eq!(store.merkle().root(partition), None, "the damaged row's part of the leaf is unknown");
         rebuild(store);
-        assert_eq!(store.digest(partition), peer.digest(partition));
+        assert_eq!(store.merkle().root(partition), peer.merkle().root(partition));
     }
 }

@@ -84,8 +84,8 @@ fn copy(from: &Path, to: &Path) {
 }
 
 fn rebuild(store: &Store) -> Vec<Option<u64>> {
-    while store.rebuild_digests() != Rebuild::Finished {}
-    (0..8).map(|p| store.digest(PartitionId(p))).collect()
+    while store.recovery().rebuild() != Rebuild::Finished {}
+    (0..8).map(|p| store.merkle().root(PartitionId(p))).collect()
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_clean_end_keeps_everything_and_the_trees() {
             assert_eq!(store.status().digests_ready, 8, "round {round}: the saved trees were not loaded");
             assert_eq!(rebuild(&store), digests);
             assert_eq!(store.actor(), old.actor());
-            assert!(store.untrusted().is_empty());
+            assert!(store.recovery().untrusted().is_empty());
         }
         for n in 0..40 {
             put_durably(&store, &n.to_string(), &format!("{round}"));
@@ -145,7 +145,7 @@ fn a_crash_loses_no_acknowledged_write_and_makes_another_instance() {
     let store = start(&dir.path().join("data"));
     let (actor, digests) = printed.split_once(' ').unwrap();
     assert_ne!(format!("{:?}", store.actor()), actor);
-    assert!(store.untrusted().is_empty(), "a crash loses no acknowledged write");
+    assert!(store.recovery().untrusted().is_empty(), "a crash loses no acknowledged write");
     for n in 0..500 {
         assert_eq!(values(&store, &key(&n.to_string())), ["x"]);
     }
@@ -169,7 +169,7 @@ fn an_older_engine_put_back_is_noticed() {
     fs::remove_dir_all(path.join("engine")).unwrap();
     copy(&dir.path().join("older"), &path.join("engine"));
     let store = start(&path);
-    assert_eq!(store.untrusted().len(), 8);
+    assert_eq!(store.recovery().untrusted().len(), 8);
     assert_eq!(store.stored(&key("b")), Stored::Unknown(None), "the key must not count as missing");
 }
 
@@ -195,13 +195,14 @@ fn a_damaged_engine_is_moved_aside_and_read_back() {
     .unwrap();
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert_ne!(store.actor(), before);
-    assert_eq!((store.status().quarantined_engines, store.untrusted().len()), (1, 8));
+    assert_eq!((store.status().quarantined_engines, store.recovery().untrusted().len()), (1, 8));
     assert_eq!(store.stored(&key("7")), Stored::Unknown(None));
     assert_eq!(rebuild(&store), digests, "the old engine is read before the trees are built");
     store
+        .recovery()
         .untrusted()
         .into_iter()
-        .for_each(|partition| store.trust(&[partition], PartitionSyncStatus::Recovered).unwrap());
+        .for_each(|partition| store.recovery().trust(&[partition], PartitionSyncStatus::Recovered).unwrap());
     assert!((0..200).all(|n| matches!(store.stored(&key(&n.to_string())), Stored::Found(_))));
     put_durably(&store, "7", "later");
 }

@@ -30,11 +30,11 @@ fn planned(store: &Store, epoch: u64, acks: &WriteResults) -> Result<Updated, St
 fn s5_a_write_is_waited_for_or_refused() {
     let engine = Arc::new(MemoryEngine::new());
     let store = store_over(&engine, 1);
-    store.install(Epoch(1), fences(1)).unwrap();
+    store.partitions().install(Epoch(1), fences(1)).unwrap();
     engine.hold();
     let (early, late) = (WriteResults::default(), WriteResults::default());
     let first = planned(&store, 1, &early).unwrap();
-    let earlier = store.raise_fences(Epoch(2), fences(2)).unwrap();
+    let earlier = store.partitions().raise_fences(Epoch(2), fences(2)).unwrap();
     assert!(!store.are_done(earlier));
     assert_eq!(planned(&store, 1, &late).unwrap_err(), StoreError::Moved);
     let again =
@@ -53,13 +53,14 @@ fn s5_a_write_is_waited_for_or_refused() {
 fn s5_an_installation_returns_after_the_writes_before_it() {
     let engine = Arc::new(MemoryEngine::new());
     let store = store_over(&engine, 1);
-    store.install(Epoch(1), fences(1)).unwrap();
+    store.partitions().install(Epoch(1), fences(1)).unwrap();
     engine.hold();
     let acks = WriteResults::default();
     planned(&store, 1, &acks).unwrap();
     std::thread::scope(|scope| {
         let store = &store;
-        let installations = [2, 3].map(|epoch| scope.spawn(move || store.install(Epoch(epoch), fences(epoch))));
+        let installations =
+            [2, 3].map(|epoch| scope.spawn(move || store.partitions().install(Epoch(epoch), fences(epoch))));
         while store.read(&key("a"), Epoch(2)).is_ok() {
             std::thread::yield_now();
         }
@@ -78,11 +79,11 @@ fn s5_an_installation_returns_after_the_writes_before_it() {
 fn s5_a_plan_can_be_too_new() {
     let store = store_over(&Arc::default(), 1);
     let fence = |upto| (0..8).map(move |p| (PartitionId(p), Fence { from: Epoch(1), upto: Epoch(upto) }));
-    store.install(Epoch(4), fence(4)).unwrap();
+    store.partitions().install(Epoch(4), fence(4)).unwrap();
     let acks = WriteResults::default();
     assert_eq!(planned(&store, 5, &acks).unwrap_err(), StoreError::Moved);
     assert_eq!(store.read(&key("a"), Epoch(5)), Ok(Stored::Missing));
-    store.install(Epoch(5), fence(5)).unwrap();
+    store.partitions().install(Epoch(5), fence(5)).unwrap();
     planned(&store, 5, &acks).unwrap();
 }
 
@@ -96,7 +97,7 @@ impl Interruptible {
     fn open() -> (Arc<Self>, Arc<Store>) {
         let engine = Arc::new(Self { engine: MemoryEngine::new(), interruption: Mutex::default() });
         let store = Store::over(engine.clone(), TestClock::at(NOW_US), ActorId(1), q(8));
-        store.install(Epoch(1), fences(1)).unwrap();
+        store.partitions().install(Epoch(1), fences(1)).unwrap();
         (engine, Arc::new(store))
     }
 
@@ -153,7 +154,7 @@ fn s5_no_write_slips_through_between_the_comparison_and_the_queue() {
     let is_installed = Arc::new(Mutex::new(None));
     let (raising, result) = (store.clone(), is_installed.clone());
     engine.interrupt(move || {
-        let earlier = raising.raise_fences(Epoch(2), fences(2)).unwrap();
+        let earlier = raising.partitions().raise_fences(Epoch(2), fences(2)).unwrap();
         *result.lock() = Some(raising.are_done(earlier));
     });
     let written = planned(&store, 1, &WriteResults::default());
@@ -167,7 +168,7 @@ fn s5_a_read_does_not_miss_what_was_removed_meanwhile() {
     write(&store, &key("a"), put("1"));
     let moving = store.clone();
     engine.interrupt(move || {
-        moving.install(Epoch(2), fences(2)).unwrap();
+        moving.partitions().install(Epoch(2), fences(2)).unwrap();
         remove(&moving, q(8).partition_of(key("a").token()));
     });
     assert_eq!(store.read(&key("a"), Epoch(1)), Err(StoreError::Moved));
@@ -178,17 +179,17 @@ fn s5_a_read_does_not_miss_what_was_removed_meanwhile() {
 fn s5_a_start_accepts_no_plan_before_an_installation() {
     let machine = Machine::new();
     let store = machine.start(StartVerdict::Confirmed);
-    store.install(Epoch(7), fences(5)).unwrap();
+    store.partitions().install(Epoch(7), fences(5)).unwrap();
     planned(&store, 5, &WriteResults::default()).unwrap();
     machine.stop(store);
 
     let store = machine.open();
-    assert_eq!(store.install(Epoch(7), fences(5)), Err(StoreError::NotBegun));
+    assert_eq!(store.partitions().install(Epoch(7), fences(5)), Err(StoreError::NotBegun));
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert_eq!(store.read(&key("a"), Epoch(7)), Err(StoreError::Moved));
     assert_eq!(planned(&store, 7, &WriteResults::default()).unwrap_err(), StoreError::Moved);
     assert_eq!(values(&store, &key("a")), ["1"], "operations without a plan are accepted");
-    store.install(Epoch(7), fences(5)).unwrap();
+    store.partitions().install(Epoch(7), fences(5)).unwrap();
     assert!(matches!(store.read(&key("a"), Epoch(5)), Ok(Stored::Found(_))));
 }
 
@@ -197,28 +198,28 @@ fn s5_a_start_accepts_no_plan_before_an_installation() {
 fn s5_holds_for_writes_that_are_kept_as_hints() {
     let engine = Arc::new(MemoryEngine::new());
     let store = store_over(&engine, 1);
-    store.install(Epoch(2), fences(2)).unwrap();
+    store.partitions().install(Epoch(2), fences(2)).unwrap();
     engine.hold();
     let acks = WriteResults::default();
-    let hinted = |epoch| store.update_hinted(&key("a"), &put("1"), &[NodeId(7)], Epoch(epoch), || Some(acks.done()));
+    let hinted = |epoch| store.hints().update(&key("a"), &put("1"), &[NodeId(7)], Epoch(epoch), || Some(acks.done()));
     assert_eq!(hinted(1).unwrap_err(), StoreError::Moved);
     hinted(2).unwrap();
-    let earlier = store.raise_fences(Epoch(3), fences(3)).unwrap();
+    let earlier = store.partitions().raise_fences(Epoch(3), fences(3)).unwrap();
     assert!(!store.are_done(earlier));
     engine.release();
     assert!(store.are_done(earlier));
     assert_eq!(acks.take(), [Ok(())]);
-    assert_eq!(store.read_hinted(&key("a"), Epoch(2)), Err(StoreError::Moved));
-    assert_eq!(store.read_hinted(&key("a"), Epoch(3)).unwrap().targets, [NodeId(7)]);
+    assert_eq!(store.hints().read(&key("a"), Epoch(2)), Err(StoreError::Moved));
+    assert_eq!(store.hints().read(&key("a"), Epoch(3)).unwrap().targets, [NodeId(7)]);
 }
 
 #[test]
 fn s5_a_listing_does_not_cover_partitions_that_moved() {
     let store = store_over(&Arc::default(), 1);
-    store.install(Epoch(1), fences(1)).unwrap();
+    store.partitions().install(Epoch(1), fences(1)).unwrap();
     write(&store, &key("a"), put("1"));
     let moved = q(8).partition_of(key("a").token());
-    store.install(Epoch(2), fences(2).filter(|(partition, _)| *partition == moved)).unwrap();
+    store.partitions().install(Epoch(2), fences(2).filter(|(partition, _)| *partition == moved)).unwrap();
     let mut partitions = PartitionSet::empty(q(8));
     (0..8).for_each(|partition| partitions.insert(PartitionId(partition)));
     let range = ListRange { bucket: "fruit".into(), prefix: String::new(), after: None, partitions, keys: vec![] };
@@ -231,10 +232,10 @@ fn s5_a_listing_does_not_cover_partitions_that_moved() {
 #[test]
 fn s5_a_plan_can_be_too_new_for_one_bucket() {
     let (store, acks) = (store_over(&Arc::default(), 1), WriteResults::default());
-    store.follow_places((0..8).map(|partition| (PartitionId(partition), Some(2))));
-    store.install(Epoch(4), fences(1)).unwrap();
+    store.stability().follow_places((0..8).map(|partition| (PartitionId(partition), Some(2))));
+    store.partitions().install(Epoch(4), fences(1)).unwrap();
     for (n, epoch, is_accepted) in [(3, 5, true), (2, 5, false), (2, 4, true)] {
-        store.follow_replication(&[(String::new(), n)].into()).unwrap();
+        store.stability().follow_replication(&[(String::new(), n)].into()).unwrap();
         assert_eq!(planned(&store, epoch, &acks).is_ok(), is_accepted, "N = {n}, planned with {epoch}");
     }
 }

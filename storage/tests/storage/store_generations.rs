@@ -23,12 +23,13 @@ fn rule(generation: u32, registers: u8) -> BucketRule {
 }
 
 fn follow(store: &Store, rule: BucketRule) {
-    store.follow_buckets(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
+    store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
 }
 
 fn store(actor: u64, rule: BucketRule) -> Store {
     let store = store_over(&Arc::new(MemoryEngine::new()), actor);
     store
+        .partitions()
         .install(Epoch(1), (0..8).map(|partition| (PartitionId(partition), Fence { from: Epoch(1), upto: ANY })))
         .unwrap();
     follow(&store, rule);
@@ -49,7 +50,7 @@ fn merge_planned(store: &Store, object: &Bytes, planned: Epoch) -> Result<(), St
 
 fn late_values(store: &Store) -> Vec<String> {
     let mut values: Vec<_> =
-        store.late_writes(None, 1_000).unwrap().iter().flat_map(|late| values_of(&late.object)).collect();
+        store.buckets().late_writes(None, 1_000).unwrap().iter().flat_map(|late| values_of(&late.object)).collect();
     values.sort();
     values
 }
@@ -63,16 +64,16 @@ fn requests_write_only_in_the_present_mode_and_generation() {
     for rule in [rule(0, 0), rule(3, 3), rule(4, 0), fenced] {
         let store = store(2, rule);
         assert_eq!(merge_planned(&store, &sent, Epoch(1)), refusal, "{rule:?}");
-        assert_eq!(store.keep_hint(NodeId(9), &k, &sent, Durability::Fsync, done), refusal, "{rule:?}");
+        assert_eq!(store.hints().keep(NodeId(9), &k, &sent, Durability::Fsync, done), refusal, "{rule:?}");
         let (other_n, version) = (ReplicationFactor::new(5).unwrap(), register(3).encode());
         assert_eq!(
-            store.accept(&k, other_n, Round(1), &version, Durability::Fsync, ANY, IoMode::Blocking, done),
+            store.registers().accept(&k, other_n, Round(1), &version, Durability::Fsync, ANY, IoMode::Blocking, done),
             refusal
         );
     }
     for rule in [rule(3, 3), fenced] {
         assert_eq!(refused(&store(2, rule), &k, put("v")), StoreError::OtherGeneration);
-        assert_eq!(store(2, rule).update_hinted(&k, &put("v"), &[NodeId(9)], ANY, done).map(drop), refusal);
+        assert_eq!(store(2, rule).hints().update(&k, &put("v"), &[NodeId(9)], ANY, done).map(drop), refusal);
     }
     assert_eq!(merge_planned(&store(2, rule(0, 0)), &sent, ANY), refusal, "a repair waits for the catalogue");
 }
@@ -83,7 +84,7 @@ fn a_late_write_that_has_seen_a_register_leaves_it_alone() {
     owner.merge_copy(&k, &lock.encode(), Durability::Fsync, WriteResults::default().done()).unwrap();
     merge(&owner, &k, &write(&store(2, rule(0, 0)), &k, after(&lock.context, "bob")).object);
     assert_eq!((owner.stored(&k), late_values(&owner)), (Stored::Found(lock.encode()), vec!["bob".into()]));
-    owner.forget_late_write(&owner.late_writes(None, 1).unwrap()[0]).unwrap();
+    owner.buckets().forget_late_write(&owner.buckets().late_writes(None, 1).unwrap()[0]).unwrap();
     assert!(late_values(&owner).is_empty());
 }
 

@@ -28,24 +28,24 @@ fn written(actor: u64, value: &str) -> Bytes {
 
 fn keep(store: &Store, target: NodeId, key: &Key, object: &Bytes) -> Result<(), StoreError> {
     let acks = WriteResults::default();
-    store.keep_hint(target, key, object, Durability::Fsync, || Some(acks.done()))?;
+    store.hints().keep(target, key, object, Durability::Fsync, || Some(acks.done()))?;
     assert_eq!(acks.take(), [Ok(())]);
     Ok(())
 }
 
 fn forget(store: &Store, target: NodeId, hint: &Hint) -> bool {
     let acks = WriteResults::default();
-    let was = store.remove_hint(target, &hint.key, hint.digest, acks.done()).unwrap();
+    let was = store.hints().remove(target, &hint.key, hint.digest, acks.done()).unwrap();
     assert_eq!(acks.take(), [Ok(())]);
     was
 }
 
 fn page(store: &Store, target: NodeId) -> HintPage {
-    store.hint_page(target, None, 1_000, 1 << 20).unwrap()
+    store.hints().page(target, None, 1_000, 1 << 20).unwrap()
 }
 
 fn counts(store: &Store) -> Vec<(NodeId, u64)> {
-    store.hint_counts().into_iter().map(|(node, kept)| (node, kept.count)).collect()
+    store.hints().counts().into_iter().map(|(node, kept)| (node, kept.count)).collect()
 }
 
 fn texts(hint: &Hint) -> Vec<String> {
@@ -70,7 +70,7 @@ fn hints_of_a_target_are_paged_in_order_and_apart_from_objects() {
     assert_eq!(counts(&store), [(A, 10), (B, 1)]);
     let (mut after, mut seen) = (None::<Bytes>, Vec::new());
     loop {
-        let page = store.hint_page(A, after.as_deref(), 3, 1 << 20).unwrap();
+        let page = store.hints().page(A, after.as_deref(), 3, 1 << 20).unwrap();
         seen.extend(page.hints.iter().map(|hint| hint.key.row().clone()));
         if page.complete {
             break;
@@ -81,12 +81,12 @@ fn hints_of_a_target_are_paged_in_order_and_apart_from_objects() {
     rows.sort();
     assert_eq!(seen, rows);
     assert_eq!(store.stored(&names[0]), Stored::Missing, "a hint is not an object of this node");
-    let read = store.hinted(&names[0]);
+    let read = store.hints().stored(&names[0]);
     assert_eq!(
         (read.targets.clone(), values_of(&Store::decode(&read.stored).unwrap())),
         (vec![A, B], vec!["other".to_owned(), "v".to_owned()],)
     );
-    assert_eq!(store.hinted(&key("never")).stored, Stored::Missing);
+    assert_eq!(store.hints().stored(&key("never")).stored, Stored::Missing);
 }
 
 /// Checks H2 and H4.
@@ -125,7 +125,7 @@ fn a_write_beside_which_an_owner_is_down_is_hinted_in_the_same_batch() {
     engine.release();
     assert!(acks.take().iter().all(Result::is_err) && lost.hinted == 1);
     assert_eq!(page(&store, A).hints[0].object, second.object, "neither the write nor its hint may be there");
-    let bytes = |store: &Store| store.hint_counts().iter().map(|(_, kept)| kept.bytes).sum::<u64>();
+    let bytes = |store: &Store| store.hints().counts().iter().map(|(_, kept)| kept.bytes).sum::<u64>();
     let reopened = store_over(&engine, 2);
     assert_eq!((counts(&store), bytes(&store)), (counts(&reopened), bytes(&reopened)));
 }
@@ -162,18 +162,18 @@ fn a_stand_in_coordinates_over_what_it_keeps() {
     let k = key("k");
     keep(&store, A, &k, &written(2, "owner's")).unwrap();
     let acks = WriteResults::default();
-    let updated = store.update_hinted(&k, &put("new"), &[A, B], ANY, || Some(acks.done())).unwrap();
+    let updated = store.hints().update(&k, &put("new"), &[A, B], ANY, || Some(acks.done())).unwrap();
     assert_eq!((acks.take(), updated.hinted), (vec![Ok(())], 2));
     for target in [A, B] {
         let hint = page(&store, target).hints.remove(0);
         assert_eq!((texts(&hint), &hint.object), (vec!["new".to_owned()], &updated.object));
     }
     assert_eq!(store.stored(&k), Stored::Missing);
-    let repeated = store.update_hinted(&k, &put("newer"), &[B], ANY, || Some(WriteResults::default().done())).unwrap();
+    let repeated = store.hints().update(&k, &put("newer"), &[B], ANY, || Some(WriteResults::default().done())).unwrap();
     assert!(repeated.dot > updated.dot && repeated.dot.actor == updated.dot.actor);
     let conditional = rondo_storage::store::Change { condition: Some(Condition::Absent), ..put("x") };
     let refused =
-        store.update_hinted(&k, &conditional, &[A], ANY, || Some(WriteResults::default().done())).unwrap_err();
+        store.hints().update(&k, &conditional, &[A], ANY, || Some(WriteResults::default().done())).unwrap_err();
     assert_eq!(refused, StoreError::Distrusted);
 }
 
@@ -185,7 +185,7 @@ fn a_stand_in_covers_no_write_that_it_delivered_and_forgot() {
         (store_over(&Arc::new(MemoryEngine::new()), 7), store_over(&Arc::new(MemoryEngine::new()), 1));
     let k = key("k");
     for value in ["first", "second", "third"] {
-        fallback.update_hinted(&k, &sibling(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap();
+        fallback.hints().update(&k, &sibling(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap();
         let hint = page(&fallback, A).hints.remove(0);
         merge(&owner, &k, &hint.object);
         assert!(forget(&fallback, A, &hint));
@@ -204,7 +204,7 @@ fn a_stand_in_covers_no_write_of_a_damaged_hint() {
     let (fallback, owner) = (store_over(&engine, 7), store_over(&Arc::new(MemoryEngine::new()), 1));
     let k = key("k");
     let hinted = |value| {
-        fallback.update_hinted(&k, &sibling(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap()
+        fallback.hints().update(&k, &sibling(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap()
     };
     merge(&owner, &k, &hinted("first").object);
     let row = [&A.0.to_be_bytes()[..], k.row()].concat();
@@ -222,8 +222,9 @@ fn a_stand_in_covers_no_write_of_a_damaged_hint() {
 fn what_a_stand_in_keeps_does_not_grow_with_every_write() {
     let store = store_over(&Arc::new(MemoryEngine::new()), 7);
     let k = key("k");
-    let hinted =
-        |value: &str| store.update_hinted(&k, &put(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap();
+    let hinted = |value: &str| {
+        store.hints().update(&k, &put(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap()
+    };
     let last = (0..1_000).map(|number| hinted(&number.to_string())).reduce(|_, later| later).unwrap();
     assert_eq!(Object::decode(&last.object).unwrap().context.len(), 1);
 }
@@ -264,19 +265,19 @@ fn the_oldest_hint_is_never_overlooked() {
     let k = key("k");
     let partition = q(8).partition_of(k.token());
     let elsewhere = PartitionId((partition.0 + 1) % 8);
-    assert_eq!(store.oldest_hint(None), None);
+    assert_eq!(store.hints().oldest(None), None);
     keep(&store, A, &k, &written(2, "left")).unwrap();
     clock.set(NOW_US + 60_000_000);
     keep(&store, A, &k, &written(3, "right")).unwrap();
-    assert_eq!((store.oldest_hint(None), store.oldest_hint(Some(partition))), (Some(NOW_US), Some(NOW_US)));
-    assert_eq!(store.oldest_hint(Some(elsewhere)), None);
+    assert_eq!((store.hints().oldest(None), store.hints().oldest(Some(partition))), (Some(NOW_US), Some(NOW_US)));
+    assert_eq!(store.hints().oldest(Some(elsewhere)), None);
     assert_eq!(page(&store, A).hints[0].since_us, NOW_US, "a merged hint has the time of its oldest write");
     let hint = page(&store, A).hints.remove(0);
     engine.hold();
-    store.remove_hint(A, &k, hint.digest, WriteResults::default().done()).unwrap();
-    assert_eq!(store.oldest_hint(None), Some(NOW_US), "the removal is not on disk yet");
+    store.hints().remove(A, &k, hint.digest, WriteResults::default().done()).unwrap();
+    assert_eq!(store.hints().oldest(None), Some(NOW_US), "the removal is not on disk yet");
     let found = Store::over(Arc::new(engine.crash(CrashLoss::Power)), clock, rondo_storage::versions::ActorId(9), q(8));
-    assert_eq!((found.oldest_hint(None), page(&found, A).hints.len()), (Some(NOW_US), 1));
+    assert_eq!((found.hints().oldest(None), page(&found, A).hints.len()), (Some(NOW_US), 1));
 }
 
 #[test]
@@ -286,7 +287,7 @@ fn a_damaged_hint_is_passed_over_and_counted() {
     keep(&store, A, &key("k"), &written(2, "v")).unwrap();
     let row = [&A.0.to_be_bytes()[..], key("k").row()].concat();
     engine.damage_row(Keyspace::Hints, &row);
-    assert!(matches!(store.hinted(&key("k")).stored, Stored::Unknown(None)));
+    assert!(matches!(store.hints().stored(&key("k")).stored, Stored::Unknown(None)));
     keep(&store, A, &key("k"), &written(3, "again")).unwrap();
     assert_eq!(texts(&page(&store, A).hints[0]), ["again"], "an unreadable hint is replaced");
 }
@@ -322,9 +323,8 @@ fn a_model_of_hints_over_crashes() {
                     engine.fail_next(EngineError::Write("no".into()));
                     let acks = WriteResults::default();
                     store
-                        .keep_hint(target, &key, &written(1_000 + step, "lost"), Durability::Fsync, || {
-                            Some(acks.done())
-                        })
+                        .hints()
+                        .keep(target, &key, &written(1_000 + step, "lost"), Durability::Fsync, || Some(acks.done()))
                         .unwrap();
                     assert!(acks.take()[0].is_err());
                 }
@@ -339,7 +339,7 @@ fn a_model_of_hints_over_crashes() {
                 .map(|(target, hint)| ((target, hint.key), Object::decode(&hint.object).unwrap()))
                 .collect();
             assert_eq!(held, model);
-            assert_eq!(store.hint_counts(), store_over(&engine, 9_999).hint_counts(), "step {step}");
+            assert_eq!(store.hints().counts(), store_over(&engine, 9_999).hints().counts(), "step {step}");
         }
     }
 }
@@ -365,14 +365,14 @@ fn hints_are_there_after_a_restart() {
     let store = open();
     let object = written(2, &"v".repeat(500));
     for i in 0..300 {
-        wait(&|done| store.keep_hint(A, &key(&format!("k{i}")), &object, Durability::Fsync, || Some(done)).unwrap());
+        wait(&|done| store.hints().keep(A, &key(&format!("k{i}")), &object, Durability::Fsync, || Some(done)).unwrap());
     }
     let first = page(&store, A).hints.remove(0);
-    wait(&|done| assert!(store.remove_hint(A, &first.key, first.digest, done).unwrap()));
-    let before = store.hint_counts();
+    wait(&|done| assert!(store.hints().remove(A, &first.key, first.digest, done).unwrap()));
+    let before = store.hints().counts();
     store.close().unwrap();
     drop(store);
     let store = open();
-    assert_eq!((store.hint_counts(), page(&store, A).hints.len()), (before, 299));
+    assert_eq!((store.hints().counts(), page(&store, A).hints.len()), (before, 299));
     store.close().unwrap();
 }

@@ -19,12 +19,12 @@ fn n() -> ReplicationFactor {
 }
 
 fn group(store: &Store) -> Group {
-    store.group(key("pear").token(), n()).unwrap()
+    store.registers().group(key("pear").token(), n()).unwrap()
 }
 
 fn promise(store: &Store, round: u32, candidacy: Candidacy) -> Result<(), StoreError> {
-    store.promise(group(store), Round(round), candidacy, ANY, WriteResults::default().done())?;
-    store.note_promise(group(store), Round(round));
+    store.registers().promise(group(store), Round(round), candidacy, ANY, WriteResults::default().done())?;
+    store.registers().note_promise(group(store), Round(round));
     Ok(())
 }
 
@@ -36,24 +36,24 @@ fn write(store: &Store, key: &Key, value: &str) {
     let proposal = Proposal { key: key.clone(), n: n(), operation, attempted_after: None };
     let consulted = Consulted { round: Round(1), greatest: None, agree_with: None };
     let done = || Some(WriteResults::default().done());
-    let proposed = store.propose(&proposal, Some(&consulted), ANY, IoMode::Blocking, done).unwrap();
+    let proposed = store.registers().propose(&proposal, Some(&consulted), ANY, IoMode::Blocking, done).unwrap();
     let object = Store::decode(&rondo_storage::store::Stored::Found(proposed.object.unwrap())).unwrap();
-    store.note_version(key, object.register().unwrap().dot, Round(1));
+    store.registers().note_version(key, object.register().unwrap().dot, Round(1));
 }
 
 /// A store that leads round 1 with a lease.
 fn leader(clock: &Arc<TestClock>) -> Store {
     let store = store_at(&Arc::<MemoryEngine>::default(), clock, 1);
-    store.follow_leases([n()]);
+    store.registers().follow_leases([n()]);
     clock.pass(LEASE);
     promise(&store, 1, Candidacy::New).unwrap();
-    store.lead(group(&store), Round(1), ANY);
-    store.begin_lease(group(&store), Round(1), store.steady());
+    store.registers().lead(group(&store), Round(1), ANY);
+    store.registers().begin_lease(group(&store), Round(1), store.clock().steady());
     store
 }
 
 fn read(store: &Store) -> Option<String> {
-    let object = store.read_leased(&key("pear"), n(), ANY)?;
+    let object = store.registers().read_leased(&key("pear"), n(), ANY)?;
     Some(String::from_utf8(object.register()?.value.as_ref()?.to_vec()).unwrap())
 }
 
@@ -61,7 +61,7 @@ fn read(store: &Store) -> Option<String> {
 fn an_owner_promises_nothing_while_another_node_has_a_lease() {
     let clock = TestClock::at(NOW_US);
     let store = store_at(&Arc::<MemoryEngine>::default(), &clock, 1);
-    store.follow_leases([n()]);
+    store.registers().follow_leases([n()]);
     assert!(
         matches!(promise(&store, 1, Candidacy::New), Err(StoreError::Leased(_))),
         "it may have granted a lease before"
@@ -69,8 +69,8 @@ fn an_owner_promises_nothing_while_another_node_has_a_lease() {
     clock.pass(LEASE);
     promise(&store, 1, Candidacy::New).unwrap();
 
-    assert!(matches!(store.grant_lease(group(&store), Round(2), ANY), Err(StoreError::NotPromised)));
-    store.grant_lease(group(&store), Round(1), ANY).unwrap();
+    assert!(matches!(store.registers().grant_lease(group(&store), Round(2), ANY), Err(StoreError::NotPromised)));
+    store.registers().grant_lease(group(&store), Round(1), ANY).unwrap();
     for candidacy in [Candidacy::New, Candidacy::Refilled] {
         assert!(matches!(promise(&store, 2, candidacy), Err(StoreError::Leased(left)) if left == LEASE));
     }
@@ -87,7 +87,7 @@ fn a_leader_reads_only_what_a_majority_has() {
     assert_eq!(read(&store), None, "it has not asked a majority");
     write(&store, &key("pear"), "a");
     assert_eq!(read(&store).as_deref(), Some("a"));
-    store.note_version(&key("pear"), Round(1).dot(u32::MAX), Round(1));
+    store.registers().note_version(&key("pear"), Round(1).dot(u32::MAX), Round(1));
     assert_eq!(read(&store), None, "a later version is on its way");
 }
 
@@ -98,7 +98,7 @@ fn a_leader_reads_nothing_after_its_lease() {
     write(&store, &key("pear"), "a");
     clock.pass(LEASE - Duration::from_millis(1));
     assert_eq!(read(&store), None, "its clock may be slower than that of an owner");
-    store.begin_lease(group(&store), Round(1), store.steady());
+    store.registers().begin_lease(group(&store), Round(1), store.clock().steady());
     assert_eq!(read(&store).as_deref(), Some("a"));
     promise(&store, 2, Candidacy::Elected).unwrap();
     assert_eq!(read(&store), None, "it follows another leader");
@@ -119,13 +119,13 @@ fn a_stopped_leader_looks_at_the_clock_after_it_has_the_value() {
 fn a_lease_is_not_renewed_while_another_node_waits_to_lead() {
     let clock = TestClock::at(NOW_US);
     let store = leader(&clock);
-    store.grant_lease(group(&store), Round(1), ANY).unwrap();
+    store.registers().grant_lease(group(&store), Round(1), ANY).unwrap();
     assert!(matches!(promise(&store, 2, Candidacy::New), Err(StoreError::Leased(_))));
-    assert!(matches!(store.grant_lease(group(&store), Round(1), ANY), Err(StoreError::Leased(_))));
+    assert!(matches!(store.registers().grant_lease(group(&store), Round(1), ANY), Err(StoreError::Leased(_))));
     clock.pass(LEASE);
-    assert!(matches!(store.grant_lease(group(&store), Round(1), ANY), Err(StoreError::Leased(_))));
+    assert!(matches!(store.registers().grant_lease(group(&store), Round(1), ANY), Err(StoreError::Leased(_))));
     promise(&store, 2, Candidacy::New).unwrap();
-    store.grant_lease(group(&store), Round(2), ANY).unwrap();
+    store.registers().grant_lease(group(&store), Round(2), ANY).unwrap();
 }
 
 /// It may have promised a round to another leader, and forgotten that.
@@ -142,7 +142,7 @@ fn an_owner_that_lacks_rows_grants_no_lease() {
         crate::store_support::q(8),
         &[partition],
     );
-    store.follow_leases([n()]);
+    store.registers().follow_leases([n()]);
     promise(&store, 1, Candidacy::Elected).unwrap();
-    assert!(matches!(store.grant_lease(group(&store), Round(1), ANY), Err(StoreError::Distrusted)));
+    assert!(matches!(store.registers().grant_lease(group(&store), Round(1), ANY), Err(StoreError::Distrusted)));
 }

@@ -25,11 +25,11 @@ fn partition_of(key: &Key) -> PartitionId {
 pub(crate) fn settle(store: &Store, key: &Key, expired_us: u64, gone: &[u64]) {
     let mut stable =
         StableContext { expired_us, gone: gone.iter().copied().map(ActorId).collect(), ..Default::default() };
-    for (actor, counter) in store.counters_seen(partition_of(key)).unwrap() {
+    for (actor, counter) in store.stability().counters_seen(partition_of(key)).unwrap() {
         stable.seen.insert_range(0, rondo_storage::versions::Dot { actor, counter });
     }
     let acks = WriteResults::default();
-    store.join_stable(vec![(partition_of(key), stable)], store.stable_moment(), acks.done()).unwrap();
+    store.stability().join(vec![(partition_of(key), stable)], store.stability().moment(), acks.done()).unwrap();
     assert_eq!(acks.take(), [Ok(())]);
 }
 
@@ -57,7 +57,7 @@ fn a_deleted_key_goes_once_every_owner_has_seen_it_and_its_old_value_stays_away(
     settle(&store, &key, 0, &[]);
     seconds(&store, 3);
     assert_eq!((rows(&here, Keyspace::Objects), rows(&here, Keyspace::Names), index_rows(&here)), (0, 0, 0));
-    assert_eq!((store.digest(partition_of(&key)), store.status().reaped_total), (Some(0), 1));
+    assert_eq!((store.merkle().root(partition_of(&key)), store.status().reaped_total), (Some(0), 1));
 
     for late in [&old, &tombstone] {
         assert_eq!(merge(&store, &key, late), MergeOutcome::Unchanged);
@@ -138,7 +138,7 @@ fn a_key_written_in_a_thousand_lives_keeps_a_short_context() {
 
 /// This node is the second owner of everything.
 fn is_second(store: &Store) {
-    store.follow_places((0..8).map(|partition| (PartitionId(partition), Some(1))));
+    store.stability().follow_places((0..8).map(|partition| (PartitionId(partition), Some(1))));
 }
 
 /// The N of the bucket, and 3 for all others.
@@ -152,7 +152,7 @@ fn a_stable_context_is_durable_and_ends_with_the_ownership() {
     let store = machine.start(StartVerdict::Confirmed);
     let key = key("a");
     is_second(&store);
-    store.follow_replication(&factors(2)).unwrap();
+    store.stability().follow_replication(&factors(2)).unwrap();
     let old = write(&store, &key, put("old")).object;
     write(&store, &key, delete());
     settle(&store, &key, 0, &[]);
@@ -161,27 +161,31 @@ fn a_stable_context_is_durable_and_ends_with_the_ownership() {
 
     let store = machine.start(StartVerdict::Confirmed);
     is_second(&store);
-    store.follow_replication(&factors(2)).unwrap();
+    store.stability().follow_replication(&factors(2)).unwrap();
     let is_refused = |old: &Bytes| {
         merge(&store, &key, old);
         store.stored(&key) == Stored::Missing
     };
     assert!(is_refused(&old));
     let with_another = BTreeMap::from([(String::new(), 3), ("fruit".into(), 2), ("new".into(), 1)]);
-    store.follow_replication(&with_another).unwrap();
+    store.stability().follow_replication(&with_another).unwrap();
     assert!(is_refused(&old));
-    store.follow_replication(&factors(1)).unwrap();
-    store.follow_replication(&factors(3)).unwrap();
+    store.stability().follow_replication(&factors(1)).unwrap();
+    store.stability().follow_replication(&factors(3)).unwrap();
     assert!(is_refused(&old), "a greater N takes nothing away");
     seconds(&store, 3);
-    let reaped: Vec<_> = store.stable_context(partition_of(&key)).seen.actors().collect();
-    assert_eq!(store.counters_seen(partition_of(&key)), Some(reaped), "the next agreement tells the other owners");
+    let reaped: Vec<_> = store.stability().context(partition_of(&key)).seen.actors().collect();
+    assert_eq!(
+        store.stability().counters_seen(partition_of(&key)),
+        Some(reaped),
+        "the next agreement tells the other owners"
+    );
 
-    let since = store.stable_moment();
+    let since = store.stability().moment();
     remove(&store, partition_of(&key));
     let late = vec![(partition_of(&key), StableContext::default())];
-    assert!(store.join_stable(late, since, Box::new(|_| ())).is_err(), "the owners agreed on it before");
-    assert_eq!(*store.stable_context(partition_of(&key)), StableContext::default());
+    assert!(store.stability().join(late, since, Box::new(|_| ())).is_err(), "the owners agreed on it before");
+    assert_eq!(*store.stability().context(partition_of(&key)), StableContext::default());
     assert!(!is_refused(&old));
 }
 
@@ -191,13 +195,13 @@ fn a_stable_context_returns_after_a_refill_from_owners_that_have_none() {
     let (store, partition) = (store_over(&engine, 1), partition_of(&key));
     write(&store, &key, delete());
     settle(&store, &key, 0, &[]);
-    let (known, mut starts) = (store.stable_context(partition), StartHistory::default());
+    let (known, mut starts) = (store.stability().context(partition), StartHistory::default());
     starts.count(ActorId(2));
     let store = Store::over_distrusting(engine, TestClock::at(NOW_US), starts, q(8), &[partition]);
-    store.accept_copies(&[partition]);
-    assert_eq!(*store.stable_context(partition), StableContext::default(), "rows may be missing");
-    store.trust(&[partition], PartitionSyncStatus::Recovered).unwrap();
-    assert_eq!(store.stable_context(partition), known);
+    store.stability().accept_copies(&[partition]);
+    assert_eq!(*store.stability().context(partition), StableContext::default(), "rows may be missing");
+    store.recovery().trust(&[partition], PartitionSyncStatus::Recovered).unwrap();
+    assert_eq!(store.stability().context(partition), known);
 }
 
 #[test]
@@ -205,7 +209,7 @@ fn a_node_that_does_not_own_the_bucket_judges_nothing() {
     let store = store_over(&Arc::default(), 1);
     let key = key("a");
     is_second(&store);
-    store.follow_replication(&factors(1)).unwrap();
+    store.stability().follow_replication(&factors(1)).unwrap();
     let old = write(&store, &key, put("old")).object;
     write(&store, &key, delete());
     settle(&store, &key, 0, &[]);
@@ -222,7 +226,7 @@ fn a_copy_under_way_refuses_what_may_be_late() {
     let first = write(&source, &key, put("1"));
     settle(&source, &key, 0, &[]);
     let beside = write(&source, &key, sibling("2")).object;
-    store.expect_copy(partition_of(&key), &source.stable_context(partition_of(&key)));
+    store.stability().expect_copy(partition_of(&key), &source.stability().context(partition_of(&key)));
     let sent = |object: &Bytes| {
         store.merge(&key, object, Durability::Fsync, ANY, IoMode::Blocking, |_| Some(Box::new(|_| ())))
     };
@@ -230,6 +234,6 @@ fn a_copy_under_way_refuses_what_may_be_late() {
     assert_eq!(sent(&beside), Ok(MergeOutcome::Queued), "a later write has been made by an owner that has both");
     assert_eq!(values(&store, &key), ["1", "2"]);
     assert_eq!(sent(&first.object), Ok(MergeOutcome::Unchanged));
-    store.accept_copies(&[partition_of(&key)]);
-    assert_eq!(store.stable_context(partition_of(&key)), source.stable_context(partition_of(&key)));
+    store.stability().accept_copies(&[partition_of(&key)]);
+    assert_eq!(store.stability().context(partition_of(&key)), source.stability().context(partition_of(&key)));
 }

@@ -24,21 +24,21 @@ fn n() -> ReplicationFactor {
 }
 
 fn group(store: &Store, key: &Key) -> Group {
-    store.group(key.token(), n()).unwrap()
+    store.registers().group(key.token(), n()).unwrap()
 }
 
 fn promise(store: &Store, key: &Key, round: u32) -> Result<(), StoreError> {
     let (acks, group) = (WriteResults::default(), group(store, key));
-    store.promise(group, Round(round), Candidacy::New, ANY, acks.done())?;
+    store.registers().promise(group, Round(round), Candidacy::New, ANY, acks.done())?;
     assert_eq!(acks.take(), [Ok(())]);
-    store.note_promise(group, Round(round));
+    store.registers().note_promise(group, Round(round));
     Ok(())
 }
 
 /// Lets the node lead a round that it has promised itself.
 fn lead(store: &Store, key: &Key, round: u32) {
     promise(store, key, round).unwrap();
-    store.lead(group(store, key), Round(round), ANY);
+    store.registers().lead(group(store, key), Round(round), ANY);
 }
 
 fn proposal(key: &Key, operation: Operation) -> Proposal {
@@ -46,7 +46,7 @@ fn proposal(key: &Key, operation: Operation) -> Proposal {
 }
 
 fn propose(store: &Store, proposal: &Proposal, consulted: Option<&Consulted>) -> Result<Proposed, StoreError> {
-    store.propose(proposal, consulted, ANY, IoMode::Blocking, || Some(WriteResults::default().done()))
+    store.registers().propose(proposal, consulted, ANY, IoMode::Blocking, || Some(WriteResults::default().done()))
 }
 
 /// Carries out a request after a majority was asked, all of which have `greatest`.
@@ -56,7 +56,7 @@ fn decide(store: &Store, proposal: &Proposal, round: u32, greatest: Option<Bytes
 
 fn accept(store: &Store, key: &Key, round: u32, object: &Bytes) -> Result<(), StoreError> {
     let done = || Some(WriteResults::default().done());
-    store.accept(key, n(), Round(round), object, Durability::Fsync, ANY, IoMode::Blocking, done)
+    store.registers().accept(key, n(), Round(round), object, Durability::Fsync, ANY, IoMode::Blocking, done)
 }
 
 fn write(value: &str) -> Operation {
@@ -78,7 +78,10 @@ fn a_promise_excludes_all_earlier_rounds() {
     promise(&store, &pear, 5).unwrap();
     assert!(matches!(accept(&store, &pear, 4, &version), Err(StoreError::Outvoted(Round(5)))));
     assert!(matches!(promise(&store, &pear, 5), Err(StoreError::Outvoted(Round(5)))), "each round has one leader");
-    assert!(matches!(store.has_promised(group(&store, &pear), Round(4)), Err(StoreError::Outvoted(Round(5)))));
+    assert!(matches!(
+        store.registers().has_promised(group(&store, &pear), Round(4)),
+        Err(StoreError::Outvoted(Round(5)))
+    ));
     assert_eq!(values(&store, &pear), [""; 0]);
 }
 
@@ -89,7 +92,7 @@ fn promises_survive_a_power_loss() {
     promise(&store, &pear, 7).unwrap();
     machine.crash(store, CrashLoss::Power);
     let store = machine.start(StartVerdict::Confirmed);
-    assert_eq!(store.promised(group(&store, &pear)), Round(7));
+    assert_eq!(store.registers().promised(group(&store, &pear)), Round(7));
 }
 
 #[test]
@@ -176,8 +179,8 @@ fn no_late_message_brings_a_reaped_register_back() {
     // The leader of a bucket with another N has rounds of its own.
     let n = ReplicationFactor::new(1).unwrap();
     let other = Group { n, ..group(&store, &pear) };
-    store.promise(other, Round(1), Candidacy::New, ANY, WriteResults::default().done()).unwrap();
-    store.lead(other, Round(1), ANY);
+    store.registers().promise(other, Round(1), Candidacy::New, ANY, WriteResults::default().done()).unwrap();
+    store.registers().lead(other, Round(1), ANY);
     let consulted = Consulted { round: Round(1), greatest: None, agree_with: None };
     let low = propose(&store, &Proposal { n, ..proposal(&pear, write("low")) }, Some(&consulted));
     assert_eq!(low.unwrap_err(), StoreError::Outvoted(Round(4)));
@@ -189,10 +192,10 @@ fn no_version_is_written_below_a_seal() {
     let store = machine.start(StartVerdict::Confirmed);
     let (partition, sealed) = (group(&store, &pear).partition, Round(4).dot(u32::MAX - 9).counter);
     lead(&store, &pear, 4);
-    store.seal_registers(partition, sealed).unwrap();
+    store.registers().seal(partition, sealed).unwrap();
     assert_eq!(counter(&decide(&store, &proposal(&pear, write("a")), 4, None)), sealed + 1, "the leader stays");
     machine.crash(store, CrashLoss::Power);
-    assert_eq!(machine.start(StartVerdict::Confirmed).promises(partition), [Round(4); 7]);
+    assert_eq!(machine.start(StartVerdict::Confirmed).registers().promises(partition), [Round(4); 7]);
 }
 
 #[test]

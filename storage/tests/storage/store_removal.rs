@@ -33,7 +33,7 @@ fn s6_rows_names_and_digests_are_gone_and_the_others_stay() {
     let store = machine.start(StartVerdict::Confirmed);
     let engine = machine.engine.lock().clone();
     let (gone, kept) = fill(&store);
-    let digests = || (0..8).map(|partition| store.digest(PartitionId(partition)).unwrap()).collect::<Vec<_>>();
+    let digests = || (0..8).map(|partition| store.merkle().root(PartitionId(partition)).unwrap()).collect::<Vec<_>>();
     let mut expected = digests();
     expected[usize::from(GONE.0)] = 0;
     // Reads fill the cache of recent values, from which the rows have to disappear as well.
@@ -61,7 +61,7 @@ fn s6_a_removal_has_its_place_among_the_writes_of_a_key() {
         store.update(&key, &sibling(value), &[], ANY, rondo_storage::store::IoMode::Blocking, claim).unwrap().siblings
     };
     assert_eq!(queue("2"), 2);
-    let mut removal = store.remove_partition(partition);
+    let mut removal = store.partitions().remove(partition);
     assert_eq!(removal.advance(), Ok(Rebuild::Advanced));
     assert_eq!(queue("3"), 1, "the next write builds on the removal, although that is still queued");
     assert_eq!(removal.advance(), Ok(Rebuild::Waiting));
@@ -69,7 +69,7 @@ fn s6_a_removal_has_its_place_among_the_writes_of_a_key() {
     assert_eq!((values(&store, &key), rows(&engine)), (vec!["3".into()], (1, 1)));
     let same = store_over(&Arc::default(), 2);
     merge(&same, &key, &object(&store, &key).encode());
-    assert_eq!(store.digest(partition), same.digest(partition));
+    assert_eq!(store.merkle().root(partition), same.merkle().root(partition));
 }
 
 #[test]
@@ -78,14 +78,14 @@ fn s5_readers_get_the_value_or_learn_that_it_moved() {
     let store = machine.start(StartVerdict::Confirmed);
     let (gone, _) = fill(&store);
     let fence = |from| [(GONE, Fence { from: Epoch(from), upto: Epoch::ANY })];
-    store.install(Epoch(1), fence(1)).unwrap();
+    store.partitions().install(Epoch(1), fence(1)).unwrap();
     std::thread::scope(|scope| {
         let readers = [0, 100].map(|first| {
             let keys = gone.iter().cycle().skip(first);
             let mut reads = keys.map(|key| store.read(key, Epoch(1)));
             scope.spawn(move || reads.find(|read| !matches!(read, Ok(Stored::Found(_)))))
         });
-        store.install(Epoch(2), fence(2)).unwrap();
+        store.partitions().install(Epoch(2), fence(2)).unwrap();
         remove(&store, GONE);
         readers.into_iter().for_each(|reader| assert_eq!(reader.join().unwrap(), Some(Err(StoreError::Moved))));
     });
@@ -96,7 +96,7 @@ fn s6_a_removal_that_was_cut_short_is_repeated() {
     let machine = Machine::new();
     let store = machine.start(StartVerdict::Confirmed);
     let (gone, kept) = fill(&store);
-    assert_eq!(store.remove_partition(GONE).advance(), Ok(Rebuild::Advanced));
+    assert_eq!(store.partitions().remove(GONE).advance(), Ok(Rebuild::Advanced));
     machine.crash(store, CrashLoss::Power);
 
     let store = machine.start(StartVerdict::Unconfirmed);
@@ -104,7 +104,7 @@ fn s6_a_removal_that_was_cut_short_is_repeated() {
     let (objects, names) = rows(&engine);
     assert!((kept.len() + 1..kept.len() + gone.len()).contains(&objects) && objects == names);
     engine.fail_next(EngineError::DiskFull);
-    let mut removal = store.remove_partition(GONE);
+    let mut removal = store.partitions().remove(GONE);
     assert_eq!(removal.advance(), Ok(Rebuild::Advanced));
     assert!(matches!(removal.advance(), Err(StoreError::Engine(_))), "a row was not removed");
     while removal.advance().unwrap() != Rebuild::Finished {}

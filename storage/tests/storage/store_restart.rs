@@ -38,7 +38,7 @@ fn nothing_is_served_before_the_start_is_judged() {
     assert_eq!(judged(&store, &[]), StartVerdict::Confirmed, "a new directory needs no peer");
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert_eq!(store.stored(&key("a")), Stored::Missing);
-    assert!(store.untrusted().is_empty());
+    assert!(store.recovery().untrusted().is_empty());
     write(&store, &key("a"), put("1"));
 }
 
@@ -78,7 +78,7 @@ fn after_a_crash_the_instance_is_new_and_reads_count() {
         store.begin(verdict, q(8)).unwrap();
         assert_ne!(store.actor(), before.dot.actor);
         assert_eq!(values(&store, &key("a")), ["1"]);
-        assert!(store.untrusted().is_empty(), "a crash loses no acknowledged write");
+        assert!(store.recovery().untrusted().is_empty(), "a crash loses no acknowledged write");
         // The peers saw the new instance with this start's counter, which confirms the next start.
         let announced = start_of(&store);
         machine.crash(store, loss);
@@ -153,22 +153,22 @@ fn an_old_copy_of_the_directory_is_found_out() {
     let before = copied.directory().unwrap().start().instance;
     copied.begin(verdict, q(8)).unwrap();
     assert_ne!(copied.actor(), before);
-    assert_eq!(copied.untrusted().len(), 8);
+    assert_eq!(copied.recovery().untrusted().len(), 8);
     let Stored::Unknown(Some(read)) = copied.stored(&key("a")) else { panic!("a read from an old copy counts") };
     assert_eq!(values_of(&rondo_storage::versions::Object::decode(&read).unwrap()), ["old"]);
     assert_eq!(copied.stored(&key("never")), Stored::Unknown(None));
 
     // The next start of the copy can be confirmed, and its partitions stay distrusted.
     let announced = start_of(&copied);
-    copied.trust(&[q(8).partition_of(key("a").token())], PartitionSyncStatus::Complete).unwrap();
+    copied.recovery().trust(&[q(8).partition_of(key("a").token())], PartitionSyncStatus::Complete).unwrap();
     old.stop(copied);
     let reopened = old.open();
     assert_eq!(judged(&reopened, &[Some(announced)]), StartVerdict::Confirmed);
     reopened.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert!(matches!(reopened.stored(&key("a")), Stored::Found(_)));
-    assert_eq!((reopened.untrusted().len(), reopened.status().untrusted_partitions), (7, 7));
-    for partition in reopened.untrusted() {
-        reopened.trust(&[partition], PartitionSyncStatus::Complete).unwrap();
+    assert_eq!((reopened.recovery().untrusted().len(), reopened.status().untrusted_partitions), (7, 7));
+    for partition in reopened.recovery().untrusted() {
+        reopened.recovery().trust(&[partition], PartitionSyncStatus::Complete).unwrap();
     }
     assert_eq!(reopened.stored(&key("never")), Stored::Missing);
 }
@@ -197,11 +197,11 @@ fn an_engine_behind_the_mark_lost_acknowledged_writes() {
         *machine.engine.lock() = Arc::new(older.crash(CrashLoss::Process));
         let store = machine.start(StartVerdict::Confirmed);
         assert_ne!(store.actor(), before);
-        assert_eq!(store.untrusted().len(), 8, "clean: {clean}");
+        assert_eq!(store.recovery().untrusted().len(), 8, "clean: {clean}");
         assert!(matches!(store.stored(&key("a")), Stored::Unknown(Some(_))));
         drop(store);
         let store = machine.start(StartVerdict::Confirmed);
-        assert_eq!(store.untrusted().len(), 8, "the next start must remember the loss");
+        assert_eq!(store.recovery().untrusted().len(), 8, "the next start must remember the loss");
     }
 }
 
@@ -279,7 +279,7 @@ fn the_mark_never_runs_ahead_of_the_disk() {
         )
         .unwrap();
         store.begin(StartVerdict::Confirmed, q(8)).unwrap();
-        store.untrusted().len()
+        store.recovery().untrusted().len()
     };
     assert_eq!(open(on_disk), 0, "a power loss does not lose durable writes");
     assert_eq!(open(on_disk - 2), 8, "a number below the last barrier is a loss");

@@ -17,20 +17,20 @@ const PEER: NodeId = NodeId(2);
 /// Sends a disk report from one node to the other. Returns false if it reveals that the receiver's disk is an older
 /// copy.
 fn message((from, name): (&Store, NodeId), (to, of): (&Store, NodeId)) -> bool {
-    to.on_disk_report(name, &from.disk_report_for(of))
+    to.peer_disks().on_report(name, &from.peer_disks().report_for(of))
 }
 
 /// A node and a peer that have reported to each other all that they remember.
 fn acquainted(machine: &Machine) -> (Store, Store) {
     let (store, peer) = (machine.start(StartVerdict::Confirmed), store_over(&Arc::new(MemoryEngine::new()), 99));
-    store.note_all_reported(PEER).unwrap();
-    peer.note_all_reported(THIS).unwrap();
+    store.peer_disks().note_all_reported(PEER).unwrap();
+    peer.peer_disks().note_all_reported(THIS).unwrap();
     assert!(message((&store, THIS), (&peer, PEER)));
     (store, peer)
 }
 
 fn asked(peer: &Store) -> DiskRecord {
-    peer.disk_record_of(THIS, Token(0), 1 << 20).unwrap()
+    peer.peer_disks().record_of(THIS, Token(0), 1 << 20).unwrap()
 }
 
 /// Restores the engine to `snapshot` while the rest of the directory stays as it is, like a restored volume.
@@ -78,7 +78,7 @@ fn a_coordinators_last_write_is_remembered_until_it_is_called_durable() {
     let old = snapshot(&machine);
     let last = write(&store, &key("a"), put("last"));
     assert!(message((&store, THIS), (&peer, PEER)));
-    peer.note_peer_write(THIS, &key("a"));
+    peer.peer_disks().note_write(THIS, &key("a"));
     merge(&peer, &key("a"), &last.object);
 
     let remembered = asked(&peer);
@@ -129,10 +129,10 @@ fn an_older_copy_is_found_out_with_the_first_message_of_one_who_knows_better() {
     assert!(message((&peer, PEER), (&store, THIS)), "the same loss is reported only once");
 
     // `note_all_reported` records the loss, so the next start still distrusts all partitions.
-    store.note_all_reported(PEER).unwrap();
+    store.peer_disks().note_all_reported(PEER).unwrap();
     machine.crash(store, CrashLoss::Process);
     let store = machine.start(StartVerdict::Confirmed);
-    assert_eq!(store.untrusted().len(), 8);
+    assert_eq!(store.recovery().untrusted().len(), 8);
 }
 
 #[test]
@@ -142,9 +142,9 @@ fn what_is_remembered_outlives_the_process() {
     assert!(message((&peer, PEER), (&store, THIS)));
     write(&peer, &key("a"), put("1"));
     assert!(message((&peer, PEER), (&store, THIS)));
-    let seen = store.last_reported(PEER);
+    let seen = store.peer_disks().last_reported(PEER);
     assert!(seen.is_some_and(|seen| seen.durable > 0));
     store.tick();
     machine.crash(store, CrashLoss::Power);
-    assert_eq!(machine.open().last_reported(PEER), seen);
+    assert_eq!(machine.open().peer_disks().last_reported(PEER), seen);
 }

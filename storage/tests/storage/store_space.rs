@@ -52,7 +52,10 @@ fn a_full_node_can_be_emptied() {
     let gone = write(&peer, &key("b"), delete()).object;
     merge(&store, &key("b"), &gone);
     assert!(values(&store, &key("b")).is_empty());
-    store.keep_hint(NodeId(7), &key("b"), &gone, Durability::Fsync, || Some(WriteResults::default().done())).unwrap();
+    store
+        .hints()
+        .keep(NodeId(7), &key("b"), &gone, Durability::Fsync, || Some(WriteResults::default().done()))
+        .unwrap();
     drop(store);
 
     let store = open(dir.path(), &engine, available * 3).unwrap();
@@ -88,7 +91,7 @@ fn a_node_starts_on_a_full_disk_and_serves_reads() {
         assert_eq!(values(&store, &key("a")), ["1"]);
         assert_eq!(refused(&store, &key("a"), put("2")), StoreError::LowDisk);
         // This change of `node.json` must work on a full disk.
-        store.trust(&[rondo_ring::PartitionId(0)], PartitionSyncStatus::Complete).unwrap();
+        store.recovery().trust(&[rondo_ring::PartitionId(0)], PartitionSyncStatus::Complete).unwrap();
     }
     let store = open(&data, &engine, 256 << 10).unwrap();
     fs::remove_file(ballast(&disk)).unwrap();

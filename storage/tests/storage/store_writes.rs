@@ -313,8 +313,8 @@ fn s3_a_damaged_row_is_unknown_and_a_merge_repairs_it() {
         // been refilled.
         assert_eq!(store.stored(&key("a")), Stored::Unknown(Some(second.object.clone())));
         let partition = q(8).partition_of(key("a").token());
-        assert_eq!(store.untrusted(), [partition]);
-        store.trust(&[partition], rondo_storage::store::PartitionSyncStatus::Complete).unwrap();
+        assert_eq!(store.recovery().untrusted(), [partition]);
+        store.recovery().trust(&[partition], rondo_storage::store::PartitionSyncStatus::Complete).unwrap();
         assert_eq!(store.stored(&key("a")), Stored::Found(second.object.clone()));
         assert_eq!(store.status().repaired_total, n);
     }

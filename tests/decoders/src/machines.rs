@@ -107,10 +107,10 @@ fn serve_from(store: &Store, request: ReplicaRequest) {
         ReplicaRequest::Merge { key, object, durability } => merge(&key, &object, durability),
         ReplicaRequest::Deliver { key, object } => merge(&key, &object, Durability::Fsync),
         ReplicaRequest::Hint { target, key, object, durability } => {
-            drop(store.keep_hint(target, &key, &object, durability, done));
-            drop(store.hint_page(target, None, 10, PAGE_BYTES_MAX));
+            drop(store.hints().keep(target, &key, &object, durability, done));
+            drop(store.hints().page(target, None, 10, PAGE_BYTES_MAX));
         }
-        ReplicaRequest::Read { key, want: Want::Hinted } => drop(store.hinted(&key)),
+        ReplicaRequest::Read { key, want: Want::Hinted } => drop(store.hints().stored(&key)),
         ReplicaRequest::Read { key, .. } => drop(store.read(&key, Epoch::ANY)),
         ReplicaRequest::List(query) => {
             drop(store.list(&query.range, Epoch::ANY, query.rows_max as usize, PAGE_BYTES_MAX));

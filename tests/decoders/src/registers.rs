@@ -20,15 +20,15 @@ pub(crate) fn serve(store: &Store, message: RegisterMessage) {
     let (candidacy, done) = (message.candidacy(), || Some(callback()));
     match message {
         RegisterMessage::Promise { group, round, .. } => promise(store, group, round, candidacy),
-        RegisterMessage::Lease { group, round } => drop(store.grant_lease(group, round, Epoch::ANY)),
+        RegisterMessage::Lease { group, round } => drop(store.registers().grant_lease(group, round, Epoch::ANY)),
         RegisterMessage::Consult { key, n, round, .. } => {
-            drop(store.group(key.token(), n).map(|group| store.has_promised(group, round)));
+            drop(store.registers().group(key.token(), n).map(|group| store.registers().has_promised(group, round)));
         }
         RegisterMessage::Accept { key, n, round, object, durability } => {
-            if let Some(group) = store.group(key.token(), n) {
+            if let Some(group) = store.registers().group(key.token(), n) {
                 promise(store, group, round, Candidacy::Elected);
             }
-            drop(store.accept(&key, n, round, &object, durability, Epoch::ANY, IoMode::Blocking, done));
+            drop(store.registers().accept(&key, n, round, &object, durability, Epoch::ANY, IoMode::Blocking, done));
         }
         RegisterMessage::Learn { key, object } => {
             drop(store.merge_decided(&key, &object, Epoch::ANY, IoMode::Blocking, done));
@@ -42,22 +42,22 @@ pub(crate) fn serve(store: &Store, message: RegisterMessage) {
 }
 
 fn promise(store: &Store, group: Group, round: Round, candidacy: Candidacy) {
-    if store.promise(group, round, candidacy, Epoch::ANY, callback()).is_ok() {
-        store.note_promise(group, round);
+    if store.registers().promise(group, round, candidacy, Epoch::ANY, callback()).is_ok() {
+        store.registers().note_promise(group, round);
     }
 }
 
 /// Carries out a request as the leader, and then once more.
 fn lead(store: &Store, request: RegisterRequest) {
     let (round, planned) = (Round(7), Epoch::ANY);
-    let Some(group) = store.group(request.key.token(), request.n) else { return };
+    let Some(group) = store.registers().group(request.key.token(), request.n) else { return };
     promise(store, group, round, Candidacy::New);
-    store.lead(group, round, planned);
+    store.registers().lead(group, round, planned);
     let attempted_after = request.was_attempted.then_some(request.reached);
     let proposal = Proposal { key: request.key, n: request.n, operation: request.operation, attempted_after };
     let consulted = Consulted { round, greatest: None, agree_with: None };
     for consulted in [Some(&consulted), None] {
-        drop(store.propose(&proposal, consulted, planned, IoMode::Blocking, || Some(callback())));
+        drop(store.registers().propose(&proposal, consulted, planned, IoMode::Blocking, || Some(callback())));
     }
 }
 

@@ -41,7 +41,7 @@ fn pair(index: usize) -> Pair<'static> {
         [1, 2].map(|node| {
             let store = store(Arc::new(MemoryEngine::new()));
             (0..20).filter(|number| number % 10 != node).for_each(|number| put(&store, number));
-            while store.rebuild_digests() != Rebuild::Finished {}
+            while store.recovery().rebuild() != Rebuild::Finished {}
             let view = View::new(NodeId(node.into()), view().topology().clone(), |_| Liveness::Up);
             (store, view)
         })

@@ -27,22 +27,22 @@ pub fn stored_rows(bytes: &[u8]) {
     }
     let store = store(engine);
     store.set_agreed_time(u64::MAX);
-    let mut steps = (0..STEPS_MAX).map(|_| store.rebuild_digests());
+    let mut steps = (0..STEPS_MAX).map(|_| store.recovery().rebuild());
     assert!(steps.any(|step| step == Rebuild::Finished), "the background work never ends");
     store.tick();
     for (keyspace, row) in keys {
         match keyspace {
-            Keyspace::Objects => drop(Key::from_row(row).map(|key| (store.stored(&key), store.hinted(&key)))),
+            Keyspace::Objects => drop(Key::from_row(row).map(|key| (store.stored(&key), store.hints().stored(&key)))),
             Keyspace::Hints => {
                 let target = row.first_chunk().map_or(0, |target| u128::from_be_bytes(*target));
-                drop(store.hint_page(NodeId(target), None, 100, PAGE_BYTES_MAX));
+                drop(store.hints().page(NodeId(target), None, 100, PAGE_BYTES_MAX));
             }
             Keyspace::Names => list(&store, &row),
             Keyspace::Meta => {}
         }
     }
     drop(store.scan_tokens((Token(0), Token(u64::MAX)), None, 100, PAGE_BYTES_MAX));
-    drop((store.hint_counts(), store.oldest_hint(None), store.status()));
+    drop((store.hints().counts(), store.hints().oldest(None), store.status()));
 }
 
 fn list(store: &rondo_storage::store::Store, name: &[u8]) {

@@ -149,9 +149,9 @@ impl World {
         let Node { id, disk, process: Some(process), .. } = &self.nodes[node] else { return false };
         let mut others = self.topology().members().iter().filter(|member| Some(member.id) != *id);
         process.service.view().is_some()
-            && others.all(|member| process.store.has_reported_all(member.id))
+            && others.all(|member| process.store.peer_disks().has_reported_all(member.id))
             && disk.engine.damage().is_empty()
-            && process.store.untrusted().is_empty()
+            && process.store.recovery().untrusted().is_empty()
     }
 
     fn kill(&mut self, node: usize, loss: CrashLoss) -> bool {

@@ -127,7 +127,7 @@ impl World {
     pub(crate) fn kept_hints(&self) -> Vec<(usize, NodeId, u64)> {
         let is_away = |target| self.nodes[self.index_of(target)].presence == Presence::Away;
         let all = self.running().flat_map(|(node, it)| {
-            it.store.hint_counts().into_iter().map(move |(target, kept)| (node, target, kept.count))
+            it.store.hints().counts().into_iter().map(move |(target, kept)| (node, target, kept.count))
         });
         all.filter(|&(_, target, count)| count > 0 && !is_away(target)).collect()
     }
@@ -145,7 +145,7 @@ impl World {
                         .all(|member| !self.is_running(member.id) || view.liveness(member.id) == Liveness::Up)
             };
             service.view().is_some_and(is_current)
-                && store.untrusted().is_empty()
+                && store.recovery().untrusted().is_empty()
                 && service.own_transfers().leaving.is_empty()
         };
         let rests = |node: &Node| match &node.process {
@@ -181,7 +181,7 @@ impl World {
             let state = self.nodes[node]
                 .process
                 .as_ref()
-                .map(|it| (it.service.readiness(), it.store.untrusted(), it.service.own_transfers()));
+                .map(|it| (it.service.readiness(), it.store.recovery().untrusted(), it.service.own_transfers()));
             self.violated(moves::NAME, [format!("node {node} does not come to rest: {state:?}")]);
         }
     }

@@ -127,7 +127,9 @@ impl World {
                     let outcome = self.run(round, at, to, &mut meanwhile);
                     refill.on_round_ended(source, &partitions, outcome.succeeded.then_some(outcome.sync_status), now);
                 }
-                NextStep::Trust(partitions, others) => self.nodes[at].store.trust(&partitions, others).unwrap(),
+                NextStep::Trust(partitions, others) => {
+                    self.nodes[at].store.recovery().trust(&partitions, others).unwrap()
+                }
                 NextStep::Wait(until) => now = until,
                 NextStep::Finished => return,
             }
@@ -136,7 +138,7 @@ impl World {
     }
 
     pub(crate) fn build_trees(&self, at: usize) {
-        while self.nodes[at].store.rebuild_digests() != rondo_storage::store::Rebuild::Finished {}
+        while self.nodes[at].store.recovery().rebuild() != rondo_storage::store::Rebuild::Finished {}
     }
 
     /// Coordinates a write on one node. Returns the envelope that the node would send to the other owners.

@@ -445,7 +445,7 @@ impl AntiEntropy {
     pub(crate) fn status(&self) -> RepairStatus {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         RepairStatus {
-            running: self.moving.load(Ordering::Relaxed) > 0 || !self.store.untrusted().is_empty(),
+            running: self.moving.load(Ordering::Relaxed) > 0 || !self.store.recovery().untrusted().is_empty(),
             exchanges: read(&self.totals.exchanges),
             keys_repaired: read(&self.totals.keys_repaired),
             bytes_sent: read(&self.totals.bytes_sent),

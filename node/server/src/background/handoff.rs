@@ -81,7 +81,7 @@ impl HintDelivery {
     }
 
     fn check_targets(&self, handoff: &mut Handoff) -> Vec<Action> {
-        let counts = if mutant("keeps hints") { Vec::new() } else { self.store.hint_counts() };
+        let counts = if mutant("keeps hints") { Vec::new() } else { self.store.hints().counts() };
         let published = self.membership.now();
         let (Some(view), false) = (&published.view, published.is_given_up) else { return Vec::new() };
         let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
@@ -113,7 +113,7 @@ impl HintDelivery {
     fn read(&self, target: NodeId, after: Option<Bytes>, events: mpsc::UnboundedSender<HandoffEvent>) {
         let delivery = self.clone();
         spawn_blocking(move || {
-            let page = delivery.store.hint_page(target, after.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES_MAX);
+            let page = delivery.store.hints().page(target, after.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES_MAX);
             let page = page.inspect_err(|error| tracing::warn!(%error, %target, "hints could not be read")).ok();
             let view = delivery.membership.now().view.clone();
             let hints = page.zip(view).map(|(page, view)| AddressedHints {
@@ -173,7 +173,8 @@ impl HintDelivery {
                 let _ = later.send(HandoffEvent::Sent(target, row, sent));
             });
             // As on another owner: without a plan, the store takes a hint of an ended generation as a late write.
-            let is_open = store.is_open_for(&key, &object) || mutant("keeps its own hints of ended generations");
+            let is_open =
+                store.buckets().is_open_for(&key, &object) || mutant("keeps its own hints of ended generations");
             let planned = if is_open { planned } else { Epoch::ANY };
             if store.merge(&key, &object, Durability::Fsync, planned, IoMode::Blocking, |_| Some(done)).is_err() {
                 let _ = events.send(HandoffEvent::Sent(target, key.row().clone(), SendResult::Failed));
@@ -188,7 +189,7 @@ impl HintDelivery {
                 let later = events.clone();
                 let done = Box::new(move |_: Result<(), EngineError>| drop(later.send(HandoffEvent::Removed(target))));
                 let key = Key::from_row(row);
-                let begun = key.ok().is_some_and(|key| store.remove_hint(target, &key, digest, done).is_ok());
+                let begun = key.ok().is_some_and(|key| store.hints().remove(target, &key, digest, done).is_ok());
                 if !begun {
                     let _ = events.send(HandoffEvent::Removed(target));
                 }
@@ -217,5 +218,5 @@ fn outcome(result: &Result<ReplicaReply, ReplicaError>) -> SendResult {
 /// The age of the oldest hint, for a node that wants to remove a tombstone.
 pub(crate) fn oldest(store: &Store, asked: OldestHint) -> OldestHintAge {
     let age_ms = |oldest_us| store.clock().now_us().saturating_sub(oldest_us) / 1_000 + 1;
-    OldestHintAge { age_ms: store.oldest_hint(asked.partition).map(age_ms) }
+    OldestHintAge { age_ms: store.hints().oldest(asked.partition).map(age_ms) }
 }

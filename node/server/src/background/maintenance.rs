@@ -38,7 +38,7 @@ async fn rebuild_digests(store: &Arc<Store>) {
     while began.elapsed() < REBUILD_TURN {
         let store = store.clone();
         let steps = move || loop {
-            let step = store.rebuild_digests();
+            let step = store.recovery().rebuild();
             if step != Rebuild::Advanced || began.elapsed() >= REBUILD_TURN {
                 return step;
             }

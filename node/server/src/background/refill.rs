@@ -23,14 +23,14 @@ pub(crate) async fn run(
     anti_entropy: &Arc<AntiEntropy>,
     clock: Clock,
 ) -> Result<usize, DirectoryError> {
-    let partitions = store.untrusted().len();
+    let partitions = store.recovery().untrusted().len();
     if partitions == 0 || mutant("never refills") {
         return Ok(0);
     }
     tracing::warn!(partitions, "this disk may lack writes it acknowledged: refilling from the other owners");
     loop {
         pass(store, anti_entropy, clock).await?;
-        if store.untrusted().is_empty() {
+        if store.recovery().untrusted().is_empty() {
             tracing::info!(partitions, "refilled");
             (0..partitions).for_each(|_| reached("partitions refilled"));
             return Ok(partitions);
@@ -47,7 +47,7 @@ async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock)
     loop {
         if let Some(view) = anti_entropy.view().filter(|_| clock.now() >= taken_up + RETRY_AFTER) {
             taken_up = clock.now();
-            refill.take_up(store.untrusted(), &view, anti_entropy.n_max());
+            refill.take_up(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }
         anti_entropy.follow(&mut refill, &mut known);
         match refill.next(clock.now()) {
@@ -81,6 +81,6 @@ async fn trust(
     others: PartitionSyncStatus,
 ) -> Result<(), DirectoryError> {
     let store = store.clone();
-    let trusted = spawn_blocking(move || store.trust(&partitions, others));
+    let trusted = spawn_blocking(move || store.recovery().trust(&partitions, others));
     trusted.await.expect("invariant: the store does not panic and is not cancelled")
 }

@@ -88,7 +88,9 @@ impl Scrubber {
 
     async fn step(&self) {
         let store = self.store.clone();
-        let read = spawn_blocking(move || store.scrub(STEP_BYTES)).await.expect("invariant: the store does not panic");
+        let read = spawn_blocking(move || store.recovery().scrub(STEP_BYTES))
+            .await
+            .expect("invariant: the store does not panic");
         let now = self.clock.now();
         match read {
             Ok(read) => {

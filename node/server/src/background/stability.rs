@@ -156,7 +156,7 @@ impl StabilityDriver {
 impl AntiEntropy {
     /// Tells another member how this one stands, once all writes that have begun by now are done.
     pub(crate) async fn standing(&self, view: &Arc<View>, from: NodeId, partitions: Vec<PartitionId>) -> Standing {
-        let counters = self.store().counters_used();
+        let counters = self.store().stability().counters_used();
         let earlier = self.store().earlier_writes();
         while !self.store().are_done(earlier) {
             tokio::time::sleep(WRITES_PAUSE).await;
@@ -178,14 +178,14 @@ impl AntiEntropy {
     /// Joins stable contexts that hold for this number ([`replication`](Self::replication)). Returns whether they are on
     /// disk.
     pub(crate) async fn join_stable(&self, contexts: Vec<(PartitionId, StableContext)>, replication: u64) -> bool {
-        let since = self.store().stable_moment();
+        let since = self.store().stability().moment();
         if self.replication() != replication {
             return false;
         }
         reached("partitions settled");
         let (sender, joined) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
-        self.store().join_stable(contexts, since, done).is_ok() && matches!(joined.await, Ok(Ok(())))
+        self.store().stability().join(contexts, since, done).is_ok() && matches!(joined.await, Ok(Ok(())))
     }
 
     /// Removes from a client's context what the owners of the key have all seen. `None` if that is nothing, or if no owner

@@ -140,7 +140,10 @@ impl TransferDriver {
             Arc::new(move |bucket| foreign.contains(bucket, properties.get(bucket).first_n()))
         });
         while !mutant(if buckets.is_some() { "never sheds" } else { "never removes" }) {
-            match self.remove_rows(partition, self.table.store.remove_rows(partition, buckets.clone())).await {
+            match self
+                .remove_rows(partition, self.table.store.partitions().remove_rows(partition, buckets.clone()))
+                .await
+            {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%error, partition = partition.0, "a partition could not be removed"),
             }

@@ -192,9 +192,9 @@ impl Buckets {
         self.set_replication(&factors);
         follow_replication(store, &factors);
         let leased = set.values().filter(|bucket| bucket.lease_reads);
-        store.follow_leases(leased.map(|bucket| bucket.n));
+        store.registers().follow_leases(leased.map(|bucket| bucket.n));
         self.follow_limits(&set);
-        store.follow_buckets(BucketRules { by_bucket: rules_of(&set), are_decided: entries.are_decided() });
+        store.buckets().follow(BucketRules { by_bucket: rules_of(&set), are_decided: entries.are_decided() });
         self.set.store(Arc::new(set));
     }
 
@@ -272,7 +272,7 @@ pub(crate) fn is_linearizable(entry: &Entry) -> bool {
 
 /// Tells the store of which buckets this node may own more keys than before.
 pub(crate) fn follow_replication(store: &Store, factors: &BTreeMap<String, u8>) {
-    if let Err(error) = store.follow_replication(factors) {
+    if let Err(error) = store.stability().follow_replication(factors) {
         tracing::warn!(%error, "the N of the buckets could not be noted, and will be after the next start");
     }
 }

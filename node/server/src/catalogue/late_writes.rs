@@ -50,7 +50,7 @@ async fn move_all(driver: &Arc<Driver>) -> (BTreeMap<String, usize>, usize) {
     let (mut moved, mut failed, mut after) = (BTreeMap::new(), 0, None);
     loop {
         let store = driver.local.store().clone();
-        let page = rondo_host::spawn_blocking(move || store.late_writes(after.as_ref(), PAGE_OBJECTS)).await;
+        let page = rondo_host::spawn_blocking(move || store.buckets().late_writes(after.as_ref(), PAGE_OBJECTS)).await;
         let mut page = page.ok().and_then(Result::ok).unwrap_or_default();
         for late in &page {
             match move_one(driver, late).await {
@@ -74,7 +74,7 @@ async fn move_one(driver: &Arc<Driver>, late: &LateWrite) -> Option<()> {
         let request = request(driver, Key::new(LATE_WRITES_BUCKET, &name).ok()?, version);
         driver.write(request, &(driver.newest_view)()?, None).await.result.ok()?;
     }
-    driver.local.store().forget_late_write(late).ok()
+    driver.local.store().buckets().forget_late_write(late).ok()
 }
 
 /// A write that replaces nothing. Its id follows from the version, so all nodes that have it leave one sibling.

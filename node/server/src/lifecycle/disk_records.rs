@@ -84,10 +84,10 @@ impl DiskRecords {
             }
         }
         // Lost votes are noted first. Once the directory admits that it was an old copy, the next start trusts it.
-        if self.store.directory().is_some_and(|directory| directory.starts() != self.store.starts()) {
+        if self.store.directory().is_some_and(|directory| directory.starts() != self.store.peer_disks().starts()) {
             self.membership.distrust_disk().await.ok()?;
         }
-        let noted = spawn_blocking(move || self.store.note_all_reported(node)).await.ok()?;
+        let noted = spawn_blocking(move || self.store.peer_disks().note_all_reported(node)).await.ok()?;
         noted.inspect_err(|error| tracing::warn!(%error, %node, "could not store a peer's record of this disk")).ok()
     }
 
@@ -95,9 +95,13 @@ impl DiskRecords {
     pub(crate) async fn ask_absent_members(self) {
         loop {
             tokio::time::sleep(ABSENT_INTERVAL).await;
-            for node in self.others(|node| self.membership.now().is_up(node) && !self.store.has_reported_all(node)) {
+            for node in
+                self.others(|node| self.membership.now().is_up(node) && !self.store.peer_disks().has_reported_all(node))
+            {
                 if let Some((_, remembered)) = self.clone().ask_one(node).await {
-                    self.store.on_disk_report(node, &DiskReport { sender: None, receiver: remembered.reported });
+                    self.store
+                        .peer_disks()
+                        .on_report(node, &DiskReport { sender: None, receiver: remembered.reported });
                     self.clone().fetch_all(node, remembered).await;
                 }
             }

@@ -96,7 +96,8 @@ impl Joining {
         disk_records.merge_missing(records).await;
         tracing::info!(cluster = %format_args!("{:032x}", founding.cluster), ?verdict, "serving");
         // This comes from memory, because the directory's own record may still be waiting for the disk.
-        let start = self.store.starts().last().expect("invariant: a store that has begun has counted its start");
+        let start =
+            self.store.peer_disks().starts().last().expect("invariant: a store that has begun has counted its start");
         self.shared.membership.serve(start, starts);
         rondo_host::spawn(disk_records.ask_absent_members());
         Ok(())
@@ -133,7 +134,7 @@ impl Joining {
     /// quorum would be missing if the reads here did not count yet. But an absent source must not keep the node
     /// unready.
     async fn catch_up(&self, ready: &watch::Sender<Readiness>) {
-        let partitions = self.store.untrusted().len();
+        let partitions = self.store.recovery().untrusted().len();
         if partitions > 0 {
             waiting(ready, &format!("the other owners to refill {partitions} partitions that may have lost writes"));
             let _ = tokio::time::timeout(CATCH_UP_MAX, self.refill()).await;

@@ -98,8 +98,8 @@ impl Task {
         self.agree_on_time();
         let down = self.down_members(&topology);
         let is_reached = self.out_of_reach().all(|node| down.contains(&node));
-        let reported = members().filter(|&node| self.store.has_reported_all(node)).collect();
-        let (starts, complete) = (self.store.starts(), self.transfers.copied());
+        let reported = members().filter(|&node| self.store.peer_disks().has_reported_all(node)).collect();
+        let (starts, complete) = (self.store.peer_disks().starts(), self.transfers.copied());
         let Some(chain) = &mut self.chain else { return };
         chain.next_step = now + STEP;
         chain.note_down(&down, now);

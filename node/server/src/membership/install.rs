@@ -147,8 +147,8 @@ impl Task {
         let (topology, this) = (&chain.in_force, self.this.id);
         let partitions = (0..topology.current().partitions().get()).map(PartitionId);
         let fences = partitions.map(|partition| (partition, Fence::of(topology, partition, this)));
-        self.store.follow_places(topology.places_of(this));
-        let earlier = self.store.raise_fences(topology.epoch(), fences);
+        self.store.stability().follow_places(topology.places_of(this));
+        let earlier = self.store.partitions().raise_fences(topology.epoch(), fences);
         let earlier = earlier.expect("invariant: a node installs topologies only after its store has begun");
         chain.installation.earlier = Some((topology.epoch(), earlier));
         self.tick_installation();

@@ -77,6 +77,6 @@ impl Task {
     }
 
     fn has_given_everything(&self, topology: &Topology) -> bool {
-        self.transfers.has_left(topology.epoch()) && self.store.hint_counts().is_empty()
+        self.transfers.has_left(topology.epoch()) && self.store.hints().counts().is_empty()
     }
 }

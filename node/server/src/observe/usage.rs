@@ -112,7 +112,7 @@ impl UsageCounter {
 
     fn count_from(&self, next: &mut PartitionId) -> Option<NodeUsage> {
         let view = self.membership.now().view.clone()?;
-        let partitions = led(&view, &self.store.untrusted());
+        let partitions = led(&view, &self.store.recovery().untrusted());
         let count = Count::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
         let buckets = count.run(next, CountLimits::default())?;
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })

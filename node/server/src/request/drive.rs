@@ -206,11 +206,12 @@ impl Driver {
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
         tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
-        request.at_least = request.at_least.map(|context| self.local.store().unsettled(&request.key, context));
+        request.at_least =
+            request.at_least.map(|context| self.local.store().stability().unsettled(&request.key, context));
         self.hedges.earn();
         let read_p95 = |node| self.replicas.read_p95(node);
         let now = self.clock.now();
-        let generation = self.local.store().generation_of(request.key.bucket());
+        let generation = self.local.store().buckets().generation_of(request.key.bucket());
         let (machine, actions) = Read::start(request, view, read_p95, &self.options, now);
         let reading = self.run(machine, actions, trace, now);
         async move {
@@ -490,7 +491,7 @@ mod tests {
         let layout = Layout::found(vec![Member { id: this, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
         let view = Arc::new(View::of_layout(this, Arc::new(layout), |_| Liveness::Up));
         let fence = |partition| (PartitionId(partition), Fence::of(view.topology(), PartitionId(partition), this));
-        store.install(view.topology().epoch(), (0..partitions.get()).map(fence)).unwrap();
+        store.partitions().install(view.topology().epoch(), (0..partitions.get()).map(fence)).unwrap();
         let (store, clock) = (Arc::new(store), Clock::start());
         let disk = Disk::start(store.clone(), clock, tokio::runtime::Handle::current()).unwrap();
         let driver = Arc::new(Driver {

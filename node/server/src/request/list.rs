@@ -100,7 +100,7 @@ impl Driver {
             });
             return;
         }
-        let generation = self.local.store().generation_of(&query.range.bucket);
+        let generation = self.local.store().buckets().generation_of(&query.range.bucket);
         let reply = Box::new(move |result| match result {
             Ok(ReplicaReply::Listed(mut page)) => {
                 // The other node may not know yet that a generation has ended.

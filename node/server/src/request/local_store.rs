@@ -74,7 +74,7 @@ impl LocalStore {
     }
 
     /// Applies a client's write to the hints that are kept for the owners, and keeps the result as a hint for each of
-    /// `hint_for` ([`Store::update_hinted`]). `updated` is called first, and after an `Ok` also `durable`.
+    /// `hint_for` ([`Hints::update`]). `updated` is called first, and after an `Ok` also `durable`.
     #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
     pub(crate) fn update_hints(
         &self,
@@ -117,7 +117,7 @@ impl LocalStore {
         }
     }
 
-    /// Carries out a request as the leader of its key ([`Store::propose`]). `proposed` gets the result. If it is `Ok`,
+    /// Carries out a request as the leader of its key ([`Registers::propose`]). `proposed` gets the result. If it is `Ok`,
     /// `durable` is called too, before or after that.
     pub(crate) fn propose(
         &self,
@@ -134,7 +134,7 @@ impl LocalStore {
             let durable = durable.clone();
             let done = || -> WriteCallback { Box::new(move |result| call(&durable, result)) };
             let claim = || (may_begin() && is_wanted()).then(done);
-            store.propose(&proposal, consulted.as_ref(), planned, mode, claim)
+            store.registers().propose(&proposal, consulted.as_ref(), planned, mode, claim)
         };
         match propose(&self.store, IoMode::NonBlocking, &|| true) {
             Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(propose, proposed)),
@@ -142,7 +142,7 @@ impl LocalStore {
         }
     }
 
-    /// Writes a version that the leader of a round sends ([`Store::accept`]). `accepted` is called when it is durable, or
+    /// Writes a version that the leader of a round sends ([`Registers::accept`]). `accepted` is called when it is durable, or
     /// when it has failed.
     #[allow(clippy::too_many_arguments, reason = "the parts of one message, passed on")]
     pub(crate) fn accept(
@@ -157,7 +157,7 @@ impl LocalStore {
     ) {
         tracing::trace!(target: "rondo::step", "accept a version of {key:?}");
         self.write_version(accepted, move |store, mode, claim| {
-            store.accept(&key, n, round, &object, durability, planned, mode, claim)
+            store.registers().accept(&key, n, round, &object, durability, planned, mode, claim)
         });
     }
 
@@ -207,7 +207,7 @@ impl LocalStore {
         }
     }
 
-    /// Keeps an envelope as a hint for a node that could not be reached ([`Store::keep_hint`]). `kept` is called when
+    /// Keeps an envelope as a hint for a node that could not be reached ([`Hints::keep`]). `kept` is called when
     /// the hint is durable, or when it has failed.
     pub(crate) fn keep_hint(
         &self,
@@ -235,7 +235,7 @@ impl LocalStore {
         }
     }
 
-    /// Reads the hints that are kept for a key ([`Store::read_hinted`]). The result is an error if the disk is too slow.
+    /// Reads the hints that are kept for a key ([`Hints::read`]). The result is an error if the disk is too slow.
     pub(crate) fn read_hints(&self, key: Key, read: impl FnOnce(Result<KeyHints, StoreError>) + Send + 'static) {
         self.disk.submit(ReadJob::hinted(key, read));
     }

@@ -40,7 +40,7 @@ impl Service {
 impl Service {
     /// A counter that a key of a linearizable bucket has reached. 0 if this node does not know the key.
     pub fn counter_reached(&self, key: &Key) -> u64 {
-        vital_call(|| self.driver.local.store().counter_reached(key))
+        vital_call(|| self.driver.local.store().registers().counter_reached(key))
     }
 }
 
@@ -69,7 +69,7 @@ impl Driver {
         }
         tracing::trace!(target: "rondo::step", "start a Register for {:?}", request.key);
         let (key, n, deadline) = (request.key.clone(), request.n, request.deadline);
-        let generation = self.local.store().generation_of(key.bucket());
+        let generation = self.local.store().buckets().generation_of(key.bucket());
         let mut wake_at = deadline;
         let (began, mut took, mut steps) = (self.clock.now(), Duration::ZERO, Steps::default());
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
@@ -95,7 +95,7 @@ impl Driver {
                         self.elect(key.token(), n, above, elected);
                     }
                     RegisterAction::NoteVersion { dot, confirmed_in } => {
-                        self.local.store().note_version(&key, dot, confirmed_in);
+                        self.local.store().registers().note_version(&key, dot, confirmed_in);
                     }
                     action => self.carry_out_on_register(action, &context),
                 }

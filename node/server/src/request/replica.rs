@@ -62,7 +62,7 @@ impl PeerHandler for Handler {
         tracing::trace!(target: "rondo::step", "serve {:?}", request.subject());
         let age = time_queued(&request, arrival.remaining) + arrival.travelled;
         if let ReplicaRequest::Merge { key, .. } = &request {
-            self.driver.local.store().note_peer_write(from, key);
+            self.driver.local.store().peer_disks().note_write(from, key);
         }
         if let Some(trace) = &arrival.trace {
             let (operation, request_id, (_, key)) =
@@ -155,7 +155,7 @@ fn serve(
         }
         ReplicaRequest::Deliver { key, object } => {
             // A hint of an ended generation would be refused for ever. Without a plan, the store keeps it as a late write.
-            let planned = if driver.local.store().is_open_for(&key, &object) { planned } else { Epoch::ANY };
+            let planned = if driver.local.store().buckets().is_open_for(&key, &object) { planned } else { Epoch::ANY };
             merge(driver, key, object, Durability::Fsync, planned, reply);
         }
         ReplicaRequest::Read { key, want: Want::Hinted } => {

@@ -2,17 +2,17 @@
 
 use crate::Key;
 use crate::engine::{EngineError, Keyspace, Rows};
-use crate::store::{Store, StoreError};
+use crate::store::{Buckets, StoreError};
 
-impl Store {
+impl Buckets<'_> {
     /// Returns the names of up to `count_max` buckets after `after`, in byte order. They have keys with a value on this
     /// disk. The cost is one seek for each bucket, not for each key. Keys that were deleted lately take time as well.
     /// Waits for the disk.
-    pub fn bucket_names(&self, after: Option<&str>, count_max: usize) -> Result<Vec<String>, StoreError> {
+    pub fn names(&self, after: Option<&str>, count_max: usize) -> Result<Vec<String>, StoreError> {
         let mut from = after.map_or_else(Vec::new, |bucket| end_of(bucket.as_bytes()));
         let mut names = Vec::new();
         while names.len() < count_max {
-            let first = self.names(&from, None, 1)?;
+            let first = self.scan(&from, None, 1)?;
             let Some(bucket) = first.first().and_then(|(name, _)| name.split(|&byte| byte == 0).next()) else { break };
             from = end_of(bucket);
             names.extend(std::str::from_utf8(bucket).map(str::to_owned));
@@ -24,12 +24,12 @@ impl Store {
     /// more than `count_max`. Waits for the disk.
     pub fn keys_of_small_bucket(&self, bucket: &str, count_max: usize) -> Result<Option<Vec<Key>>, StoreError> {
         let (from, to) = ([bucket.as_bytes(), &[0]].concat(), end_of(bucket.as_bytes()));
-        let names = self.names(&from, Some(&to), count_max + 1)?;
+        let names = self.scan(&from, Some(&to), count_max + 1)?;
         let key = |name: &[u8]| Key::new(bucket, std::str::from_utf8(&name[from.len()..]).ok()?).ok();
         Ok((names.len() <= count_max).then(|| names.iter().filter_map(|(name, _)| key(name)).collect()))
     }
 
-    fn names(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Rows, StoreError> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Rows, StoreError> {
         let names = self.inner.engine.scan(Keyspace::Names, from, to, limit);
         names.map_err(|error: EngineError| self.inner.damaged_or(error))
     }

@@ -15,7 +15,7 @@ use crate::Key;
 use crate::engine::Durability;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, IoMode, Store, StoreError};
+use crate::store::{Buckets, Inner, IoMode, StoreError};
 use crate::versions::{ActorId, Generation, Object};
 
 /// What the store knows of a bucket. The default is an eventual bucket that was never anything else.
@@ -91,9 +91,9 @@ impl Gate {
     }
 }
 
-impl Store {
-    /// Puts the rules of the buckets into force. They hold for all writes after [`earlier_writes`](Self::earlier_writes).
-    pub fn follow_buckets(&self, rules: BucketRules) {
+impl Buckets<'_> {
+    /// Puts the rules of the buckets into force. They hold for all writes after [`earlier_writes`](crate::store::Store::earlier_writes).
+    pub fn follow(&self, rules: BucketRules) {
         let rules = Arc::new(rules);
         let before = self.inner.buckets.swap(rules.clone());
         let mode = |rule: &BucketRule| (rule.generation, rule.registers);

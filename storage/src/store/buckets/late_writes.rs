@@ -8,7 +8,7 @@ use smallvec::smallvec;
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::write::KeyAccess;
-use crate::store::{Inner, Store, StoreError, WriteCallback};
+use crate::store::{Buckets, Inner, StoreError, WriteCallback};
 use crate::versions::{ActorId, Object};
 
 /// The beginning of the rows. The digest of the object follows, then the row of its key.
@@ -25,7 +25,7 @@ pub struct LateWrite {
     row: Bytes,
 }
 
-impl Store {
+impl Buckets<'_> {
     /// Returns the late writes that follow `after`, up to `count`. May wait for the disk.
     pub fn late_writes(&self, after: Option<&LateWrite>, count: usize) -> Result<Vec<LateWrite>, StoreError> {
         let from = after.map_or_else(|| LATE.to_vec(), |after| [&after.row[..], &[0]].concat());

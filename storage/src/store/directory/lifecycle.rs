@@ -17,7 +17,7 @@ use crate::store::partitions::digests;
 use crate::store::partitions::merkle::Trees;
 use crate::store::recovery::quarantine::OpenEngine;
 use crate::store::recovery::read_eligibility::UntrustedPartitions;
-use crate::store::{DataDirectory, DirectoryError, Inner, ServingState, WallClock, WriteCallback};
+use crate::store::{DataDirectory, DirectoryError, Inner, ServingState, Store, WallClock, WriteCallback};
 use crate::versions::ActorId;
 
 pub(in crate::store) const MARK_FILE: &str = "mark";
@@ -153,28 +153,47 @@ impl Lifecycle {
     }
 }
 
-impl Inner {
-    /// Runs once a second: checks the free disk space, handles damage, and updates the mark.
-    pub(in crate::store) fn tick(self: &Arc<Self>) {
-        self.seconds.tick();
-        if self.guard.check() {
-            let (low, available_bytes) = (self.guard.is_low(), self.guard.available_bytes());
+impl Store {
+    /// Periodic maintenance: disk guard, damage, high-water mark. Call it about once a second, on a thread that may
+    /// wait for the disk.
+    pub fn tick(&self) {
+        let inner = &self.inner;
+        inner.seconds.tick();
+        if inner.guard.check() {
+            let (low, available_bytes) = (inner.guard.is_low(), inner.guard.available_bytes());
             tracing::warn!(low, available_bytes, "the disk guard now accepts other kinds of writes than before");
         }
-        if !self.is_only_copying() {
-            self.save_peer_disks();
+        if !inner.is_only_copying() {
+            inner.save_peer_disks();
         }
-        let Some(serving) = self.serving.get() else { return };
-        if let Err(error) = self.handle_damage(serving) {
+        let Some(serving) = inner.serving.get() else { return };
+        if let Err(error) = inner.handle_damage(serving) {
             tracing::error!(%error, "damage cannot be handled until the affected partitions are recorded");
         }
-        self.hints.count_again(&*self.engine, self.seconds.now());
-        if let Some(lifecycle) = &self.lifecycle {
+        inner.hints.count_again(&*inner.engine, inner.seconds.now());
+        if let Some(lifecycle) = &inner.lifecycle {
             lifecycle.directory.reserve();
-            self.update_mark(lifecycle);
+            inner.update_mark(lifecycle);
         }
     }
 
+    /// Writes everything that was accepted, saves the Merkle trees and marks the shutdown as clean. Later writes fail.
+    /// The mark gets the number of the last barrier: a number without a log record would look like a lost write.
+    pub fn close(&self) -> Result<(), DirectoryError> {
+        let inner = &self.inner;
+        if let Some(lifecycle) = &inner.lifecycle {
+            inner.send_barrier(lifecycle, inner.sync_progress.total());
+        }
+        inner.save_peer_disks();
+        inner.engine.close()?;
+        match (&inner.lifecycle, inner.serving.get()) {
+            (Some(lifecycle), Some(serving)) => lifecycle.end(serving, inner.session().actor, inner.dots.last()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Inner {
     /// Whether copies have arrived since the last tick, and no other writes. Any other row would hold them up until they are
     /// flushed.
     fn is_only_copying(&self) -> bool {
@@ -231,19 +250,5 @@ impl Inner {
         let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(BARRIER_ROW), value };
         self.engine.submit(self.engine.generation(), smallvec![row], Durability::Fsync, done)
-    }
-
-    /// Closes the store. The mark gets the number of the last barrier, as always. A number without a log record would
-    /// look like a lost write at the next start.
-    pub(in crate::store) fn close(self: &Arc<Self>) -> Result<(), DirectoryError> {
-        if let Some(lifecycle) = &self.lifecycle {
-            self.send_barrier(lifecycle, self.sync_progress.total());
-        }
-        self.save_peer_disks();
-        self.engine.close()?;
-        match (&self.lifecycle, self.serving.get()) {
-            (Some(lifecycle), Some(serving)) => lifecycle.end(serving, self.session().actor, self.dots.last()),
-            _ => Ok(()),
-        }
     }
 }

@@ -1,17 +1,18 @@
 //! Reads hints: page by page for a target, or all at once for a key.
 
 use bytes::Bytes;
-use rondo_ring::NodeId;
+use rondo_ring::{Epoch, NodeId};
 
 use super::{Hint, HintPage, KeyHints, ROWS_AT_ONCE, row};
 use crate::Key;
 use crate::engine::Keyspace;
-use crate::store::{Inner, StoreError, Stored};
+use crate::store::{Hints, StoreError, Stored};
 use crate::versions::Object;
 
-impl Inner {
-    /// A page of the published hints for a node. Damaged hints are skipped, since they can never be delivered.
-    pub(in crate::store) fn hint_page(
+impl Hints<'_> {
+    /// Returns the hints for a node that follow the row key `after`. The page ends at `rows_max` hints or once it has
+    /// `bytes_max` bytes.
+    pub fn page(
         &self,
         target: NodeId,
         after: Option<&[u8]>,
@@ -23,8 +24,8 @@ impl Inner {
         let mut bytes = 0;
         while page.hints.len() < rows_max && bytes < bytes_max {
             let wanted = (rows_max - page.hints.len()).min(ROWS_AT_ONCE);
-            let rows = self.engine.scan(Keyspace::Hints, &from, to.as_deref(), wanted);
-            let rows = rows.map_err(|error| self.damaged_or(error))?;
+            let rows = self.inner.engine.scan(Keyspace::Hints, &from, to.as_deref(), wanted);
+            let rows = rows.map_err(|error| self.inner.damaged_or(error))?;
             if rows.is_empty() {
                 page.complete = true;
                 break;
@@ -38,22 +39,29 @@ impl Inner {
                 from = [&row, &[0][..]].concat();
                 match hint_of(&row, &value) {
                     Some(hint) => page.hints.push(hint),
-                    None => self.counters.note_damage(),
+                    None => self.inner.counters.note_damage(),
                 }
             }
         }
         Ok(page)
     }
 
-    /// The published hints for a key, merged.
-    pub(in crate::store) fn read_hinted(&self, key: &Key) -> KeyHints {
+    /// Reads the published hints for a key, for a request. Needs one look-up for each node that has hints. For
+    /// `planned`, see [`Store::read`](crate::store::Store::read).
+    pub fn read(&self, key: &Key, planned: Epoch) -> Result<KeyHints, StoreError> {
+        self.inner.unless_moved(key, planned, self.stored(key))
+    }
+
+    /// The published hints for a key, whatever the topology. For inspections and tests.
+    pub fn stored(&self, key: &Key) -> KeyHints {
+        let inner = self.inner;
         let mut hinted = KeyHints { stored: Stored::Missing, targets: Vec::new() };
-        let (mut merged, mut found, mut lacks_some) = (Object::default(), None, !self.hints.is_certain());
-        for (target, _) in self.hints.counts() {
-            let value = match self.engine.get(Keyspace::Hints, &row::row_of(target, key.row())) {
+        let (mut merged, mut found, mut lacks_some) = (Object::default(), None, !self.account.is_certain());
+        for (target, _) in self.account.counts() {
+            let value = match inner.engine.get(Keyspace::Hints, &row::row_of(target, key.row())) {
                 Ok(None) => continue,
                 Ok(Some(value)) => row::decode(&value).ok_or(StoreError::Damaged),
-                Err(error) => Err(self.damaged_or(error)),
+                Err(error) => Err(inner.damaged_or(error)),
             };
             hinted.targets.push(target);
             match value {

@@ -17,9 +17,9 @@ use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, Token, Topology};
 
 use crate::Key;
 use crate::store::rows::in_flight::EarlierWrites;
-use crate::store::{Inner, ServingState, Store, StoreError};
+use crate::store::{Inner, Partitions, ServingState, StoreError};
 
-/// The pause before [`Store::install`] looks again. Most writes take longer than this, because they wait for an fsync.
+/// The pause before [`Partitions::install`] looks again. Most writes take longer than this, because they wait for an fsync.
 const INSTALL_PAUSE: Duration = Duration::from_millis(1);
 
 /// The epochs that a partition accepts, as a topology demands it of this node.
@@ -117,27 +117,27 @@ impl Fences {
     }
 }
 
-impl Store {
+impl Partitions<'_> {
     /// Installs a topology: raises the fences of its partitions, then waits until every write that had begun before is
     /// done (S5). Waits as long as the disk does, so call it on a thread that may block. Several calls at once are
     /// allowed, in any order of their epochs.
     ///
     /// # Errors
-    /// [`StoreError::NotBegun`]: call it again after [`begin`](Self::begin).
+    /// [`StoreError::NotBegun`]: call it again after [`begin`](crate::store::Store::begin).
     pub fn install(
         &self,
         epoch: Epoch,
         fences: impl IntoIterator<Item = (PartitionId, Fence)>,
     ) -> Result<(), StoreError> {
         let earlier = self.raise_fences(epoch, fences)?;
-        while !self.are_done(earlier) {
+        while !self.inner.in_flight.are_done(earlier) {
             std::thread::sleep(INSTALL_PAUSE);
         }
         Ok(())
     }
 
     /// The first half of [`install`](Self::install), which never waits. The topology is installed once the returned
-    /// writes [are done](Self::are_done).
+    /// writes [are done](crate::store::Store::are_done).
     pub fn raise_fences(
         &self,
         epoch: Epoch,
@@ -145,11 +145,6 @@ impl Store {
     ) -> Result<EarlierWrites, StoreError> {
         self.inner.serving.get().ok_or(StoreError::NotBegun)?.fences.raise(epoch, fences);
         Ok(self.inner.in_flight.earlier())
-    }
-
-    /// Returns true if all these writes are on disk or have failed. Never waits.
-    pub fn are_done(&self, earlier: EarlierWrites) -> bool {
-        self.inner.in_flight.are_done(earlier)
     }
 }
 

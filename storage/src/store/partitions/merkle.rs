@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rondo_ring::{PartitionCount, PartitionId, Token};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::store::Merkle;
 use crate::store::recovery::backoff::Backoff;
 use crate::versions::ActorId;
 
@@ -305,4 +306,29 @@ impl Tree {
 /// What a row adds to its leaf: nothing if there is no row.
 fn hash(row: &[u8], digest: Option<u64>) -> u64 {
     digest.map_or(0, |digest| xxh3_64_with_seed(row, digest))
+}
+
+impl Merkle<'_> {
+    /// The root of a partition's Merkle tree. `None` until the tree is built, or if its scan failed. Equal roots mean
+    /// equal rows, except with a probability of 2⁻⁶⁴.
+    pub fn root(&self, partition: PartitionId) -> Option<u64> {
+        self.trees?.root(partition)
+    }
+
+    /// The leaves of a partition's tree. They cover equal ranges of tokens, and their number depends only on Q. Each
+    /// inner node is the exclusive-or of the leaves below it.
+    pub fn leaves(&self, partition: PartitionId) -> Option<Vec<u64>> {
+        self.trees?.leaves(partition)
+    }
+
+    /// The number of leaves per tree, a power of two. `None` before [`begin`](crate::store::Store::begin).
+    pub fn leaf_count(&self) -> Option<usize> {
+        Some(self.trees?.leaf_count())
+    }
+
+    /// The first and last token of a leaf, both inclusive.
+    pub fn leaf_tokens(&self, partition: PartitionId, leaf: usize) -> Option<(Token, Token)> {
+        let trees = self.trees?;
+        (leaf < trees.leaf_count()).then(|| trees.leaf_tokens(partition, leaf))
+    }
 }

@@ -18,7 +18,7 @@ use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::scan::{IoMode, bounds};
 use crate::store::write::{Cause, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, Rebuild, Store, StoreError};
+use crate::store::{Inner, Partitions, Rebuild, StoreError};
 
 /// The number of rows removed per step.
 const PAGE_ROWS: usize = 256;
@@ -48,13 +48,13 @@ struct QueuedPage {
     generation: u64,
 }
 
-impl Store {
+impl Partitions<'_> {
     /// Begins to remove all rows of a partition. Call it only while the installed topology does not make this node an
     /// owner, since a write that arrives meanwhile may be removed as well. A node that becomes an owner again removes
     /// its old rows before it installs the topology that says so.
     ///
     /// If this node may have coordinated writes of the partition, it goes on as another storage instance (S2).
-    pub fn remove_partition(&self, partition: PartitionId) -> PartitionRemoval {
+    pub fn remove(&self, partition: PartitionId) -> PartitionRemoval {
         PartitionRemoval {
             inner: self.inner.clone(),
             partition,
@@ -66,10 +66,10 @@ impl Store {
         }
     }
 
-    /// Like [`remove_partition`](Self::remove_partition), but if `buckets` is given, only their rows go. The stable
+    /// Like [`remove`](Self::remove), but if `buckets` is given, only their rows go. The stable
     /// context then stays. It does not apply to buckets that this node does not own.
     pub fn remove_rows(&self, partition: PartitionId, buckets: Option<BucketFilter>) -> PartitionRemoval {
-        PartitionRemoval { buckets, ..self.remove_partition(partition) }
+        PartitionRemoval { buckets, ..self.remove(partition) }
     }
 }
 

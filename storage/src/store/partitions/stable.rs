@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
-use crate::store::{EarlierWrites, Inner, ServingState, Store, StoreError, WriteCallback};
+use crate::store::{Inner, ServingState, Stability, StoreError, WriteCallback};
 use crate::versions::{ActorId, CausalContext, Dot, Object};
 
 /// The beginning of the rows in [`Keyspace::Meta`] that hold a partition's stable context. The partition follows.
@@ -104,7 +104,7 @@ mod context_bytes {
 #[derive(Debug, Default)]
 struct Partition {
     context: Arc<StableContext>,
-    /// The context that will hold after the copy or refill that is under way ([`Store::expect_copy`]).
+    /// The context that will hold after the copy or refill that is under way ([`Stability::expect_copy`]).
     expected: Option<Arc<StableContext>>,
     /// The number of the last time at which the context was suspended or forgotten.
     forgotten: u64,
@@ -263,7 +263,7 @@ pub(in crate::store) fn row_of(partition: PartitionId) -> Bytes {
     [ROW, &partition.0.to_be_bytes()].concat().into()
 }
 
-impl Store {
+impl Stability<'_> {
     /// Removes from a client's context what every owner of the key has seen, as far as this node knows. A read need not
     /// look for it: the row may be gone.
     #[must_use]
@@ -275,38 +275,22 @@ impl Store {
     }
 
     /// What every owner of the partition has seen, as far as this node knows (S7).
-    pub fn stable_context(&self, partition: PartitionId) -> Arc<StableContext> {
+    pub fn context(&self, partition: PartitionId) -> Arc<StableContext> {
         self.inner.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
     }
 
-    /// The present moment, for [`join_stable`](Self::join_stable). Read it before you check that the contexts are valid.
-    pub fn stable_moment(&self) -> StableMoment {
+    /// The present moment, for [`join`](Self::join). Read it before you check that the contexts are valid.
+    pub fn moment(&self) -> StableMoment {
         StableMoment(self.inner.serving.get().map_or(0, |serving| serving.stable.forgets.load(Ordering::SeqCst)))
     }
 
-    /// Adds to the stable contexts of these partitions (S7). They are in force once `done` is called with success. It
-    /// fails if this node has forgotten one of them since `since`. On `Err`, `done` is not called.
-    pub fn join_stable(
-        &self,
-        contexts: Vec<(PartitionId, StableContext)>,
-        since: StableMoment,
-        done: WriteCallback,
-    ) -> Result<(), StoreError> {
-        self.inner.join_stable(contexts, since, done)
-    }
-
     /// Prepares for the copy of a partition from an owner that has seen all of `context`. Until
-    /// [`accept_copies`](Self::accept_copies), [`merge`](Self::merge) refuses objects that have no later write: they may
+    /// [`accept_copies`](Self::accept_copies), [`merge`](crate::store::Store::merge) refuses objects that have no later write: they may
     /// have been replaced, and this node cannot tell yet.
     pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
         if let Some(serving) = self.inner.serving.get() {
             serving.stable.partitions[usize::from(partition.0)].write().expect(context);
         }
-    }
-
-    /// Notes that this node has copied these partitions from every source. So it has all that the sources have seen.
-    pub fn accept_copies(&self, partitions: &[PartitionId]) {
-        self.inner.accept_copies(partitions);
     }
 
     /// Sets this node's place among the owners that reads of each partition ask. `None` if it is no owner. Call it whenever
@@ -319,13 +303,6 @@ impl Store {
         }
     }
 
-    /// Sets the N of each bucket with properties, and under the empty name that of the others. Call it before a change
-    /// takes effect. The stable contexts also hold for a bucket that this node begins to own: it has copied the bucket in a
-    /// resize, or the bucket is empty.
-    pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
-        self.inner.follow_replication(replication)
-    }
-
     /// Whether this node has merged a row of the partition that it did not own, since the last call.
     pub fn take_foreign_merge(&self, partition: PartitionId) -> bool {
         let take =
@@ -336,7 +313,7 @@ impl Store {
     /// The highest counter of each storage instance in the objects of a partition, including those that were reaped. So each
     /// agreement tells every owner all that one of them knows. `None` until the Merkle tree is built.
     pub fn counters_seen(&self, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
-        let mut seen = self.stable_context(partition).seen.clone();
+        let mut seen = self.context(partition).seen.clone();
         if mutant("forgets deletes when n grows") {
             seen = CausalContext::default();
         }
@@ -347,27 +324,23 @@ impl Store {
     }
 
     /// The storage instances under which this node writes, and a counter that none of their dots has exceeded so far.
-    /// Every write that has such a dot has begun, so it is one of those that [`earlier_writes`](Self::earlier_writes)
+    /// Every write that has such a dot has begun, so it is one of those that [`earlier_writes`](crate::store::Store::earlier_writes)
     /// returns after this.
     pub fn counters_used(&self) -> ([ActorId; 2], u64) {
         let session = self.inner.session();
         ([session.actor, session.for_fallback(0).actor], self.inner.dots.last())
     }
 
-    /// All writes that have begun by now. Wait for them with [`are_done`](Self::are_done).
-    pub fn earlier_writes(&self) -> EarlierWrites {
-        self.inner.in_flight.earlier()
-    }
-}
-
-impl Inner {
-    fn join_stable(
-        self: &Arc<Self>,
+    /// Adds to the stable contexts of these partitions (S7). They are in force once `done` is called with success. It
+    /// fails if this node has forgotten one of them since `since`. On `Err`, `done` is not called.
+    pub fn join(
+        &self,
         contexts: Vec<(PartitionId, StableContext)>,
         since: StableMoment,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
+        let inner = self.inner;
+        let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
         let _in_order = serving.stable.replication.lock();
         let joined = contexts.into_iter().map(|(partition, new)| {
             let mut joined = (*serving.stable.get(partition)).clone();
@@ -386,32 +359,37 @@ impl Inner {
             key: row_of(*partition),
             value: Some(postcard::to_stdvec(context).expect("a context has an encoding").into()),
         };
-        let (batch, inner): (Batch, _) = (joined.iter().map(row).collect(), self.clone());
+        let (batch, inner): (Batch, _) = (joined.iter().map(row).collect(), inner.clone());
         let finish = Box::new(move |result: Result<(), EngineError>| {
             let set = || inner.serving.get().is_some_and(|serving| serving.stable.set(joined, since));
             let forgotten = || EngineError::Write("the stable context was forgotten meanwhile".into());
             done(result.and_then(|()| if set() { Ok(()) } else { Err(forgotten()) }));
         });
-        Ok(self.engine.submit(self.engine.generation(), batch, Durability::Fsync, finish)?)
+        Ok(self.inner.engine.submit(self.inner.engine.generation(), batch, Durability::Fsync, finish)?)
     }
 
-    pub(in crate::store) fn accept_copies(self: &Arc<Self>, partitions: &[PartitionId]) {
-        let Some(serving) = self.serving.get() else { return };
+    /// Notes that this node has copied these partitions from every source. So it has all that the sources have seen.
+    pub fn accept_copies(&self, partitions: &[PartitionId]) {
+        let Some(serving) = self.inner.serving.get() else { return };
         let since = StableMoment(serving.stable.forgets.load(Ordering::SeqCst));
-        let is_whole = |partition: &&PartitionId| self.eligibility.covers(serving.stable.count.tokens(**partition).0);
+        let is_whole =
+            |partition: &&PartitionId| self.inner.eligibility.covers(serving.stable.count.tokens(**partition).0);
         let expected = partitions.iter().filter(is_whole).filter_map(|&partition| {
             let expected = serving.stable.partitions[usize::from(partition.0)].read().expected.clone()?;
             Some((partition, (*expected).clone()))
         });
         let expected: Vec<_> = expected.collect();
         // Without it, the context stays empty until the owners agree again.
-        if let Err(error) = self.join_stable(expected, since, Box::new(|_| ())) {
+        if let Err(error) = self.join(expected, since, Box::new(|_| ())) {
             tracing::debug!(%error, "the stable contexts of copied partitions stay empty for now");
         }
     }
 
-    fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
-        let Some(serving) = self.serving.get() else { return Ok(()) };
+    /// Sets the N of each bucket with properties, and under the empty name that of the others. Call it before a change
+    /// takes effect. The stable contexts also hold for a bucket that this node begins to own: it has copied the bucket in a
+    /// resize, or the bucket is empty.
+    pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
+        let Some(serving) = self.inner.serving.get() else { return Ok(()) };
         let stable = &serving.stable;
         let mut known = stable.replication.lock();
         if *known == *replication {
@@ -424,8 +402,8 @@ impl Inner {
         let value = serde_json::to_vec(replication).expect("names and numbers have a JSON form");
         let row =
             Write { keyspace: Keyspace::Meta, key: Bytes::from_static(REPLICATION_ROW), value: Some(value.into()) };
-        self.engine.submit(
-            self.engine.generation(),
+        self.inner.engine.submit(
+            self.inner.engine.generation(),
             Batch::from_iter([row]),
             Durability::Interval,
             Box::new(|_| ()),
@@ -434,7 +412,9 @@ impl Inner {
         known.clone_from(replication);
         Ok(())
     }
+}
 
+impl Inner {
     /// Forgets the stable context of a partition that this node owns no longer. Its row goes with the writes that are in
     /// flight.
     pub(in crate::store) fn forget_stable(self: &Arc<Self>, partition: PartitionId) -> Result<(), StoreError> {

@@ -16,7 +16,7 @@ use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::directory::starts::{ReportedDisk, StartHistory, StartVerdict, judge_start};
-use crate::store::{DirectoryError, Inner, Store, StoreError};
+use crate::store::{DirectoryError, DiskRecords, Inner, StoreError};
 
 /// The row that stores the last report of each node.
 pub(in crate::store) const ROW: &[u8] = b"store/seen";
@@ -166,15 +166,15 @@ impl Inner {
     }
 }
 
-impl Store {
+impl DiskRecords<'_> {
     /// This node's starts, to be stored with its disk.
     pub fn starts(&self) -> StartHistory {
-        self.inner.peer_disks.state.lock().own.clone()
+        self.disks.state.lock().own.clone()
     }
 
     /// The disk report for a message that is about to be sent to the node.
-    pub fn disk_report_for(&self, node: NodeId) -> DiskReport {
-        let state = self.inner.peer_disks.state.lock();
+    pub fn report_for(&self, node: NodeId) -> DiskReport {
+        let state = self.disks.state.lock();
         let Some(peer) = state.peers.get(&node) else { return DiskReport::default() };
         let own = state.own.last().filter(|_| peer.has_reported_all);
         DiskReport { sender: own.map(|start| self.inner.sync_progress.progress(start)), receiver: peer.reported }
@@ -183,8 +183,8 @@ impl Store {
     /// Processes the disk report of a message. Returns `false` if it shows that this disk lacks writes that it once
     /// had. From then on no read from this node counts, and the content of the message must not be combined with
     /// earlier reads from this disk.
-    pub fn on_disk_report(&self, from: NodeId, report: &DiskReport) -> bool {
-        let memory = &self.inner.peer_disks;
+    pub fn on_report(&self, from: NodeId, report: &DiskReport) -> bool {
+        let memory = self.disks;
         let mut state = memory.state.lock();
         let verdict = state.judge(from, report.receiver);
         let peer = state.peers.entry(from).or_default();
@@ -207,19 +207,19 @@ impl Store {
     }
 
     /// Remembers a replica's write whose coordinator may not have it on disk yet. Call this before the write is merged.
-    pub fn note_peer_write(&self, from: NodeId, key: &Key) {
-        self.inner.peer_disks.state.lock().peers.entry(from).or_default().note_write(key.token());
+    pub fn note_write(&self, from: NodeId, key: &Key) {
+        self.disks.state.lock().peers.entry(from).or_default().note_write(key.token());
     }
 
     /// The last reported state of another node's disk. `None` if the node has never reported it.
     pub fn last_reported(&self, node: NodeId) -> Option<ReportedDisk> {
-        self.inner.peer_disks.state.lock().peers.get(&node)?.reported
+        self.disks.state.lock().peers.get(&node)?.reported
     }
 
     /// What this node remembers of a node that is starting: a page of about `bytes_max` bytes that begins at a token.
     /// Reads the disk.
-    pub fn disk_record_of(&self, node: NodeId, from: Token, bytes_max: usize) -> Result<DiskRecord, StoreError> {
-        let (reported, tokens) = match self.inner.peer_disks.state.lock().peers.get(&node) {
+    pub fn record_of(&self, node: NodeId, from: Token, bytes_max: usize) -> Result<DiskRecord, StoreError> {
+        let (reported, tokens) = match self.disks.state.lock().peers.get(&node) {
             Some(peer) => (peer.reported, peer.unconfirmed.iter().map(|(_, token)| *token).collect::<BTreeSet<_>>()),
             None => return Ok(DiskRecord::default()),
         };
@@ -246,13 +246,13 @@ impl Store {
             let untrusted = self.inner.eligibility.current();
             lifecycle.directory.change(|identity| (identity.starts, identity.distrust) = (own, untrusted))?;
         }
-        self.inner.peer_disks.state.lock().peers.entry(node).or_default().has_reported_all = true;
+        self.disks.state.lock().peers.entry(node).or_default().has_reported_all = true;
         Ok(())
     }
 
     /// Returns true if [`note_all_reported`](Self::note_all_reported) was called for the node.
     pub fn has_reported_all(&self, node: NodeId) -> bool {
-        self.inner.peer_disks.state.lock().peers.get(&node).is_some_and(|peer| peer.has_reported_all)
+        self.disks.state.lock().peers.get(&node).is_some_and(|peer| peer.has_reported_all)
     }
 }
 

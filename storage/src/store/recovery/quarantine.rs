@@ -19,7 +19,7 @@ use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace};
 use crate::store::directory::lifecycle::Lifecycle;
 use crate::store::scan::IoMode;
-use crate::store::{Inner, Rebuild, Store, StoreError, hints};
+use crate::store::{Hints, Inner, Rebuild, Recovery, Store, StoreError, hints};
 
 /// The number of rows merged per step.
 const PAGE_ROWS: usize = 256;
@@ -59,20 +59,23 @@ struct QuarantinePass {
     ending: Option<Receiver<Result<(), EngineError>>>,
 }
 
-impl Inner {
-    /// The sync status of the partition on this node.
-    pub(in crate::store) fn sync_status(&self, partition: PartitionId) -> PartitionSyncStatus {
-        let Some(serving) = self.serving.get() else { return PartitionSyncStatus::Recovering };
+impl Recovery<'_> {
+    /// The sync status of a partition on this node. A node that lost its own data asks for it.
+    pub fn sync_status(&self, partition: PartitionId) -> PartitionSyncStatus {
+        let Some(serving) = self.inner.serving.get() else { return PartitionSyncStatus::Recovering };
         let (first, _) = serving.trees.partitions().tokens(partition);
-        let has_unread =
-            || self.lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.directory.unread_quarantined().is_empty());
-        match self.eligibility.covers(first) {
+        let has_unread = || {
+            self.inner.lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.directory.unread_quarantined().is_empty())
+        };
+        match self.inner.eligibility.covers(first) {
             true => PartitionSyncStatus::Complete,
             false if has_unread() => PartitionSyncStatus::Recovering,
             false => PartitionSyncStatus::Recovered,
         }
     }
+}
 
+impl Inner {
     /// Merges the next page of an engine that was moved aside. Returns [`Rebuild::Finished`] if there is none, or
     /// during the pause after a failure.
     pub(in crate::store) fn read_back_step(self: &Arc<Self>) -> Rebuild {
@@ -153,7 +156,7 @@ impl Inner {
         let merged = match pass.keyspace {
             Keyspace::Hints => {
                 let Some((target, key, envelope)) = hints::parts_of(row, value) else { return Ok(()) };
-                self.keep_hint(target, &key, &envelope, Durability::Interval, claim)
+                Hints { account: &self.hints, inner: self }.keep(target, &key, &envelope, Durability::Interval, claim)
             }
             _ => {
                 let Ok(key) = Key::from_row(row.clone()) else { return Ok(()) };

@@ -8,7 +8,7 @@ use crate::engine::Keyspace;
 use crate::store::partitions::merkle::ScannedPage;
 use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::counters_of;
-use crate::store::{Inner, scan};
+use crate::store::{Inner, Recovery, scan};
 use crate::versions::{ActorId, Object};
 
 /// The maximum number of rows per page. The engine may end a page earlier because of its size.
@@ -32,26 +32,30 @@ pub(in crate::store) struct PendingScan {
     earlier: EarlierWrites,
 }
 
-impl Inner {
-    /// Performs one step. Reads at most one page.
-    pub(in crate::store) fn rebuild_step(self: &Arc<Self>) -> Rebuild {
+impl Recovery<'_> {
+    /// Performs one step of background work, on a thread that may wait for the disk: reads engines that were moved
+    /// aside, then rewrites damaged names, builds missing Merkle trees, drops expired values, and reaps dead rows. Call
+    /// it after [`begin`](crate::store::Store::begin) until it is finished, and from time to time later.
+    pub fn rebuild(&self) -> Rebuild {
         let steps = [
-            Self::read_back_step,
-            Self::name_index_step,
-            Self::sweep_step,
-            Self::digest_step,
-            Self::expiry_step,
-            Self::reap_step,
+            Inner::read_back_step,
+            Inner::name_index_step,
+            Inner::sweep_step,
+            Inner::digest_step,
+            Inner::expiry_step,
+            Inner::reap_step,
         ];
         for step in steps {
-            match step(self) {
+            match step(self.inner) {
                 Rebuild::Finished => {}
                 unfinished => return unfinished,
             }
         }
         Rebuild::Finished
     }
+}
 
+impl Inner {
     fn digest_step(self: &Arc<Self>) -> Rebuild {
         let (Some(serving), Some(mut waiting)) = (self.serving.get(), self.rebuild.try_lock()) else {
             return Rebuild::Waiting;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quick_cache::sync::Cache;
 
 use crate::Key;
-use crate::store::Store;
+use crate::store::Registers;
 use crate::versions::{Dot, Round};
 
 /// The number of keys.
@@ -45,16 +45,16 @@ impl LatestVersions {
     }
 }
 
-impl Store {
+impl Registers<'_> {
     /// Notes that a majority has this version of a register, or a later one. `confirmed_in`: the leader's round, if a majority that follows
     /// it has this version, and there is no later one. Otherwise 0.
     pub fn note_version(&self, key: &Key, dot: Dot, confirmed_in: Round) {
-        self.inner.latest_versions.note(key, KnownVersion { dot, confirmed_in });
+        self.latest.note(key, KnownVersion { dot, confirmed_in });
     }
 
     /// A counter that the register has reached. 0 if this node has not heard of it lately. Its own copy does not count: the
     /// version may be one that no majority accepts.
     pub fn counter_reached(&self, key: &Key) -> u64 {
-        self.inner.latest_versions.get(key).map_or(0, |known| known.dot.counter)
+        self.latest.get(key).map_or(0, |known| known.dot.counter)
     }
 }

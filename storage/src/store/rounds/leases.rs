@@ -4,7 +4,7 @@
 //! complete a write (Gray and Cheriton, "Leases", SOSP 1989). If a node asks for a promise meanwhile, the lease is not
 //! renewed.
 //!
-//! - **S9** [`Store::read_leased`] returns a version only if it is the latest: this node has made sure that a majority has
+//! - **S9** [`Registers::read_leased`] returns a version only if it is the latest: this node has made sure that a majority has
 //!   it, no later one is in its queue, and the lease lasted *after* the version had been read. A process can be stopped at
 //!   any point, and go on when another node leads.
 //!
@@ -22,7 +22,7 @@ use rondo_ring::{Epoch, ReplicationFactor};
 use super::latest::KnownVersion;
 use super::{Group, place};
 use crate::Key;
-use crate::store::{Store, StoreError, Stored};
+use crate::store::{IoMode, Registers, StoreError, Stored};
 use crate::versions::{Object, Round};
 
 /// How long an owner promises no new round, after it has granted a lease.
@@ -71,16 +71,11 @@ fn bit(n: ReplicationFactor) -> u8 {
     1 << (n.get() - 1)
 }
 
-impl Store {
+impl Registers<'_> {
     /// Sets the values of N for which a bucket has leases.
     pub fn follow_leases(&self, factors: impl IntoIterator<Item = ReplicationFactor>) {
         let factors = factors.into_iter().map(bit).fold(0, |all, one| all | one);
-        self.inner.leases.0.get_or_init(AtomicU8::default).store(factors, Ordering::Release);
-    }
-
-    /// A clock for leases. It never jumps, and goes on while the machine sleeps.
-    pub fn steady(&self) -> Duration {
-        self.inner.clock.steady()
+        self.leases.0.get_or_init(AtomicU8::default).store(factors, Ordering::Release);
     }
 
     /// Grants a lease to the leader of this round.
@@ -96,12 +91,12 @@ impl Store {
         let _entered = self.inner.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
         // An owner that lacks rows may have forgotten that it follows a later leader. One that does not know of leases would
         // not wait after a restart.
-        if !self.inner.eligibility.covers(token) || !self.inner.leases.are_used(group.n) {
+        if !self.inner.eligibility.covers(token) || !self.leases.are_used(group.n) {
             return Err(StoreError::Distrusted);
         }
         let own = &mut serving.rounds.of(group.partition)[place(group)];
         own.follows(round)?;
-        let now = self.steady();
+        let now = self.inner.clock.steady();
         if own.granted.awaited_until > now {
             return Err(StoreError::Leased(own.granted.until.saturating_sub(now)));
         }
@@ -123,7 +118,7 @@ impl Store {
         let serving = self.inner.serving.get()?;
         let round = serving.rounds.led(group, planned, self.inner.engine.generation()).ok()?;
         let leading = serving.rounds.get(group).leading.filter(|leading| leading.round == round)?;
-        Some((round, leading.leased_until.saturating_sub(self.steady())))
+        Some((round, leading.leased_until.saturating_sub(self.inner.clock.steady())))
     }
 
     /// Reads a register of which this node is the leader (S9). `None` if it has no lease, or does not know whether its
@@ -137,10 +132,14 @@ impl Store {
         if self.inner.stripes.is_queued(key) {
             return None;
         }
-        let Ok(Stored::Found(envelope)) = self.try_read(key, planned) else { return None };
+        let Ok(Stored::Found(envelope)) =
+            self.inner.unless_moved(key, planned, self.inner.read(key, IoMode::NonBlocking)?)
+        else {
+            return None;
+        };
         let object = Object::decode_verified(&envelope).ok()?;
         let latest = KnownVersion { dot: object.register()?.dot, confirmed_in: round };
-        let is_latest = self.inner.latest_versions.get(key) == Some(latest);
+        let is_latest = self.latest.get(key) == Some(latest);
         (is_latest && round_with_lease() == Some(round)).then(|| object.into_register())
     }
 }

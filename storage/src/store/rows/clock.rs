@@ -56,7 +56,8 @@ impl ClusterClock {
         if origin_us == 0 || own_us.abs_diff(agreed_us) <= TOLERANCE_US { own_us } else { agreed_us }
     }
 
-    pub(in crate::store) fn steady(&self) -> Duration {
+    /// A clock for leases. It never jumps, and goes on while the machine sleeps.
+    pub fn steady(&self) -> Duration {
         self.machine.steady()
     }
 }

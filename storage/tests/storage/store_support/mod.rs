@@ -149,7 +149,7 @@ pub(crate) fn merge(store: &Store, key: &Key, object: &Bytes) -> MergeOutcome {
 
 /// Removes all rows of a partition.
 pub(crate) fn remove(store: &Store, partition: PartitionId) {
-    let mut removal = store.remove_partition(partition);
+    let mut removal = store.partitions().remove(partition);
     while removal.advance().unwrap() != Rebuild::Finished {}
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn seconds(store: &Store, count: usize) {
     for _ in 0..count {
         store.tick();
         for _ in 0..1_000 {
-            if store.rebuild_digests() != Rebuild::Advanced {
+            if store.recovery().rebuild() != Rebuild::Advanced {
                 break;
             }
         }
@@ -217,7 +217,7 @@ impl Machine {
     pub(crate) fn start(&self, verdict: StartVerdict) -> Store {
         let store = self.open();
         store.begin(verdict, self.partitions).unwrap();
-        store.follow_leases([]);
+        store.registers().follow_leases([]);
         store
     }
 

@@ -66,7 +66,7 @@ impl Backups {
     fn is_whole(&self, partition: PartitionId) -> Result<bool, BackupError> {
         let view = self.view()?;
         let owners = view.placement_of(partition, self.parts.buckets.n_min()).read_set();
-        let is_trusted = self.parts.store.untrusted().binary_search(&partition).is_err();
+        let is_trusted = self.parts.store.recovery().untrusted().binary_search(&partition).is_err();
         Ok(is_trusted && owners.contains(&view.this()))
     }
 
@@ -213,7 +213,7 @@ fn behind(token: Token) -> Bytes {
 }
 
 fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>) -> Result<HintedRows, StoreError> {
-    let mut targets: Vec<NodeId> = store.hint_counts().into_iter().map(|(target, _)| target).collect();
+    let mut targets: Vec<NodeId> = store.hints().counts().into_iter().map(|(target, _)| target).collect();
     targets.sort_unstable();
     let begin = first.0.checked_sub(1).map(|before| behind(Token(before)));
     for target in targets {
@@ -222,7 +222,7 @@ fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>)
             Some((current, after)) if target == *current => Some(after.clone()),
             _ => begin.clone(),
         };
-        let page = store.hint_page(target, after.as_deref(), ROWS_MAX, BYTES_MAX)?;
+        let page = store.hints().page(target, after.as_deref(), ROWS_MAX, BYTES_MAX)?;
         let hints = page.hints.into_iter().take_while(|hint| hint.key.token() <= last);
         let rows: Vec<_> = hints.map(|hint| (hint.key.row().clone(), hint.object)).collect();
         let has_more = !page.complete && page.last.as_deref().is_some_and(|row| token_of(row) <= last);

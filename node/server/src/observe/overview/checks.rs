@@ -81,7 +81,10 @@ impl Reporter {
         advice.extend(self.stuck_hints(&view, &this, store.hints_delivered_total));
         advice.extend(self.parts.backups.advice(&this));
         advice.extend(self.checks.added.lock().iter().filter_map(|check| check()));
-        Findings { advice, untrusted: self.parts.store.untrusted().iter().map(|partition| partition.0).collect() }
+        Findings {
+            advice,
+            untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
+        }
     }
 
     fn wrong_clock(&self, this: &str) -> Option<Advice> {
@@ -92,7 +95,7 @@ impl Reporter {
     }
 
     fn stuck_hints(&self, view: &View, this: &str, delivered: u64) -> Option<Advice> {
-        let mut kept = self.parts.store.hint_counts().into_iter();
+        let mut kept = self.parts.store.hints().counts().into_iter();
         let due = kept.find(|(node, hints)| hints.count > 0 && view.liveness(*node) == Liveness::Up);
         let stood = self.checks.hints.lock().note(due.map(|_| delivered), self.parts.clock.now());
         let target = name_of(view, due.filter(|_| stood >= STUCK_AFTER)?.0);

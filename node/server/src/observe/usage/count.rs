@@ -208,7 +208,7 @@ impl<'a> Count<'a> {
 
     /// Adds the buckets without keys in what was read. If the names cannot be read, the buckets with counts have to do.
     fn add_names(&mut self) {
-        for bucket in self.store.bucket_names(None, BUCKETS_MAX).unwrap_or_default() {
+        for bucket in self.store.buckets().names(None, BUCKETS_MAX).unwrap_or_default() {
             self.buckets.entry(bucket).or_default();
         }
         self.keep_first();
@@ -219,7 +219,7 @@ impl<'a> Count<'a> {
         if Instant::now() >= until {
             return None;
         }
-        let keys = self.store.keys_of_small_bucket(bucket, SMALL_BUCKET_KEYS_MAX).ok()??;
+        let keys = self.store.buckets().keys_of_small_bucket(bucket, SMALL_BUCKET_KEYS_MAX).ok()??;
         let (mut usage, conflict) = (BucketUsage::default(), self.properties.get(bucket).conflict);
         for key in keys.iter().filter(|key| self.partitions.covers(key.token())) {
             if let Some(envelope) = self.store.row(key.row()).ok()? {

@@ -93,7 +93,12 @@ impl<F: FnOnce(Result<Stored, StoreError>) + Send + 'static> ReadJob<F> {
 impl<F: FnOnce(Result<KeyHints, StoreError>) + Send + 'static> ReadJob<F, KeyHints> {
     /// Reads the hints that are kept for the key. `reply` is called once.
     pub(crate) fn hinted(key: Key, reply: F) -> Self {
-        Self { key, planned: Epoch::ANY, read: Store::read_hinted, reply: OnceReply::new(reply) }
+        Self {
+            key,
+            planned: Epoch::ANY,
+            read: |store, key, planned| store.hints().read(key, planned),
+            reply: OnceReply::new(reply),
+        }
     }
 }
 
@@ -185,7 +190,7 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
             StoredFor::ThisNode => {
                 store.merge(key, object, *durability, self.planned, IoMode::Blocking, claim).map(|_| ())
             }
-            StoredFor::Hint(target) => store.keep_hint(target, key, object, *durability, || claim(None)),
+            StoredFor::Hint(target) => store.hints().keep(target, key, object, *durability, || claim(None)),
         };
         if let Err(error) = merged {
             self.answer(Err(error));
@@ -288,7 +293,7 @@ where
         };
         let updated = match self.hints_only {
             false => store.update(&self.key, &self.change, &self.hint_for, self.planned, IoMode::Blocking, claim),
-            true => store.update_hinted(&self.key, &self.change, &self.hint_for, self.planned, claim),
+            true => store.hints().update(&self.key, &self.change, &self.hint_for, self.planned, claim),
         };
         if let Some(reply) = self.reply.take() {
             reply(updated);

@@ -32,7 +32,7 @@ pub(crate) fn serve(
             reply(Ok(driver.reply_about_register(promised, token, planned)));
         })),
         RegisterMessage::Lease { group, round } => {
-            let granted = driver.local.store().grant_lease(group, round, planned);
+            let granted = driver.local.store().registers().grant_lease(group, round, planned);
             let granted = granted.map(|()| ReplicaReply::Register(RegisterReply::Promised));
             let (token, _) = view.partitions().tokens(group.partition);
             reply(Ok(driver.reply_about_register(granted, token, planned)));
@@ -115,7 +115,7 @@ impl Driver {
         round: Round,
         planned: Epoch,
     ) -> Result<(), StoreError> {
-        let group = self.local.store().group(token, n).ok_or(StoreError::NotBegun)?;
+        let group = self.local.store().registers().group(token, n).ok_or(StoreError::NotBegun)?;
         self.promise(group, round, Candidacy::Elected, planned).await
     }
 
@@ -129,8 +129,8 @@ impl Driver {
         planned: Epoch,
     ) -> Result<Stored, StoreError> {
         let store = self.local.store();
-        let group = store.group(key.token(), n).ok_or(StoreError::NotBegun)?;
-        let promised = store.has_promised(group, round);
+        let group = store.registers().group(key.token(), n).ok_or(StoreError::NotBegun)?;
+        let promised = store.registers().has_promised(group, round);
         if lacks_promise(&promised) {
             self.promise_to_leader(key.token(), n, round, planned).await?;
         } else {
@@ -139,7 +139,7 @@ impl Driver {
         let (sender, read) = oneshot::channel();
         self.local.read(key.clone(), planned, move |stored| drop(sender.send(stored)));
         let stored = read.await.map_err(|_| StoreError::GivenUp)??;
-        store.has_promised(group, round)?;
+        store.registers().has_promised(group, round)?;
         Ok(stored)
     }
 }

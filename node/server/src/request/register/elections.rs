@@ -39,7 +39,7 @@ impl Driver {
         elected: impl FnOnce(Result<(), Failure>) + Send + 'static,
     ) {
         let store = self.local.store();
-        let (Some(group), Some(view)) = (store.group(token, n), (self.newest_view)()) else {
+        let (Some(group), Some(view)) = (store.registers().group(token, n), (self.newest_view)()) else {
             return elected(Err(Failure::Busy));
         };
         let mut under_way = self.elections.waiting.lock();
@@ -47,7 +47,7 @@ impl Driver {
             return waiting.push(Box::new(elected));
         }
         // Read while the elections are locked, so that one that has just ended counts.
-        if store.leads(group, view.placement(token, n).since).is_some_and(|round| round > above) {
+        if store.registers().leads(group, view.placement(token, n).since).is_some_and(|round| round > above) {
             drop(under_way);
             return elected(Ok(()));
         }
@@ -92,7 +92,7 @@ impl Driver {
         start: fn(Group, Round, &Arc<View>) -> (Election, ElectionActions),
     ) -> Result<(), Failure> {
         let (store, view) = (self.local.store(), (self.newest_view)().ok_or(Failure::Busy)?);
-        let (mut election, mut actions) = start(group, above.max(store.promised(group)), &view);
+        let (mut election, mut actions) = start(group, above.max(store.registers().promised(group)), &view);
         let (events, mut received) = unbounded_channel();
         let (planned, deadline) = (election.planned(), self.clock.now() + Election::PATIENCE);
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
@@ -111,7 +111,7 @@ impl Driver {
                     }
                     ElectionAction::Finish(result) => {
                         let round = result?;
-                        store.lead(group, round, planned);
+                        store.registers().lead(group, round, planned);
                         reached("leaders");
                         tracing::debug!(partition = group.partition.0, n = group.n.get(), round = round.0, "leads");
                         return Ok(());
@@ -141,7 +141,7 @@ impl Driver {
         let (earlier, written) = loop {
             let (sender, written) = oneshot::channel();
             let done = Box::new(move |result| drop(sender.send(result)));
-            match store.promise(group, round, candidacy, planned, done) {
+            match store.registers().promise(group, round, candidacy, planned, done) {
                 Err(StoreError::Leased(left)) if self.clock.now() + left < give_up_at => tokio::time::sleep(left).await,
                 promised => break (promised?, written),
             }
@@ -152,7 +152,7 @@ impl Driver {
                 tokio::time::sleep(PROMISE_PAUSE).await;
             }
         }
-        store.note_promise(group, round);
+        store.registers().note_promise(group, round);
         Ok(())
     }
 }

@@ -25,8 +25,8 @@ impl Driver {
         }
         let (store, token, n) = (self.local.store(), request.key.token(), request.n);
         let planned = view.placement(token, n).since;
-        let group = store.group(token, n)?;
-        let Some((round, left)) = store.lease(group, planned) else {
+        let group = store.registers().group(token, n)?;
+        let Some((round, left)) = store.registers().lease(group, planned) else {
             request.is_leased = false;
             if is_first(group, view) {
                 self.elect(token, n, Round(0), drop);
@@ -36,7 +36,7 @@ impl Driver {
         if left < LEASE / 2 {
             self.renew_lease(group, round, view);
         }
-        let object = store.read_leased(&request.key, n, planned)?;
+        let object = store.registers().read_leased(&request.key, n, planned)?;
         reached("reads with a lease");
         Some(RegisterAnswer::Read(ReadAnswer { object, acks: 1, n: n.get(), sloppy: false, store: None }))
     }
@@ -55,7 +55,7 @@ impl Driver {
     }
 
     async fn ask_for_lease(&self, group: Group, round: Round, view: &Arc<View>) {
-        let (store, asked_at) = (self.local.store(), self.local.store().steady());
+        let (store, asked_at) = (self.local.store(), self.local.store().clock().steady());
         let Some((mut votes, messages)) = LeaseVotes::begin(group, round, view) else { return };
         let (deadline, (replies, mut received)) = (self.clock.now() + LEASE, unbounded_channel());
         for (owner, request) in messages {
@@ -70,7 +70,11 @@ impl Driver {
             votes.on_reply(owner, &result);
         }
         if votes.decision() == Some(true) {
-            store.begin_lease(group, round, asked_at + LEASE * if mutant("stretches leases") { 50 } else { 0 });
+            store.registers().begin_lease(
+                group,
+                round,
+                asked_at + LEASE * if mutant("stretches leases") { 50 } else { 0 },
+            );
         }
     }
 }

@@ -124,7 +124,7 @@ fn all_hints_of_a_partition_are_found_page_by_page() {
     for number in 0..2 * count {
         let (key, target) = (key(number), NodeId(7 + number as u128 % 2));
         let object = write(&origin, &key, "v");
-        store.keep_hint(target, &key, &object, Durability::Fsync, || Some(Box::new(|_| ()))).unwrap();
+        store.hints().keep(target, &key, &object, Durability::Fsync, || Some(Box::new(|_| ()))).unwrap();
     }
     let mut found = BTreeSet::new();
     for partition in (0..Q).map(PartitionId) {
