@@ -142,7 +142,7 @@ impl Follower {
 
     /// Returns the time of the request, unless it was refused.
     async fn request(&self, change: Change) -> Option<Instant> {
-        let requested = self.service.request_change(change, "the scaled-down StatefulSet".into()).await;
+        let requested = self.service.admin().request_change(change, "the scaled-down StatefulSet".into()).await;
         requested.inspect_err(|refused| tracing::warn!(%refused, "this node asks again")).ok().map(|()| Instant::now())
     }
 }

@@ -108,7 +108,7 @@ impl HttpState {
     /// Counts a request towards the limits of its bucket, and returns them.
     pub(crate) fn admit_to(&self, bucket: &str) -> Result<Option<Arc<RateLimits>>, Problem> {
         self.service().count_operation(bucket);
-        let Some(rate) = self.service().rate_limits(bucket) else { return Ok(None) };
+        let Some(rate) = self.service().buckets().rate_limits(bucket) else { return Ok(None) };
         self.admit(Class::BucketRate(bucket, &rate), &Client::ANYONE)?;
         Ok(Some(rate))
     }

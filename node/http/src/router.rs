@@ -114,7 +114,7 @@ impl Http {
             tracing::debug!(request_id = id, trace = timing.trace_text(), operation = operation.name(), status, ?took);
             response.headers_mut().insert(SERVER_TIMING, timing.server_timing(took));
             // A load balancer sends only new connections elsewhere.
-            if service.is_drained() && is_http_1 {
+            if service.overview().is_drained() && is_http_1 {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
         }

@@ -16,6 +16,8 @@ use rondo_host::spawn_blocking;
 use rondo_peers::{Cause, Control, PeerError};
 use rondo_ring::{NodeId, Token, Topology};
 use rondo_storage::store::{DiskRecord, DiskReport};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::background::handoff;
@@ -132,6 +134,8 @@ fn encode<T: serde::Serialize>(message: &T) -> Vec<u8> {
 pub(crate) struct PeerControl {
     /// Sends the messages.
     pub(crate) control: Arc<Control>,
+    /// The runtime of the control thread, to which the connections belong.
+    pub(crate) runtime: Handle,
     /// State of the peer transport.
     pub(crate) network: Arc<rondo_peers::Network>,
     /// Port on which this node accepts connections of other nodes.
@@ -178,6 +182,19 @@ impl Acceptance {
 }
 
 impl PeerControl {
+    /// Begins to ask each of the nodes, from any thread.
+    pub(crate) fn ask_each<F: Future<Output: Send> + Send + 'static>(
+        self: &Arc<Self>,
+        nodes: impl Iterator<Item = NodeId>,
+        ask: impl Fn(Arc<Self>, NodeId) -> F,
+    ) -> JoinSet<F::Output> {
+        let mut asked = JoinSet::new();
+        for node in nodes {
+            asked.spawn_on(rondo_host::task(ask(self.clone(), node)), &self.runtime);
+        }
+        asked
+    }
+
     /// Returns what a node remembers of this node's disk, from a token on. `None` if it did not answer.
     pub(crate) async fn disk_record(&self, node: NodeId, from: Token) -> Option<DiskRecord> {
         let answer = self.control.call_node(node, framed(DISK_RECORD, &encode(&from)), CALL_LIMIT).await.ok()?;

@@ -1,37 +1,33 @@
 //! The operations that the HTTP router can call. Each worker thread has its own [`Service`] and connections to peers.
 
-use std::collections::BTreeMap;
+mod access;
+
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use rondo_config::AccessToken;
 use rondo_coordinator::{Bucket, ConsistencyLevel, Now};
 use rondo_gossip::NodeInfo;
-use rondo_peers::Resolver;
 use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, Replication, ReplicationFactor, View};
 use rondo_storage::store::HintCount;
 use rondo_storage::versions::ContextTokens;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
-use crate::BucketError;
-use crate::background::anti_entropy::{AntiEntropy, RepairStatus};
+pub use access::Access;
+
+use crate::background::anti_entropy::AntiEntropy;
 use crate::background::backup::Backups;
-use crate::background::scrub::{ScrubStatus, Scrubber};
-use crate::background::stability::{ReapingStatus, StabilityDriver};
-use crate::background::transfers::TransferTable;
-use crate::catalogue::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused};
+use crate::background::scrub::Scrubber;
+use crate::background::stability::StabilityDriver;
 use crate::catalogue::buckets::Buckets;
-use crate::control::PeerControl;
 use crate::membership::Membership;
-use crate::observe::audit::{AuditEntry, AuditLog};
+use crate::membership::admin::Admin;
 use crate::observe::events::EventLog;
-use crate::observe::overview::{BucketTally, Reporter};
+use crate::observe::overview::{BucketTally, Overview, Reporter};
 use crate::observe::staleness::{Estimator, Report};
 use crate::observe::usage::UsageCounter;
 use crate::request::drive::Driver;
-use crate::request::rate_limit::RateLimits;
-use crate::request::watch::{Missed, Subscription, WatchRefused, Watches};
+use crate::request::watch::Watches;
 use crate::time::Clock;
 
 /// Whether the node is ready to serve requests.
@@ -53,50 +49,27 @@ pub(crate) struct SharedServices {
     pub(crate) clock: Clock,
     /// The cluster membership.
     pub(crate) membership: Membership,
-    /// Bucket properties.
     pub(crate) buckets: Arc<Buckets>,
-    /// Access tokens.
-    pub(crate) access: Arc<AccessTokens>,
-    /// Whether clients need access tokens.
-    pub(crate) requires_tokens: bool,
-    /// What this node gave up although other machines reach it: TLS, access tokens, TLS between nodes, or nothing.
-    pub(crate) given_up: Vec<&'static str>,
-    /// The audit log.
-    pub(crate) audit: AuditLog,
-    /// Anti-entropy.
+    pub(crate) access: Access,
+    pub(crate) admin: Admin,
     pub(crate) anti_entropy: Arc<AntiEntropy>,
-    /// Finds out which deleted and expired objects can go.
     pub(crate) stability: Arc<StabilityDriver>,
-    /// The transfers of partitions.
-    pub(crate) transfers: Arc<TransferTable>,
-    /// Counts what the buckets hold.
     pub(crate) usage: Arc<UsageCounter>,
-    /// The part of this node in backups.
     pub(crate) backups: Arc<Backups>,
     /// Says how this node is.
     pub(crate) reporter: Arc<Reporter>,
-    /// The event history.
     pub(crate) history: EventLog,
-    /// The watched buckets.
     pub(crate) watches: Arc<Watches>,
-    /// Connections to the other nodes, for background work. They belong to the control thread.
-    pub(crate) peers: Arc<PeerControl>,
-    /// The runtime of the control thread.
-    pub(crate) control: tokio::runtime::Handle,
-    /// The scrubber, which reads and checks everything on the disk.
     pub(crate) scrubber: Arc<Scrubber>,
     /// Makes and checks causal contexts. Set when the cluster is formed, and again when its secret changes.
     pub(crate) tokens: ArcSwapOption<ContextTokens>,
     /// Readiness, as `/readyz` reports it.
     pub(crate) readiness: watch::Receiver<Readiness>,
-    /// Resolver for node addresses that contain host names.
-    pub(crate) resolver: Arc<Resolver>,
     /// Measurements for the estimate of staleness.
     pub(crate) staleness: Estimator,
 }
 
-/// The node, as the HTTP router sees it. Reads and writes are in `drive.rs`, listings in `list.rs`, the
-/// counts of buckets in `usage.rs`, backups in `backup.rs`, and what all members do in `overview.rs`.
+/// The node, as the HTTP router sees it. It carries out requests on data (`request.rs`), and lends out its other parts.
 pub struct Service {
     pub(crate) shared: Arc<SharedServices>,
     pub(crate) driver: Arc<Driver>,
@@ -162,36 +135,6 @@ impl Service {
         self.driver.local.store().status().trouble()
     }
 
-    /// Host names of other nodes that do not resolve, each with the reason.
-    pub fn unresolved_names(&self) -> BTreeMap<String, String> {
-        self.shared.resolver.unresolved()
-    }
-
-    /// Progress of anti-entropy, and the sync status with each other node.
-    pub fn repair_status(&self) -> RepairStatus {
-        self.shared.anti_entropy.status()
-    }
-
-    /// How the removal of deleted and expired objects stands, in the partitions of which this node is the first owner.
-    pub fn reaping_status(&self) -> ReapingStatus {
-        self.shared.stability.status()
-    }
-
-    /// Begins an exchange with every node that shares keys with this one. Returns the ids of these nodes.
-    pub fn begin_repair(&self) -> Vec<NodeId> {
-        self.shared.anti_entropy.begin_all()
-    }
-
-    /// Progress of the scrub of this node's disk.
-    pub fn scrub_status(&self) -> ScrubStatus {
-        self.shared.scrubber.status()
-    }
-
-    /// Begins a scrub of this node's disk at once.
-    pub fn begin_scrub(&self) {
-        self.shared.scrubber.request_pass();
-    }
-
     /// Counts of the hints that this node keeps, by owner.
     pub fn hints(&self) -> Vec<(NodeId, HintCount)> {
         self.driver.local.store().hints().counts()
@@ -223,31 +166,6 @@ impl Service {
         if bucket.state.resized_from.is_some_and(is_behind) { level.for_any_n(bucket.n) } else { level }
     }
 
-    /// Properties of a bucket that has none of its own.
-    pub fn default_bucket(&self) -> Arc<Bucket> {
-        self.shared.buckets.defaults()
-    }
-
-    /// The limits on the traffic of a bucket, if it has some.
-    pub fn rate_limits(&self, bucket: &str) -> Option<Arc<RateLimits>> {
-        self.shared.buckets.rate_limits(bucket)
-    }
-
-    /// All buckets with their own properties, in order of names.
-    pub fn buckets(&self) -> Vec<(String, Arc<Bucket>)> {
-        self.shared.buckets.all()
-    }
-
-    /// Begins to watch a bucket. All writes of the cluster that begin after this are received.
-    pub async fn watch(&self, bucket: &str) -> Result<Subscription, WatchRefused> {
-        self.shared.watches.subscribe(bucket).await
-    }
-
-    /// Reads what a watcher of a bucket has missed after the event with this id.
-    pub fn missed(&self, bucket: &str, after: u64) -> mpsc::Receiver<Missed> {
-        self.shared.watches.missed(bucket, after)
-    }
-
     /// Waits until this node shuts down.
     pub async fn drained(&self) {
         let mut readiness = self.shared.readiness.clone();
@@ -255,68 +173,65 @@ impl Service {
         drop(readiness.wait_for(|readiness| *readiness == Readiness::Draining).await);
     }
 
-    /// Whether clients need access tokens.
-    pub fn requires_tokens(&self) -> bool {
-        self.shared.requires_tokens
+    /// Counts an operation on a bucket, for the list of the busiest ones.
+    pub fn count_operation(&self, bucket: &str) {
+        self.tally.count(bucket);
+    }
+}
+
+impl Service {
+    /// Access tokens and the audit log.
+    pub fn access(&self) -> &Access {
+        &self.shared.access
     }
 
-    /// What this node gave up although other machines reach it: TLS, access tokens, TLS between nodes, or nothing.
-    pub fn given_up(&self) -> &[&'static str] {
-        &self.shared.given_up
+    /// Changes of the members, and upgrades.
+    pub fn admin(&self) -> &Admin {
+        &self.shared.admin
     }
 
-    /// Finds the sender that an access token belongs to.
-    pub fn sender(&self, token: &str) -> Result<Arc<Sender>, TokenRefused> {
-        self.shared.access.find(token, self.wall_us() / 1_000_000)
+    /// The comparisons with other nodes.
+    pub fn anti_entropy(&self) -> &Arc<AntiEntropy> {
+        &self.shared.anti_entropy
     }
 
-    /// Checks that the access token of a long request is still valid.
-    pub fn confirm(&self, sender: &Sender) -> Result<(), TokenRefused> {
-        self.shared.access.confirm(sender, self.wall_us() / 1_000_000)
+    /// This node's part in backups.
+    pub fn backups(&self) -> &Arc<Backups> {
+        &self.shared.backups
     }
 
-    /// All access tokens, in order of their names.
-    pub fn access_tokens(&self) -> Vec<Arc<Sender>> {
-        self.shared.access.all()
+    /// The properties of the buckets.
+    pub fn buckets(&self) -> &Buckets {
+        &self.shared.buckets
     }
 
-    /// Makes an access token valid on every node. Returns false if the name is taken.
-    pub async fn create_access_token(
-        &self,
-        name: &str,
-        token: &AccessToken,
-        grant: Grant,
-    ) -> Result<bool, BucketError> {
-        self.change_token(TokenChange::create(name, token, grant)).await
+    /// The event history of this node.
+    pub fn history(&self) -> &EventLog {
+        &self.shared.history
     }
 
-    /// Creates an access token, or replaces the one of this name in one step. Returns false if nothing had to change.
-    pub async fn set_access_token(&self, name: &str, token: &AccessToken, grant: Grant) -> Result<bool, BucketError> {
-        self.change_token(TokenChange::set(name, token, grant)).await
+    /// The removal of deleted and expired objects.
+    pub fn reaping(&self) -> &StabilityDriver {
+        &self.shared.stability
     }
 
-    /// Creates an access token from the hash of its text, 64 hex digits. Returns false if there is one of this name.
-    pub async fn restore_access_token(&self, name: &str, hash: String, grant: Grant) -> Result<bool, BucketError> {
-        self.change_token(TokenChange::restore(name, hash, grant)).await
+    /// The check of everything on this node's disk.
+    pub fn scrubber(&self) -> &Scrubber {
+        &self.shared.scrubber
     }
 
-    /// Revokes an access token on every node. Returns false if there is none of this name.
-    pub async fn revoke_access_token(&self, name: &str) -> Result<bool, BucketError> {
-        self.change_token(TokenChange::Revoke(name.into())).await
+    /// Counts what the buckets hold.
+    pub fn usage(&self) -> &Arc<UsageCounter> {
+        &self.shared.usage
     }
 
-    async fn change_token(&self, change: TokenChange) -> Result<bool, BucketError> {
-        self.view().ok_or(BucketError::NotServing)?;
-        let random = rondo_host::random();
-        let edited = self.shared.membership.edit(move |entries, writes| {
-            *writes = change.entries(entries, random)?;
-            Ok(!writes.is_empty())
-        });
-        Ok(edited.await?.0)
+    /// The watched buckets.
+    pub fn watches(&self) -> &Arc<Watches> {
+        &self.shared.watches
     }
 
-    /// Adds an entry to the audit log.
-    pub fn audit(&self, entry: &AuditEntry<'_>) {
-        self.shared.audit.note(entry, self.now());
+    /// What all members do.
+    pub fn overview(&self) -> Overview<'_> {
+        Overview { reporter: &self.shared.reporter, driver: &self.driver }
     }
 }

@@ -44,10 +44,10 @@ impl Follower {
     }
 
     fn state(&self, cluster: u128, scaling: &Scaling) -> Value {
-        let n = self.service.default_bucket().n.get();
+        let n = self.service.buckets().defaults().n.get();
         // A bucket with one or two owners can spare none. Its user has accepted that, so it blocks no drain.
         let smallest =
-            self.service.factors_in_force().into_iter().map(|n| n.get()).filter(|n| *n >= 3).fold(n, u8::min);
+            self.service.buckets().in_force().into_iter().map(|n| n.get()).filter(|n| *n >= 3).fold(n, u8::min);
         json!({"data": {
             "cluster": format!("{cluster:032x}"),
             "members": scaling.members.len().to_string(),

@@ -56,16 +56,16 @@ impl Subject {
             Self::Token(number) if value == true => {
                 let (scopes, buckets, name) = (vec![Scope::Read], vec!["*".into()], format!("t{number}"));
                 let grant = Grant { scopes, buckets, created_s: 0, expires_s: None, limits: Default::default() };
-                matches!(service.create_access_token(&name, &AccessToken::given(&name), grant).await, Ok(true))
+                matches!(service.access().create_token(&name, &AccessToken::given(&name), grant).await, Ok(true))
             }
-            Self::Token(number) => matches!(service.revoke_access_token(&format!("t{number}")).await, Ok(true)),
+            Self::Token(number) => matches!(service.access().revoke_token(&format!("t{number}")).await, Ok(true)),
         }
     }
 
     fn get(self, service: &Service) -> Value {
         match self {
             Self::Field(bucket, field) => json!(*service.bucket(bucket))[field].take(),
-            Self::Token(number) => service.sender(&format!("t{number}")).is_ok().into(),
+            Self::Token(number) => service.access().sender(&format!("t{number}")).is_ok().into(),
         }
     }
 }

@@ -66,7 +66,7 @@ impl World {
         let Some(node) = self.any_answering() else { return };
         self.ask(
             node,
-            |service| async move { service.recover(left, "operator".into()).await.map(drop) },
+            |service| async move { service.admin().recover(left, "operator".into()).await.map(drop) },
             move |world, answer| {
                 world.history.add("recoveries", answer.is_ok().into());
                 world.trace.event(world.now, node, "recovers", 0, || format!("{answer:?}"));

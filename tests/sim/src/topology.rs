@@ -146,7 +146,7 @@ impl World {
             };
             service.view().is_some_and(is_current)
                 && store.recovery().untrusted().is_empty()
-                && service.own_transfers().leaving.is_empty()
+                && service.admin().own_transfers().leaving.is_empty()
         };
         let rests = |node: &Node| match &node.process {
             Some(process) => node.is_answering(self.now) && is_done(process),
@@ -178,10 +178,9 @@ impl World {
         moves::in_the_end(&mut self.history, &stuck, &leaving, self.now);
         ownership::in_the_end(&mut self.history, &strange, self.now);
         for node in self.restless() {
-            let state = self.nodes[node]
-                .process
-                .as_ref()
-                .map(|it| (it.service.readiness(), it.store.recovery().untrusted(), it.service.own_transfers()));
+            let state = self.nodes[node].process.as_ref().map(|it| {
+                (it.service.readiness(), it.store.recovery().untrusted(), it.service.admin().own_transfers())
+            });
             self.violated(moves::NAME, [format!("node {node} does not come to rest: {state:?}")]);
         }
     }

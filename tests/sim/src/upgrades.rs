@@ -46,7 +46,7 @@ impl World {
         if self.nodes[node].is_answering(self.now) && !self.nodes[node].release.is_first() {
             self.ask(
                 node,
-                move |service| async move { service.command_upgrade(command, "operator").await },
+                move |service| async move { service.admin().command_upgrade(command, "operator").await },
                 move |world, answer| {
                     world.history.add("upgrades held", (command == UpgradeCommand::Hold && answer.is_ok()).into());
                 },

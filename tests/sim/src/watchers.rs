@@ -35,7 +35,7 @@ impl World {
         let machine = self.process(node).machine.clone();
         self.ask(
             node,
-            move |service| async move { service.watch(bucket).await },
+            move |service| async move { service.watches().subscribe(bucket).await },
             move |world, subscribed| {
                 let (Ok(mut subscription), index) = (subscribed, world.watchers.len()) else { return };
                 world.watchers.push(Watcher { machine: machine.clone(), bucket, seen: BTreeMap::new() });

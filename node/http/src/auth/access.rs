@@ -62,14 +62,14 @@ impl Client {
 
     /// Returns a 401 if the access token was revoked or has expired during a long request.
     pub(crate) fn confirm(&self, state: &HttpState) -> Result<(), Problem> {
-        self.sender().map_or(Ok(()), |sender| state.service().confirm(sender)).map_err(invalid)
+        self.sender().map_or(Ok(()), |sender| state.service().access().confirm(sender)).map_err(invalid)
     }
 }
 
 /// Checks the access token of a request, and notes its sender for [`Client::of`].
 pub(crate) fn check<B>(state: &HttpState, request: &mut Request<B>, found: Found) -> Result<Client, Problem> {
     let need = found.need();
-    if !state.service().requires_tokens()
+    if !state.service().access().requires_tokens()
         || need == Need::Nothing
         || need == Need::Metrics && state.shared.public_metrics
     {
@@ -104,7 +104,7 @@ pub(crate) fn check<B>(state: &HttpState, request: &mut Request<B>, found: Found
 
 /// Whether the client of an open page may see what it says about other nodes and the disk.
 pub(crate) fn may_see_details(state: &HttpState, headers: &HeaderMap) -> bool {
-    !state.service().requires_tokens() || sender(state, headers).is_ok()
+    !state.service().access().requires_tokens() || sender(state, headers).is_ok()
 }
 
 /// Requires a scope for a bucket.
@@ -116,7 +116,7 @@ pub(crate) fn require(sender: &Sender, scope: Scope, bucket: &str) -> Result<(),
 }
 
 fn sender(state: &HttpState, headers: &HeaderMap) -> Result<Arc<Sender>, Problem> {
-    state.service().sender(&token(headers)?).map_err(invalid)
+    state.service().access().sender(&token(headers)?).map_err(invalid)
 }
 
 fn invalid(refused: TokenRefused) -> Problem {

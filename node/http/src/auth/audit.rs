@@ -89,14 +89,14 @@ impl Drop for AuditNote<'_> {
         let copies = |sender: &Sender| request.kind == Audit::Page && sender.grant.allows_backups();
         let is_trusted = |sender: &Sender| sender.grant.scopes.contains(&Scope::Admin) || copies(sender);
         let is_admin = sender.is_some_and(is_trusted) && *status != Some(403);
-        service.audit(&AuditEntry {
+        service.access().audit(&AuditEntry {
             client: &request.client.to_string(),
             token: sender.map(|sender| &*sender.name),
             action: &request.action,
             body: request.body.get().map_or("", String::as_str),
             status: *status,
             request_id,
-            is_of_stranger: service.requires_tokens() && !is_admin,
+            is_of_stranger: service.access().requires_tokens() && !is_admin,
         });
     }
 }

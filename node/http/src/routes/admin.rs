@@ -56,10 +56,10 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
     let (member, change) = body.change(&Members(&view))?;
     let refused = |error| refused(&error, view.topology());
     if is_plan {
-        let plan = state.service().plan(&[change]).map_err(refused)?;
+        let plan = state.service().admin().plan(&[change]).map_err(refused)?;
         return Ok(json(&PlannedChange::new(B::COMMAND, member, &plan, view.topology())));
     }
-    state.service().request_change(change, by).await.map_err(refused)?;
+    state.service().admin().request_change(change, by).await.map_err(refused)?;
     let (node, id) = (&*member.name, member.id.to_string());
     Ok(accepted(&AcceptedChange { change: B::COMMAND, node, id, transfers: PROGRESS }))
 }
@@ -72,8 +72,11 @@ pub(crate) async fn plan_join(Call { state, parts, incoming, .. }: Call<'_>) -> 
     }
     let view = state.view()?;
     let member = body.member(&Members(&view))?;
-    let plan =
-        state.service().plan(&[Change::Join(member.clone())]).map_err(|error| refused(&error, view.topology()))?;
+    let plan = state
+        .service()
+        .admin()
+        .plan(&[Change::Join(member.clone())])
+        .map_err(|error| refused(&error, view.topology()))?;
     Ok(json(&PlannedChange::new("join", &member, &plan, view.topology())))
 }
 

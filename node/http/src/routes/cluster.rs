@@ -60,7 +60,7 @@ impl Health {
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let sender = parts.extensions.get::<Arc<Sender>>().cloned();
-    let findings = state.service().findings(&*state.view()?).await;
+    let findings = state.service().overview().findings(&*state.view()?).await;
     let is_shown = |bucket: &str| sender.as_ref().is_none_or(|sender| sender.grant.has_bucket(bucket));
     Ok(json(&checked(state, findings, is_shown)?))
 }
@@ -77,7 +77,7 @@ pub(crate) fn checked(
     let n = service.bucket("").n;
     let is_failing = |node| service.is_failing(node);
     let partitions = partitions(&view, n, is_failing);
-    let set = service.buckets();
+    let set = service.buckets().all();
     let buckets = || set.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
     let named = || buckets().filter(|(name, _)| is_shown(name));
     let health = health(partitions, &view, buckets().map(|(_, bucket)| bucket));
@@ -94,9 +94,9 @@ pub(crate) fn checked(
         voters: voters(&view),
         recoveries: view.topology().epoch().recovery(),
         n: n.get(),
-        insecure: service.given_up().iter().map(ToString::to_string).collect(),
+        insecure: service.access().given_up().iter().map(ToString::to_string).collect(),
         moving: view.topology().next().is_some() || view.topology().is_resizing(),
-        reaping_delays: reaping_delays(&service.reaping_status(), &view),
+        reaping_delays: reaping_delays(&service.reaping().status(), &view),
         upgrade: Some(upgrade::status(service, &view)),
         partitions,
         members: members(&service.members(), &view, is_failing),
@@ -109,7 +109,7 @@ pub(crate) fn checked(
 /// The members, and how many owners the partitions have.
 pub(crate) fn summary(service: &Service, view: &View) -> (Vec<Member>, Partitions) {
     let is_failing = |node| service.is_failing(node);
-    (members(&service.members(), view, is_failing), partitions(view, service.default_bucket().n, is_failing))
+    (members(&service.members(), view, is_failing), partitions(view, service.buckets().defaults().n, is_failing))
 }
 
 /// How many owners the partitions would have without these members, in the bucket that would suffer most. Its quorum is
@@ -117,10 +117,10 @@ pub(crate) fn summary(service: &Service, view: &View) -> (Vec<Member>, Partition
 pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeId]) -> Partitions {
     let is_absent = |node| absent.contains(&node) || service.is_failing(node);
     let counted = |(n, needed)| partitions_needing(view, n, is_absent, |owners| owners.min(needed));
-    let others: BTreeSet<_> = service.buckets().iter().map(|(_, bucket)| owners_needed(bucket)).collect();
+    let others: BTreeSet<_> = service.buckets().all().iter().map(|(_, bucket)| owners_needed(bucket)).collect();
     let worse =
         |worst: Partitions, other: Partitions| if other.below_quorum > worst.below_quorum { other } else { worst };
-    others.into_iter().map(counted).fold(counted(owners_needed(&service.default_bucket())), worse)
+    others.into_iter().map(counted).fold(counted(owners_needed(&service.buckets().defaults())), worse)
 }
 
 /// The N of a bucket, and how many of these owners its reads and writes need.

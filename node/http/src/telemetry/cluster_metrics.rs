@@ -31,11 +31,17 @@ pub(crate) struct ClusterMetrics {
 impl ClusterMetrics {
     pub(crate) fn of(state: &HttpState) -> Self {
         let service = state.service();
-        let checked = cluster::checked(state, service.own_findings(), |_| true).ok();
+        let checked = cluster::checked(state, service.overview().own_findings(), |_| true).ok();
         let (cluster, advice) = checked.map(|seen| ((seen.members, seen.partitions), seen.advice)).unzip();
         let is_ready = service.readiness() == Readiness::Ready;
         let upgrade = service.view().map(|view| upgrade::status(service, &view));
-        Self { is_ready, cluster, advice: advice.unwrap_or_default(), upgrade, transfers: service.own_transfers() }
+        Self {
+            is_ready,
+            cluster,
+            advice: advice.unwrap_or_default(),
+            upgrade,
+            transfers: service.admin().own_transfers(),
+        }
     }
 }
 

@@ -41,7 +41,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 pub type ClientLatencies = Box<dyn Fn() -> (Vec<Duration>, Vec<u64>) + Send + Sync>;
 
 /// Anti-entropy of this node.
-pub(crate) struct AntiEntropy {
+pub struct AntiEntropy {
     options: AntiEntropyOptions,
     store: Arc<Store>,
     peers: Arc<PeerControl>,
@@ -421,7 +421,7 @@ impl AntiEntropy {
     }
 
     /// Begins an exchange with every node that shares keys with this one, or asks it to begin one. Returns these nodes.
-    pub(crate) fn begin_all(self: &Arc<Self>) -> Vec<NodeId> {
+    pub fn begin_all(self: &Arc<Self>) -> Vec<NodeId> {
         let now = self.clock.now();
         // Right after the start, the schedule may not have these nodes yet.
         if let Some(view) = self.membership.now().view.clone() {
@@ -442,7 +442,7 @@ impl AntiEntropy {
     }
 
     /// The status that the API shows.
-    pub(crate) fn status(&self) -> RepairStatus {
+    pub fn status(&self) -> RepairStatus {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         RepairStatus {
             running: self.moving.load(Ordering::Relaxed) > 0 || !self.store.recovery().untrusted().is_empty(),

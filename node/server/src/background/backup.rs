@@ -23,7 +23,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::Service;
 use crate::background::anti_entropy::AntiEntropy;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
@@ -109,7 +108,7 @@ pub(crate) struct Noted {
 }
 
 /// The part of this node in the cluster's backups.
-pub(crate) struct Backups {
+pub struct Backups {
     parts: BackupParts,
     /// The runtime of the control thread, to which the connections belong.
     control: Handle,
@@ -183,7 +182,7 @@ impl Backups {
     }
 
     /// Returns a page from the owner that the request names, or from the first one that can send it.
-    async fn page(self: Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
+    async fn find_page(self: Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
         let view = self.view()?;
         let last = view.partitions().get() - 1;
         if partition.0 > last {
@@ -273,7 +272,7 @@ impl Backups {
     }
 
     /// Exchanges the note of the last backup with all members that answer, and returns the latest.
-    async fn last(self: Arc<Self>) -> Option<FinishedBackup> {
+    async fn exchange_last(self: Arc<Self>) -> Option<FinishedBackup> {
         let (view, own) = (self.view().ok()?, self.last.lock().clone());
         let mut asked = JoinSet::new();
         for node in others(&view) {
@@ -286,6 +285,25 @@ impl Backups {
             self.keep(noted.flatten()).await;
         }
         self.last.lock().as_ref().map(|last| last.backup.clone())
+    }
+
+    /// Returns a page of a partition for a backup, encoded. Every write that a majority of the owners acknowledged
+    /// before the first request for the partition is in one of its pages.
+    pub async fn page(self: &Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
+        let page = self.control.spawn(rondo_host::task(self.clone().find_page(partition, request)));
+        page.await.expect("invariant: a page is neither cancelled nor does it panic")
+    }
+
+    /// Notes a complete backup on all members that answer. `by` names who reported it, for the event history.
+    pub async fn note(self: &Arc<Self>, backup: FinishedBackup, by: String) {
+        self.keep(Some(Noted { backup, by })).await;
+        self.last().await;
+    }
+
+    /// The last complete backup that any member knows of.
+    pub async fn last(self: &Arc<Self>) -> Option<FinishedBackup> {
+        let last = self.control.spawn(rondo_host::task(self.clone().exchange_last()));
+        last.await.expect("invariant: the question is neither cancelled nor does it panic")
     }
 }
 
@@ -301,25 +319,4 @@ pub(crate) fn name_of(view: &View, node: NodeId) -> String {
 
 fn interrupted(view: &View, partition: PartitionId, node: NodeId, why: &str) -> BackupError {
     BackupError::Interrupted { partition: partition.0, node: name_of(view, node), why: why.into() }
-}
-
-impl Service {
-    /// Returns a page of a partition for a backup, encoded. Every write that a majority of the owners acknowledged
-    /// before the first request for the partition is in one of its pages.
-    pub async fn backup_page(&self, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
-        let page = self.shared.control.spawn(rondo_host::task(self.shared.backups.clone().page(partition, request)));
-        page.await.expect("invariant: a page is neither cancelled nor does it panic")
-    }
-
-    /// Notes a complete backup on all members that answer. `by` names who reported it, for the event history.
-    pub async fn note_backup(&self, backup: FinishedBackup, by: String) {
-        self.shared.backups.keep(Some(Noted { backup, by })).await;
-        self.last_backup().await;
-    }
-
-    /// The last complete backup that any member knows of.
-    pub async fn last_backup(&self) -> Option<FinishedBackup> {
-        let last = self.shared.control.spawn(rondo_host::task(self.shared.backups.clone().last()));
-        last.await.expect("invariant: the question is neither cancelled nor does it panic")
-    }
 }

@@ -19,7 +19,7 @@ use crate::time::{Clock, SystemClock};
 const LAST_PASS: &str = "scrubbed";
 
 /// Checks the tables of this node. Each node has one.
-pub(crate) struct Scrubber {
+pub struct Scrubber {
     store: Arc<Store>,
     clock: Clock,
     pace: Arc<Pace>,
@@ -120,13 +120,13 @@ impl Scrubber {
     }
 
     /// Starts to read everything at once, without pauses.
-    pub(crate) fn request_pass(&self) {
+    pub fn request_pass(&self) {
         self.machine.lock().request_pass(self.clock.now());
         self.requested.notify_one();
     }
 
     /// The status that the API shows.
-    pub(crate) fn status(&self) -> ScrubStatus {
+    pub fn status(&self) -> ScrubStatus {
         let machine = self.machine.lock();
         let last_us = self.last_complete_us.load(Ordering::Relaxed);
         ScrubStatus {

@@ -51,7 +51,7 @@ impl ReapingStatus {
 }
 
 /// The attempts of this node.
-pub(crate) struct StabilityDriver {
+pub struct StabilityDriver {
     anti_entropy: Arc<AntiEntropy>,
     clock: Clock,
     interval: Duration,
@@ -80,7 +80,7 @@ impl StabilityDriver {
     }
 
     /// The status that the API shows.
-    pub(crate) fn status(&self) -> ReapingStatus {
+    pub fn status(&self) -> ReapingStatus {
         self.status.lock().lasting(|node| self.is_away(node))
     }
 

@@ -38,7 +38,7 @@ impl Service {
     /// has them then, and they are in force on the members that answer.
     pub async fn set_bucket(&self, name: &str, fields: Option<Map<String, Value>>) -> Result<Bucket, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
-        let (defaults, resized) = (self.default_bucket(), view.topology().resized(name));
+        let (defaults, resized) = (self.buckets().defaults(), view.topology().resized(name));
         let change = Arc::new(Change { name: name.into(), fields, defaults, resized });
         let changing =
             Changing { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };

@@ -19,7 +19,7 @@ use crate::catalogue::access;
 use crate::request::rate_limit::RateLimits;
 
 /// The properties of all buckets. Shared by all workers; a lookup takes no lock.
-pub(crate) struct Buckets {
+pub struct Buckets {
     defaults: ArcSwap<Bucket>,
     set: ArcSwap<HashMap<String, Arc<Bucket>>>,
     /// The buckets with limits on their traffic.
@@ -114,7 +114,7 @@ impl Buckets {
     }
 
     /// The limits on the traffic of a bucket, if it has some.
-    pub(crate) fn rate_limits(&self, name: &str) -> Option<Arc<RateLimits>> {
+    pub fn rate_limits(&self, name: &str) -> Option<Arc<RateLimits>> {
         let limited = self.limited.load();
         if limited.is_empty() { None } else { limited.get(name).map(|(_, rate)| rate.clone()) }
     }
@@ -131,12 +131,12 @@ impl Buckets {
     }
 
     /// Properties of a bucket that has none of its own.
-    pub(crate) fn defaults(&self) -> Arc<Bucket> {
+    pub fn defaults(&self) -> Arc<Bucket> {
         self.defaults.load_full()
     }
 
     /// All buckets with their own properties, in order of names.
-    pub(crate) fn all(&self) -> Vec<(String, Arc<Bucket>)> {
+    pub fn all(&self) -> Vec<(String, Arc<Bucket>)> {
         let mut all: Vec<_> = self.set.load().iter().map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
         all.retain(|(_, bucket)| bucket.state.has_properties);
         all.sort_by(|a, b| a.0.cmp(&b.0));
@@ -144,7 +144,7 @@ impl Buckets {
     }
 
     /// Every N that a bucket has, before or after a resize.
-    pub(crate) fn in_force(&self) -> BTreeSet<ReplicationFactor> {
+    pub fn in_force(&self) -> BTreeSet<ReplicationFactor> {
         let topology = self.topology.load();
         let resized = topology.iter().flat_map(|topology| topology.resized_buckets());
         resized.flat_map(|(_, n)| [n.before, n.after]).chain(self.never_resized()).collect()

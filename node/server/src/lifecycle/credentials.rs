@@ -78,13 +78,13 @@ impl Credentials {
         }
         if let Some(file) = &self.admin_token {
             let (this, shared) = (self.clone(), shared.clone());
-            rondo_host::spawn(file.clone().follow(move || shared.access.follow_files(&this.access_tokens())));
+            rondo_host::spawn(file.clone().follow(move || shared.access.tokens.follow_files(&this.access_tokens())));
         }
         if let Some(file) = &self.secret {
             let (this, identity, shared) = (self.clone(), identity.clone(), shared.clone());
             rondo_host::spawn(file.clone().follow(move || {
                 identity.set_secrets(this.derived(Secret::new));
-                shared.access.follow_files(&this.access_tokens());
+                shared.access.tokens.follow_files(&this.access_tokens());
                 if let Some(cluster) = identity.cluster() {
                     shared.tokens.store(this.context_tokens(cluster));
                 }

@@ -32,6 +32,7 @@ use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::files::{self, Files};
 use crate::lifecycle::join::Joining;
 use crate::lifecycle::reexec::reexec;
+use crate::membership::admin::Admin;
 use crate::membership::{self, MembershipConfig, ProcessEnd};
 use crate::observe::audit::AuditLog;
 use crate::observe::events::EventLog;
@@ -47,7 +48,7 @@ use crate::request::pages::Pages;
 use crate::request::register::Elections;
 use crate::request::replica::Handler;
 use crate::request::watch::{ChangeLog, Watches};
-use crate::service::{Readiness, Service, SharedServices};
+use crate::service::{Access, Readiness, Service, SharedServices};
 use crate::time::{Clock, SystemClock};
 
 /// A node without its HTTP server: what the control thread owns.
@@ -178,7 +179,8 @@ impl Server {
         let control = Arc::new(Control::new(&network));
         let port = bound.1.port();
         let (acceptance, round_trips) = (Arc::default(), Arc::default());
-        let peers = Arc::new(PeerControl { control, network: network.clone(), port, acceptance, round_trips });
+        let runtime = tokio::runtime::Handle::current();
+        let peers = Arc::new(PeerControl { control, runtime, network: network.clone(), port, acceptance, round_trips });
         let buckets = Arc::new(Buckets::new(Bucket { n: settings.n, ..Bucket::default() }));
         let files = Files::open(directory.clone())?;
         let transfers = TransferTable::new(directory.node(), files.installed()?, store.clone(), clock);
@@ -217,7 +219,7 @@ impl Server {
         scrubber.register_metrics(registry);
         metrics::register(registry, &store, &network, &membership);
         let hedged_total = metrics::register_hedges(registry);
-        let usage = UsageCounter::new(store.clone(), buckets.clone(), membership.clone(), clock);
+        let usage = UsageCounter::new(store.clone(), buckets.clone(), membership.clone(), peers.clone(), clock);
         let parts = BackupParts {
             directory: directory.clone(),
             store: store.clone(),
@@ -248,33 +250,42 @@ impl Server {
         });
         let changes = Arc::<ChangeLog>::default();
         store.observe(changes.clone());
-        let control = tokio::runtime::Handle::current();
         let watches = Watches::start(changes.clone(), peers.clone(), membership.clone(), buckets.clone())?;
         let disk = Disk::start(store.clone(), clock, tokio::runtime::Handle::current())?;
         metrics::register_disk(registry, &disk);
+        let access = Access {
+            tokens: access,
+            requires_tokens: settings.requires_tokens(),
+            given_up: settings.given_up(),
+            audit: AuditLog::open(directory.path(), &settings.name)?,
+            membership: membership.clone(),
+            store: store.clone(),
+            clock,
+        };
+        let admin = Admin {
+            node: directory.node(),
+            membership: membership.clone(),
+            buckets: buckets.clone(),
+            transfers,
+            peers: peers.clone(),
+        };
         let shared = Arc::new(SharedServices {
             node: directory.node(),
             clock,
             membership,
             buckets,
             access,
-            requires_tokens: settings.requires_tokens(),
-            given_up: settings.given_up(),
-            audit: AuditLog::open(directory.path(), &settings.name)?,
+            admin,
             anti_entropy,
             stability,
-            transfers,
             usage,
             backups,
             reporter,
             history,
-            peers: peers.clone(),
-            control,
             watches,
             scrubber,
             tokens: ArcSwapOption::empty(),
             readiness,
-            resolver: network.resolver().clone(),
             staleness: Estimator::new(network.clone()),
         });
         let (ready, elections) = (Arc::new(ready), Arc::<Elections>::default());
@@ -282,8 +293,8 @@ impl Server {
         let server =
             Self { settings, credentials, clock, local, shared, ready, network, peers, hedged_total, elections, bound };
         server.shared.anti_entropy.set_registers(server.drivers()());
-        if !server.shared.given_up.is_empty() {
-            let without = server.shared.given_up.join(", ");
+        if !server.shared.access.given_up.is_empty() {
+            let without = server.shared.access.given_up.join(", ");
             tracing::warn!("insecure: other machines reach this node without {without}");
         }
         tracing::info!(name = server.settings.name, node = %server.shared.node, client = %bound.0, peer = %bound.1,
@@ -300,7 +311,7 @@ impl Server {
                 driver: driver.clone(),
                 membership: shared.membership.clone(),
                 anti_entropy: shared.anti_entropy.clone(),
-                transfers: shared.transfers.clone(),
+                transfers: shared.admin.transfers.clone(),
                 usage: shared.usage.clone(),
                 backups: shared.backups.clone(),
                 history: shared.history.clone(),
@@ -361,7 +372,7 @@ impl Server {
         rondo_host::spawn(crate::catalogue::bucket_change::lift_abandoned_fences(self.shared.clone()));
         rondo_host::spawn(crate::catalogue::late_writes::run(self.drivers()(), self.shared.history.clone()));
         let moving = TransferDriver {
-            table: self.shared.transfers.clone(),
+            table: self.shared.admin.transfers.clone(),
             anti_entropy: self.shared.anti_entropy.clone(),
             membership: membership.clone(),
             buckets: self.shared.buckets.clone(),
@@ -405,7 +416,7 @@ impl Server {
 
     /// Reports this node as draining.
     pub fn drain(&self) {
-        self.shared.resolver.close();
+        self.network.resolver().close();
         self.ready.send_replace(Readiness::Draining);
     }
 

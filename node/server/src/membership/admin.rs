@@ -1,16 +1,19 @@
 //! What an operator can ask of the cluster: changes of its members, and what they move.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
 use rondo_gossip::upgrade::Status;
 use rondo_ring::topology::{Change, ChangeRefused, NodePlan, Recovery, Role};
-use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
-use tokio::task::JoinSet;
+use rondo_ring::{Liveness, NodeId, View};
 
-use crate::observe::events::Event;
-use crate::{Service, UpgradeCommand, UpgradeError};
+use super::Membership;
+use crate::background::transfers::TransferTable;
+use crate::catalogue::buckets::Buckets;
+use crate::control::PeerControl;
+use crate::{UpgradeCommand, UpgradeError};
 
 /// Why a change was not accepted. Nothing has changed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -53,40 +56,44 @@ pub struct MemberTransfers {
     pub progress: Progress,
 }
 
-impl Service {
+/// Changes the members and the version of the cluster.
+pub struct Admin {
+    pub(crate) node: NodeId,
+    pub(crate) membership: Membership,
+    pub(crate) buckets: Arc<Buckets>,
+    pub(crate) transfers: Arc<TransferTable>,
+    pub(crate) peers: Arc<PeerControl>,
+}
+
+impl Admin {
     /// Requests a change of the members. The cluster carries it out in the background. `by` names who asked, for the
     /// event history.
     pub async fn request_change(&self, change: Change, by: String) -> Result<(), ChangeError> {
-        self.shared.membership.request(RequestedChange { change, by }).await
+        self.membership.request(RequestedChange { change, by }).await
     }
 
     /// Computes what these changes would move. Changes nothing.
     pub fn plan(&self, changes: &[Change]) -> Result<MovePlan, ChangeError> {
-        let view = self.view().ok_or(ChangeError::NotServing)?;
+        let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
         let nodes = view.topology().plan(changes)?.nodes;
         changes.iter().try_for_each(|change| check_liveness(&view, change))?;
-        let factors = self.factors_in_force();
+        let factors = self.buckets.in_force();
         changes.iter().try_for_each(|change| view.topology().check_majorities(changes, change, &factors))?;
         let received: usize = nodes.iter().map(|node| node.receives).sum();
         Ok(MovePlan { nodes, bytes: (self.replica_bytes(&view) * received as f64) as u64 })
-    }
-
-    /// Every N that a bucket has.
-    pub fn factors_in_force(&self) -> BTreeSet<ReplicationFactor> {
-        self.shared.buckets.in_force()
     }
 
     /// The average size of one copy of a partition, from what the members' disks use.
     fn replica_bytes(&self, view: &View) -> f64 {
         let current = view.topology().current();
         let replicas = f64::from(current.partitions().get()) * f64::from(current.n().get());
-        let used: u64 = self.members().iter().map(|member| member.disk_used_bytes).sum();
+        let used: u64 = self.membership.now().members.iter().map(|member| member.disk_used_bytes).sum();
         used as f64 / replicas
     }
 
     /// Computes what would be lost if the cluster went on without these members. Changes nothing.
     pub fn plan_recovery(&self, lost: &BTreeSet<NodeId>) -> Result<Recovery, RecoverRefused> {
-        let view = self.view().ok_or(RecoverRefused::Interrupted)?;
+        let view = self.membership.now().view.clone().ok_or(RecoverRefused::Interrupted)?;
         let survivors = survivors(view.topology(), lost, |node| view.liveness(node) == Liveness::Down)?;
         Ok(view.topology().recover(&survivors, 0)?)
     }
@@ -94,44 +101,37 @@ impl Service {
     /// Continues without members that are lost for good, with their data (G16). Returns once every survivor has agreed.
     pub async fn recover(&self, lost: BTreeSet<NodeId>, by: String) -> Result<Recovery, RecoverRefused> {
         tracing::warn!(?lost, by, "the cluster is to go on without these members");
-        self.shared.membership.recover(lost, by).await
+        self.membership.recover(lost, by).await
     }
 
     /// How far an upgrade has come.
     pub fn upgrade_status(&self) -> Status {
-        self.shared.membership.now().upgrade.clone()
+        self.membership.now().upgrade.clone()
     }
 
     /// Holds or finishes an upgrade. That is durable when this returns.
     pub async fn command_upgrade(&self, command: UpgradeCommand, by: &str) -> Result<(), UpgradeError> {
         tracing::info!(?command, by, "an operator steers the upgrade");
-        self.shared.membership.command_upgrade(command).await
+        self.membership.command_upgrade(command).await
     }
 
     /// The transfers of this node.
     pub fn own_transfers(&self) -> Progress {
-        self.shared.transfers.progress()
+        self.transfers.progress()
     }
 
     /// The transfers of all members that answer within a second.
     pub async fn transfers(&self) -> Vec<MemberTransfers> {
-        let this = MemberTransfers { node: self.node_id(), progress: self.shared.transfers.progress() };
-        let others = self.members().into_iter().map(|member| member.id).filter(|&node| node != this.node);
-        let mut asked = JoinSet::new();
-        for node in others {
-            let peers = self.shared.peers.clone();
-            let asking = async move { peers.transfers(node).await.map(|progress| MemberTransfers { node, progress }) };
-            asked.spawn_on(rondo_host::task(asking), &self.shared.control);
-        }
+        let this = MemberTransfers { node: self.node, progress: self.own_transfers() };
+        let members = self.membership.now().members.clone();
+        let others = members.iter().map(|member| member.id).filter(|&node| node != this.node);
+        let asked = self.peers.ask_each(others, |peers, node| async move {
+            peers.transfers(node).await.map(|progress| MemberTransfers { node, progress })
+        });
         let answers = asked.join_all().await;
         let mut all: Vec<_> = answers.into_iter().flatten().chain([this]).collect();
         all.sort_by_key(|member| member.node);
         all
-    }
-
-    /// The event history of this node, newest first: at most `count` events with a number below `before`.
-    pub fn events(&self, before: Option<u64>, count: usize) -> Vec<Event> {
-        self.shared.history.newest(before, count)
     }
 }
 

@@ -103,7 +103,7 @@ type History = BTreeMap<u64, Arc<Event>>;
 
 /// The event history of this node.
 #[derive(Clone)]
-pub(crate) struct EventLog {
+pub struct EventLog {
     node: String,
     history: Arc<Mutex<History>>,
     /// Whether events were added that are older than those in the file.
@@ -158,7 +158,7 @@ impl EventLog {
     }
 
     /// The last events with a number below `before`, newest first, at most `count`.
-    pub(crate) fn newest(&self, before: Option<u64>, count: usize) -> Vec<Event> {
+    pub fn newest(&self, before: Option<u64>, count: usize) -> Vec<Event> {
         let end = before.map_or(Bound::Unbounded, Bound::Excluded);
         let range = (Bound::Unbounded, end);
         let events: Vec<_> =

@@ -24,7 +24,6 @@ use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinSet;
 
 use crate::background::anti_entropy::AntiEntropy;
 use crate::background::backup::Backups;
@@ -34,8 +33,8 @@ use crate::control::PeerControl;
 use crate::lifecycle::panics::vital;
 use crate::membership::Membership;
 use crate::observe::events::{EventKind, EventLog};
+use crate::request::drive::Driver;
 use crate::request::local_store::LocalStore;
-use crate::service::Service;
 use crate::time::Clock;
 pub(crate) use hot_buckets::BucketTally;
 pub(crate) use round_trips::RoundTrips;
@@ -229,28 +228,29 @@ async fn read_copy(local: &LocalStore, key: Key) -> Option<KeyCopy> {
     Some(KeyCopy { envelope: envelope(own).or(envelope(hints.stored)), hint_for, is_damaged })
 }
 
-impl Service {
-    /// Counts an operation on a bucket, for the list of the busiest ones.
-    pub fn count_operation(&self, bucket: &str) {
-        self.tally.count(bucket);
-    }
+/// Asks the members how they are, and what they hold of a key.
+pub struct Overview<'a> {
+    pub(crate) reporter: &'a Reporter,
+    pub(crate) driver: &'a Driver,
+}
 
+impl Overview<'_> {
     /// What all members do that answer within a second. `is_shown` selects the buckets that may be named. `None` until
     /// this node serves requests.
-    pub async fn overview(&self, is_shown: impl Fn(&str) -> bool) -> Option<Nodes> {
-        let view = self.view()?;
+    pub async fn nodes(&self, is_shown: impl Fn(&str) -> bool) -> Option<Nodes> {
+        let view = self.reporter.view()?;
         let reports = self.reports(&view).await;
         Some(summary::of(&view, &reports, is_shown))
     }
 
     async fn reports(&self, view: &View) -> Arc<Reports> {
-        let mut collected = self.shared.reporter.collected.lock().await;
-        if let Some((_, reports)) = collected.as_ref().filter(|(at, _)| self.now() < *at + REUSE_FOR) {
+        let mut collected = self.reporter.collected.lock().await;
+        if let Some((_, reports)) = collected.as_ref().filter(|(at, _)| self.driver.clock.now() < *at + REUSE_FOR) {
             return reports.clone();
         }
         let mut reports = self.ask(view, others(view), &Question::Report).await;
-        reports.insert(view.this(), self.shared.reporter.report());
-        collected.insert((self.now(), Arc::new(reports))).1.clone()
+        reports.insert(view.this(), self.reporter.report());
+        collected.insert((self.driver.clock.now(), Arc::new(reports))).1.clone()
     }
 
     /// Asks those of the nodes that are not down. Returns the answers that arrive within a second.
@@ -258,12 +258,11 @@ impl Service {
     where
         T: DeserializeOwned + Send + 'static,
     {
-        let mut asked = JoinSet::new();
-        for node in nodes.filter(|node| view.liveness(*node) != Liveness::Down) {
-            let (peers, question) = (self.shared.peers.clone(), encode(question));
-            let asking = async move { Some((node, decode(&peers.overview(node, &question).await?)?)) };
-            asked.spawn_on(rondo_host::task(asking), &self.shared.control);
-        }
+        let nodes = nodes.filter(|node| view.liveness(*node) != Liveness::Down);
+        let asked = self.reporter.parts.peers.ask_each(nodes, |peers, node| {
+            let question = encode(question);
+            async move { Some((node, decode(&peers.overview(node, &question).await?)?)) }
+        });
         asked.join_all().await.into_iter().flatten().collect()
     }
 
@@ -275,7 +274,7 @@ impl Service {
     /// What the members hold of a key, as far as they answer within a second. All are asked, because any of them may
     /// keep a hint. `None` if too many such requests are in progress.
     pub async fn copies(&self, view: &View, key: &Key) -> Option<BTreeMap<NodeId, KeyCopy>> {
-        let _permit = self.shared.reporter.inspections.try_acquire().ok()?;
+        let _permit = self.reporter.inspections.try_acquire().ok()?;
         let question = Question::Copy(key.row().clone());
         let asking = self.ask::<Option<KeyCopy>>(view, others(view), &question);
         let (answers, own) = tokio::join!(asking, self.own_copy(key.clone()));
@@ -284,7 +283,7 @@ impl Service {
 
     /// Whether this node is drained: it serves, but tells clients to go elsewhere.
     pub fn is_drained(&self) -> bool {
-        self.shared.reporter.is_drained.load(Ordering::Relaxed)
+        self.reporter.is_drained.load(Ordering::Relaxed)
     }
 
     /// Drains a member, or ends that. Returns false if the member has not confirmed it.
@@ -293,9 +292,14 @@ impl Service {
         if node != view.this() && self.ask::<bool>(view, [node].into_iter(), &question).await.is_empty() {
             return false;
         }
-        self.shared.reporter.on_drain(&drain);
+        self.reporter.on_drain(&drain);
         self.ask::<bool>(view, others(view).filter(|other| *other != node), &question).await;
-        *self.shared.reporter.collected.lock().await = None;
+        *self.reporter.collected.lock().await = None;
         true
+    }
+
+    /// Host names of other nodes that do not resolve, each with the reason.
+    pub fn unresolved_names(&self) -> BTreeMap<String, String> {
+        self.reporter.parts.peers.network.resolver().unresolved()
     }
 }

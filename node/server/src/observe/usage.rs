@@ -13,12 +13,11 @@ use rondo_ring::{Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, Vi
 use rondo_storage::store::Store;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::catalogue::buckets::Buckets;
+use crate::control::PeerControl;
 use crate::membership::Membership;
-use crate::service::Service;
 use crate::time::Clock;
 
 pub use count::BucketUsage;
@@ -55,10 +54,11 @@ pub struct ClusterUsage {
 }
 
 /// Counts the partitions that this node leads. Each node has one counter.
-pub(crate) struct UsageCounter {
+pub struct UsageCounter {
     store: Arc<Store>,
     properties: Arc<Buckets>,
     membership: Membership,
+    peers: Arc<PeerControl>,
     clock: Clock,
     /// Locked during a count, so that there is one at a time.
     last: Arc<Mutex<LastCount>>,
@@ -77,10 +77,16 @@ struct LastCount {
 
 impl UsageCounter {
     /// Creates a counter that is idle until [`usage`](Self::usage) is called.
-    pub(crate) fn new(store: Arc<Store>, properties: Arc<Buckets>, membership: Membership, clock: Clock) -> Arc<Self> {
+    pub(crate) fn new(
+        store: Arc<Store>,
+        properties: Arc<Buckets>,
+        membership: Membership,
+        peers: Arc<PeerControl>,
+        clock: Clock,
+    ) -> Arc<Self> {
         let (began, reused_until) = (Duration::ZERO, Duration::ZERO);
         let last = LastCount { usage: None, began, reused_until, next: PartitionId(0) };
-        Arc::new(Self { store, properties, membership, clock, last: Arc::new(Mutex::new(last)) })
+        Arc::new(Self { store, properties, membership, peers, clock, last: Arc::new(Mutex::new(last)) })
     }
 
     /// Returns what this node's partitions hold. `None` if the count fails or takes too long.
@@ -117,6 +123,18 @@ impl UsageCounter {
         let buckets = count.run(next, CountLimits::default())?;
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })
     }
+
+    /// Counts what the buckets hold, on all nodes that answer within 5 s. `None` until this node serves requests.
+    pub async fn of_cluster(self: &Arc<Self>) -> Option<ClusterUsage> {
+        let view = self.membership.now().view.clone()?;
+        let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
+        let others = view.topology().members().iter().map(|member| member.id).filter(is_asked);
+        let asked = self.peers.ask_each(others, |peers, node| async move { peers.usage(node).await });
+        let own = self.usage().await;
+        let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
+        let set = self.properties.all().into_iter().map(|(name, _)| name);
+        Some(ClusterUsage::sum(counts, view.partitions(), set))
+    }
 }
 
 /// The partitions that this node counts: it is their first owner that is not down, for buckets of every N. It leaves
@@ -131,23 +149,6 @@ fn led(view: &View, untrusted: &[PartitionId]) -> PartitionSet {
         }
     }
     led
-}
-
-impl Service {
-    /// Counts what the buckets hold, on all nodes that answer within 5 s. `None` until this node serves requests.
-    pub async fn usage(&self) -> Option<ClusterUsage> {
-        let view = self.view()?;
-        let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
-        let mut asked = JoinSet::new();
-        for node in view.topology().members().iter().map(|member| member.id).filter(is_asked) {
-            let peers = self.shared.peers.clone();
-            asked.spawn_on(rondo_host::task(async move { peers.usage(node).await }), &self.shared.control);
-        }
-        let own = self.shared.usage.usage().await;
-        let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
-        let set = self.buckets().into_iter().map(|(name, _)| name);
-        Some(ClusterUsage::sum(counts, view.partitions(), set))
-    }
 }
 
 impl ClusterUsage {

@@ -75,7 +75,7 @@ pub struct WatchEvent {
 }
 
 /// The watched buckets of this node. They have their own thread: a busy bucket must not delay gossip.
-pub(crate) struct Watches {
+pub struct Watches {
     log: Arc<ChangeLog>,
     peers: Arc<PeerControl>,
     membership: Membership,
@@ -283,7 +283,7 @@ impl Watches {
     }
 
     /// Begins to watch a bucket. All writes that begin after this are reported.
-    pub(crate) async fn subscribe(&self, name: &str) -> Result<Subscription, WatchRefused> {
+    pub async fn subscribe(&self, name: &str) -> Result<Subscription, WatchRefused> {
         let bucket = {
             let mut watched = self.watched.lock();
             if !watched.contains_key(name) {

@@ -145,7 +145,7 @@ pub(crate) fn old_disks_after_reaping(seed: u64) -> Setup {
         heals_at: ms(24_000),
         clients: 20,
         buckets: vec![BucketPlan::new("fruit", 3, 40)],
-        ..buckets().late_writes(seed)
+        ..late_writes(seed)
     };
     with_faults(setup, &[Fault::OldDisk], Rates::default())
 }

@@ -30,7 +30,7 @@ const AHEAD_MAX: u64 = 3_600;
 pub(crate) async fn last(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let mut last = state.service().last_backup().await;
+    let mut last = state.service().backups().last().await;
     if !Client::of(&parts.extensions).sees_backups() {
         last.iter_mut().for_each(|backup| backup.target.clear());
     }
@@ -41,7 +41,7 @@ pub(crate) async fn last(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 pub(crate) async fn definitions(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    Ok(json(&state.service().backup_definitions()))
+    Ok(json(&state.service().backups().definitions()))
 }
 
 /// `POST /v1/admin/backup`: notes a complete backup, unless a later one is noted already.
@@ -50,14 +50,14 @@ pub(crate) async fn note(Call { state, parts, incoming, .. }: Call<'_>) -> Handl
     state.view()?;
     let Command { body, by, .. } = Command::<FinishedBackup>::read(state, parts, incoming, ALLOWED).await?;
     let backup = checked(body, state.service().wall_us() / 1_000_000)?;
-    state.service().note_backup(backup, by).await;
-    Ok(json(&LastBackup { last: state.service().last_backup().await }))
+    state.service().backups().note(backup, by).await;
+    Ok(json(&LastBackup { last: state.service().backups().last().await }))
 }
 
 /// `GET /v1/admin/backups`
 pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    Ok(json(&state.service().backups().await))
+    Ok(json(&state.service().backups().list().await))
 }
 
 /// The body of a request for a backup.
@@ -70,8 +70,8 @@ pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     let Command { by, .. } = Command::<BackupWanted>::read(state, parts, incoming, "{}").await?;
-    state.service().begin_backup(by).map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
-    let mut response = json(&state.service().backups().await);
+    state.service().backups().begin_job(by).map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
+    let mut response = json(&state.service().backups().list().await);
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
 }
@@ -86,7 +86,7 @@ pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) ->
     let wanted = PageRequest::decode_bounded(&body::collect_small(incoming, limits).await?);
     let detail = "the body is not a request for a page of this release; use `rondo backup` of the same release";
     let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, detail))?;
-    let page = state.service().backup_page(partition, wanted).await.map_err(|error| refused(&error))?;
+    let page = state.service().backups().page(partition, wanted).await.map_err(|error| refused(&error))?;
     Ok(with_type(PAGE_TYPE, page))
 }
 

@@ -42,14 +42,14 @@ struct ListedBucket<'a> {
 pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let service = state.service();
-    let counted = service.usage().await.ok_or_else(|| state.not_ready())?;
+    let counted = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
     let as_of = rfc3339(service.wall_us().saturating_sub(counted.age.as_micros() as u64));
     let properties: Vec<Arc<Bucket>> = counted.buckets.keys().map(|name| service.bucket(name)).collect();
     let sender = parts.extensions.get::<Arc<Sender>>();
     let is_shown = |name: &str| sender.is_none_or(|sender| sender.grant.has_bucket(name));
     let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| is_shown(name));
     let buckets = listed.map(|((name, usage), properties)| ListedBucket { name, properties, usage, as_of: &as_of });
-    let (buckets, defaults) = (buckets.collect(), service.default_bucket());
+    let (buckets, defaults) = (buckets.collect(), service.buckets().defaults());
     Ok(json(&BucketList { buckets, defaults: &defaults, incomplete: counted.is_incomplete }))
 }
 

@@ -32,13 +32,13 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     let (view, service) = (state.view()?, state.service());
     let members = Members(&view);
     let member = body.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
-    let nodes = service.overview(|_| false).await.ok_or_else(|| state.not_ready())?;
+    let nodes = service.overview().nodes(|_| false).await.ok_or_else(|| state.not_ready())?;
     let (name, drained) = (&member.name, !body.undo);
     let others_ready = others_ready(&nodes, &cluster::summary(service, &view).0, name);
     if drained && others_ready.is_empty() {
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that takes clients")));
     }
-    if !is_plan && !service.set_drained(&view, Drain { node: member.id.0, is_drained: drained, by }).await {
+    if !is_plan && !service.overview().set_drained(&view, Drain { node: member.id.0, is_drained: drained, by }).await {
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} does not answer, or runs an earlier release")));
     }
     // The others were drained to be stopped too.

@@ -58,11 +58,11 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     let lost = lost_members(&body, &Members(&view))?;
     let (service, is_confirmed) = (state.service(), body.confirm && !is_plan);
     let recovery = match is_confirmed {
-        true => in_time(service.recover(lost.clone(), by)).await?,
-        false => service.plan_recovery(&lost),
+        true => in_time(service.admin().recover(lost.clone(), by)).await?,
+        false => service.admin().plan_recovery(&lost),
     };
     let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
-    let losses = losses(&recovery, &lost, view.topology(), &service.factors_in_force());
+    let losses = losses(&recovery, &lost, view.topology(), &service.buckets().in_force());
     Ok(match is_confirmed {
         true => accepted(&RecoveryLosses { recovered: true, ..losses }),
         false => json(&losses),

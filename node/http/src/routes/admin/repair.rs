@@ -36,7 +36,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     let service = state.service();
-    let (status, scrub, members) = (service.repair_status(), service.scrub_status(), service.members());
+    let (status, scrub, members) = (service.anti_entropy().status(), service.scrubber().status(), service.members());
     let work = |is_running| if is_running { "running" } else { "idle" }.to_owned();
     let (now, wall_us) = (service.now(), service.wall_us());
     let shown = |at: Duration| rfc3339(wall_us.saturating_sub(now.saturating_sub(at).as_micros() as u64));
@@ -70,10 +70,11 @@ pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     if parse_request(&json_body::read(state, parts, incoming).await?)?.scrub {
-        state.service().begin_scrub();
+        state.service().scrubber().request_pass();
     }
     let members = state.service().members();
-    let mut peers: Vec<String> = state.service().begin_repair().into_iter().map(|id| name_of(id, &members)).collect();
+    let mut peers: Vec<String> =
+        state.service().anti_entropy().begin_all().into_iter().map(|id| name_of(id, &members)).collect();
     peers.sort_unstable();
     let mut response = json(&StartedRepair { peers });
     *response.status_mut() = StatusCode::ACCEPTED;

@@ -59,7 +59,7 @@ fn scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, D::E
 /// `GET /v1/tokens`: all tokens, without their texts.
 pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let tokens = state.service().access_tokens().iter().map(|sender| shown(sender)).collect();
+    let tokens = state.service().access().tokens().iter().map(|sender| shown(sender)).collect();
     Ok(json(&AccessTokens { tokens }))
 }
 
@@ -79,7 +79,7 @@ pub(crate) async fn create(Call { state, parts, incoming, .. }: Call<'_>) -> Han
     let detail = "the system has no random numbers";
     getrandom::fill(&mut random).map_err(|_| Problem::new(Kind::NotStored, detail))?;
     let token = rondo_config::AccessToken::new(&random);
-    let created = state.service().create_access_token(&name, &token, grant.clone()).await;
+    let created = state.service().access().create_token(&name, &token, grant.clone()).await;
     if !created.map_err(|error| failed(&error))? {
         let detail = format!("there is an access token {name} already; revoke it first, or take another name");
         return Err(Problem::new(Kind::TokenExists, detail));
@@ -94,14 +94,14 @@ async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -
     if !GIVEN_BYTES.contains(&token.len()) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Problem::parameter("token", "…", "32 to 256 random ASCII characters without spaces"));
     }
-    let known = state.service().sender(&token).ok();
+    let known = state.service().access().sender(&token).ok();
     if let Some(other) = known.as_ref().filter(|known| known.name != name) {
         return Err(Problem::new(Kind::TokenExists, format!("the access token {} has this text", other.name)));
     }
     grant.created_s = known.map_or(grant.created_s, |known| known.grant.created_s);
     let given = rondo_config::AccessToken::given(&token);
     let changed =
-        state.service().set_access_token(&name, &given, grant.clone()).await.map_err(|error| failed(&error))?;
+        state.service().access().set_token(&name, &given, grant.clone()).await.map_err(|error| failed(&error))?;
     let mut response = json(&NewAccessToken { token, properties: described(name, &grant) });
     *response.status_mut() = if changed { StatusCode::CREATED } else { StatusCode::OK };
     Ok(response)
@@ -124,10 +124,10 @@ pub(crate) async fn restore(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     check_version(state, &grant)?;
     let (service, mut response) = (state.service(), json(&described(name.clone(), &grant)));
     let exists = |name: &str| Problem::new(Kind::TokenExists, format!("there is another access token {name}"));
-    if let Some(known) = service.access_tokens().iter().find(|known| known.saved().hash == saved.hash) {
+    if let Some(known) = service.access().tokens().iter().find(|known| known.saved().hash == saved.hash) {
         return if known.name == name && known.grant == grant { Ok(response) } else { Err(exists(&known.name)) };
     }
-    let created = service.restore_access_token(&name, saved.hash, grant).await.map_err(|error| failed(&error))?;
+    let created = service.access().restore_token(&name, saved.hash, grant).await.map_err(|error| failed(&error))?;
     *response.status_mut() = StatusCode::CREATED;
     if created { Ok(response) } else { Err(exists(&name)) }
 }
@@ -149,7 +149,7 @@ pub(crate) async fn revoke(Call { state, parts, rest, .. }: Call<'_>) -> Handler
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
     let name = path::decode(rest)?;
-    let revoked = state.service().revoke_access_token(&name).await.map_err(|error| failed(&error))?;
+    let revoked = state.service().access().revoke_token(&name).await.map_err(|error| failed(&error))?;
     if !revoked {
         let name: String = name.chars().take(100).collect();
         return Err(Problem::new(Kind::NoSuchToken, format!("there is no access token {name:?}")));

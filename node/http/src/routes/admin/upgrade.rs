@@ -30,7 +30,7 @@ pub(crate) async fn command(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     };
     let (view, service) = (state.view()?, state.service());
     if !is_plan {
-        service.command_upgrade(command, &by).await.map_err(|error| {
+        service.admin().command_upgrade(command, &by).await.map_err(|error| {
             let kind = if error == UpgradeError::Unconfirmed { Kind::NotReady } else { Kind::ChangeRefused };
             Problem::new(kind, error.to_string())
         })?;
@@ -40,7 +40,7 @@ pub(crate) async fn command(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
 
 /// How far an upgrade has come.
 pub(crate) fn status(service: &Service, view: &View) -> Upgrade {
-    let Status { version, is_held, stage } = service.upgrade_status();
+    let Status { version, is_held, stage } = service.admin().upgrade_status();
     let (state, obstacles, left) = match stage {
         Stage::Waiting(obstacles) => ("waiting", obstacles, None),
         Stage::Held => ("held", Vec::new(), None),

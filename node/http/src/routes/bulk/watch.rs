@@ -69,7 +69,7 @@ pub(crate) async fn watch(Call { state, parts, rest, .. }: Call<'_>) -> Result<R
     state.view()?;
     state.admit_to(&bucket)?;
     let prefix = query.get("prefix").unwrap_or_default().to_owned();
-    let events = state.service().watch(&bucket).await.map_err(|refused| match refused {
+    let events = state.service().watches().subscribe(&bucket).await.map_err(|refused| match refused {
         WatchRefused::Full => Problem::new(Kind::Refused(Reason::Watches), "too many buckets are watched at this node"),
         WatchRefused::Unreachable => {
             Problem::new(Kind::NotReady, "most members do not report writes to this node; try another one")
@@ -141,7 +141,7 @@ impl Watcher {
     }
 
     async fn send_missed(&mut self) -> Result<(), Ended> {
-        let mut missed = self.state.service().missed(&self.bucket, self.id);
+        let mut missed = self.state.service().watches().missed(&self.bucket, self.id);
         while let Some(part) = missed.recv().await {
             match part {
                 Missed::Gap(oldest) => self.send(gap(oldest)).await?,

@@ -41,7 +41,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let limit = query.get("limit").map(limit).transpose()?.unwrap_or(LIMIT_DEFAULT);
     let before = query.get("before").map(before).transpose()?;
     // One event more than the page has shows whether there is a next page.
-    let mut events = state.service().events(before, limit + 1);
+    let mut events = state.service().history().newest(before, limit + 1);
     if !Client::of(&parts.extensions).sees_backups() {
         events.iter_mut().filter(|event| event.kind == EventKind::Backup).for_each(hide_target);
     }

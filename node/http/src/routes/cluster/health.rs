@@ -30,7 +30,7 @@ pub(crate) async fn live(Call { parts, .. }: Call<'_>) -> HandlerResult {
 pub(crate) async fn ready(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &[], flags: &["verbose"] })?;
     let readiness = match state.service().readiness() {
-        Readiness::Ready if state.service().is_drained() => Readiness::Waiting(DRAINED.into()),
+        Readiness::Ready if state.service().overview().is_drained() => Readiness::Waiting(DRAINED.into()),
         readiness => readiness,
     };
     if query.get("verbose").is_some() {
@@ -58,7 +58,7 @@ fn verbose(state: &HttpState, readiness: &Readiness, has_details: bool) -> Respo
         epoch: view.as_ref().map(|view| view.topology().epoch().0),
         members: view.map_or(0, |view| view.topology().members().len()),
         disk_trouble: state.service().disk_trouble().filter(|_| has_details),
-        unresolved_names: if has_details { state.service().unresolved_names() } else { BTreeMap::new() },
+        unresolved_names: if has_details { state.service().overview().unresolved_names() } else { BTreeMap::new() },
     });
     if !ready {
         *response.status_mut() = state.not_ready().kind().status();

@@ -21,7 +21,7 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let (key, service) = (path::key(rest)?, state.service());
     let slow = || Problem::new(Kind::Refused(Reason::Queues), "this node's disk did not answer in time");
-    let copy = service.own_copy(key.clone()).await.ok_or_else(slow)?;
+    let copy = service.overview().own_copy(key.clone()).await.ok_or_else(slow)?;
     let held = LocalCopy::new(service, &key, service.node_id(), &copy);
     Ok(with_type("application/json", held.json(service.wall_us())))
 }

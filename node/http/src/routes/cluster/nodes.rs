@@ -13,6 +13,6 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let sender = parts.extensions.get::<Arc<Sender>>().cloned();
     let is_shown = |bucket: &str| sender.as_ref().is_none_or(|sender| sender.grant.has_bucket(bucket));
-    let nodes = state.service().overview(is_shown).await;
+    let nodes = state.service().overview().nodes(is_shown).await;
     Ok(json(&nodes.ok_or_else(|| state.not_ready())?))
 }

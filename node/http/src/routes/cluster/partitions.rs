@@ -24,7 +24,7 @@ struct Partitions {
 /// `GET /v1/partitions`
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    Ok(json(&partitions(&*state.view()?, state.service().default_bucket().n)))
+    Ok(json(&partitions(&*state.view()?, state.service().buckets().defaults().n)))
 }
 
 fn partitions(view: &View, n: ReplicationFactor) -> Partitions {

@@ -41,9 +41,9 @@ pub(crate) fn check(
     findings: &BTreeMap<NodeId, Findings>,
     is_shown: impl Fn(&str) -> bool,
 ) -> Vec<Advice> {
-    let usual = Needs::of(service, view, "", &service.default_bucket());
+    let usual = Needs::of(service, view, "", &service.buckets().defaults());
     let mut groups = BTreeMap::from([(usual, Vec::new())]);
-    for (name, bucket) in service.buckets() {
+    for (name, bucket) in service.buckets().all() {
         let names = groups.entry(Needs::of(service, view, &name, &bucket)).or_default();
         names.extend(is_shown(&name).then_some(name));
     }

@@ -18,7 +18,7 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     let key = path::key(rest)?;
     let (view, service) = (state.view()?, state.service());
     let busy = || Problem::new(Kind::Refused(Reason::Queues), "this node collects the copies of too many keys");
-    let mut copies = service.copies(&view, &key).await.ok_or_else(busy)?;
+    let mut copies = service.overview().copies(&view, &key).await.ok_or_else(busy)?;
     let owners = view.owners(key.token(), service.replication(&view, key.bucket())).to_vec();
     let mut shown: Vec<_> = owners.iter().map(|owner| (*owner, copies.remove(owner))).collect();
     shown.extend(copies.into_iter().filter(|(_, copy)| copy.envelope.is_some()).map(|(node, copy)| (node, Some(copy))));

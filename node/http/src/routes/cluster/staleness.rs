@@ -13,7 +13,7 @@ use crate::routes::{Call, HandlerResult};
 /// `GET /v1/staleness`
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &["n"], flags: &[] })?;
-    let n = query.get("n").map(replicas).transpose()?.unwrap_or(state.service().default_bucket().n);
+    let n = query.get("n").map(replicas).transpose()?.unwrap_or(state.service().buckets().defaults().n);
     state.view()?;
     let report = state.service().staleness(n).await;
     Ok(json(&body(&report, &state.service().members())))

@@ -86,7 +86,7 @@ struct MemberObstacle {
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     state.view()?;
-    let transfers = state.service().transfers().await;
+    let transfers = state.service().admin().transfers().await;
     // The topology may have changed in the meantime.
     let view = state.view()?;
     let is_down = |node| view.liveness(node) == Liveness::Down;

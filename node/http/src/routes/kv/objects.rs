@@ -92,7 +92,7 @@ impl ObjectRequest {
         key: Key,
         options: RequestOptions,
     ) -> Result<Self, Problem> {
-        let of_bucket = state.service().rate_limits(key.bucket());
+        let of_bucket = state.service().buckets().rate_limits(key.bucket());
         for rate in client.sender().map(|sender| &sender.rate).into_iter().chain(of_bucket.as_deref()) {
             while let Err(wait) = rate.admit(state.service().now()) {
                 client.confirm(state)?;
@@ -111,7 +111,8 @@ impl ObjectRequest {
         options: RequestOptions,
     ) -> Result<Self, Problem> {
         let service = state.service();
-        let (bucket, rate, tokens) = (service.bucket(key.bucket()), service.rate_limits(key.bucket()), state.tokens()?);
+        let (bucket, rate, tokens) =
+            (service.bucket(key.bucket()), service.buckets().rate_limits(key.bucket()), state.tokens()?);
         let (deadline, client) = (service.now() + options.timeout, client.clone());
         Ok(Self { key, bucket, tokens, options, context: None, idempotency_key: None, deadline, rate, client })
     }

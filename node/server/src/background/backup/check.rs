@@ -44,7 +44,7 @@ impl Backups {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
             if self.view().is_ok() && self.missing().is_some() {
-                self.clone().last().await;
+                self.clone().exchange_last().await;
                 tokio::time::sleep(ASK_INTERVAL).await;
             }
         }

@@ -15,7 +15,6 @@ use serde_json::{Map, Value};
 
 use super::progress::AskedPartitions;
 use super::{BackupError, Backups, Noted};
-use crate::Service;
 use crate::lifecycle::panics::{Panicked, contained_call};
 
 /// The number of backups that are listed.
@@ -67,7 +66,8 @@ impl JobState {
 }
 
 impl Backups {
-    fn begin_job(self: &Arc<Self>, by: String) -> Result<(), BackupJobError> {
+    /// Begins a backup to this node's `backup_target`. `by` names who asked, for the event history.
+    pub fn begin_job(self: &Arc<Self>, by: String) -> Result<(), BackupJobError> {
         let target = self.parts.target.clone().ok_or(BackupJobError::NoTarget)?;
         let mut state = self.job.lock();
         if *state == JobState::Running {
@@ -108,11 +108,12 @@ impl Backups {
         let manifest = copy(&ThisNode(self), &mut verifier, options).await?;
         self.keep(Some(Noted { backup: manifest.note(target.into()), by })).await;
         // The backup is complete, even if this node stops before the others know it.
-        drop(self.control.spawn(rondo_host::task(self.clone().last())).await);
+        drop(self.control.spawn(rondo_host::task(self.clone().exchange_last())).await);
         Ok(())
     }
 
-    fn definitions(&self) -> Definitions {
+    /// What a backup has beside the rows.
+    pub fn definitions(&self) -> Definitions {
         let defaults = properties(&self.parts.buckets.defaults());
         let own = |(name, bucket): (String, Arc<Bucket>)| {
             let properties = BackupBucket::own_properties(&properties(&bucket), &defaults);
@@ -122,7 +123,8 @@ impl Backups {
         Definitions { buckets: self.parts.buckets.all().into_iter().filter_map(own).collect(), tokens: Some(tokens) }
     }
 
-    async fn list(self: Arc<Self>) -> BackupList {
+    /// The backups in this node's `backup_target`, and the state of the last one that it has begun.
+    pub async fn list(&self) -> BackupList {
         let (target, state) = (self.parts.target.clone(), self.job.lock().clone());
         let listed = match &target {
             Some(target) => listed(target.clone()).await.map_err(|error| error.to_string()),
@@ -145,7 +147,7 @@ impl Source for ThisNode<'_> {
     }
 
     async fn page(&self, _: usize, partition: u16, request: &PageRequest) -> Result<Bytes, PageError<BackupJobError>> {
-        let page = self.0.clone().page(PartitionId(partition), request.clone());
+        let page = self.0.clone().find_page(PartitionId(partition), request.clone());
         match self.0.control.spawn(rondo_host::task(page)).await {
             Ok(page) => page.map_err(|error| PageError::Unavailable(error.into())),
             // This node is stopping.
@@ -188,22 +190,5 @@ fn shown(name: &BackupName, state: &State) -> ListedBackup {
         state: state.into(),
         keys: manifest.map(|manifest| manifest.live().keys),
         stored_bytes: manifest.map(|manifest| manifest.stored_bytes()),
-    }
-}
-
-impl Service {
-    /// What a backup has beside the rows.
-    pub fn backup_definitions(&self) -> Definitions {
-        self.shared.backups.definitions()
-    }
-
-    /// Begins a backup to this node's `backup_target`. `by` names who asked, for the event history.
-    pub fn begin_backup(&self, by: String) -> Result<(), BackupJobError> {
-        self.shared.backups.begin_job(by)
-    }
-
-    /// The backups in this node's `backup_target`, and the state of the last one that it has begun.
-    pub async fn backups(&self) -> BackupList {
-        self.shared.backups.clone().list().await
     }
 }

@@ -10,10 +10,10 @@ use rondo_api::{Advice, Check};
 use rondo_coordinator::Now;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
 
-use super::{REUSE_FOR, Reporter, others};
+use super::{Overview, REUSE_FOR, Reporter, others};
+use crate::Server;
 use crate::background::backup::name_of;
 use crate::lifecycle::memory;
-use crate::{Server, Service};
 
 /// Hints, and copies that meet an obstacle, are stuck after this time without progress.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -133,10 +133,10 @@ fn in_words(obstacle: Obstacle, this: &str, peer: Option<String>) -> String {
     }
 }
 
-impl Service {
+impl Overview<'_> {
     /// What this node finds wrong with itself.
     pub fn own_findings(&self) -> BTreeMap<NodeId, Findings> {
-        [(self.node_id(), self.shared.reporter.findings())].into()
+        [(self.reporter.parts.node, self.reporter.findings())].into()
     }
 
     /// What the members find wrong with themselves. Waits for a second at most, and not for members that seem to be away.
@@ -144,10 +144,10 @@ impl Service {
         if view.cluster_version() < ClusterVersion::UPGRADES {
             return self.own_findings();
         }
-        let mut collected = self.shared.reporter.checks.collected.lock().await;
-        if collected.as_ref().is_none_or(|(at, _)| self.now() >= *at + REUSE_FOR) {
+        let mut collected = self.reporter.checks.collected.lock().await;
+        if collected.as_ref().is_none_or(|(at, _)| self.driver.clock.now() >= *at + REUSE_FOR) {
             let found = self.findings_of_others(view).await;
-            *collected = Some((self.now(), found));
+            *collected = Some((self.driver.clock.now(), found));
         }
         collected.iter().flat_map(|(_, found)| found.clone()).chain(self.own_findings()).collect()
     }
@@ -155,7 +155,8 @@ impl Service {
     async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, Findings> {
         let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
         let asked = expected.iter().copied().filter(|node| view.liveness(*node) == Liveness::Up);
-        let mut found = self.ask(view, asked.filter(|node| !self.is_failing(*node)), &Question::Checks).await;
+        let mut found =
+            self.ask(view, asked.filter(|node| !self.driver.replicas.is_silent(*node)), &Question::Checks).await;
         for node in expected {
             let problem = format!("{} does not answer", name_of(view, node));
             let advice = vec![Check::Member.advice(problem, "Its own checks are missing here. Ask again")];

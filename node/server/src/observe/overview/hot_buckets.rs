@@ -23,7 +23,7 @@ pub(crate) struct BucketTally {
 
 impl BucketTally {
     /// Counts an operation. Under load, that is nearly always one addition.
-    pub(super) fn count(&self, bucket: &str) {
+    pub(crate) fn count(&self, bucket: &str) {
         let weight = match self.operations.fetch_add(1, Ordering::Relaxed) {
             0..EXACT_MAX => 1,
             number if number.wrapping_mul(SPREAD) < u64::MAX / SAMPLED_ONE_IN => SAMPLED_ONE_IN,

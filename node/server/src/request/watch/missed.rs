@@ -44,7 +44,7 @@ struct Reading {
 
 impl Watches {
     /// Reads what the logs of all members have after an id, in parts.
-    pub(crate) fn missed(self: &Arc<Self>, name: &str, after: u64) -> mpsc::Receiver<Missed> {
+    pub fn missed(self: &Arc<Self>, name: &str, after: u64) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
         let (this, name) = (self.clone(), name.to_owned());
         self.own.spawn(rondo_host::task(async move {

@@ -1,0 +1,86 @@
+//! Who may use this node, and the record of what they did.
+
+use std::sync::Arc;
+
+use rondo_config::AccessToken;
+use rondo_storage::store::Store;
+
+use crate::BucketError;
+use crate::catalogue::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused};
+use crate::membership::Membership;
+use crate::observe::audit::{AuditEntry, AuditLog};
+use crate::time::Clock;
+
+/// The access tokens and the audit log.
+pub struct Access {
+    pub(crate) tokens: Arc<AccessTokens>,
+    pub(crate) requires_tokens: bool,
+    pub(crate) given_up: Vec<&'static str>,
+    pub(crate) audit: AuditLog,
+    pub(crate) membership: Membership,
+    /// Has the clock by which tokens expire.
+    pub(crate) store: Arc<Store>,
+    pub(crate) clock: Clock,
+}
+
+impl Access {
+    /// Whether clients need access tokens.
+    pub fn requires_tokens(&self) -> bool {
+        self.requires_tokens
+    }
+
+    /// What this node gave up although other machines reach it: TLS, access tokens, TLS between nodes, or nothing.
+    pub fn given_up(&self) -> &[&'static str] {
+        &self.given_up
+    }
+
+    /// Finds the sender that an access token belongs to.
+    pub fn sender(&self, token: &str) -> Result<Arc<Sender>, TokenRefused> {
+        self.tokens.find(token, self.store.clock().now_us() / 1_000_000)
+    }
+
+    /// Checks that the access token of a long request is still valid.
+    pub fn confirm(&self, sender: &Sender) -> Result<(), TokenRefused> {
+        self.tokens.confirm(sender, self.store.clock().now_us() / 1_000_000)
+    }
+
+    /// All access tokens, in order of their names.
+    pub fn tokens(&self) -> Vec<Arc<Sender>> {
+        self.tokens.all()
+    }
+
+    /// Makes an access token valid on every node. Returns false if the name is taken.
+    pub async fn create_token(&self, name: &str, token: &AccessToken, grant: Grant) -> Result<bool, BucketError> {
+        self.change(TokenChange::create(name, token, grant)).await
+    }
+
+    /// Creates an access token, or replaces the one of this name in one step. Returns false if nothing had to change.
+    pub async fn set_token(&self, name: &str, token: &AccessToken, grant: Grant) -> Result<bool, BucketError> {
+        self.change(TokenChange::set(name, token, grant)).await
+    }
+
+    /// Creates an access token from the hash of its text, 64 hex digits. Returns false if there is one of this name.
+    pub async fn restore_token(&self, name: &str, hash: String, grant: Grant) -> Result<bool, BucketError> {
+        self.change(TokenChange::restore(name, hash, grant)).await
+    }
+
+    /// Revokes an access token on every node. Returns false if there is none of this name.
+    pub async fn revoke_token(&self, name: &str) -> Result<bool, BucketError> {
+        self.change(TokenChange::Revoke(name.into())).await
+    }
+
+    async fn change(&self, change: TokenChange) -> Result<bool, BucketError> {
+        self.membership.now().view.as_ref().ok_or(BucketError::NotServing)?;
+        let random = rondo_host::random();
+        let edited = self.membership.edit(move |entries, writes| {
+            *writes = change.entries(entries, random)?;
+            Ok(!writes.is_empty())
+        });
+        Ok(edited.await?.0)
+    }
+
+    /// Adds an entry to the audit log.
+    pub fn audit(&self, entry: &AuditEntry<'_>) {
+        self.audit.note(entry, self.clock.now());
+    }
+}
