@@ -1,5 +1,6 @@
 //! The router: gives each request an id, does what the row of its route says, and counts it.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -38,7 +39,12 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// The body of a response: in one piece (left), or a stream (right).
 pub(crate) type Body = Either<Full<Bytes>, Stream>;
-pub(crate) type Stream = UnsyncBoxBody<Bytes, BoxError>;
+pub(crate) type Stream = UnsyncBoxBody<Bytes, io::Error>;
+
+/// Hides the type of a body.
+pub(crate) fn boxed(body: impl hyper::body::Body<Data = Bytes, Error = BoxError> + Send + 'static) -> Stream {
+    body.map_err(io::Error::other).boxed_unsync()
+}
 
 /// The HTTP server of one worker.
 pub struct Http {
@@ -69,7 +75,7 @@ impl Http {
         if cross_origin.is_none() && !compresses {
             return self.answer_uncompressed(request, found).await;
         }
-        let plain = |request| async { self.answer_uncompressed(request, found).await.map(Body::boxed_unsync) };
+        let plain = |request| async { self.answer_uncompressed(request, found).await.map(boxed) };
         let compressed = |request| async {
             if compresses { compress::compressed(request, plain).await } else { plain(request).await }
         };

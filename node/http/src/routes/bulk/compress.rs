@@ -3,12 +3,11 @@
 use std::convert::Infallible;
 
 use http::{Request, Response};
-use http_body_util::BodyExt;
 use tower::{Layer, ServiceExt, service_fn};
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 
-use crate::router::Stream;
+use crate::router::{Stream, boxed};
 
 /// Compresses the response with the best encoding that the request accepts. Uses the fastest level, because the worker
 /// thread serves other requests too.
@@ -19,7 +18,7 @@ where
     let layer = CompressionLayer::new().quality(CompressionLevel::Fastest);
     let plain = service_fn(|request| async { Ok::<_, Infallible>(answer(request).await) });
     match layer.layer(plain).oneshot(request).await {
-        Ok(response) => response.map(BodyExt::boxed_unsync),
+        Ok(response) => response.map(boxed),
         Err(impossible) => match impossible {},
     }
 }

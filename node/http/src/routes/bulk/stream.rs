@@ -1,5 +1,6 @@
 //! A response body that is produced while it is being sent.
 
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -11,7 +12,6 @@ use hyper::body::Frame;
 use rondo_server::panics::contained;
 use serde::Serialize;
 use tokio::sync::mpsc;
-use tower::BoxError;
 
 use crate::problem::Problem;
 use crate::router::Body;
@@ -34,9 +34,9 @@ struct StreamBody(mpsc::Receiver<Bytes>);
 
 impl hyper::body::Body for StreamBody {
     type Data = Bytes;
-    type Error = BoxError;
+    type Error = io::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         self.0.poll_recv(cx).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
     }
 }
