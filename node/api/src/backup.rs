@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -81,34 +82,44 @@ impl LiveCount {
 }
 
 /// `GET /v1/admin/backup/definitions`: what a backup has beside the rows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupDefinitions", extend("additionalProperties" = true))]
 pub struct Definitions {
     /// The properties that differ from the cluster's defaults, of each bucket that has some.
     pub buckets: BTreeMap<String, Map<String, Value>>,
-    /// The access tokens. `None` if the node is of a release that does not tell them.
+    /// The access tokens. Absent if the node is of a release that does not tell them.
+    #[schemars(with = "Vec<SavedToken>")]
     pub tokens: Option<Vec<SavedToken>>,
 }
 
 /// An access token without its text. `POST /v1/admin/tokens` takes it back.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
 pub struct SavedToken {
     /// The name of the token.
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     pub name: String,
     /// The hash of its text, 64 hex digits.
+    #[schemars(pattern("^[0-9a-f]{64}$"))]
     pub hash: String,
     /// What it allows, and until when. Only nodes read this.
+    #[schemars(extend("type" = "object", "additionalProperties" = true))]
     pub grant: Value,
 }
 
 /// `POST /v1/admin/backup`: a complete backup, which the cluster notes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("example" = {"name": "2026-12-22T17-05-00Z", "target": "s3://my-bucket/rondo", "started": "2026-12-22T17:05:00Z", "keys": 1204, "bytes": 3145728}))]
 pub struct FinishedBackup {
     /// Name of the backup in its folder.
+    #[schemars(length(max = 1000))]
     pub name: String,
     /// The folder, or `s3://bucket/prefix`. Empty for a client that may not make backups.
+    #[schemars(length(max = 1000))]
     pub target: String,
     /// When it began, RFC 3339. It has every value that was acknowledged before.
+    #[schemars(extend("format" = "date-time"))]
     pub started: String,
     /// Keys with a live value.
     pub keys: u64,
@@ -125,14 +136,14 @@ impl FinishedBackup {
 }
 
 /// `GET /v1/admin/backup`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LastBackup {
     /// The last complete backup. `null` if the cluster knows of none.
     pub last: Option<FinishedBackup>,
 }
 
 /// `GET /v1/admin/backups`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupList {
     /// The node's `backup_target`. `null` if it has none.
     pub target: Option<String>,
@@ -145,13 +156,15 @@ pub struct BackupList {
 }
 
 /// A backup in a target.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListedBackup {
     /// Name of the backup in its folder.
     pub name: String,
     /// When it began, RFC 3339.
+    #[schemars(extend("format" = "date-time"))]
     pub started: String,
     /// `complete`, `incomplete` or `unreadable`.
+    #[schemars(extend("enum" = ["complete", "incomplete", "unreadable"]))]
     pub state: String,
     /// Keys with a live value. `null` unless it is complete.
     pub keys: Option<u64>,

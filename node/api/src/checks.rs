@@ -1,5 +1,6 @@
 //! The list of checks. `rondo status`, the console and the alerts show what they find (docs/alerts.md).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 macro_rules! checks {
@@ -62,14 +63,17 @@ impl Check {
     }
 }
 
-/// A problem, and what to do about it. Nodes also send this to each other (postcard).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// Nodes also send this to each other (postcard).
+/// A problem, and what to do about it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline, extend("additionalProperties" = true))]
 pub struct Advice {
-    /// The name of the [`Check`]. Empty from release 0.1.0.
+    /// The name of the check, as in the metric `rondo_check_failing`. Empty from release 0.1.0.
     #[serde(default)]
     pub check: String,
     /// `critical`, `warning` or `info`.
     #[serde(default)]
+    #[schemars(extend("enum" = ["critical", "warning", "info"]))]
     pub severity: String,
     /// What is wrong.
     pub problem: String,

@@ -2,33 +2,44 @@
 //! the pages of a backup and the [`reports`] from which a node computes some of them. Both sides also read
 //! the lines of a [`batch`].
 //!
+//! The schemas of `/openapi.json` are derived from these types, and have their comments as descriptions.
+//!
 //! States are texts, not enums: a newer node may report one that this release does not know.
 
+pub mod admin;
 pub mod backup;
 pub mod batch;
+pub mod buckets;
 mod checks;
 mod dump_line;
 pub mod json;
 pub mod metadata;
 pub mod nodes;
 pub mod reports;
+pub mod schema;
+pub mod transfers;
+pub mod versions;
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Advice, Check};
 pub use dump_line::{DEFAULT_TYPE, content_type, dump_line, is_json, push, push_version, rfc3339, timestamp};
 
 /// `GET /v1/cluster`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Cluster {
     /// Id of the cluster, 32 hex digits.
+    #[schemars(pattern("^[0-9a-f]{32}$"))]
     pub cluster_id: String,
     /// `healthy`, `degraded` or `unavailable`.
+    #[schemars(extend("enum" = ["healthy", "degraded", "unavailable"]))]
     pub health: String,
     /// Why the cluster is not healthy, as text for people. Empty if it is.
     #[serde(default)]
+    #[schemars(length(max = 10))]
     pub reasons: Vec<String>,
     /// Whether everything is all right, in one sentence.
     #[serde(default)]
@@ -40,11 +51,13 @@ pub struct Cluster {
     pub epoch: u64,
     /// Names of the members that decide on the next topology, sorted.
     #[serde(default)]
+    #[schemars(length(min = 1))]
     pub voters: Vec<String>,
     /// How often an operator has recovered the cluster after it lost a majority of its voters.
     #[serde(default)]
     pub recoveries: u16,
     /// N of a bucket whose properties were never set.
+    #[schemars(range(min = 1, max = 7))]
     pub n: u8,
     /// What the node that answers gave up although other machines reach it, as text for people. Empty if it is secure.
     #[serde(default)]
@@ -54,24 +67,29 @@ pub struct Cluster {
     pub moving: bool,
     /// Why deleted and expired objects stay on the disks, as text for people. Empty if they go.
     #[serde(default)]
+    #[schemars(length(max = 10))]
     pub reaping_delays: Vec<String>,
-    /// The cluster version, and how far an upgrade has come. `None` from release 0.1.0.
+    /// The cluster version, and how far an upgrade has come. Absent from release 0.1.0.
     #[serde(default)]
+    #[schemars(with = "Upgrade")]
     pub upgrade: Option<Upgrade>,
     /// How many partitions have all their owners.
     pub partitions: Partitions,
     /// All members, by name.
+    #[schemars(length(min = 1))]
     pub members: Vec<Member>,
 }
 
-/// `POST /v1/admin/upgrade`, and a part of [`Cluster`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// How far an upgrade has come.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
 pub struct Upgrade {
     /// The version of the formats and features that the members use.
     pub cluster_version: u8,
     /// The highest cluster version that the answering node knows.
     pub highest_version: u8,
     /// `waiting`, `held`, `settling`, `finishing` or `finished`.
+    #[schemars(extend("enum" = ["waiting", "held", "settling", "finishing", "finished"]))]
     pub state: String,
     /// Whether the cluster version rises only if an operator says so.
     pub held: bool,
@@ -82,37 +100,48 @@ pub struct Upgrade {
 }
 
 /// `GET /v1/tokens`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
 pub struct AccessTokens {
     /// All tokens, in order of their names.
     pub tokens: Vec<AccessToken>,
 }
 
 /// An access token, without its text.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
 pub struct AccessToken {
     /// Name, unique in the cluster.
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     pub name: String,
-    /// `read`, `write` and `admin`, as far as it has them.
+    /// What it allows.
+    #[schemars(length(min = 1), extend("items" = {"enum": ["read", "write", "admin", "backup"]}))]
     pub scopes: Vec<String>,
     /// The buckets that it is for. `*` at the end stands for any text.
+    #[schemars(length(min = 1, max = 32))]
     pub buckets: Vec<String>,
     /// When it was created (RFC 3339).
+    #[schemars(extend("format" = "date-time"))]
     pub created: String,
     /// When it expires (RFC 3339). `null`: never.
+    #[schemars(extend("format" = "date-time"))]
     pub expires: Option<String>,
     /// How many requests each node accepts with it in a second. `null`: any number.
+    #[schemars(range(min = 1))]
     pub requests_per_second: Option<u64>,
     /// How many bytes of values each node reads and writes for it in a second. `null`: any number.
+    #[schemars(range(min = 1))]
     pub bytes_per_second: Option<u64>,
     /// Size of the largest value that it can store. `null`: as the node and the bucket allow.
+    #[schemars(range(min = 1))]
     pub value_bytes: Option<u64>,
 }
 
 /// The response to `POST /v1/tokens`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NewAccessToken {
     /// The text of the token. No node can show it again.
+    #[schemars(pattern("^rondo_[0-9a-f]{40}$"))]
     pub token: String,
     /// What it allows.
     #[serde(flatten)]
@@ -120,7 +149,8 @@ pub struct NewAccessToken {
 }
 
 /// The number of partitions by how many of their owners are available. The three parts add up to the total.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Partitions {
     /// All partitions.
     pub total: u32,
@@ -133,7 +163,7 @@ pub struct Partitions {
 }
 
 /// `POST /v1/admin/drain`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Drained {
     /// Name of the member.
     pub node: String,
@@ -147,17 +177,20 @@ pub struct Drained {
 }
 
 /// A member of the cluster.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
     /// Node id, 32 hex digits.
+    #[schemars(with = "schema::NodeId")]
     pub id: String,
     /// Name, unique in the cluster.
     pub name: String,
     /// Failure domain.
     pub zone: String,
     /// Share of the data relative to the other members.
+    #[schemars(range(min = 1, max = 1000))]
     pub weight: u32,
     /// `joining`, `up`, `suspect`, `down` or `leaving`, as seen by the node that answers.
+    #[schemars(extend("enum" = ["joining", "up", "suspect", "down", "leaving"]))]
     pub state: String,
     /// Advertised client address, host:port.
     pub client_addr: String,
@@ -166,6 +199,7 @@ pub struct Member {
     /// Partitions that the member owns.
     pub owned_partitions: usize,
     /// The member's part of all partition replicas, 0 to 1.
+    #[schemars(range(min = 0, max = 1))]
     pub share: f64,
     /// Release that the member runs.
     pub version: String,
@@ -174,7 +208,8 @@ pub struct Member {
 }
 
 /// The disk of a member.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Disk {
     /// Bytes used in the data directory.
     pub used_bytes: u64,
@@ -183,26 +218,33 @@ pub struct Disk {
 }
 
 /// `GET /v1/ring`: where a key is.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Place")]
 pub struct KeyPlacement {
     /// Token of the key, 16 hex digits.
+    #[schemars(pattern("^[0-9a-f]{16}$"))]
     pub token: String,
     /// Partition of the token.
+    #[schemars(range(max = 16383))]
     pub partition: u16,
     /// Epoch of the layout.
     pub epoch: u64,
     /// N of the key's bucket.
+    #[schemars(range(min = 1, max = 7))]
     pub n: u8,
     /// The key's owners, in order.
+    #[schemars(length(min = 1, max = 7))]
     pub owners: Vec<Node>,
     /// The nodes behind the owners, best first.
     pub fallbacks: Vec<Node>,
 }
 
 /// An owner or a fallback.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "PlaceNode")]
 pub struct Node {
     /// Node id, 32 hex digits.
+    #[schemars(with = "schema::NodeId")]
     pub id: String,
     /// `null` if the node that answers does not know the member yet.
     pub name: Option<String>,
@@ -211,7 +253,7 @@ pub struct Node {
 }
 
 /// `GET /readyz?verbose`. Nodes of other releases may leave out fields.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Readiness {
     /// Whether the node accepts any request.
@@ -234,7 +276,7 @@ pub struct Readiness {
 }
 
 /// `GET /v1/hints`: the hints that a node keeps.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Hints {
     /// The sum over all targets.
     pub total: HintTotal,
@@ -243,7 +285,8 @@ pub struct Hints {
 }
 
 /// The number of hints, and their size.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct HintTotal {
     /// Number of hints.
     pub count: u64,
@@ -252,13 +295,16 @@ pub struct HintTotal {
 }
 
 /// The hints for one node.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct HintTarget {
     /// Node id, 32 hex digits.
+    #[schemars(pattern("^[0-9a-f]{32}$"))]
     pub id: String,
     /// `null` if the node is not a member any more.
     pub name: Option<String>,
     /// Number of hints.
+    #[schemars(range(min = 1))]
     pub count: u64,
     /// Size of the hints.
     pub bytes: u64,
@@ -267,11 +313,13 @@ pub struct HintTarget {
 }
 
 /// `GET /v1/repair`: the progress of anti-entropy. Times are RFC 3339.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Repair {
     /// `idle` or `running`.
+    #[schemars(extend("enum" = ["idle", "running"]))]
     pub state: String,
     /// The earliest `last_success` of all peers. `null` until every peer has one.
+    #[schemars(extend("format" = "date-time"))]
     pub last_complete: Option<String>,
     /// Exchanges since the start, begun by either side.
     pub exchanges: u64,
@@ -288,22 +336,27 @@ pub struct Repair {
 }
 
 /// The sync status with another node.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct SyncPeer {
     /// Name of the other node.
     pub name: String,
     /// Whether both had equal data at their last comparison.
     pub in_sync: bool,
     /// When both had equal data for the last time.
+    #[schemars(extend("format" = "date-time"))]
     pub last_success: Option<String>,
 }
 
 /// The progress of the scrub, which checks everything on a node's disk.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Scrub {
     /// `idle` or `running`.
+    #[schemars(extend("enum" = ["idle", "running"]))]
     pub state: String,
     /// End of the last complete pass.
+    #[schemars(extend("format" = "date-time"))]
     pub last_complete: Option<String>,
     /// Bytes checked since the start.
     pub checked_bytes: u64,
@@ -312,9 +365,10 @@ pub struct Scrub {
 }
 
 /// `GET /v1/staleness`: how likely a read returns a write, by the age of the write.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Staleness {
     /// Replicas of a key.
+    #[schemars(range(min = 1, max = 7))]
     pub n: usize,
     /// Writes measured for the replica that has the fewest.
     pub samples: u64,
@@ -325,6 +379,7 @@ pub struct Staleness {
     /// Replicas with too few measured writes. If there are any, nothing is estimated.
     pub too_few: Vec<TooFewSamples>,
     /// Estimates in the order of r, then w.
+    #[schemars(length(max = 21))]
     pub estimates: Vec<StalenessEstimate>,
     /// How long a request waits for 1 to N replicas. Empty like `estimates`.
     #[serde(default)]
@@ -332,7 +387,7 @@ pub struct Staleness {
 }
 
 /// How long a request waits for its replicas, from the times in which each of them has answered.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QuorumWait {
     /// R or W.
     pub replicas: usize,
@@ -343,18 +398,22 @@ pub struct QuorumWait {
 }
 
 /// The median and the 99th percentile of a time.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Quantiles {
     /// The median.
+    #[schemars(range(min = 0))]
     pub p50_ms: f64,
     /// The 99th percentile.
+    #[schemars(range(min = 0))]
     pub p99_ms: f64,
 }
 
 /// A replica with too few measured writes.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct TooFewSamples {
     /// Node id, 32 hex digits.
+    #[schemars(with = "schema::NodeId")]
     pub id: String,
     /// `null` if the node is not a member any more.
     pub name: Option<String>,
@@ -363,23 +422,29 @@ pub struct TooFewSamples {
 }
 
 /// The estimate for one R and W.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StalenessEstimate {
     /// Replicas that a read waits for.
+    #[schemars(range(min = 1, max = 6))]
     pub r: usize,
     /// Replicas that a write waits for.
+    #[schemars(range(min = 1, max = 6))]
     pub w: usize,
     /// The probabilities, by age.
     pub p_consistent: Vec<AgeProbability>,
     /// Age of a write from which on 99.9 % of the reads return it.
+    #[schemars(range(min = 0))]
     pub t_999_ms: f64,
 }
 
 /// The probability that a read returns a write of this age.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct AgeProbability {
     /// Age of the write.
+    #[schemars(range(min = 0))]
     pub t_ms: f64,
     /// The probability, 0 to 1.
+    #[schemars(range(min = 0, max = 1))]
     pub p: f64,
 }

@@ -1,9 +1,10 @@
 //! `GET /v1/nodes`: what all members do at the moment.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/nodes`. Rates and latencies are those of the last five seconds.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Nodes {
     /// Name of the node that has asked the others.
     pub answered_by: String,
@@ -18,7 +19,7 @@ pub struct Nodes {
 }
 
 /// Requests on single keys.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Traffic {
     /// Reads and writes.
     pub all: Requests,
@@ -27,31 +28,36 @@ pub struct Traffic {
     /// All other methods.
     pub writes: Requests,
     /// Responses with 429, or with 500 or above.
+    #[schemars(range(min = 0))]
     pub errors_per_second: f64,
 }
 
 /// The rate and the latency of some requests.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Requests {
     /// The rate.
+    #[schemars(range(min = 0))]
     pub per_second: f64,
     /// The median latency. `null` without requests.
+    #[schemars(range(min = 0))]
     pub p50_ms: Option<f64>,
     /// The 99th percentile. `null` without requests.
+    #[schemars(range(min = 0))]
     pub p99_ms: Option<f64>,
 }
 
 /// A busy bucket.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HotBucket {
     /// Name of the bucket.
     pub name: String,
     /// Requests and lines of batches. An estimate from samples.
+    #[schemars(range(min = 0))]
     pub operations_per_second: f64,
 }
 
 /// The work that all members do in the background.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Work {
     /// Hints to deliver.
     pub hints: Job,
@@ -70,7 +76,7 @@ pub struct Work {
 }
 
 /// The progress of some work.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Job {
     /// What is left.
     pub left: u64,
@@ -81,7 +87,7 @@ pub struct Job {
 }
 
 /// One member.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct NodeActivity {
     /// Name of the member.
     pub name: String,
@@ -96,11 +102,12 @@ pub struct NodeActivity {
 }
 
 /// What a member says about itself.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Activity {
     /// The requests of its clients.
     pub traffic: Traffic,
     /// CPU time per second: 1 is one core.
+    #[schemars(range(min = 0))]
     pub cpu: f64,
     /// Resident memory. `null` where the system does not say.
     pub memory_bytes: Option<u64>,
@@ -112,5 +119,6 @@ pub struct Activity {
     pub hints: u64,
     /// Its round trip to each member, in the order of `nodes`. `null` for itself, for members that are down, and before
     /// the first one.
+    #[schemars(inner(range(min = 0)))]
     pub round_trips_ms: Vec<Option<f64>>,
 }

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
+use rondo_api::schema;
 use rondo_coordinator::Outcome;
 use rondo_server::panics::Panicked;
+use schemars::JsonSchema;
 use serde::Serialize;
 use smallvec::SmallVec;
 
@@ -26,7 +28,6 @@ macro_rules! kinds {
 
         impl Kind {
             /// One kind for each `type`.
-            #[cfg(test)]
             pub(crate) const ALL: &[Self] =
                 &[$(Self::$kind,)+ Self::Refused(Reason::Requests), Self::Refused(Reason::TokenRate)];
 
@@ -87,6 +88,15 @@ kinds! {
 }
 
 impl Kind {
+    /// The `type`.
+    pub(crate) fn urn(self) -> String {
+        format!("urn:rondo:problem:{}", self.parts().1)
+    }
+
+    pub(crate) fn has_retry_after(self) -> bool {
+        matches!(self.parts().0, 429 | 503 | 504)
+    }
+
     pub(crate) fn status(self) -> StatusCode {
         StatusCode::from_u16(self.parts().0).expect("the codes of the table are from 100 to 999")
     }
@@ -110,28 +120,48 @@ struct Inner {
     tail: Vec<u8>,
 }
 
-#[derive(Clone, Default, Serialize)]
-struct Members {
+/// An error (RFC 9457).
+#[derive(Clone, Default, Serialize, JsonSchema)]
+#[schemars(rename = "Problem")]
+pub(crate) struct Members {
     #[serde(rename = "type")]
+    #[schemars(with = "schema::ProblemType")]
     kind: String,
     title: &'static str,
+    #[schemars(range(min = 400, max = 599))]
     status: u16,
     detail: String,
+    /// The value of `X-Request-Id`.
     request_id: String,
+    /// Number of owners that had to answer.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u8", range(min = 1, max = 7))]
     required: Option<u8>,
+    /// Number of owners that had answered.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u8", range(max = 7))]
     acked: Option<u8>,
+    /// Number of owners of the key.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u8", range(min = 1, max = 7))]
     n: Option<u8>,
+    /// The invalid header, parameter or field, as it was sent.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
     parameter: Option<String>,
+    /// Its value, cut to 100 characters.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
     value: Option<String>,
+    /// The values that are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
     allowed: Option<String>,
+    /// Whether the same request may succeed later or at another node.
     retryable: bool,
+    /// What happened to a failed write. `not-applied`: no replica has it. `unknown`: a replica may have it.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String", extend("enum" = ["not-applied", "unknown"]))]
     outcome: Option<&'static str>,
 }
 
@@ -141,9 +171,9 @@ impl Problem {
         if let Kind::Refused(reason) = kind {
             reason.count();
         }
-        let (status, name, title) = kind.parts();
+        let (status, _, title) = kind.parts();
         let members = Members {
-            kind: format!("urn:rondo:problem:{name}"),
+            kind: kind.urn(),
             title,
             status,
             detail: detail.into(),
@@ -151,7 +181,7 @@ impl Problem {
             ..Members::default()
         };
         let mut problem = Self(Box::new(Inner { kind, members, headers: SmallVec::new(), tail: Vec::new() }));
-        if matches!(status, 429 | 503 | 504) {
+        if kind.has_retry_after() {
             problem.0.headers.push((RETRY_AFTER, HeaderValue::from_static("1")));
         }
         problem
@@ -315,12 +345,12 @@ impl fmt::Debug for Problem {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
     use serde_json::{Value, json};
 
     /// The ends of all types, sorted.
-    pub(crate) fn names() -> Vec<&'static str> {
+    fn names() -> Vec<&'static str> {
         let mut names: Vec<_> = Kind::ALL.iter().map(|kind| kind.parts().1).collect();
         names.sort_unstable();
         names

@@ -7,12 +7,12 @@
 
 pub(crate) mod backup;
 pub(crate) mod buckets;
-mod changes;
+pub(crate) mod changes;
 pub(crate) mod command;
-mod drain;
+pub(crate) mod drain;
 pub(crate) mod log;
 mod plan;
-mod recover;
+pub(crate) mod recover;
 pub(crate) mod repair;
 pub(crate) mod tokens;
 pub(crate) mod upgrade;
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use http::header::LOCATION;
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::Full;
+use rondo_api::admin::AcceptedChange;
 use rondo_ring::topology::{Change, ChangeRefused};
 use rondo_ring::{NodeId, Topology};
 use rondo_server::ChangeError;
@@ -33,21 +34,11 @@ use changes::{ChangeBody, Join, Members};
 pub(crate) use changes::{Leave, Remove, Replace, Stay, Weight, Zone};
 use command::Command;
 pub(crate) use drain::drain;
-use plan::PlannedChange;
+use plan::planned;
 pub(crate) use recover::recover;
 
 /// The route that shows the progress of a change.
 const PROGRESS: &str = "/v1/transfers";
-
-/// A change that was accepted.
-#[derive(Serialize)]
-struct AcceptedChange<'a> {
-    change: &'static str,
-    /// Name of the member that changes.
-    node: &'a str,
-    id: String,
-    transfers: &'static str,
-}
 
 /// `POST /v1/admin/{command}`: requests a change, or with `?plan=true` computes what it would move.
 pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
@@ -57,11 +48,11 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
     let refused = |error| refused(&error, view.topology());
     if is_plan {
         let plan = state.service().admin().plan(&[change]).map_err(refused)?;
-        return Ok(json(&PlannedChange::new(B::COMMAND, member, &plan, view.topology())));
+        return Ok(json(&planned(B::COMMAND, member, &plan, view.topology())));
     }
     state.service().admin().request_change(change, by).await.map_err(refused)?;
-    let (node, id) = (&*member.name, member.id.to_string());
-    Ok(accepted(&AcceptedChange { change: B::COMMAND, node, id, transfers: PROGRESS }))
+    let (node, id) = (member.name.clone(), member.id.to_string());
+    Ok(accepted(&AcceptedChange { change: B::COMMAND.into(), node, id, transfers: PROGRESS.into() }))
 }
 
 /// `POST /v1/admin/join?plan=true`: computes what a new node would move. The node itself requests the change.
@@ -77,7 +68,7 @@ pub(crate) async fn plan_join(Call { state, parts, incoming, .. }: Call<'_>) -> 
         .admin()
         .plan(&[Change::Join(member.clone())])
         .map_err(|error| refused(&error, view.topology()))?;
-    Ok(json(&PlannedChange::new("join", &member, &plan, view.topology())))
+    Ok(json(&planned("join", &member, &plan, view.topology())))
 }
 
 /// A 202 response with what was accepted, and a link to the progress.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use http::request::Parts;
+use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_coordinator::{Bucket, FieldError};
 use rondo_gossip::catalogue::EditError;
 use rondo_server::{BucketError, BucketUsage, Sender};
-use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::admission::Reason;
@@ -19,25 +19,6 @@ use crate::routes::kv::siblings::rfc3339;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
-#[derive(Serialize)]
-struct BucketList<'a> {
-    buckets: Vec<ListedBucket<'a>>,
-    /// Properties of a bucket for which none were set.
-    defaults: &'a Bucket,
-    /// True if a part of the counts is estimated, because a member did not answer, or if buckets are missing.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    incomplete: bool,
-}
-
-#[derive(Serialize)]
-struct ListedBucket<'a> {
-    name: &'a str,
-    properties: &'a Bucket,
-    #[serde(flatten)]
-    usage: &'a BucketUsage,
-    as_of: &'a str,
-}
-
 /// `GET /v1/buckets`: all buckets that hold data or whose properties were set, by name. An access token shows only its own.
 pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
@@ -48,9 +29,17 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let sender = parts.extensions.get::<Arc<Sender>>();
     let is_shown = |name: &str| sender.is_none_or(|sender| sender.grant.has_bucket(name));
     let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| is_shown(name));
-    let buckets = listed.map(|((name, usage), properties)| ListedBucket { name, properties, usage, as_of: &as_of });
+    let buckets = listed.map(|((name, &BucketUsage { keys, bytes, tombstones, siblings }), properties)| ListedBucket {
+        name: name.clone(),
+        properties: &**properties,
+        keys,
+        bytes,
+        tombstones,
+        siblings,
+        as_of: as_of.clone(),
+    });
     let (buckets, defaults) = (buckets.collect(), service.buckets().defaults());
-    Ok(json(&BucketList { buckets, defaults: &defaults, incomplete: counted.is_incomplete }))
+    Ok(json(&BucketList { buckets, defaults: &*defaults, incomplete: counted.is_incomplete }))
 }
 
 /// `GET /v1/buckets/{bucket}`: the properties of a bucket, or the defaults if they were never set.

@@ -3,6 +3,7 @@
 use rondo_config::is_name;
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{Member, NodeId, TopologyMember, View};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -57,10 +58,12 @@ impl<'a> Members<'a> {
 }
 
 /// A member hands over what it owns, and leaves.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "LeaveWanted", extend("example" = {"node": "n2"}))]
 pub(crate) struct Leave {
-    /// `None`: the node that receives the request.
+    /// Name or id of a member. Default: the node that receives the request.
+    #[schemars(length(min = 1))]
     node: Option<String>,
 }
 
@@ -75,9 +78,12 @@ impl ChangeBody for Leave {
 }
 
 /// A member that leaves stays after all.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "StayWanted", extend("example" = {"node": "n2"}))]
 pub(crate) struct Stay {
+    /// Name or id of a member.
+    #[schemars(length(min = 1))]
     node: String,
 }
 
@@ -92,9 +98,12 @@ impl ChangeBody for Stay {
 }
 
 /// A member that is down is given up with its data.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "RemoveWanted", extend("example" = {"node": "n2"}))]
 pub(crate) struct Remove {
+    /// Name or id of a member.
+    #[schemars(length(min = 1))]
     node: String,
 }
 
@@ -109,10 +118,15 @@ impl ChangeBody for Remove {
 }
 
 /// A member that is down is given up, because another one has joined in its place.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "ReplaceWanted", extend("example" = {"old": "n2", "new": "n4"}))]
 pub(crate) struct Replace {
+    /// Name or id of a member.
+    #[schemars(length(min = 1))]
     old: String,
+    /// Name or id of a member.
+    #[schemars(length(min = 1))]
     new: String,
 }
 
@@ -140,10 +154,14 @@ impl ChangeBody for Replace {
 }
 
 /// A member gets another weight.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "WeightWanted", extend("example" = {"node": "n2", "weight": 2}))]
 pub(crate) struct Weight {
+    /// Name or id of a member.
+    #[schemars(length(min = 1))]
     node: String,
+    #[schemars(range(min = 1, max = 1000))]
     weight: u32,
 }
 
@@ -158,10 +176,14 @@ impl ChangeBody for Weight {
 }
 
 /// A member is in another zone.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "ZoneWanted", extend("example" = {"node": "n2", "zone": "b"}))]
 pub(crate) struct Zone {
+    /// Name or id of a member.
+    #[schemars(length(min = 1))]
     node: String,
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     zone: String,
 }
 
@@ -176,11 +198,17 @@ impl ChangeBody for Zone {
 }
 
 /// A node that may join.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Join {
+#[schemars(rename = "JoinPlanned", extend("example" = {"node": "n4"}))]
+pub(crate) struct Join {
+    /// Name of the new node.
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     node: String,
+    /// Default: that of this node.
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     zone: Option<String>,
+    #[schemars(range(min = 1, max = 1000), extend("default" = 1))]
     weight: Option<u32>,
 }
 

@@ -5,6 +5,7 @@ use http::StatusCode;
 use rondo_api::nodes::Nodes;
 use rondo_api::reports::Drain;
 use rondo_api::{Drained, Member};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::changes::Members;
@@ -16,10 +17,10 @@ use crate::routes::{Call, HandlerResult, cluster};
 /// What the body can be.
 const ALLOWED: &str = r#"{} for this node, {"node":"n2"}, or {"node":"n2","undo":true}"#;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct DrainWanted {
-    /// `None`: the node that receives the request.
+pub(crate) struct DrainWanted {
+    /// Name or id. Default: the node that is asked.
     node: Option<String>,
     /// True if the member takes clients again.
     #[serde(default)]

@@ -4,6 +4,7 @@ use std::fmt;
 
 use parking_lot::Mutex;
 use rondo_config::LogOptions;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::command::Command;
@@ -43,16 +44,11 @@ impl fmt::Debug for Log {
     }
 }
 
-#[derive(Serialize)]
-struct Shown {
-    level: String,
-    /// The oldest line first.
-    lines: Vec<String>,
-}
-
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Level {
+#[schemars(rename = "LogLevel", extend("example" = {"level": "info"}))]
+pub(crate) struct Level {
+    /// off, error, warn, info, debug or trace, or part=level, separated by commas.
     level: String,
 }
 
@@ -60,7 +56,7 @@ struct Level {
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let log = &state.shared.log;
-    Ok(json(&Shown { level: log.level.lock().clone(), lines: (log.recent)() }))
+    Ok(json(&rondo_api::admin::Log { level: log.level.lock().clone(), lines: (log.recent)() }))
 }
 
 /// `POST /v1/admin/log`: changes the level until the node restarts. With `?plan=true` it only checks the level.

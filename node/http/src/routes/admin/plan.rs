@@ -1,68 +1,38 @@
 //! `?plan=true`: what a change would move.
 
+use rondo_api::admin::{PlannedChange, PlannedMember};
 use rondo_ring::topology::NodePlan;
 use rondo_ring::{Topology, TopologyMember};
 use rondo_server::MovePlan;
-use serde::Serialize;
 
 use super::name_of;
 
 /// How fast a member copies partitions without load, with two cores for four nodes (`docs/benchmarks.md`).
 const BYTES_PER_SECOND: u64 = 100 << 20;
 
-/// What a change would move, together with what moves already.
-#[derive(Debug, PartialEq, Serialize)]
-pub(super) struct PlannedChange {
-    change: &'static str,
-    /// Name of the member that would change.
-    node: String,
-    id: String,
-    /// The number of partition replicas that would be copied to another member.
-    partitions: usize,
-    /// An estimate of their size.
-    bytes: u64,
-    /// An estimate of how long the member with the most to copy takes.
-    eta_seconds: u64,
-    members: Vec<PlannedMember>,
-}
-
-/// What would move to and from a member: partitions, and an estimate of their size.
-#[derive(Debug, PartialEq, Serialize)]
-struct PlannedMember {
-    id: String,
-    name: String,
-    receives: usize,
-    gives: usize,
-    owns: usize,
-    bytes_received: u64,
-    bytes_given: u64,
-}
-
-impl PlannedChange {
-    pub(super) fn new(change: &'static str, about: &TopologyMember, plan: &MovePlan, topology: &Topology) -> Self {
-        let partitions: usize = plan.nodes.iter().map(|node| node.receives).sum();
-        // Partitions are of similar size, because a hash spreads the keys over them.
-        let bytes = |some: usize| (plan.bytes as f64 * some as f64 / partitions.max(1) as f64) as u64;
-        let member = |node: &NodePlan| PlannedMember {
-            id: node.node.to_string(),
-            name: if node.node == about.id { about.name.clone() } else { name_of(node.node, topology) },
-            receives: node.receives,
-            gives: node.gives,
-            owns: node.owns,
-            bytes_received: bytes(node.receives),
-            bytes_given: bytes(node.gives),
-        };
-        let members: Vec<_> = plan.nodes.iter().map(member).collect();
-        let longest = members.iter().map(|member| member.bytes_received).max().unwrap_or_default();
-        Self {
-            change,
-            node: about.name.clone(),
-            id: about.id.to_string(),
-            partitions,
-            bytes: plan.bytes,
-            eta_seconds: longest.div_ceil(BYTES_PER_SECOND),
-            members,
-        }
+pub(super) fn planned(change: &str, about: &TopologyMember, plan: &MovePlan, topology: &Topology) -> PlannedChange {
+    let partitions: usize = plan.nodes.iter().map(|node| node.receives).sum();
+    // Partitions are of similar size, because a hash spreads the keys over them.
+    let bytes = |some: usize| (plan.bytes as f64 * some as f64 / partitions.max(1) as f64) as u64;
+    let member = |node: &NodePlan| PlannedMember {
+        id: node.node.to_string(),
+        name: if node.node == about.id { about.name.clone() } else { name_of(node.node, topology) },
+        receives: node.receives,
+        gives: node.gives,
+        owns: node.owns,
+        bytes_received: bytes(node.receives),
+        bytes_given: bytes(node.gives),
+    };
+    let members: Vec<_> = plan.nodes.iter().map(member).collect();
+    let longest = members.iter().map(|member| member.bytes_received).max().unwrap_or_default();
+    PlannedChange {
+        change: change.into(),
+        node: about.name.clone(),
+        id: about.id.to_string(),
+        partitions,
+        bytes: plan.bytes,
+        eta_seconds: longest.div_ceil(BYTES_PER_SECOND),
+        members,
     }
 }
 
@@ -79,7 +49,7 @@ mod tests {
         let topology = view.topology();
         let nodes = topology.plan(&[Change::Leave(NodeId(2))]).unwrap().nodes;
         let plan = MovePlan { nodes, bytes: 12_000 };
-        let planned = PlannedChange::new("leave", topology.member(NodeId(2)).unwrap(), &plan, topology);
+        let planned = planned("leave", topology.member(NodeId(2)).unwrap(), &plan, topology);
         assert_eq!((&*planned.node, planned.partitions, planned.bytes), ("n2", 12, 12_000));
         assert_eq!(planned.eta_seconds, 1, "at least a second");
         let leaver = &planned.members[1];

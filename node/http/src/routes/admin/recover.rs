@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rondo_api::admin::{LostPartitions, RecoveryLosses};
 use rondo_coordinator::Outcome;
 use rondo_gossip::decisions::RecoverRefused;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
 use rondo_ring::{NodeId, PartitionId, ReplicationFactor, Topology};
-use serde::{Deserialize, Serialize};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 use super::changes::Members;
 use super::command::Command;
@@ -22,33 +24,16 @@ const AGREED_WITHIN: Duration = Duration::from_secs(60);
 const ALLOWED: &str = r#"{"lost":["n1","n2"]}"#;
 
 /// The body of a request to continue without members that are lost for good.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Recover {
+#[schemars(rename = "RecoverWanted", extend("example" = {"lost": ["n1", "n2"]}))]
+pub(crate) struct Recover {
+    /// Names or ids of members.
+    #[schemars(length(min = 1), inner(length(min = 1)))]
     lost: Vec<String>,
     /// Without it, the response says what would be lost, and nothing changes.
     #[serde(default)]
     confirm: bool,
-}
-
-/// What a recovery loses.
-#[derive(Serialize)]
-struct RecoveryLosses {
-    change: &'static str,
-    /// False if nothing has changed, because the request did not confirm it.
-    recovered: bool,
-    lost: Vec<String>,
-    survivors: Vec<String>,
-    partitions: LostPartitions,
-}
-
-#[derive(Debug, PartialEq, Serialize)]
-struct LostPartitions {
-    total: u16,
-    /// Partitions whose data is lost.
-    without_survivor: usize,
-    /// Partitions that have lost a majority of their owners. Writes that only those acknowledged are lost.
-    without_quorum: usize,
 }
 
 /// `POST /v1/admin/recover`: continues without members that are lost for good, with their data.
@@ -102,7 +87,7 @@ fn losses(
     };
     let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
     RecoveryLosses {
-        change: "recover",
+        change: "recover".into(),
         recovered: false,
         lost: lost.iter().map(|id| name_of(*id, before)).collect(),
         survivors: survivors.map(|member| member.name.clone()).collect(),

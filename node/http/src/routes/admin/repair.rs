@@ -6,6 +6,7 @@ use http::StatusCode;
 use rondo_api::{Repair, Scrub, SyncPeer};
 use rondo_gossip::NodeInfo;
 use rondo_ring::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::problem::Problem;
@@ -19,15 +20,18 @@ use crate::routes::{Call, HandlerResult};
 const BODY_BYTES_MAX: usize = 1 << 10;
 
 /// The body of a request for a repair.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-struct RepairRequest {
+#[schemars(rename = "RepairWanted")]
+pub(crate) struct RepairRequest {
+    /// Whether to check everything on the node's disk too, at once instead of within days.
     scrub: bool,
 }
 
 /// The names of the nodes that this one is compared with.
-#[derive(Serialize)]
-struct StartedRepair {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RepairBegun")]
+pub(crate) struct StartedRepair {
     peers: Vec<String>,
 }
 

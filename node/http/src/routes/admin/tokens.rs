@@ -11,6 +11,7 @@ use rondo_ring::ClusterVersion;
 use rondo_server::{Grant, Scope, Sender};
 use rondo_storage::key::check_bucket;
 use rondo_storage::store::Ttl;
+use schemars::JsonSchema;
 use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -35,14 +36,21 @@ const BUCKETS_BYTES_MAX: usize = 3_000;
 /// Length of a text that a client chooses. Its hash is fast, so a short one could be guessed.
 const GIVEN_BYTES: std::ops::RangeInclusive<usize> = 32..=256;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+#[schemars(rename = "WantedToken")]
+#[schemars(extend("example" = {"name": "ci", "scopes": ["read", "write"], "buckets": ["app-*"], "expires": "90d"}))]
+pub(crate) struct Wanted {
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     name: String,
     /// The text, if the client chooses it.
+    #[schemars(pattern("^[!-~]{32,256}$"))]
     token: Option<String>,
     #[serde(deserialize_with = "scopes")]
+    #[schemars(with = "Vec<String>", length(min = 1), extend("items" = {"enum": ["read", "write", "admin", "backup"]}))]
     scopes: Vec<Scope>,
+    /// Names of buckets. `*` at the end stands for any text. Default: all.
+    #[schemars(length(min = 1, max = 32), inner(pattern(r"^([A-Za-z0-9_-][A-Za-z0-9._-]{0,200}\*?|\*)$")))]
     buckets: Option<Vec<String>>,
     /// Lifetime, as in `Rondo-Ttl`.
     expires: Option<Value>,

@@ -4,6 +4,7 @@ use rondo_api::Upgrade;
 use rondo_gossip::upgrade::{Stage, Status};
 use rondo_ring::{ClusterVersion, View};
 use rondo_server::{Service, UpgradeCommand, UpgradeError};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::command::Command;
@@ -14,9 +15,10 @@ use crate::routes::{Call, HandlerResult};
 /// What the body can be.
 const ALLOWED: &str = r#"{"action":"hold"} or {"action":"finish"}"#;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct UpgradeWanted {
+pub(crate) struct UpgradeWanted {
+    #[schemars(extend("enum" = ["hold", "finish"]))]
     action: String,
 }
 

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
+use rondo_api::schema;
 use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
 use rondo_storage::Key;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::admission::{Class, Permit, Reason};
@@ -51,18 +53,25 @@ pub(crate) struct ListingRequest {
 }
 
 /// What a client sees of a key.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ListingItem")]
 struct Item<'a> {
+    #[schemars(with = "schema::Key")]
     key: &'a str,
+    #[schemars(with = "schema::ETag")]
     etag: &'a str,
+    #[schemars(range(min = 1))]
     siblings: usize,
     bytes: u64,
+    #[schemars(extend("format" = "date-time"))]
     modified: String,
 }
 
-#[derive(Serialize)]
-struct Page<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Listing")]
+pub(crate) struct Page<'a> {
     items: Vec<Item<'a>>,
+    /// The `cursor` of the next page; null if there are no more keys.
     next: Option<String>,
 }
 

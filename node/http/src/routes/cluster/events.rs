@@ -1,7 +1,7 @@
 //! `/v1/events`: the event history of the cluster, as this node has noted it.
 
+use rondo_api::admin::{self, Events};
 use rondo_server::{Event, EventKind};
-use serde::Serialize;
 
 use crate::auth::access::Client;
 use crate::problem::Problem;
@@ -13,27 +13,6 @@ use crate::routes::{Call, HandlerResult};
 const PARAMS: SupportedParams = SupportedParams { values: &["limit", "before"], flags: &[] };
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
-
-#[derive(Serialize)]
-struct Page {
-    events: Vec<ShownEvent>,
-    /// The `before` of the next page. `null` if there are no older events.
-    next: Option<u64>,
-}
-
-#[derive(Serialize)]
-struct ShownEvent {
-    number: u64,
-    at: String,
-    /// Name of the node that noted the event.
-    node: String,
-    kind: String,
-    /// Name of the member that the event is about. `null` if it is about the whole cluster.
-    subject: Option<String>,
-    detail: String,
-    /// Who requested it. `null` if it happened by itself.
-    by: Option<String>,
-}
 
 /// `GET /v1/events`: newest first.
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
@@ -53,17 +32,17 @@ fn hide_target(Event { detail, .. }: &mut Event) {
     detail.truncate(detail.find(" in ").unwrap_or(detail.len()));
 }
 
-fn page(mut events: Vec<Event>, limit: usize) -> Page {
+fn page(mut events: Vec<Event>, limit: usize) -> Events {
     let has_more = events.len() > limit;
     events.truncate(limit);
     let next = events.last().filter(|_| has_more).map(|event| event.number);
-    Page { events: events.into_iter().map(shown).collect(), next }
+    Events { events: events.into_iter().map(shown).collect(), next }
 }
 
-fn shown(event: Event) -> ShownEvent {
+fn shown(event: Event) -> admin::Event {
     let Event { number, at_us, node, kind, subject, detail, by } = event;
     let [subject, by] = [subject, by].map(|text| Some(text).filter(|text| !text.is_empty()));
-    ShownEvent { number, at: rfc3339(at_us), node, kind: kind.to_string(), subject, detail, by }
+    admin::Event { number, at: rfc3339(at_us), node, kind: kind.to_string(), subject, detail, by }
 }
 
 fn limit(text: &str) -> Result<usize, Problem> {
@@ -84,6 +63,7 @@ fn number(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::problem::Kind;
+    use rondo_api::admin::{self, Events};
     use rondo_server::EventKind;
     use serde_json::json;
 

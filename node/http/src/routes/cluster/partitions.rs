@@ -3,21 +3,25 @@
 use std::collections::BTreeMap;
 
 use rondo_ring::{NodeId, PartitionId, ReplicationFactor, View};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Partitions {
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Ring", extend("additionalProperties" = true))]
+pub(crate) struct Partitions {
     epoch: u64,
+    #[schemars(range(min = 1, max = 7))]
     n: u8,
     /// Names of members. The other fields refer to them by their place in this list.
     members: Vec<String>,
     /// The owners of each partition, the first one first.
     owners: Vec<Vec<usize>>,
     /// The later owners of the partitions that move.
+    #[schemars(with = "BTreeMap<String, Vec<usize>>")]
     moving: BTreeMap<u16, Vec<usize>>,
 }
 

@@ -3,84 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rondo_api::transfers::{MemberObstacle, MemberProgress, Transfer, Transfers};
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, Phase, Topology};
 use rondo_server::{MemberTransfers, Obstacle, PartitionProgress, Progress};
-use serde::Serialize;
 
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::admin::name_of;
 use crate::routes::{Call, HandlerResult};
-
-#[derive(Serialize)]
-struct Transfers {
-    active: Vec<Transfer>,
-    /// Partitions that will be copied later.
-    queued: usize,
-    /// The members that get partitions or give some up, by id.
-    members: Vec<MemberProgress>,
-    /// Names of the members that did not answer. Their transfers are missing here.
-    silent: Vec<String>,
-}
-
-/// One partition on its way from one member to another.
-#[derive(Debug, PartialEq, Serialize)]
-struct Transfer {
-    partition: u16,
-    /// `null` if no node is asked at the moment.
-    from: Option<String>,
-    to: Option<String>,
-    phase: &'static str,
-    /// The part that is done, 0 to 1.
-    share: f64,
-    bytes_done: u64,
-    /// An estimate. `null` at the beginning, and for a removal.
-    bytes_total: Option<u64>,
-    eta_seconds: Option<u64>,
-    /// Why the transfer does not get on. `null` if it does.
-    obstacle: Option<&'static str>,
-}
-
-/// What one member gets and gives up in the present change.
-#[derive(Debug, PartialEq, Serialize)]
-struct MemberProgress {
-    id: String,
-    name: String,
-    #[serde(flatten)]
-    moves: Moves,
-    /// The numbers of partitions that it copies now, will copy later, and deletes.
-    copying: usize,
-    queued: usize,
-    removing: usize,
-    bytes_done: u64,
-    bytes_total: Option<u64>,
-    bytes_per_second: u64,
-    eta_seconds: Option<u64>,
-    /// What holds the member up. Empty if nothing does.
-    obstacles: Vec<MemberObstacle>,
-}
-
-/// Numbers of partitions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-struct Moves {
-    /// Those that the member gets, and how many of them it serves already.
-    receives: usize,
-    received: usize,
-    /// Those that the member gives up, and how many of them it serves no longer.
-    gives: usize,
-    given: usize,
-}
-
-/// Why partitions of a member do not get on.
-#[derive(Debug, PartialEq, Serialize)]
-struct MemberObstacle {
-    obstacle: &'static str,
-    /// Name of the other node. `null` if no node is asked at the moment.
-    node: Option<String>,
-    /// The number of partitions that wait for it.
-    partitions: usize,
-}
 
 /// `GET /v1/transfers`: asks every member, and waits for a second at most.
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
@@ -109,7 +40,7 @@ fn active(topology: &Topology, member: &MemberTransfers) -> Vec<Transfer> {
     let copy = |partition: &PartitionProgress| Transfer {
         from: partition.peer.map(|peer| name_of(peer, topology)),
         to: Some(this.clone()),
-        phase: "filling",
+        phase: "filling".into(),
         bytes_total: partition.bytes_expected(),
         eta_seconds: eta_seconds(partition, &member.progress),
         ..transfer(partition)
@@ -117,7 +48,7 @@ fn active(topology: &Topology, member: &MemberTransfers) -> Vec<Transfer> {
     let removal = |partition: &PartitionProgress| Transfer {
         from: Some(this.clone()),
         to: partition.peer.map(|peer| name_of(peer, topology)),
-        phase: "removing",
+        phase: "removing".into(),
         ..transfer(partition)
     };
     member.progress.receiving.iter().map(copy).chain(member.progress.leaving.iter().map(removal)).collect()
@@ -129,12 +60,12 @@ fn transfer(partition: &PartitionProgress) -> Transfer {
         partition: partition.partition.0,
         from: None,
         to: None,
-        phase: "",
+        phase: String::new(),
         share: (partition.share * 1e3).round() / 1e3,
         bytes_done: partition.bytes,
         bytes_total: None,
         eta_seconds: None,
-        obstacle: partition.obstacle.map(obstacle),
+        obstacle: partition.obstacle.map(|why| obstacle(why).into()),
     }
 }
 
@@ -170,7 +101,6 @@ fn members(
         MemberProgress {
             id: id.to_string(),
             name: name_of(id, topology),
-            moves,
             copying: progress.receiving.len(),
             queued: progress.waiting,
             removing: progress.leaving.len(),
@@ -179,6 +109,7 @@ fn members(
             bytes_per_second: progress.bytes_per_second,
             eta_seconds: progress.time_left.as_ref().map(Duration::as_secs),
             obstacles: obstacles(id, progress, &absent, topology),
+            ..moves
         }
     });
     shown.collect()
@@ -214,7 +145,7 @@ fn obstacles(
         }
     }
     let shown = counted.into_iter().map(|((obstacle, peer), partitions)| MemberObstacle {
-        obstacle,
+        obstacle: obstacle.into(),
         node: peer.map(|peer| name_of(peer, topology)),
         partitions,
     });
@@ -226,8 +157,8 @@ fn is_busy(progress: &Progress) -> bool {
 }
 
 /// Counts the partitions that each member gets or gives up. Empty while nothing moves.
-fn moves(topology: &Topology) -> BTreeMap<NodeId, Moves> {
-    let mut moves: BTreeMap<NodeId, Moves> = BTreeMap::new();
+fn moves(topology: &Topology) -> BTreeMap<NodeId, MemberProgress> {
+    let mut moves: BTreeMap<NodeId, MemberProgress> = BTreeMap::new();
     let Some(next) = topology.next() else { return moves };
     for partition in (0..next.partitions().get()).map(PartitionId) {
         let (old, new) = (topology.current().owners(partition), next.owners(partition));
@@ -307,8 +238,8 @@ mod tests {
     fn a_new_member_gets_what_the_others_give_up() {
         let members = members(&growing(), &|_| false, &[]);
         let new = members.iter().find(|member| member.name == "n4").unwrap();
-        assert_eq!((new.moves.receives, new.moves.received, new.moves.gives), (12, 0, 0));
-        assert_eq!(members.iter().map(|member| member.moves.gives).sum::<usize>(), 12);
+        assert_eq!((new.receives, new.received, new.gives), (12, 0, 0));
+        assert_eq!(members.iter().map(|member| member.gives).sum::<usize>(), 12);
     }
 
     #[test]
@@ -325,7 +256,7 @@ mod tests {
         let found = obstacles(NodeId(4), &progress, &BTreeMap::new(), &growing());
         let expected = [("disk", "n3", 1), ("no-answer", "n2", 2)];
         let expected = expected.map(|(obstacle, node, partitions)| MemberObstacle {
-            obstacle,
+            obstacle: obstacle.into(),
             node: Some(node.into()),
             partitions,
         });
@@ -336,8 +267,8 @@ mod tests {
     fn a_member_that_is_down_holds_the_new_one_up() {
         let members = members(&growing(), &|node| node == NodeId(2), &[]);
         let new = members.iter().find(|member| member.name == "n4").unwrap();
-        let given = members.iter().find(|member| member.name == "n2").unwrap().moves.gives;
-        let expected = MemberObstacle { obstacle: "member-down", node: Some("n2".into()), partitions: given };
+        let given = members.iter().find(|member| member.name == "n2").unwrap().gives;
+        let expected = MemberObstacle { obstacle: "member-down".into(), node: Some("n2".into()), partitions: given };
         assert_eq!(new.obstacles, [expected]);
     }
 

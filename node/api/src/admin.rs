@@ -1,0 +1,138 @@
+//! Changes of the members, their history, and the log of a node.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::schema;
+
+/// A change of the members that was accepted.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AcceptedChange {
+    /// The command.
+    #[schemars(extend("enum" = ["leave", "stay", "remove", "replace", "weight", "zone"]))]
+    pub change: String,
+    /// Name of the member that changes.
+    pub node: String,
+    /// Its id.
+    #[schemars(with = "schema::NodeId")]
+    pub id: String,
+    /// The path that shows the progress.
+    #[serde(default)]
+    #[schemars(extend("const" = "/v1/transfers"))]
+    pub transfers: String,
+}
+
+/// What a change would move, together with what moves already.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PlannedChange {
+    /// The command.
+    #[schemars(extend("enum" = ["join", "leave", "stay", "remove", "replace", "weight", "zone"]))]
+    pub change: String,
+    /// Name of the member that would change.
+    pub node: String,
+    /// Its id.
+    #[schemars(with = "schema::NodeId")]
+    pub id: String,
+    /// Replicas of partitions that would be copied to another member.
+    pub partitions: usize,
+    /// Estimated size of these replicas.
+    pub bytes: u64,
+    /// Estimated time to copy them, without load.
+    pub eta_seconds: u64,
+    /// What would move to and from each member.
+    pub members: Vec<PlannedMember>,
+}
+
+/// What would move to and from a member.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct PlannedMember {
+    /// The member's id.
+    #[schemars(with = "schema::NodeId")]
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Partitions that the member would get.
+    pub receives: usize,
+    /// Partitions that the member would give up.
+    pub gives: usize,
+    /// Partitions that the member would own in the end.
+    pub owns: usize,
+    /// Estimated size of the partitions that it would get.
+    pub bytes_received: u64,
+    /// Estimated size of the partitions that it would give up.
+    pub bytes_given: u64,
+}
+
+/// What a recovery loses.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RecoveryLosses {
+    /// The command.
+    #[schemars(extend("const" = "recover"))]
+    pub change: String,
+    /// False if nothing has changed, because the request did not confirm it.
+    pub recovered: bool,
+    /// Names of the members that are given up.
+    pub lost: Vec<String>,
+    /// Names of the members that remain.
+    pub survivors: Vec<String>,
+    /// The partitions that lose data.
+    pub partitions: LostPartitions,
+}
+
+/// Numbers of partitions.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct LostPartitions {
+    /// All partitions.
+    pub total: u16,
+    /// Partitions whose data is lost, at least in the bucket with the smallest N.
+    pub without_survivor: usize,
+    /// Partitions that have lost a majority of their owners. Writes that only those acknowledged are lost.
+    pub without_quorum: usize,
+}
+
+/// A page of the history that a node has noted.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Events {
+    /// The newest one first.
+    pub events: Vec<Event>,
+    /// The `before` of the next page. `null` if there are no older events.
+    pub next: Option<u64>,
+}
+
+/// Something that has happened to the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Event {
+    /// Its place in the history of the node.
+    pub number: u64,
+    /// When the node noted it.
+    #[schemars(extend("format" = "date-time"))]
+    pub at: String,
+    /// Name of the node that noted the event.
+    pub node: String,
+    /// What has happened.
+    #[schemars(extend("enum" = [
+        "joined", "left", "removed", "leaving", "staying", "moved", "down", "up", "repaired", "refused", "recovered",
+        "backup", "drained", "resumed", "resizing", "resized", "upgraded"
+    ]))]
+    pub kind: String,
+    /// Name of the member that the event is about. `null` if it is about the whole cluster.
+    pub subject: Option<String>,
+    /// More about it, as text for people.
+    pub detail: String,
+    /// Who requested it. `null` if it happened by itself.
+    pub by: Option<String>,
+}
+
+/// The last lines of a node's log.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
+pub struct Log {
+    /// How much the node logs.
+    pub level: String,
+    /// The oldest line first.
+    #[serde(default)]
+    pub lines: Vec<String>,
+}

@@ -1,0 +1,52 @@
+//! `GET /v1/buckets`. `P` holds the properties of a bucket.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::schema;
+
+/// The buckets that hold data or whose properties were set.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BucketList", bound = "P: Default")]
+pub struct BucketList<P = Map<String, Value>> {
+    /// The buckets, by name.
+    #[schemars(length(max = 10000))]
+    pub buckets: Vec<ListedBucket<P>>,
+    /// The properties of a bucket for which none were set.
+    #[serde(default)]
+    #[schemars(with = "schema::BucketProperties")]
+    pub defaults: P,
+    /// Present if a member did not answer, so that its part of the counts is estimated, or if buckets are missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub incomplete: bool,
+}
+
+/// A bucket, and about what it holds.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline, bound = "P: Default")]
+pub struct ListedBucket<P = Map<String, Value>> {
+    /// Name of the bucket.
+    #[schemars(with = "schema::BucketName")]
+    pub name: String,
+    /// All its properties.
+    #[schemars(with = "schema::BucketProperties")]
+    pub properties: P,
+    /// Keys with a live value. This and the other counts are approximate.
+    #[serde(default)]
+    pub keys: u64,
+    /// Size of all live values.
+    #[serde(default)]
+    pub bytes: u64,
+    /// Keys whose value was deleted or has expired.
+    #[serde(default)]
+    pub tombstones: u64,
+    /// Keys with more than one live version.
+    #[serde(default)]
+    pub siblings: u64,
+    /// When the oldest count began that is included.
+    #[serde(default)]
+    #[schemars(extend("format" = "date-time"))]
+    pub as_of: String,
+}

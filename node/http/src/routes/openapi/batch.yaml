@@ -1,0 +1,150 @@
+# Batches. Their lines are read and written field by field, so they have no types to derive schemas from.
+
+operations:
+  batch:
+    tags: [Many keys]
+    summary: Carries out many puts, gets and deletes
+    description: >-
+      Each line of the request is an operation, as a JSON object. Each line of the response is its result, in the same
+      order. A batch has at most 10,000 lines and 64 MiB. It is not a transaction.
+    parameters: [$IdempotencyKey]
+    requestBody:
+      content:
+        application/octet-stream: {schema: {type: string, format: binary}}
+        application/x-ndjson: {schema: $Batch}
+    responses:
+      200:
+        description: One line with the result of each operation.
+        content: {application/x-ndjson: {schema: $BatchAnswer}}
+    errors: [MediaType, NotReady, TimedOut]
+
+schemas:
+  Batch:
+    description: Each element of the array is one line.
+    type: array
+    maxItems: 10000
+    items:
+      oneOf:
+        - $BatchPut
+        - $BatchGet
+        - $BatchDelete
+        - description: The last line of a dump. It has no effect.
+          type: object
+          required: [end]
+          properties: {end: {const: true}}
+  BatchPut:
+    type: object
+    required: [op, bucket, key]
+    oneOf: [{required: [value]}, {required: [text]}, {required: [base64]}, {required: [siblings]}]
+    additionalProperties: false
+    properties:
+      op: {const: put}
+      bucket: $BucketName
+      key: $Key
+      value: {description: Stored byte for byte.}
+      text: {type: string}
+      base64: &base64
+        type: string
+        pattern: ^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$
+      content_type: &content_type
+        description: >-
+          Default: `application/json` for `value`, `text/plain` for `text`, `application/octet-stream` for `base64`.
+        $ref: '#/components/schemas/HeaderText'
+      content_encoding: $HeaderText
+      meta: &meta
+        description: The `Rondo-Meta-…` headers of the value, without this prefix.
+        type: object
+        propertyNames: {pattern: '^[A-Za-z0-9_-]+$'}
+        additionalProperties: $HeaderText
+      expires: &expires
+        description: When the value expires; null if never. Nothing is written if the time has passed.
+        type: [string, 'null']
+        format: date-time
+      siblings:
+        description: All versions of the key. They replace what it had.
+        type: array
+        minItems: 1
+        maxItems: 1000
+        items: $BatchVersion
+      context: $Context
+      if_match: {oneOf: [$ETag, {const: '*'}]}
+      if_none_match: {const: '*', description: Not together with `if_match`.}
+      ttl: {oneOf: [{type: integer, minimum: 1, maximum: 315360000}, {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}]}
+      r: $BatchQuorum
+      w: $BatchQuorum
+  BatchVersion:
+    type: object
+    oneOf: [{required: [value]}, {required: [text]}, {required: [base64]}]
+    additionalProperties: false
+    properties:
+      value: {description: Stored byte for byte.}
+      text: {type: string}
+      base64: *base64
+      content_type: *content_type
+      content_encoding: $HeaderText
+      meta: *meta
+      expires: *expires
+  HeaderText:
+    description: 'The value of a header: a text, or `base64` if it is not UTF-8.'
+    oneOf:
+      - {type: string, pattern: '^[^\x00-\x08\x0a-\x1f\x7f]{1,4096}$'}
+      - {type: object, required: [base64], additionalProperties: false, properties: {base64: {type: string}}}
+  BatchGet:
+    type: object
+    required: [op, bucket, key]
+    additionalProperties: false
+    properties:
+      op: {const: get}
+      bucket: $BucketName
+      key: $Key
+      context: $Context
+      if_none_match: {oneOf: [$ETag, {const: '*'}]}
+      r: $BatchQuorum
+      w: $BatchQuorum
+  BatchDelete:
+    type: object
+    required: [op, bucket, key]
+    additionalProperties: false
+    properties:
+      op: {const: delete}
+      bucket: $BucketName
+      key: $Key
+      context: $Context
+      if_match: {oneOf: [$ETag, {const: '*'}]}
+      r: $BatchQuorum
+      w: $BatchQuorum
+  BatchQuorum:
+    description: Same as the query parameter with this name.
+    oneOf: [{type: integer, minimum: 1, maximum: 7}, {enum: [one, quorum, all, local-quorum]}]
+  BatchAnswer:
+    description: 'Each element of the array is one line: the result of the operation in the same position.'
+    type: array
+    items:
+      type: object
+      required: [status]
+      additionalProperties: false
+      properties:
+        status:
+          type: integer
+          minimum: 200
+          maximum: 599
+          description: The status that a single request would have had.
+        bucket: {type: string}
+        key: {type: string}
+        etag: {oneOf: [$ETag, {type: 'null'}]}
+        context: $Context
+        siblings: {type: array, minItems: 2, items: $Sibling}
+        content_type: {type: string}
+        content_encoding: {type: string}
+        expires: {type: string, format: date-time}
+        metadata:
+          type: object
+          additionalProperties: {type: string}
+          description: The `Rondo-Meta-…` headers of the value.
+        value:
+          description: >-
+            The value, if its content type is JSON and it parses; unchanged except for white space around it and line
+            ends.
+        text: {type: string, description: 'The value, if it is any other UTF-8 text.'}
+        base64: {type: string, description: Any other value., contentEncoding: base64}
+        error: $Problem

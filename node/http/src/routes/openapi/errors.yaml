@@ -1,0 +1,159 @@
+# The error responses, by the problems that each can have, and the members that only some problems have.
+
+errors:
+  BadRequest:
+    problems: [bad-request, bad-parameter, bad-context]
+    description: >-
+      The request is malformed, or part of it is unknown, misspelt, repeated, contradictory, out of range, or only
+      available in a later release.
+    example:
+      type: urn:rondo:problem:bad-parameter
+      title: A header, parameter or field is invalid
+      status: 400
+      detail: 'w: "9" is not allowed; allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum'
+      request_id: 5bd1a3f20c1de7aa
+      parameter: w
+      value: '9'
+      allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum
+      retryable: false
+  Siblings:
+    problems: [siblings]
+    description: The key has several versions. A write with the context of this response resolves them.
+    headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Siblings: $Siblings, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum}
+    required: [context, siblings]
+  NotANumber:
+    problems: [not-a-number]
+    description: The value is not a whole number, or the sum would be out of range.
+  TooManySiblings:
+    problems: [too-many-siblings]
+    description: >-
+      The key would have more versions than the bucket's `max_siblings`. A write with the context of this response
+      resolves them.
+    headers: {Rondo-Context: $Context}
+    required: [context]
+  NoSuchFile: {problems: [no-such-route], description: The console has no such file.}
+  NoSuchMember: {problems: [no-such-member], description: No member has this name or id.}
+  BackupRefused:
+    problems: [backup-refused]
+    description: The node has no `backup_target`, or writes a backup already.
+  ChangeRefused:
+    problems: [change-refused]
+    description: The members cannot change like this now. `detail` has the reason.
+  Unauthorized:
+    problems: [unauthorized]
+    description: The request needs a valid access token.
+    headers:
+      WWW-Authenticate:
+        description: 'The schemes: `Bearer`, and `Basic` with the token as password.'
+        required: true
+        schema: {type: string}
+  Forbidden:
+    problems: [forbidden, unknown-host]
+    description: The access token does not allow the request. `scope` says what is missing.
+  TokenExists:
+    problems: [token-exists, too-many-buckets]
+    description: There is an access token of this name, or too many buckets and tokens.
+  NoSuchToken: {problems: [no-such-token], description: There is no access token of this name.}
+  TooManyBuckets: {problems: [too-many-buckets, bucket-holds-data], description: Too many buckets have properties.}
+  NotFound:
+    problems: [no-such-key, no-such-version, deleted]
+    description: >-
+      There is no value under this key. A write with the context of this response replaces no value. A problem of the
+      type `deleted` comes with `Rondo-Deleted`.
+    headers: {Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Deleted: $DeletedSometimes,
+      Rondo-Context: $ContextSometimes}
+  ConditionFailed:
+    problems: [condition-failed]
+    description: >-
+      The condition does not hold, and nothing was written. The response has the current `etag` and `context`.
+    headers: {ETag: $ETagSometimes, Rondo-Context: $Context}
+    required: [etag, context]
+  NoSuchRange:
+    problems: [no-such-range]
+    description: The value ends before the range.
+    headers: {Content-Range: {required: true, schema: {type: string}, description: The size of the value.}}
+  NameReused:
+    problems: [idempotency-key-reused]
+    description: An earlier write of the key has the same `Idempotency-Key` and another value; nothing was written.
+  Locked:
+    problems: [locked]
+    description: >-
+      Another client has the lock, or the lock of this client was removed. If `outcome` is `unknown`, the lock was lost
+      during the write, and the state may have been stored. Otherwise nothing was written.
+  BodyStalled:
+    problems: [body-stalled]
+    description: The upload paused for longer than `limits.body_stall_ms`, or was too slow as a whole.
+  TooLarge: {problems: [too-large], description: The body is larger than its limit (`limits.value_bytes` for a value).}
+  TooLong:
+    problems: [key-too-long]
+    description: The key is longer than 1,024 bytes, or the request line is longer than `limits.head_bytes`.
+  MediaType: {problems: [media-type], description: The route does not support the media type of the body.}
+  Busy:
+    problems: [busy, rate-limited]
+    description: The node is too busy, or the bucket or the access token has reached its limit. Nothing was begun.
+  HeadTooLarge:
+    problems: [head-too-large, too-much-metadata]
+    description: >-
+      The request has more than 100 header fields, a head above 16 KiB, more than 32 `Rondo-Meta-…` headers, or more
+      than 4 KiB in them.
+  UnavailableRead:
+    problems: [quorum-unavailable, context-not-reached, not-ready]
+    description: >-
+      Not enough of the key's owners can be reached, or no reachable owner has the write in the context, or this node is
+      not ready.
+  UnavailableWrite:
+    problems: [quorum-unavailable, not-ready, context-not-reached]
+    description: >-
+      Not enough of the key's owners can be reached, or this node is not ready. `outcome` says whether the write may
+      have been applied.
+    example:
+      type: urn:rondo:problem:quorum-unavailable
+      title: Not enough of the key's owners can be reached
+      status: 503
+      detail: 1 of the 2 owners needed have answered, the others cannot be reached
+      request_id: 5bd1a3f20c1de7aa
+      required: 2
+      acked: 1
+      n: 3
+      retryable: true
+      outcome: unknown
+  NotStored:
+    problems: [not-ready, not-stored, quorum-unavailable]
+    description: Too few nodes answer, the change could not be stored, or this node is not ready.
+  NotReady: {problems: [not-ready], description: 'The node is starting, joining, draining or leaving.'}
+  TimedOut:
+    problems: [timed-out]
+    description: The deadline passed. For a write, `outcome` says whether it may have been applied.
+  LowDisk:
+    problems: [low-disk]
+    description: This node's disk is nearly full. It coordinates no writes, but reads still work.
+
+schemas:
+  Problem:
+    properties:
+      scope: {type: string, description: The scope that the access token lacks.}
+      errors:
+        description: Every invalid field of the bucket properties.
+        type: array
+        minItems: 1
+        items:
+          type: object
+          required: [field, value, allowed]
+          properties: {field: {type: string}, value: {type: string}, allowed: {type: string}}
+          additionalProperties: false
+      etag:
+        description: The current ETag, if a condition does not hold; `null` if the key has no value.
+        oneOf: [$ETag, {type: 'null'}]
+      context: $Context
+      siblings: {type: array, minItems: 2, items: $Sibling}
+      ID:
+        type: string
+        description: >-
+          The lock that another client has on a state of Terraform. The following members are also as that client has
+          sent them.
+      Operation: {type: string}
+      Info: {type: string}
+      Who: {type: string}
+      Version: {type: string}
+      Created: {type: string}
+      Path: {type: string}

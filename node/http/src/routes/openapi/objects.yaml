@@ -1,0 +1,172 @@
+# The operations on single keys. `../openapi.rs` explains the short forms.
+
+operations:
+  postObject:
+    tags: [Objects]
+    summary: Stores a value under a key that the node chooses
+    parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
+      $IdempotencyKey, $Prefer, $ContentEncoding]
+    requestBody: &value
+      description: >-
+        The value: any data of up to `limits.value_bytes` (4 MiB). `Content-Type` (default `application/octet-stream`)
+        and up to 32 `Rondo-Meta-…` headers with 4 KiB in total are stored and returned with it.
+      content:
+        application/octet-stream: {schema: {type: string, format: binary}}
+        text/plain: {schema: {type: string}, example: green}
+        application/json: {schema: {type: object, additionalProperties: true}, example: {kind: pear}}
+        '*/*': {schema: {}}
+    responses:
+      201:
+        description: 'The value was stored. With `Prefer: return=representation` the response contains it.'
+        headers: {Location: $Location, ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum,
+          Rondo-Hinted: $Hinted, Rondo-Siblings: $Siblings, Preference-Applied: $PreferenceAppliedSometimes,
+          Last-Modified: $LastModifiedSometimes, Rondo-Expires: $Expires, Content-Encoding: $ContentEncodingOut}
+    errors: [TooManySiblings, UnavailableWrite, TimedOut, LowDisk]
+  getObject:
+    tags: [Objects]
+    summary: Reads a value
+    description: >-
+      If the key has several concurrent versions, the response is a 409, so that a script that does not expect them
+      stops.
+    parameters: [$Siblings, $Sibling, $R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout,
+      $RondoContext, $Range, $IfRange, $IfNoneMatchRead]
+    responses:
+      200:
+        description: >-
+          The value, or the version that `?sibling=` names. With `?siblings=json` or a matching `Accept`, a list of all
+          versions: a `SiblingList` or `multipart/mixed`. These two types are not listed below, because a client that
+          accepts all listed types wants the value.
+        headers: &read {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum,
+          Rondo-Siblings: $Siblings, Last-Modified: $LastModifiedSometimes, Rondo-Expires: $Expires,
+          Content-Encoding: $ContentEncodingOut}
+        content: &bytes {application/octet-stream: {schema: {type: string, format: binary}}, '*/*': {schema: {}}}
+        links: {replace: $Replace, delete: $Delete, unchanged: $Unchanged}
+      206:
+        description: The part of the value that `Range` asks for.
+        headers:
+          ETag: $ETag
+          Rondo-Context: $Context
+          Rondo-Acks: $Acks
+          Rondo-Quorum: $Quorum
+          Rondo-Siblings: $Siblings
+          Last-Modified: $LastModifiedSometimes
+          Rondo-Expires: $Expires
+          Content-Range:
+            required: true
+            schema: {type: string}
+            description: The position of the part, and the size of the whole value.
+          Content-Encoding: $ContentEncodingOut
+        content: *bytes
+      304:
+        description: The client already has this version (`If-None-Match`).
+        headers: *read
+    errors: [NotFound, Siblings, NoSuchRange, UnavailableRead, TimedOut]
+  putObject:
+    tags: [Objects]
+    summary: Stores a value
+    description: >-
+      With a context, the write replaces the versions that the context covers. Without one, the bucket's `blind_put`
+      decides what it replaces.
+    parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $ContentEncoding]
+    requestBody: *value
+    responses:
+      200:
+        description: 'The value was stored, and the response contains it (`Prefer: return=representation`).'
+        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Rondo-Siblings: $Siblings, Last-Modified: $LastModified, Rondo-Expires: $Expires,
+          Content-Encoding: $ContentEncodingOut, Preference-Applied: $PreferenceApplied}
+        content: *bytes
+        links: &written {read: $Read, replace: $Replace, delete: $Delete, local: $Local}
+      204:
+        description: The value was stored.
+        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Rondo-Siblings: $Siblings}
+        links: *written
+    errors: [TooManySiblings, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
+  addToObject:
+    tags: [Objects]
+    summary: Adds to a number
+    description: >-
+      Only in linearizable buckets. The value must be a whole number as text. A key without a value counts as 0.
+    parameters:
+      - name: add
+        in: query
+        required: true
+        description: The number to add. It can be negative.
+        schema: {type: integer, format: int64}
+        example: 1
+      - $Timeout
+      - $RondoTimeout
+      - $Ttl
+      - $RondoTtl
+      - $RondoContext
+      - $IfMatch
+      - $IfNoneMatchWrite
+      - $IdempotencyKey
+    responses:
+      200:
+        description: The new number.
+        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum}
+        content: {text/plain: {schema: {type: string}, example: "42\n"}}
+    errors: [NotANumber, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
+  patchObject:
+    tags: [Objects]
+    summary: Changes the lifetime of a value
+    description: >-
+      The value, its content type and its metadata stay. `Rondo-Ttl` or `ttl` is required, and there is no body. Only
+      the version that the node has read is replaced, as with `If-Match`.
+    parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
+      $RondoContext, $IfMatch, $Prefer]
+    responses:
+      200:
+        description: 'The value has the new lifetime, and the response contains it (`Prefer: return=representation`).'
+        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Last-Modified: $LastModified, Rondo-Expires: $Expires, Content-Encoding: $ContentEncodingOut,
+          Preference-Applied: $PreferenceApplied}
+        content: *bytes
+      204:
+        description: The value has the new lifetime.
+        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Rondo-Expires: $Expires}
+        links: {read: $Read, local: $Local}
+    errors: [NotFound, BodyStalled, Siblings, ConditionFailed, UnavailableWrite, TimedOut, LowDisk]
+  deleteObject:
+    tags: [Objects]
+    summary: Deletes a value
+    description: >-
+      With a context, the delete removes the versions that the context covers, and a concurrent version survives.
+      Without one, it removes everything that was acknowledged before.
+    parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $RondoContext, $IfMatch,
+      $IdempotencyKey]
+    responses:
+      204:
+        description: >-
+          The value was deleted, or there was none. `Rondo-Siblings` is present if a concurrent version survives.
+        headers: {Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Rondo-Siblings: $Siblings}
+        links: {read: $Read, local: $Local}
+    errors: [TooManySiblings, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
+  getState:
+    tags: [Terraform]
+    summary: Reads a state
+    responses:
+      200:
+        description: The state.
+        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum,
+          Last-Modified: $LastModified}
+        json: {}
+    errors: [NotFound, Siblings, UnavailableRead, TimedOut]
+  postState:
+    tags: [Terraform]
+    summary: Stores a new state
+    parameters: [$LockId]
+    requestBody: {required: true, json: {}}
+    responses: {200: {description: The state was stored.}}
+    errors: [Locked, UnavailableWrite, TimedOut, LowDisk]
+  deleteState:
+    tags: [Terraform]
+    summary: Deletes a state
+    parameters: [$LockId]
+    responses: {200: {description: 'The state was deleted, or there was none.'}}
+    errors: [Locked, UnavailableWrite, TimedOut, LowDisk]

@@ -1,0 +1,63 @@
+//! The schemas that are derived from types.
+
+use rondo_api::{admin, backup, buckets, nodes, transfers, versions};
+use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
+use schemars::{Schema, SchemaGenerator};
+use serde_json::{Map, Value};
+
+use crate::problem;
+use crate::routes::admin::{changes, drain, log, recover, repair, tokens, upgrade};
+use crate::routes::bulk::listing;
+use crate::routes::cluster::partitions;
+
+/// The schemas of these types, and of all that they contain.
+macro_rules! derive {
+    ($settings:expr, $($shape:ty),+ $(,)?) => {{
+        let mut generator = generator($settings);
+        $(generator.subschema_for::<$shape>();)+
+        generator.take_definitions(true)
+    }};
+}
+
+/// The schemas of all requests and responses, by name.
+pub(super) fn derived() -> Map<String, Value> {
+    let mut schemas = derive! {
+        SchemaSettings::draft2020_12().for_deserialize(),
+        changes::Join, changes::Leave, changes::Remove, changes::Replace, changes::Stay, changes::Weight, changes::Zone,
+        drain::DrainWanted, log::Level, recover::Recover, repair::RepairRequest, tokens::Wanted, upgrade::UpgradeWanted,
+    };
+    schemas.extend(derive! {
+        SchemaSettings::draft2020_12().for_serialize().with_transform(RecursiveTransform(as_written)),
+        rondo_api::AccessTokens, rondo_api::Cluster, rondo_api::Drained, rondo_api::Hints, rondo_api::KeyPlacement,
+        rondo_api::NewAccessToken, rondo_api::Readiness, rondo_api::Repair, rondo_api::Staleness,
+        admin::AcceptedChange, admin::Events, admin::Log, admin::PlannedChange, admin::RecoveryLosses,
+        backup::BackupList, backup::Definitions, backup::LastBackup, buckets::BucketList, listing::Page, nodes::Nodes,
+        partitions::Partitions, problem::Members, repair::StartedRepair, transfers::Transfers,
+        versions::Replicas, versions::SiblingList,
+    });
+    schemas
+}
+
+fn generator(mut settings: SchemaSettings) -> SchemaGenerator {
+    settings.definitions_path = "/components/schemas".into();
+    settings.with_transform(RecursiveTransform(without_rust)).into_generator()
+}
+
+/// A response has no further members, and the defaults of its fields only serve readers of earlier releases.
+fn as_written(schema: &mut Schema) {
+    schema.remove("default");
+    if schema.get("properties").is_some() && schema.get("additionalProperties").is_none() {
+        schema.insert("additionalProperties".into(), false.into());
+    }
+}
+
+/// Generators of clients do not know formats such as `uint16`. Comments have line ends in the middle of sentences.
+fn without_rust(schema: &mut Schema) {
+    if schema.get("format").is_some_and(|format| format != "date-time") {
+        schema.remove("format");
+    }
+    if let Some(Value::String(text)) = schema.get_mut("description") {
+        *text = text.replace('\n', " ");
+    }
+}
