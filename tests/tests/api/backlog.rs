@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Cluster, RawClient, eventually, holds, request};
+use rondo_tests::{Cluster, Node, RawClient, eventually, holds, request};
 
 const SOON: Duration = Duration::from_secs(20);
 /// More than a node always admits, and far fewer than its fixed limit.
@@ -23,6 +23,14 @@ fn patient_cluster() -> Cluster {
         .start()
 }
 
+/// The reasons for which the node has refused something.
+fn reasons(node: &Node) -> Vec<String> {
+    let metrics = node.get("/metrics").expect(200).text();
+    let counts =
+        metrics.lines().filter_map(|line| line.strip_prefix("rondo_http_refusals_total{reason=\"")?.split_once("\"} "));
+    counts.filter(|(_, count)| *count != "0").map(|(reason, _)| reason.into()).collect()
+}
+
 /// `target` ends so that a parameter can follow.
 fn is_refused_behind(waiting: usize, method: &str, target: &str) {
     let cluster = patient_cluster();
@@ -38,6 +46,7 @@ fn is_refused_behind(waiting: usize, method: &str, target: &str) {
         let answer = ask("50ms");
         holds(answer.status == 429, || answer.text())
     });
+    assert!(reasons(&cluster[0]).contains(&"backlog".into()));
     cluster.nodes()[1..].iter().for_each(|node| node.resume());
     eventually(SOON, "an answer", || {
         let answer = ask("5s");
@@ -83,6 +92,7 @@ fn reads_of_large_values_are_refused_before_they_begin_but_not_for_ever() {
         }
         holds(answer.status == 429 && answer.text().contains("bytes of reads"), || answer.status.to_string())
     });
+    assert!(reasons(node).contains(&"read_bytes".into()));
     eventually(SOON, "an answer while the others still wait", || holds(read().status == 304, String::new));
 }
 
@@ -115,4 +125,5 @@ fn a_client_that_keeps_a_node_busy_with_refusals_is_slowed_down() {
         let took = began.elapsed();
         holds(took > Duration::from_secs(2), || format!("3,000 took {took:?}"))
     });
+    assert_eq!(reasons(&cluster[0]), ["bucket_rate"]);
 }

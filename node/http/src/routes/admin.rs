@@ -143,7 +143,12 @@ mod tests {
 
     #[test]
     fn an_accepted_change_leads_to_its_progress() {
-        let response = accepted(&AcceptedChange { change: "leave", node: "n2", id: "2".into(), transfers: PROGRESS });
+        let response = accepted(&AcceptedChange {
+            change: "leave".into(),
+            node: "n2".into(),
+            id: "2".into(),
+            transfers: PROGRESS.into(),
+        });
         assert_eq!(
             (response.status().as_u16(), &response.headers()[LOCATION]),
             (202, &HeaderValue::from_static(PROGRESS))

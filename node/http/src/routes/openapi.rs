@@ -228,6 +228,35 @@ mod tests {
         assert_eq!(missing.collect::<Vec<_>>(), [("LOCK", state), ("UNLOCK", state), ("GET", "/ui")]);
     }
 
+    /// Generated clients have functions and classes of these names. A renamed type or row would rename them.
+    #[test]
+    fn the_released_operations_and_schemas_keep_their_names() {
+        const NAMES: &str = "\
+            AcceptedChange AccessToken AccessTokens Activity BackupList Batch BatchAnswer BatchDelete BatchGet \
+            BatchPut BatchQuorum BatchVersion BucketChange BucketList BucketName BucketProperties ClockEntry Cluster \
+            Context DeleteStream DrainWanted Drained ETag Events FinishedBackup HeaderText Hints HotBucket Job \
+            JoinPlanned Key LastBackup LeaveWanted ListedBackup Listing ListingItem ListingStream Local LocalVersion \
+            Log LogLevel Member NewAccessToken NodeActivity NodeId Nodes Place PlaceNode PlannedChange Problem \
+            ProblemType Quantiles QuorumWait Readiness RecoverWanted RecoveryLosses RemoveWanted Repair RepairBegun \
+            RepairWanted ReplaceWanted Replica Replicas Requests Ring Sibling SiblingList Staleness StalenessEstimate \
+            StayWanted Traffic Transfers WantedToken WeightWanted Work ZoneWanted addToObject batch beginBackup \
+            beginRepair copyPartition createToken deleteBucket deleteObject deleteObjects deleteState drain getBackups \
+            getBucket getBuckets getCluster getConsole getConsoleFile getEvents getHints getLastBackup getLivez \
+            getLocal getMetrics getNodes getObject getOpenapi getPartitions getReadyz getRepair getReplicas getRing \
+            getStaleness getState getTransfers getWelcome headBackups headBucket headBuckets headCluster headConsole \
+            headConsoleFile headEvents headHints headKeys headLastBackup headLivez headLocal headLog headMetrics \
+            headNodes headObject headOpenapi headPartitions headReadyz headRepair headReplicas headRing headStaleness \
+            headState headTokens headTransfers headWatch headWelcome leave listKeys listTokens noteBackup patchObject \
+            planJoin postObject postState putBucket putObject readLog recover remove replace revokeToken setLogLevel \
+            setWeight setZone stay watchBucket";
+        let document = parsed();
+        let operations = document["paths"].as_object().unwrap().values().flat_map(|path| path.as_object().unwrap());
+        let ids: Vec<_> = operations.filter_map(|(_, operation)| operation["operationId"].as_str()).collect();
+        for name in NAMES.split(' ') {
+            assert!(ids.contains(&name) || document["components"]["schemas"][name].is_object(), "{name}");
+        }
+    }
+
     #[test]
     fn every_reference_leads_somewhere() {
         fn check(document: &Value, part: &Value) {

@@ -63,7 +63,6 @@ fn number(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::problem::Kind;
-    use rondo_api::admin::{self, Events};
     use rondo_server::EventKind;
     use serde_json::json;
 
