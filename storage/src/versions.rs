@@ -15,6 +15,7 @@
 
 pub mod conflict;
 pub mod context;
+pub mod document;
 pub mod dot;
 pub mod envelope;
 pub mod etag;

@@ -67,7 +67,7 @@ impl Change {
     pub(super) fn seen(&self, held: &Object) -> CausalContext {
         let names_versions = self.condition.as_ref().is_some_and(Condition::names_versions);
         match (&self.context, self.conflict, self.blind) {
-            (Some(context), Conflict::Siblings, _) => context.clone(),
+            (Some(context), Conflict::Siblings | Conflict::Merge, _) => context.clone(),
             (Some(context), Conflict::Lww, _) => {
                 let mut all = held.context.clone();
                 all.join(context);

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a bucket does with concurrent versions. Replicas keep and merge versions alike under both policies. A change of
-/// the policy changes what readers get and what the next write replaces, but not the stored state.
+/// What a bucket does with concurrent versions. Replicas keep and merge versions alike under the first two policies. A
+/// change between them changes what readers get and what the next write replaces, but not the stored state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Conflict {
@@ -13,4 +13,6 @@ pub enum Conflict {
     /// Last writer wins: readers get the version with the highest counter (a time), then the highest actor. A write
     /// replaces all versions that its coordinator holds. Of several concurrent, acknowledged writes only one remains.
     Lww,
+    /// The values are [documents](super::document), and readers get the merge of concurrent writes.
+    Merge,
 }

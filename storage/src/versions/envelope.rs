@@ -4,8 +4,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::wire::{self, Length, Reader, Sink};
-use super::{CausalContext, Dot, Generation, Metadata, PastWrite, Sibling};
+use super::document::Document;
+use super::wire::{self, Length, Reader, Sink, from_zigzag, zigzag};
+use super::{CausalContext, Dot, Generation, Metadata, Object, PastWrite, Sibling};
 
 /// The reason why bytes cannot be decoded as an object. The object's state is then unknown here, not missing.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -25,6 +26,8 @@ pub enum EnvelopeError {
 const VERSION: u8 = 1;
 /// The format of all others, in which the generation follows this byte.
 const VERSION_WITH_GENERATION: u8 = 2;
+/// The format of documents. The generation follows, and entries take the place of siblings.
+const VERSION_OF_DOCUMENTS: u8 = 3;
 const CHECKSUM_BYTES: usize = 8;
 /// The smallest envelope: version, no actors, no siblings, checksum.
 const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
@@ -49,16 +52,28 @@ pub(super) fn encode(generation: Generation, context: &CausalContext, siblings: 
     put(&mut length, generation, context, siblings);
     let mut buffer = Vec::with_capacity(length.0 + CHECKSUM_BYTES);
     put(&mut buffer, generation, context, siblings);
+    sealed(buffer)
+}
+
+/// Encodes a document.
+pub(super) fn encode_document(generation: Generation, context: &CausalContext, document: &Document) -> Bytes {
+    let mut buffer = Vec::with_capacity(context.encoded_len() + document.bytes_expected());
+    buffer.put_u8(VERSION_OF_DOCUMENTS);
+    buffer.put_varint(generation.0.into());
+    wire::put_context(&mut buffer, context);
+    document.put(&mut buffer, context);
+    sealed(buffer)
+}
+
+fn sealed(mut buffer: Vec<u8>) -> Bytes {
     let checksum = xxh3_64(&buffer);
     buffer.put_u64(checksum);
+    buffer.shrink_to_fit();
     Bytes::from(buffer)
 }
 
-/// The content of an envelope.
-type Content = (Generation, CausalContext, SmallVec<[Sibling; 1]>);
-
 /// Decodes an envelope and checks everything. The result encodes to the same bytes again.
-pub(super) fn decode(envelope: &Bytes) -> Result<Content, EnvelopeError> {
+pub(super) fn decode(envelope: &Bytes) -> Result<Object, EnvelopeError> {
     let body = body_of(envelope)?;
     if checksum_of(envelope) != Some(xxh3_64(&envelope[..body])) {
         return Err(EnvelopeError::Checksum);
@@ -70,18 +85,25 @@ pub(super) fn decode(envelope: &Bytes) -> Result<Content, EnvelopeError> {
 fn body_of(envelope: &[u8]) -> Result<usize, EnvelopeError> {
     let body = envelope.len().checked_sub(CHECKSUM_BYTES).ok_or(EnvelopeError::Short)?;
     match envelope[0] {
-        VERSION | VERSION_WITH_GENERATION if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
-        VERSION | VERSION_WITH_GENERATION => Ok(body),
-        other => Err(EnvelopeError::Version(other, VERSION_WITH_GENERATION)),
+        VERSION..=VERSION_OF_DOCUMENTS if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
+        VERSION..=VERSION_OF_DOCUMENTS => Ok(body),
+        other => Err(EnvelopeError::Version(other, VERSION_OF_DOCUMENTS)),
     }
 }
 
 /// Decodes an envelope without verifying the checksum, so the bytes of the values are not read.
-pub(super) fn decode_verified(envelope: &Bytes) -> Result<Content, EnvelopeError> {
+pub(super) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError> {
     let body = body_of(envelope)?;
     let mut reader = Reader::new(&envelope[..body]);
     let generation = read_generation(&mut reader)?;
     let context = wire::read_context(&mut reader)?;
+    if envelope[0] == VERSION_OF_DOCUMENTS {
+        let document = Document::read(&mut reader, &context)?;
+        reader.end()?;
+        let mut object = Object::from_parts(generation, SmallVec::new(), context);
+        object.set_document(document);
+        return Ok(object);
+    }
     let actors: SmallVec<[_; 4]> = context.actors().collect();
     let mut siblings = SmallVec::<[Sibling; 1]>::new();
     for _ in 0..reader.count(SIBLING_BYTES_MIN)? {
@@ -95,7 +117,7 @@ pub(super) fn decode_verified(envelope: &Bytes) -> Result<Content, EnvelopeError
         siblings.push(read_sibling(&mut reader, dot, envelope)?);
     }
     reader.end()?;
-    Ok((generation, context, siblings))
+    Ok(Object::from_parts(generation, siblings, context))
 }
 
 /// The generation of a valid envelope.
@@ -104,10 +126,11 @@ pub(super) fn generation_of(envelope: &[u8]) -> Generation {
 }
 
 fn read_generation(reader: &mut Reader<'_>) -> Result<Generation, EnvelopeError> {
-    if reader.u8()? == VERSION {
+    let version = reader.u8()?;
+    if version == VERSION {
         return Ok(Generation::FIRST);
     }
-    let number = u32::try_from(reader.varint()?).ok().filter(|number| *number > 0);
+    let number = u32::try_from(reader.varint()?).ok().filter(|number| *number > 0 || version == VERSION_OF_DOCUMENTS);
     number.map(Generation).ok_or(EnvelopeError::Content("a generation out of range"))
 }
 
@@ -142,7 +165,7 @@ fn put_dot(sink: &mut impl Sink, context: &CausalContext, dot: Dot) {
     sink.put_varint(context.highest(dot.actor) - dot.counter);
 }
 
-fn read_dot(reader: &mut Reader<'_>, actors: &[(super::ActorId, u64)]) -> Result<Dot, EnvelopeError> {
+pub(super) fn read_dot(reader: &mut Reader<'_>, actors: &[(super::ActorId, u64)]) -> Result<Dot, EnvelopeError> {
     let (place, distance) = (reader.varint()?, reader.varint()?);
     let found = usize::try_from(place).ok().and_then(|place| actors.get(place));
     let &(actor, highest) = found.ok_or(EnvelopeError::Content("a sibling of an unknown actor"))?;
@@ -169,16 +192,20 @@ fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
         }
     }
     if !metadata.user.is_empty() {
-        sink.put_varint(metadata.user.len() as u64);
-        // Sorted here too, so that the caller's order cannot lead to a second encoding.
-        let mut user: SmallVec<[&(Bytes, Bytes); 8]> = metadata.user.iter().collect();
-        user.sort_unstable();
-        for (name, value) in user {
-            sink.put_sized(name);
-            sink.put_sized(value);
-        }
+        put_user(sink, &metadata.user);
     }
     if let Some(value) = &sibling.value {
+        sink.put_sized(value);
+    }
+}
+
+pub(super) fn put_user(sink: &mut impl Sink, user: &[(Bytes, Bytes)]) {
+    sink.put_varint(user.len() as u64);
+    // Sorted here too, so that the caller's order cannot lead to a second encoding.
+    let mut user: SmallVec<[&(Bytes, Bytes); 8]> = user.iter().collect();
+    user.sort_unstable();
+    for (name, value) in user {
+        sink.put_sized(name);
         sink.put_sized(value);
     }
 }
@@ -236,14 +263,6 @@ fn put_past_writes(sink: &mut impl Sink, sibling: &Sibling) {
     }
 }
 
-fn zigzag(number: i64) -> u64 {
-    (number << 1 ^ number >> 63) as u64
-}
-
-fn from_zigzag(zigzag: u64) -> i64 {
-    (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)
-}
-
 fn read_past_writes(reader: &mut Reader<'_>, dot: Dot, modified_us: u64) -> Result<Vec<PastWrite>, EnvelopeError> {
     let count = reader.count(PAST_WRITE_BYTES_MIN)?;
     if count == 0 || count > PastWrite::MAX {
@@ -273,6 +292,14 @@ fn non_zero(reader: &mut Reader<'_>) -> Result<u64, EnvelopeError> {
 fn non_empty(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Bytes, EnvelopeError> {
     let text = reader.sized_shared(whole)?;
     if text.is_empty() { Err(EnvelopeError::Content("a flag is set but its text is empty")) } else { Ok(text) }
+}
+
+/// Decodes exactly what [`put_user`] writes.
+pub(super) fn decode_user(bytes: &[u8]) -> Result<SmallVec<[(Bytes, Bytes); 0]>, EnvelopeError> {
+    let whole = Bytes::copy_from_slice(bytes);
+    let mut reader = Reader::new(&whole);
+    let user = read_user(&mut reader, &whole)?;
+    reader.end().map(|()| user)
 }
 
 fn read_user(reader: &mut Reader<'_>, whole: &Bytes) -> Result<SmallVec<[(Bytes, Bytes); 0]>, EnvelopeError> {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::document::Document;
 use super::{ActorId, CausalContext, Conflict, Dot, ETag, EnvelopeError, Generation, PastWrite, envelope};
 
 /// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
@@ -34,9 +35,14 @@ impl Metadata {
     /// values. The others must tell billions of requests apart.
     pub const CONTENT_BITS: u32 = 16;
 
+    /// Returns whether the id comes from an `Idempotency-Key`.
+    pub fn is_chosen_by_client(write_id: u64) -> bool {
+        write_id >> 63 == 1
+    }
+
     /// Returns whether a client chose the same id for both writes, with any content.
     pub fn is_same_request(one: u64, other: u64) -> bool {
-        one >> 63 == 1 && one >> Self::CONTENT_BITS == other >> Self::CONTENT_BITS
+        Self::is_chosen_by_client(one) && one >> Self::CONTENT_BITS == other >> Self::CONTENT_BITS
     }
 }
 
@@ -106,6 +112,8 @@ pub struct Concurrent {
     pub dots: CausalContext,
     /// How many of them were alive at the time of the write.
     pub values: u32,
+    /// For a document, its whole envelope instead: dots do not tell which fields a write must replace.
+    pub document: Option<Bytes>,
 }
 
 /// Everything that a replica holds of a key. Siblings are sorted by dot, and the context covers each dot.
@@ -120,6 +128,8 @@ pub struct Object {
     /// Versions with a later twin in `siblings`: the same request, coordinated twice. Readers do not get them. They
     /// stay until a write replaces them. Without them the result of merges would depend on their order (V1).
     twins: Vec<Sibling>,
+    /// The entries of a [document](super::document). `siblings` then has one version, which follows from them.
+    pub(super) document: Option<Box<Document>>,
 }
 
 impl Object {
@@ -130,9 +140,13 @@ impl Object {
 
     /// Makes an object of checked parts: siblings sorted by dot, without duplicates, covered by the context.
     pub(super) fn from_parts(generation: Generation, siblings: SmallVec<[Sibling; 1]>, context: CausalContext) -> Self {
-        let mut object = Self { siblings, context, generation, twins: Vec::new() };
+        let mut object = Self { siblings, context, generation, twins: Vec::new(), document: None };
         object.set_twins_apart();
         object
+    }
+
+    pub(super) fn set_only_version(&mut self, version: Option<Sibling>) {
+        (self.siblings, self.twins) = (version.into_iter().collect(), Vec::new());
     }
 
     /// Applies a client's write (V2). The new version replaces the siblings that `context` covers and their twins,
@@ -176,6 +190,9 @@ impl Object {
             }
             return;
         }
+        if self.is_document() || other.is_document() {
+            return self.merge_document(&other);
+        }
         self.rejoin_twins();
         other.rejoin_twins();
         self.siblings.retain(|s| other.holds(s.dot) || !other.context.contains(s.dot));
@@ -200,6 +217,10 @@ impl Object {
     ///
     /// A write that covers these values must also cover what they have replaced. Another replica may still hold that.
     pub fn concurrent_with(&self, other: &Self) -> ConcurrentDots {
+        if self.is_document() {
+            let whole = || Concurrent { dots: CausalContext::default(), values: 0, document: Some(self.encode()) };
+            return self.dots().any(|dot| !other.context.contains(dot)).then(|| Box::new(whole()));
+        }
         if other.siblings.iter().any(|s| !self.holds(s.dot)) {
             return None;
         }
@@ -211,7 +232,8 @@ impl Object {
         let mut beside = self.context.clone();
         self.all().filter(|s| !unseen(s)).for_each(|s| beside.remove(s.dot));
         let written_us = other.siblings.iter().map(|s| s.metadata.modified_us).max().unwrap_or(0);
-        Some(Box::new(Concurrent { dots: beside, values: self.live(written_us).filter(unseen).count() as u32 }))
+        let values = self.live(written_us).filter(unseen).count() as u32;
+        Some(Box::new(Concurrent { dots: beside, values, document: None }))
     }
 
     /// Adds these versions to the context and removes them from the siblings.
@@ -242,7 +264,7 @@ impl Object {
         if self.context.fits() {
             return Cow::Borrowed(&self.context);
         }
-        Cow::Owned(self.context.clone().fitted(self.all().map(|sibling| sibling.dot)))
+        Cow::Owned(self.context.clone().fitted(self.all_dots()))
     }
 
     /// The versions that a reader gets at this time (µs since 1970). Filter only after the replicas' states are merged.
@@ -256,7 +278,7 @@ impl Object {
     /// reveal an older one.
     pub fn shown(&self, now_us: u64, conflict: Conflict) -> impl Iterator<Item = &Sibling> {
         let last = match conflict {
-            Conflict::Siblings => None,
+            Conflict::Siblings | Conflict::Merge => None,
             Conflict::Lww => self.siblings.iter().max_by_key(|s| s.rank()).map(|s| s.dot),
         };
         self.live(now_us).filter(move |s| last.is_none_or(|last| s.dot == last))
@@ -277,15 +299,19 @@ impl Object {
         self.all().any(|s| s.metadata.write_id != write_id && Metadata::is_same_request(s.metadata.write_id, write_id))
     }
 
-    /// The dots of the siblings, including tombstones.
+    /// The dots of the siblings, including tombstones, or those of a document's entries.
     pub fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
-        self.siblings.iter().map(|s| s.dot)
+        let siblings = self.siblings.iter().filter(|_| !self.is_document()).map(|s| s.dot);
+        siblings.chain(self.document.iter().flat_map(|document| document.dots()))
     }
 
     /// Returns true if merging `other` would change nothing.
     pub fn dominates(&self, other: &Self) -> bool {
         if self.generation != other.generation {
             return self.generation > other.generation;
+        }
+        if self.is_document() || other.is_document() {
+            return self.context.covers(&other.context) && !self.has_replaced_entries(&other.context, other);
         }
         let replaced_there = |s: &Sibling| other.context.contains(s.dot) && !other.holds(s.dot);
         let has_more = |s: &Sibling| other.all().any(|there| there.has_more_than(s));
@@ -297,8 +323,12 @@ impl Object {
         self.all().any(|s| s.value.is_some())
     }
 
-    /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value.
+    /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. A
+    /// document keeps its fields to the end.
     pub fn is_dead(&self, expired_us: u64) -> bool {
+        if self.is_document() {
+            return self.live(expired_us).next().is_none();
+        }
         self.all().all(|s| s.value.is_none() && s.metadata.expires_us <= expired_us)
     }
 
@@ -308,8 +338,11 @@ impl Object {
     }
 
     /// Drops the values that had expired at this time (µs since 1970). Their versions stay, and hide what they
-    /// replaced. Returns whether there were any.
+    /// replaced. Returns whether there were any. A document stays whole: another owner may have given it a longer life.
     pub fn drop_expired(&mut self, until_us: u64) -> bool {
+        if self.is_document() {
+            return false;
+        }
         let all = self.siblings.iter_mut().chain(&mut self.twins);
         let expired = all.filter(|s| s.value.is_some() && !s.is_live(until_us));
         expired.map(Sibling::drop_value).count() > 0
@@ -320,6 +353,9 @@ impl Object {
     /// `held` is what an owner of the key has, and `known` covers writes that this owner has seen. So it has seen these
     /// versions, and what replaced them.
     pub fn drop_replaced(&mut self, known: &CausalContext, held: &Self) -> bool {
+        if self.is_document() {
+            return self.drop_replaced_entries(known, held);
+        }
         let is_replaced = |s: &Sibling| known.contains(s.dot) && !held.holds(s.dot);
         if !self.all().any(is_replaced) {
             return false;
@@ -338,7 +374,7 @@ impl Object {
             return false;
         }
         let is_replaced = |dot: &Dot| known.contains(*dot) && !self.context.contains(*dot);
-        let replaced: SmallVec<[Dot; 1]> = here.all().map(|s| s.dot).filter(is_replaced).collect();
+        let replaced: SmallVec<[Dot; 1]> = here.all_dots().filter(is_replaced).collect();
         replaced.iter().for_each(|dot| self.context.insert(*dot));
         !replaced.is_empty()
     }
@@ -349,7 +385,7 @@ impl Object {
     pub fn forget_actors(&mut self, gone: &[ActorId], known: &CausalContext, other: &Self) -> bool {
         let mut context = std::mem::take(&mut self.context);
         let is_gone = |actor: ActorId| {
-            gone.binary_search(&actor).is_ok() && !self.all().chain(other.all()).any(|s| s.dot.actor == actor)
+            gone.binary_search(&actor).is_ok() && !self.all_dots().chain(other.all_dots()).any(|dot| dot.actor == actor)
         };
         let has_changed = context.forget(is_gone, known);
         self.context = context;
@@ -358,6 +394,9 @@ impl Object {
 
     /// Encodes the object into its canonical envelope (V5), in one buffer of exactly the right size.
     pub fn encode(&self) -> Bytes {
+        if let Some(document) = &self.document {
+            return envelope::encode_document(self.generation, &self.context, document);
+        }
         let mut siblings: SmallVec<[&Sibling; 4]> = self.all().collect();
         siblings.sort_unstable_by_key(|s| s.dot);
         envelope::encode(self.generation, &self.context, &siblings)
@@ -367,16 +406,14 @@ impl Object {
     /// sibling, at most three context ranges and no user metadata needs no allocation, except that `Bytes` allocates
     /// its reference count at the first clone or slice of a buffer with a single owner.
     pub fn decode(envelope: &Bytes) -> Result<Self, EnvelopeError> {
-        let (generation, context, siblings) = envelope::decode(envelope)?;
-        Ok(Self::from_parts(generation, siblings, context))
+        envelope::decode(envelope)
     }
 
     /// Like [`decode`](Self::decode), without verifying the checksum. Only for an envelope that this process already
     /// encoded or decoded. A value about to be replaced is usually not in the CPU caches, and a checksum would read all
     /// of it.
     pub fn decode_verified(envelope: &Bytes) -> Result<Self, EnvelopeError> {
-        let (generation, context, siblings) = envelope::decode_verified(envelope)?;
-        Ok(Self::from_parts(generation, siblings, context))
+        envelope::decode_verified(envelope)
     }
 
     /// The digest of an encoded object. Equal states have equal digests; different states collide with a probability of
@@ -391,6 +428,10 @@ impl Object {
     /// merge of the summaries.
     #[must_use]
     pub fn summary(mut self) -> Self {
+        if let Some(document) = &self.document {
+            self.set_document(document.summary());
+            return self;
+        }
         self.rejoin_twins();
         self.siblings.iter_mut().for_each(Sibling::summarize);
         self.set_twins_apart();
@@ -400,6 +441,10 @@ impl Object {
     /// Siblings and twins, in no particular order.
     fn all(&self) -> impl Iterator<Item = &Sibling> {
         self.siblings.iter().chain(&self.twins)
+    }
+
+    fn all_dots(&self) -> impl Iterator<Item = Dot> {
+        self.dots().chain(self.twins.iter().map(|s| s.dot))
     }
 
     fn holds(&self, dot: Dot) -> bool {

@@ -2,9 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use subtle::ConstantTimeEq;
 
 use super::CausalContext;
+use super::wire::{Reader, Sink};
 use crate::Key;
 
 /// The reason why a text is not a valid context for this key. Nothing was read or written.
@@ -19,8 +21,10 @@ pub enum TokenError {
     Foreign,
 }
 
-/// The format that this release writes, and the only one so far.
+/// The format of a token with only a context.
 const VERSION: u8 = 1;
+/// The format in which the [sight](super::Object::sight) of a document precedes the context, with its length.
+const VERSION_WITH_SIGHT: u8 = 2;
 const KEY_HASH_BYTES: usize = 8;
 const MAC_BYTES: usize = 16;
 const HEAD_BYTES: usize = 1 + KEY_HASH_BYTES;
@@ -74,9 +78,22 @@ impl ContextTokens {
         if !context.fits() {
             return self.seal(key, &context.clone().fitted([]));
         }
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + context.encoded_len() + MAC_BYTES);
-        bytes.push(VERSION);
+        self.sealed(key, context, &[])
+    }
+
+    /// Like [`seal`](Self::seal), with the [sight](super::Object::sight) of a document if there is room for both.
+    pub fn seal_with_sight(&self, key: &Key, context: &CausalContext, sight: &[u8]) -> String {
+        let fits = context.encoded_len() + size_of::<u16>() + sight.len() <= Self::CONTEXT_BYTES_MAX;
+        if fits { self.sealed(key, context, sight) } else { self.seal(key, context) }
+    }
+
+    fn sealed(&self, key: &Key, context: &CausalContext, sight: &[u8]) -> String {
+        let mut bytes = Vec::with_capacity(HEAD_BYTES + size_of::<u16>() + sight.len() + context.encoded_len() + MAC_BYTES);
+        bytes.push(if sight.is_empty() { VERSION } else { VERSION_WITH_SIGHT });
         bytes.extend_from_slice(&self.key_hash(key));
+        if !sight.is_empty() {
+            bytes.put_sized(sight);
+        }
         context.encode_into(&mut bytes);
         let mac = self.mac(&bytes);
         bytes.extend_from_slice(&mac);
@@ -85,13 +102,18 @@ impl ContextTokens {
 
     /// Decodes a client's token. Its content is read only after it has been authenticated.
     pub fn open(&self, key: &Key, token: &str) -> Result<CausalContext, TokenError> {
+        self.open_with_sight(key, token).map(|(context, _)| context)
+    }
+
+    /// Like [`open`](Self::open). Also returns the sight, which is empty if the token has none.
+    pub fn open_with_sight(&self, key: &Key, token: &str) -> Result<(CausalContext, Bytes), TokenError> {
         match (self.open_own(key, token), &self.other) {
-            (Err(TokenError::Forged), Some(other)) => other.open(key, token),
+            (Err(TokenError::Forged), Some(other)) => other.open_with_sight(key, token),
             (opened, _) => opened,
         }
     }
 
-    fn open_own(&self, key: &Key, token: &str) -> Result<CausalContext, TokenError> {
+    fn open_own(&self, key: &Key, token: &str) -> Result<(CausalContext, Bytes), TokenError> {
         if token.len() > Self::CHARS_MAX {
             return Err(TokenError::TooLong);
         }
@@ -101,14 +123,18 @@ impl ContextTokens {
         if !bool::from(self.mac(signed).ct_eq(mac)) {
             return Err(TokenError::Forged);
         }
-        let (head, context) = signed.split_first_chunk::<HEAD_BYTES>().ok_or(TokenError::Forged)?;
-        if head[0] != VERSION {
-            return Err(TokenError::Forged);
-        }
+        let (head, rest) = signed.split_first_chunk::<HEAD_BYTES>().ok_or(TokenError::Forged)?;
+        let mut reader = Reader::new(rest);
+        let sight = match head[0] {
+            VERSION => &[][..],
+            VERSION_WITH_SIGHT => reader.sized().map_err(|_| TokenError::Forged)?,
+            _ => return Err(TokenError::Forged),
+        };
         if head[1..] != self.key_hash(key) {
             return Err(TokenError::Foreign);
         }
-        CausalContext::decode(context).map_err(|_| TokenError::Forged)
+        let context = CausalContext::decode(&rest[rest.len() - reader.remaining()..]);
+        Ok((context.map_err(|_| TokenError::Forged)?, Bytes::copy_from_slice(sight)))
     }
 
     fn key_hash(&self, key: &Key) -> [u8; KEY_HASH_BYTES] {
@@ -141,6 +167,6 @@ mod tests {
             URL_SAFE_NO_PAD.encode(bytes)
         };
         assert_eq!(tokens.open(&key, &with_version(VERSION)), Ok(CausalContext::default()));
-        assert_eq!(tokens.open(&key, &with_version(VERSION + 1)), Err(TokenError::Forged));
+        assert_eq!(tokens.open(&key, &with_version(VERSION_WITH_SIGHT + 1)), Err(TokenError::Forged));
     }
 }

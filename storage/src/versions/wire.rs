@@ -125,9 +125,22 @@ impl<'a> Reader<'a> {
         Ok(whole.slice_ref(self.sized()?))
     }
 
+    pub(super) fn remaining(&self) -> usize {
+        self.rest.len()
+    }
+
     pub(super) fn end(self) -> Result<()> {
         if self.rest.is_empty() { Ok(()) } else { Err(EnvelopeError::Content("extra bytes at the end")) }
     }
+}
+
+/// Maps numbers near zero to small ones, whatever their sign.
+pub(super) fn zigzag(number: i64) -> u64 {
+    (number << 1 ^ number >> 63) as u64
+}
+
+pub(super) fn from_zigzag(zigzag: u64) -> i64 {
+    (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)
 }
 
 /// Writes the number of actors. For each actor follow its id, the number of its ranges, and for each range the gap
