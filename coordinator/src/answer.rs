@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rondo_storage::versions::document::DocumentError;
 use rondo_storage::versions::{CausalContext, Dot, ETag, Generation, Object};
 
 use crate::message::MovedOwners;
@@ -27,6 +28,8 @@ pub struct WriteAnswer {
     pub hinted: u8,
     /// True if one of the acknowledgements came from a fallback.
     pub sloppy: bool,
+    /// The total after an increment.
+    pub sum: Option<i64>,
 }
 
 /// The result of a read that has R votes.
@@ -120,6 +123,8 @@ pub enum Failure {
     IdempotencyKeyReused,
     /// The value is not a whole number, or the sum would be out of range (409). Nothing was written.
     NotANumber,
+    /// The JSON cannot be changed as the request says. Nothing was written.
+    Document(DocumentError),
     /// This node's disk is nearly full (507). Nothing was written.
     LowDisk,
     /// Too many requests are in flight (429). Nothing was begun.

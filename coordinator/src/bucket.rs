@@ -237,6 +237,16 @@ impl Bucket {
         self.mode == Mode::Linearizable
     }
 
+    /// Whether the values are documents.
+    pub fn holds_documents(&self) -> bool {
+        self.conflict == Conflict::Merge
+    }
+
+    /// Whether objects are stored alike under both properties. If not, a change between them needs an empty bucket.
+    pub fn stores_like(&self, other: &Self) -> bool {
+        (self.mode, self.holds_documents()) == (other.mode, other.holds_documents())
+    }
+
     /// Sets one field, or returns the allowed values.
     fn set(&mut self, field: &str, value: &Value) -> Result<(), String> {
         match field {
@@ -250,7 +260,10 @@ impl Bucket {
                 self.mode = keyword(value, &[("eventual", Mode::Eventual), ("linearizable", Mode::Linearizable)])?
             }
             "conflict" => {
-                self.conflict = keyword(value, &[("siblings", Conflict::Siblings), ("lww", Conflict::Lww)])?;
+                self.conflict = keyword(
+                    value,
+                    &[("siblings", Conflict::Siblings), ("lww", Conflict::Lww), ("merge", Conflict::Merge)],
+                )?;
             }
             "blind_put" => {
                 self.blind_put = keyword(value, &[("overwrite", BlindPut::Overwrite), ("sibling", BlindPut::Sibling)])?;

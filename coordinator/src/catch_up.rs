@@ -16,6 +16,8 @@
 //! Two concurrent PUTs must not erase each other. The later one covers the earlier one as it is. The earlier one is
 //! written again with a later dot. A DELETE covers everything as it is.
 
+pub(crate) mod documents;
+
 use bytes::Bytes;
 use rondo_ring::{Liveness, NodeId};
 use rondo_storage::engine::Durability;
@@ -56,20 +58,20 @@ impl Write {
     /// Reads what a quorum holds, before the condition is judged.
     pub(crate) fn catch_up(&mut self, now: Now, actions: &mut Actions) {
         self.coordination().local = LocalState::CatchingUp;
-        let read = self.quorum_read(now);
+        let read = self.quorum_read(None, self.request.deadline, now);
         actions.push(Action::CatchUp(Box::new(read)));
     }
 
     /// Creates a read of what a majority of the owners holds.
-    fn quorum_read(&self, now: Now) -> Read {
+    fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
         let (write, plan) = (&self.request, self.plan.anew(Purpose::Read(ConsistencyLevel::Quorum)));
         let request = ReadRequest {
             key: write.key.clone(),
             n: write.n,
             r: ConsistencyLevel::Quorum,
             quorum: QuorumKind::Strict,
-            at_least: None,
-            deadline: write.deadline,
+            at_least,
+            deadline,
         };
         Read::new(request, plan, Fallbacks::default(), |_| None, &self.options, now)
     }
@@ -79,6 +81,9 @@ impl Write {
         if self.answered {
             self.coordination().local = LocalState::NotStored;
             return;
+        }
+        if !self.is_conditional() && self.on_owners_read(&read) {
+            return self.update(actions);
         }
         match read {
             Ok(ReadAnswer { object, .. }) if object.context.is_empty() => self.update(actions),
@@ -109,6 +114,9 @@ impl Write {
         let ReplicaReply::MergedConcurrent(concurrent) = reply else { return };
         if self.answered || self.is_fallback() {
             return;
+        }
+        if let Some(document) = &concurrent.document {
+            return self.learn(document);
         }
         if !overwrites(&self.request.change) {
             let unseen = &mut self.coordination().unseen_siblings;
@@ -161,6 +169,8 @@ impl Write {
         let is_sloppy = !self.fallbacks.asked().is_empty();
         let late = self.plan.silent_in_write_set();
         let (conflict, is_delete) = (self.request.change.conflict, self.request.change.value.is_none());
+        let edit_removes = self.request.change.edit.as_ref().map(|edit| edit.removes());
+        let is_delete = edit_removes.unwrap_or(is_delete);
         let this = self.plan.this;
         let coordination = self.coordination();
         let (Some(overwriting), Some(updated)) = (&mut coordination.overwriting, &mut coordination.updated) else {
@@ -180,7 +190,7 @@ impl Write {
             }
             return is_delete;
         }
-        let is_rewritten = is_earlier && !is_delete;
+        let is_rewritten = edit_removes.is_some() || is_earlier && !is_delete;
         overwriting.has_begun = true;
         coordination.outdated.extend(late);
         if coordination.local == LocalState::Committing {
@@ -189,7 +199,9 @@ impl Write {
         overwriting.is_first_durable = coordination.local == LocalState::Durable;
         overwriting.first_object = updated.object.clone();
         coordination.may_be_elsewhere = true;
-        updated.cover(&uncovered);
+        if edit_removes.is_none() {
+            updated.cover(&uncovered);
+        }
         if !is_rewritten {
             overwriting.first_object = updated.object.clone();
         }
@@ -238,8 +250,10 @@ impl Write {
     /// Writes a new version. Its dot is later than those of all versions that it replaces, this write's first one
     /// included.
     fn rewrite(&mut self, actions: &mut Actions) {
-        let updated = &self.coordination().updated;
-        self.request.change.context = updated.as_ref().map(|updated| updated.context.clone());
+        if self.request.change.edit.is_none() {
+            let updated = &self.coordination().updated;
+            self.request.change.context = updated.as_ref().map(|updated| updated.context.clone());
+        }
         self.update(actions);
     }
 }

@@ -1,6 +1,7 @@
 //! Encoding of peer messages: format version, kind, fields. Messages are self-delimiting, so one body can contain
 //! several. An object or value is copied once, into the send buffer, and not at all when it is received.
 
+mod edit;
 mod list;
 mod moved;
 mod register;
@@ -8,10 +9,11 @@ mod register;
 use bytes::Bytes;
 use rondo_ring::{NodeId, ReplicationFactor};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, Condition, Lifetime, Ttl};
-use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata};
+use rondo_storage::store::{BlindPut, Change, Lifetime, Ttl};
+use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, Metadata};
 use smallvec::SmallVec;
 
+use self::edit::{put_condition, take_condition, take_etag};
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
@@ -23,8 +25,6 @@ use crate::wire::{
 
 /// The maximum number of `Rondo-Meta-*` fields.
 const USER_FIELDS_MAX: usize = 64;
-/// More than the length of any ETag.
-const ETAG_BYTES_MAX: usize = 64;
 /// More than the fixed fields of any message take, without key and metadata texts.
 const OVERHEAD_BYTES: usize = 128;
 
@@ -130,6 +130,9 @@ impl ReplicaReply {
         match self {
             Self::Merged => out.push(1),
             Self::MergedConcurrent(kept) => {
+                if let Some(document) = &kept.document {
+                    return put_object(out, 15, document);
+                }
                 out.push(11);
                 put_context(out, &kept.dots);
                 out.extend_from_slice(&kept.values.to_le_bytes());
@@ -143,8 +146,9 @@ impl ReplicaReply {
             Self::Value(ReplicaValue::Unknown(None)) => out.push(5),
             Self::Value(ReplicaValue::Unknown(Some(object))) => put_object(out, 6, object),
             Self::Forwarded(Ok(answer)) => {
-                out.push(7);
+                out.push(if answer.sum.is_some() { 16 } else { 7 });
                 put_answer(out, answer);
+                answer.sum.iter().for_each(|sum| out.extend_from_slice(&sum.to_le_bytes()));
             }
             Self::Forwarded(Err(failure)) => {
                 out.push(8);
@@ -181,11 +185,20 @@ impl ReplicaReply {
             9 => return Ok(Self::Refused(take_refusal(input)?)),
             10 => return Ok(Self::Listed(Box::new(list::take_page(input)?))),
             11 => {
-                let kept = Concurrent { dots: take_context(input)?, values: take_u32(input)? };
+                let kept = Concurrent { dots: take_context(input)?, values: take_u32(input)?, document: None };
                 return Ok(Self::MergedConcurrent(Box::new(kept)));
             }
             12 => return Ok(Self::Moved(Box::new(moved::take_owners(input)?))),
             13 => return Ok(Self::Register(register::take_reply(input)?)),
+            15 => {
+                let document = Some(take_bytes(input, "object", OBJECT_BYTES_MAX)?);
+                let kept = Concurrent { dots: CausalContext::default(), values: 0, document };
+                return Ok(Self::MergedConcurrent(Box::new(kept)));
+            }
+            16 => {
+                let answer = take_answer(input)?;
+                return Ok(Self::Forwarded(Ok(WriteAnswer { sum: Some(take_u64(input)? as i64), ..answer })));
+            }
             _ => return Err(WireError::Value("kind of reply")),
         };
         Ok(Self::Value(value))
@@ -213,7 +226,11 @@ fn durability_code(durability: Durability) -> u8 {
 }
 
 fn take_durability(input: &mut Bytes) -> Result<Durability, WireError> {
-    match take_u8(input)? {
+    durability_of(take_u8(input)?)
+}
+
+fn durability_of(code: u8) -> Result<Durability, WireError> {
+    match code {
         0 => Ok(Durability::Fsync),
         1 => Ok(Durability::Interval),
         _ => Err(WireError::Value("durability")),
@@ -243,6 +260,13 @@ const HAS_TTL: u8 = 32;
 const SLOPPY: u8 = 64;
 const FIRST: u8 = 128;
 
+/// In the byte of a change's durability: an edit follows the value.
+const HAS_EDIT: u8 = 128;
+
+fn second_flags(change: &Change) -> u8 {
+    durability_code(change.durability) | if change.edit.is_some() { HAS_EDIT } else { 0 }
+}
+
 /// The flags of a change. The two highest bits are free for the message that contains it.
 fn change_flags(change: &Change) -> u8 {
     let mut flags = 0;
@@ -259,7 +283,7 @@ fn put_forward(out: &mut Vec<u8>, write: &ForwardedWrite) {
     let mut flags = change_flags(change);
     flags |= if write.quorum == QuorumKind::Sloppy { SLOPPY } else { 0 };
     flags |= if write.is_first { FIRST } else { 0 };
-    out.extend_from_slice(&[flags, durability_code(change.durability), write.n.get(), write.w.code()]);
+    out.extend_from_slice(&[flags, second_flags(change), write.n.get(), write.w.code()]);
     out.extend_from_slice(&write.remaining_ms.to_le_bytes());
     out.extend_from_slice(&write.start_within_ms.to_le_bytes());
     out.extend_from_slice(&change.siblings_max.to_le_bytes());
@@ -275,34 +299,34 @@ fn put_content(out: &mut Vec<u8>, change: &Change) {
     change.condition.iter().for_each(|condition| put_condition(out, condition));
     change.context.iter().for_each(|context| put_context(out, context));
     change.value.iter().for_each(|value| put_bytes(out, value));
+    change.edit.iter().for_each(|edit| edit::put_edit(out, edit));
 }
 
 fn take_forward(input: &mut Bytes) -> Result<ForwardedWrite, WireError> {
-    let flags = take_u8(input)?;
-    let durability = take_durability(input)?;
+    let (flags, second) = (take_u8(input)?, take_u8(input)?);
     let n = ReplicationFactor::new(take_u8(input)?).map_err(|_| WireError::Value("n"))?;
     let w = ConsistencyLevel::from_code(take_u8(input)?).ok_or(WireError::Value("w"))?;
     let (remaining_ms, start_within_ms) = (take_u32(input)?, take_u32(input)?);
     let siblings_max = take_u16(input)?;
     let key = take_key(input)?;
-    let change = take_content(input, flags, durability, siblings_max)?;
+    let change = take_content(input, flags, second, siblings_max)?;
     let quorum = if flags & SLOPPY != 0 { QuorumKind::Sloppy } else { QuorumKind::Strict };
     let is_first = flags & FIRST != 0;
     Ok(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first })
 }
 
 fn put_change(out: &mut Vec<u8>, change: &Change) {
-    out.extend_from_slice(&[change_flags(change), durability_code(change.durability)]);
+    out.extend_from_slice(&[change_flags(change), second_flags(change)]);
     out.extend_from_slice(&change.siblings_max.to_le_bytes());
     put_content(out, change);
 }
 
 fn take_change(input: &mut Bytes) -> Result<Change, WireError> {
-    let (flags, durability, siblings_max) = (take_u8(input)?, take_durability(input)?, take_u16(input)?);
-    take_content(input, flags, durability, siblings_max)
+    let (flags, second, siblings_max) = (take_u8(input)?, take_u8(input)?, take_u16(input)?);
+    take_content(input, flags, second, siblings_max)
 }
 
-fn take_content(input: &mut Bytes, flags: u8, durability: Durability, siblings_max: u16) -> Result<Change, WireError> {
+fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> Result<Change, WireError> {
     let mut metadata = take_metadata(input)?;
     let until_us = std::mem::take(&mut metadata.expires_us);
     let ttl = (flags & HAS_TTL != 0).then(|| take_ttl(input)).transpose()?;
@@ -312,44 +336,14 @@ fn take_content(input: &mut Bytes, flags: u8, durability: Durability, siblings_m
     let value = (flags & HAS_VALUE != 0).then(|| take_bytes(input, "value", OBJECT_BYTES_MAX)).transpose()?;
     let blind = if flags & BLIND_SIBLING != 0 { BlindPut::Sibling } else { BlindPut::Overwrite };
     let conflict = if flags & LAST_WRITER != 0 { Conflict::Lww } else { Conflict::Siblings };
-    Ok(Change { context, blind, conflict, condition, value, metadata, ttl, siblings_max, durability })
+    let take_edit = || edit::take_edit(input, value.as_deref().unwrap_or_default()).map(Box::new);
+    let (edit, durability) =
+        ((second & HAS_EDIT != 0).then(take_edit).transpose()?, durability_of(second & !HAS_EDIT)?);
+    Ok(Change { edit, context, blind, conflict, condition, value, metadata, ttl, siblings_max, durability })
 }
 
 fn take_ttl(input: &mut Bytes) -> Result<Ttl, WireError> {
     Ttl::new(take_u32(input)?.into()).map_err(|_| WireError::Value("ttl"))
-}
-
-fn put_condition(out: &mut Vec<u8>, condition: &Condition) {
-    match condition {
-        Condition::Absent => out.push(0),
-        Condition::Present => out.push(1),
-        Condition::AnyOf(etags) => {
-            out.push(2);
-            put_len(out, etags.len());
-            etags.iter().for_each(|etag| put_bytes(out, etag.as_str().as_bytes()));
-        }
-    }
-}
-
-fn take_condition(input: &mut Bytes) -> Result<Condition, WireError> {
-    match take_u8(input)? {
-        0 => Ok(Condition::Absent),
-        1 => Ok(Condition::Present),
-        2 => {
-            let len = take_len(input)?;
-            if len > Condition::ETAGS_MAX {
-                return Err(WireError::TooLong { what: "condition", len, max: Condition::ETAGS_MAX });
-            }
-            Ok(Condition::AnyOf((0..len).map(|_| take_etag(input)).collect::<Result<_, _>>()?))
-        }
-        _ => Err(WireError::Value("condition")),
-    }
-}
-
-fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
-    let text = take_bytes(input, "ETag", ETAG_BYTES_MAX)?;
-    let etag = std::str::from_utf8(&text).ok().and_then(|text| ETag::parse(text).ok());
-    etag.ok_or(WireError::Value("ETag"))
 }
 
 fn put_metadata(out: &mut Vec<u8>, metadata: &Metadata, expires_us: u64) {
@@ -406,7 +400,7 @@ fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
         _ => return Err(WireError::Value("kind of quorum")),
     };
     let context = take_context(input)?;
-    Ok(WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy })
+    Ok(WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum: None })
 }
 
 fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
@@ -427,6 +421,7 @@ fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::IdempotencyKeyReused => out.push(8),
         Failure::Busy => out.push(6),
         Failure::NotANumber => out.push(10),
+        Failure::Document(error) => out.extend_from_slice(&[11, edit::error_code(error)]),
         Failure::ConditionFailed { etag, context } => {
             out.push(7);
             put_bytes(out, etag.as_ref().map_or(&[], |etag| etag.as_str().as_bytes()));
@@ -467,6 +462,7 @@ fn take_failure(input: &mut Bytes) -> Result<Failure, WireError> {
         8 => Ok(Failure::IdempotencyKeyReused),
         9 => Ok(Failure::Moved(Box::new(moved::take_owners(input)?))),
         10 => Ok(Failure::NotANumber),
+        11 => edit::take_error(input).map(Failure::Document),
         _ => Err(WireError::Value("failure")),
     }
 }

@@ -24,6 +24,7 @@ use rondo_ring::{Epoch, Liveness, NodeId};
 use smallvec::SmallVec;
 
 use crate::answer::{Failure, Outcome, WriteAnswer};
+use crate::catch_up::documents::is_repeatable;
 use crate::message::{ForwardedWrite, MovedOwners, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
 use crate::put::{Coordination, LocalState, Origin, Role, Write, WriteRequest, unavailable};
@@ -103,7 +104,8 @@ impl Write {
             return self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions);
         };
         self.request.change.metadata.write_id = write_id.get();
-        self.role = Role::Forwarding(Box::new(Forwarding::new(self.plan.this, candidates)));
+        let begun_max = if is_repeatable(&self.request.change) { BEGUN_MAX } else { 1 };
+        self.role = Role::Forwarding(Box::new(Forwarding::new(self.plan.this, candidates, begun_max)));
         self.with_forwarding(now, actions, Forwarding::ask_next);
     }
 
@@ -196,6 +198,8 @@ pub(crate) struct Forwarding {
     /// When the next owner is asked. After an owner has finally refused: when silent owners are given up.
     next_ask_at: Now,
     this: NodeId,
+    /// The most nodes that may have begun the write.
+    begun_max: usize,
     /// True once it is this node's turn to coordinate the write.
     is_own_turn: bool,
     /// All nodes that were asked.
@@ -205,10 +209,11 @@ pub(crate) struct Forwarding {
 impl Forwarding {
     /// Creates the state from the nodes that may coordinate the write, in the order in which they are asked: reachable
     /// owners, then fallbacks. Nodes behind `this` are not asked.
-    fn new(this: NodeId, mut candidates: SmallVec<[NodeId; 7]>) -> Self {
+    fn new(this: NodeId, mut candidates: SmallVec<[NodeId; 7]>, begun_max: usize) -> Self {
         candidates.reverse();
         Self {
             this,
+            begun_max,
             is_own_turn: false,
             asked: SmallVec::new(),
             candidates,
@@ -361,7 +366,10 @@ impl Forwarding {
             Failure::Busy
             | Failure::Unavailable { outcome: Outcome::NotApplied, .. }
             | Failure::TimedOut { outcome: Outcome::NotApplied, .. } => self.last_refusal = Some(failure),
-            Failure::TooManySiblings { .. } | Failure::ConditionFailed { .. } | Failure::IdempotencyKeyReused => {
+            Failure::TooManySiblings { .. }
+            | Failure::ConditionFailed { .. }
+            | Failure::IdempotencyKeyReused
+            | Failure::Document(_) => {
                 self.final_failure = Some(failure);
             }
             // This owner may have the write, whatever another owner reports later.
@@ -383,12 +391,14 @@ impl Forwarding {
     fn may_ask(&self) -> bool {
         self.final_failure.is_none()
             && !self.candidates.is_empty()
-            && self.waiting.len() + self.lost_replies < BEGUN_MAX
+            && self.waiting.len() + self.lost_replies < self.begun_max
     }
 
     /// Returns true if there are owners to ask again after a pause, because the request reached them too late.
     fn may_ask_again(&self) -> bool {
-        self.final_failure.is_none() && !self.expired.is_empty() && self.waiting.len() + self.lost_replies < BEGUN_MAX
+        self.final_failure.is_none()
+            && !self.expired.is_empty()
+            && self.waiting.len() + self.lost_replies < self.begun_max
     }
 
     fn ask_next(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {

@@ -226,6 +226,7 @@ impl Write {
             }
             (Role::Forwarding(_), event) => self.on_forward_event(event, now, &mut actions),
             (_, Event::Updated(Ok(updated))) => self.on_updated(updated, now, &mut actions),
+            (_, Event::Updated(Err(StoreError::Behind(missing)))) => self.ask_owners(missing, now, &mut actions),
             (_, Event::Updated(Err(refused))) => self.on_store_error(refused, now, &mut actions),
             (_, Event::Durable(result)) => {
                 if !self.note_first_round(result.is_ok()) {
@@ -347,6 +348,7 @@ impl Write {
                     n: self.plan.quorum.n(),
                     hinted: self.coordination().hint_count(),
                     sloppy: self.plan.quorum.counts_fallbacks(),
+                    sum: self.sum(),
                 };
                 self.answer(Ok(answer), actions);
             }
@@ -376,6 +378,7 @@ impl Write {
             }
             StoreError::ConditionFailed { etag, context } => Failure::ConditionFailed { etag, context },
             StoreError::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
+            StoreError::Document(error) => Failure::Document(error),
             StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Failure::LowDisk,
             StoreError::Engine(EngineError::Busy) => Failure::Busy,
             // The copy is damaged, this node is not trusted to judge a condition, or the disk failed. After any error

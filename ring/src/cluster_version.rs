@@ -19,6 +19,8 @@ impl ClusterVersion {
     pub const UPGRADES: Self = Self(7);
     /// Release 0.2.0: the voters decide on bucket properties and tokens, and objects have generations.
     pub const CATALOGUE: Self = Self(7);
+    /// Release 0.2.0: writes can edit JSON. Buckets of documents need the catalogue.
+    pub const DOCUMENTS: Self = Self(7);
     /// Release 0.2.0: tokens can have the scope `backup`.
     pub const BACKUP_SCOPE: Self = Self(7);
 

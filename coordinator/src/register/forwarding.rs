@@ -169,7 +169,12 @@ impl Register {
         let Step::Forwarding(forwarding) = &mut self.step else { return };
         let is_last = forwarding.asked_last == Some(from);
         match failure {
-            Failure::ConditionFailed { .. } | Failure::IdempotencyKeyReused | Failure::NotANumber if is_last => {
+            Failure::ConditionFailed { .. }
+            | Failure::IdempotencyKeyReused
+            | Failure::NotANumber
+            | Failure::Document(_)
+                if is_last =>
+            {
                 return self.answer(Err(failure), actions);
             }
             Failure::Unavailable { outcome: Outcome::Unknown, .. }

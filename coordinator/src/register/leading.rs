@@ -364,14 +364,25 @@ impl Register {
                 Err(Failure::ConditionFailed { etag: etag.clone(), context: context.clone() })
             }
             Judgement::NotANumber => Err(Failure::NotANumber),
+            Judgement::Invalid(error) => Err(Failure::Document(error.clone())),
             Judgement::Written { dot, sum } => {
                 let version = object.register().filter(|version| version.name() == *dot);
                 let (modified_us, expires_us) =
                     version.map_or((0, 0), |version| (version.metadata.modified_us, version.metadata.expires_us));
                 let siblings = u32::from(version.is_some_and(|version| version.value.is_some()));
                 let (dot, context) = (*dot, [*dot].into_iter().collect());
-                let write =
-                    WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted: 0, sloppy: false };
+                let write = WriteAnswer {
+                    dot,
+                    context,
+                    siblings,
+                    modified_us,
+                    expires_us,
+                    acks,
+                    n,
+                    hinted: 0,
+                    sloppy: false,
+                    sum: None,
+                };
                 Ok(RegisterAnswer::Written { write, sum: *sum })
             }
         };

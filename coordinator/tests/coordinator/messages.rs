@@ -70,6 +70,7 @@ fn change() -> impl Strategy<Value = Change> {
             metadata,
             ttl,
             siblings_max,
+            edit: None,
             durability,
         },
     )
@@ -266,6 +267,7 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
             n,
             hinted,
             sloppy,
+            sum: None,
         },
     );
     let value = prop_oneof![
@@ -278,8 +280,11 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
         [Refusal::LowDisk, Refusal::Busy, Refusal::NotOwner, Refusal::Expired, Refusal::Damaged, Refusal::Storage];
     prop_oneof![
         Just(ReplicaReply::Merged),
-        (context(), any::<u32>())
-            .prop_map(|(dots, values)| ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots, values }))),
+        (context(), any::<u32>()).prop_map(|(dots, values)| ReplicaReply::MergedConcurrent(Box::new(Concurrent {
+            dots,
+            values,
+            document: None
+        }))),
         value.prop_map(ReplicaReply::Value),
         proptest::result::maybe_err(answer, failure()).prop_map(ReplicaReply::Forwarded),
         proptest::sample::select(refusals.to_vec()).prop_map(ReplicaReply::Refused),

@@ -89,6 +89,7 @@ fn write_if(
         metadata,
         ttl: None,
         siblings_max: 6,
+        edit: None,
         durability: Durability::Fsync,
     };
     let (deadline, origin) = (sim.now + timeout, sim.write_id());
@@ -480,6 +481,7 @@ fn change(label: Bytes) -> Change {
         metadata: Metadata { content_type: label, ..Metadata::default() },
         ttl: None,
         siblings_max: 6,
+        edit: None,
         durability: Durability::Fsync,
     }
 }

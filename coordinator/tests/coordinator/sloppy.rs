@@ -262,6 +262,7 @@ fn change(value: Option<&str>) -> Change {
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     }
 }

@@ -19,7 +19,21 @@ pub use version::{Content, Expiry, Version};
 pub const SIBLINGS_MAX: usize = 1_000;
 
 /// The fields of a line, beside those of a version.
-const FIELDS: &[&str] = &["op", "bucket", "key", "siblings", "context", "ttl", "if_match", "if_none_match", "r", "w"];
+const FIELDS: &[&str] = &[
+    "op",
+    "bucket",
+    "key",
+    "siblings",
+    "context",
+    "ttl",
+    "if_match",
+    "if_none_match",
+    "r",
+    "w",
+    "field",
+    "add",
+    "keep_ttl",
+];
 
 /// Why a line is refused. Nothing of it was carried out.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,6 +86,10 @@ pub enum Operation {
     Put(Content),
     /// Replaces all versions of the key. They are not checked yet.
     Replace(Vec<Version>),
+    /// Applies this JSON Merge Patch.
+    Patch(Bytes),
+    /// Adds the number in this text.
+    Add(String),
     /// Deletes the key.
     Delete,
 }
@@ -86,6 +104,8 @@ pub struct Options {
     pub context: Option<String>,
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
+    pub field: Option<String>,
+    pub keep_ttl: bool,
 }
 
 impl Line {
@@ -113,7 +133,24 @@ impl Line {
     /// Checks that the fields fit the operation, and builds the value of a put.
     pub fn operation(&self, value_bytes_max: usize) -> Result<Operation, LineError> {
         let fields = &self.fields;
-        match (&*rondo_text::word(&self.op), fields.get("siblings")) {
+        let op = rondo_text::word(&self.op);
+        for (name, ops) in [("field", ["get", "add"]), ("keep_ttl", ["patch", "add"]), ("add", ["add"; 2])] {
+            if !ops.contains(&&*op) {
+                fields.refuse(&[&[name]], &format!("not on a {op}"))?;
+            }
+        }
+        match (&*op, fields.get("siblings")) {
+            ("patch", _) => {
+                fields.refuse(&[&version::FIELDS[1..], &["siblings"]], "on a put only")?;
+                let patch = fields.get("value").ok_or_else(|| LineError::Malformed("missing field `value`".into()))?;
+                let fits = patch.raw().len() <= value_bytes_max;
+                fits.then(|| Operation::Patch(patch.to_bytes())).ok_or(LineError::ValueTooLarge(value_bytes_max))
+            }
+            ("add", _) => {
+                fields.refuse(&[version::FIELDS, &["siblings"]], "on a put only")?;
+                let number = fields.get("add").ok_or_else(|| LineError::Malformed("missing field `add`".into()))?;
+                Ok(Operation::Add(number.shown()))
+            }
             ("put", None) => {
                 if fields.get("expires").is_some() {
                     fields.refuse(&[&["ttl"]], "or expires, not both")?;
@@ -133,7 +170,7 @@ impl Line {
                 fields.refuse(&[version::FIELDS, &["siblings"]], "on a put only")?;
                 Ok(if self.is_read() { Operation::Get } else { Operation::Delete })
             }
-            _ => Err(LineError::field("op", &self.op, "put, get, delete")),
+            _ => Err(LineError::field("op", &self.op, "put, get, delete, patch, add")),
         }
     }
 
@@ -146,6 +183,14 @@ impl Line {
             context: self.visible("context")?.filter(|context| !context.is_empty()),
             if_match: self.visible("if_match")?.map(quoted),
             if_none_match: self.visible("if_none_match")?.map(quoted),
+            field: self.fields.text("field")?,
+            keep_ttl: match self.fields.get("keep_ttl") {
+                Some(flag) if flag.raw() == b"true" => true,
+                Some(flag) if flag.raw() != b"false" => {
+                    return Err(LineError::field("keep_ttl", &flag.shown(), "true, false"));
+                }
+                _ => false,
+            },
         })
     }
 
@@ -193,7 +238,7 @@ pub fn check_put(line: &[u8], now_us: u64) -> Result<Vec<u64>, LineError> {
         Operation::Replace(versions) => {
             versions.iter().map(|version| version.content(usize::MAX).and_then(size)).collect()
         }
-        Operation::Get | Operation::Delete => Err(LineError::field("op", &line.op, "put")),
+        _ => Err(LineError::field("op", &line.op, "put")),
     }
 }
 
@@ -213,7 +258,7 @@ mod tests {
         let Ok(Operation::Put(content)) = line.operation(11) else { panic!("not a put") };
         assert_eq!((&*line.bucket, &*line.key, &content.value[..]), ("b", "a/é", &br#"{"x": 1.10}"#[..]));
         let [r, w, ttl, context, if_match] = ["1", "all", "1h", "C", "\"a-1\""].map(|text| Some(text.to_owned()));
-        assert_eq!(line.options(), Ok(Options { r, w, ttl, context, if_match, if_none_match: None }));
+        assert_eq!(line.options(), Ok(Options { r, w, ttl, context, if_match, ..Options::default() }));
         let blank = parse(r#"{"op":"get","bucket":"b","key":"k","r":null,"context":""}"#).unwrap().unwrap();
         assert_eq!(blank.options(), Ok(Options::default()));
     }

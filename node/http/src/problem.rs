@@ -49,6 +49,7 @@ kinds! {
     BadRequest = 400, "bad-request", "The request is malformed";
     BadParameter = 400, "bad-parameter", "A header, parameter or field is invalid";
     BadContext = 400, "bad-context", "The context is not valid for this key";
+    BadJson = 400, "bad-json", "The body is not JSON";
     Unauthorized = 401, "unauthorized", "The request needs a valid access token";
     Forbidden = 403, "forbidden", "The access token does not allow the request";
     UnknownHost = 403, "unknown-host", "The node does not answer under this name";
@@ -56,6 +57,7 @@ kinds! {
     NoSuchKey = 404, "no-such-key", "There is no value under this key";
     Deleted = 404, "deleted", "The value under this key was deleted";
     NoSuchVersion = 404, "no-such-version", "The key has no such version";
+    NoSuchField = 404, "no-such-field", "The value has no such field";
     NoSuchMember = 404, "no-such-member", "The cluster has no such member";
     NoSuchToken = 404, "no-such-token", "The cluster has no such access token";
     NoSuchRoute = 404, "no-such-route", "There is no such path";
@@ -67,9 +69,11 @@ kinds! {
     BucketHoldsData = 409, "bucket-holds-data", "The bucket holds data";
     TokenExists = 409, "token-exists", "There is an access token of this name";
     NotANumber = 409, "not-a-number", "The value cannot be added to";
+    NotJson = 409, "not-json", "The stored value is not JSON";
     ChangeRefused = 409, "change-refused", "The members cannot change like this now";
     ConditionFailed = 412, "condition-failed", "The condition of the write does not hold";
     ValueTooLarge = 413, "too-large", "The body is too large";
+    DocumentTooLarge = 413, "document-too-large", "The document is too deep, or has too many fields";
     UriTooLong = 414, "key-too-long", "The key or path is too long";
     MediaType = 415, "media-type", "The body has an unsupported media type";
     NoSuchRange = 416, "no-such-range", "The range is outside of the value";

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{Condition, Lifetime};
 use crate::engine::Durability;
+use crate::versions::document::Edit;
 use crate::versions::{CausalContext, Conflict, Dot, Metadata, Object, Sibling};
 
 /// What a bucket does with writes without a context.
@@ -40,6 +41,8 @@ pub struct Change {
     pub ttl: Option<Lifetime>,
     /// The maximum number of siblings. A write that would exceed it and add a sibling is refused.
     pub siblings_max: u16,
+    /// What the write does to a document, or to the JSON in a register. `value` then is the text of the request.
+    pub edit: Option<Box<Edit>>,
     /// The durability of the write when it is acknowledged.
     pub durability: Durability,
 }
@@ -84,10 +87,12 @@ impl Change {
     /// may use it twice.
     pub(super) fn would_write(&self, earlier: &Sibling) -> bool {
         let (written, sent) = (&earlier.metadata, &self.metadata);
-        earlier.value == self.value
-            && written.content_type == sent.content_type
-            && written.content_encoding == sent.content_encoding
-            && written.user == sent.user
+        // A document does not keep the text of a request. A part of the id stands for it.
+        self.edit.is_some()
+            || earlier.value == self.value
+                && written.content_type == sent.content_type
+                && written.content_encoding == sent.content_encoding
+                && written.user == sent.user
     }
 
     /// The result of a request that was already carried out. The stored object is written again unchanged, to get an

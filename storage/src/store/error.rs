@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::engine::EngineError;
+use crate::versions::document::DocumentError;
 use crate::versions::{CausalContext, ETag, Round};
 
 /// The reason why the store refused a call. Nothing was written unless the message says otherwise.
@@ -17,6 +18,10 @@ pub enum StoreError {
     TooManySiblings { count: usize, max: u16, context: CausalContext },
     #[error("the write's condition does not hold")]
     ConditionFailed { etag: Option<ETag>, context: CausalContext },
+    #[error(transparent)]
+    Document(#[from] DocumentError),
+    #[error("the write needs what the other owners hold of the document, at least this context; nothing was written")]
+    Behind(CausalContext),
     #[error("the write id was already used for another value")]
     IdempotencyKeyReused,
     #[error("the disk is nearly full: writes are refused, reads go on")]

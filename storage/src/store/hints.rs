@@ -121,6 +121,7 @@ impl Hints<'_> {
             return Err(StoreError::Distrusted);
         }
         let access = inner.access(key, planned, IoMode::Blocking)?;
+        access.gate.check_kind(change)?;
         access.gate.check(Writer::Eventual, None)?;
         let kept = inner.stored_hints(&access, key, &inner.candidates(targets), IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
@@ -201,6 +202,12 @@ impl Hints<'_> {
 }
 
 impl Inner {
+    /// Whether this node keeps a hint in the partition of the key.
+    pub(super) fn keeps_hints(&self, key: &Key) -> bool {
+        let partitions = self.serving.get().map(|serving| serving.trees.partitions());
+        partitions.is_some_and(|count| self.hints.oldest(count, Some(count.partition_of(key.token()))).is_some())
+    }
+
     /// The hints to queue together with a write of this node (H1). If there is no room for a hint, the write proceeds
     /// without it.
     pub(super) fn hints_for_batch(&self, key: &Key, envelope: &Bytes, kept: StoredHints) -> SmallVec<[HintRow; 1]> {

@@ -22,6 +22,7 @@ use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use super::{Change, Inner, Registers, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
+use crate::versions::document::DocumentError;
 use crate::versions::register::number_text;
 use crate::versions::{
     ActorId, CausalContext, Conflict, Dot, ETag, Generation, Metadata, Object, PastWrite, Round, Sibling,
@@ -93,6 +94,8 @@ pub enum Judgement {
     },
     /// The value is not a whole number, or the sum is out of range. Nothing was written.
     NotANumber,
+    /// The edit of the JSON is not possible. Nothing was written.
+    Invalid(DocumentError),
 }
 
 /// The answer to a request, and what must be true before the client may get it.
@@ -323,13 +326,18 @@ impl Inner {
         let (value, sum) = match value {
             NewValue::Sent => (change.value.clone(), None),
             NewValue::Sum(sum) => (Some(number_text(sum)), Some(sum)),
+            NewValue::Edited(json, sum) => (Some(json), sum),
         };
         let earlier = current.register().map_or(&[][..], |version| &version.metadata.past_writes);
         let write = PastWrite { id: change.metadata.write_id, counter: 0, sum, at_ms: now_us / 1_000 };
         let past_writes = PastWrite::remember(earlier, write);
         let expires_us = change.ttl.filter(|_| value.is_some()).map_or(0, |ttl| ttl.after(now_us));
-        let metadata =
+        let mut metadata =
             Metadata { modified_us: now_us, expires_us, write_id: 0, past_writes, ..change.metadata.clone() };
+        if let (Some(edit), Some(before)) = (&change.edit, current.live(now_us).next()) {
+            metadata.user.clone_from(&before.metadata.user);
+            metadata.expires_us = if edit.keeps_lifetime { before.metadata.expires_us } else { expires_us };
+        }
         Some(Sibling { dot: Round(0).dot(0), value, metadata })
     }
 }
@@ -349,6 +357,8 @@ enum NewValue {
     /// The value of the change.
     Sent,
     Sum(i64),
+    /// JSON after an edit, and the sum if that was an increment.
+    Edited(Bytes, Option<i64>),
 }
 
 /// Decides what a request does to the register.
@@ -373,6 +383,12 @@ fn judge(proposal: &Proposal, current: &Object, now_us: u64) -> Result<Verdict, 
     if !holds {
         let (etag, context) = (current.etag(now_us, Conflict::Siblings), current.context.clone());
         return Ok(Verdict::Keep(Judgement::Refused { etag, context }));
+    }
+    if let Some(edit) = &change.edit {
+        return Ok(match edit.applied_to(current.live(now_us).next().and_then(|version| version.value.as_deref())) {
+            Ok((json, sum)) => Verdict::Write(NewValue::Edited(json, sum)),
+            Err(error) => Verdict::Keep(Judgement::Invalid(error)),
+        });
     }
     let Operation::Add(summand, _) = &proposal.operation else { return Ok(Verdict::Write(NewValue::Sent)) };
     let sum = current.number(now_us).and_then(|number| number.checked_add(*summand));

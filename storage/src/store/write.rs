@@ -1,6 +1,8 @@
 //! A client's write that this node coordinates, and what it has in common with a replica's write ([`merge`](super::merge)).
 //! Both read the stored object under the key's lock, change it, and queue the result for the engine's writer.
 
+mod document;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -122,6 +124,7 @@ impl Store {
         let inner = &self.inner;
         inner.check_space(AllowedWrites::for_values([&change.value]))?;
         let (access, state) = inner.admit(key, Writer::Eventual, None, planned, mode)?;
+        access.gate.check_kind(change)?;
         let hints = inner.stored_hints(&access, key, hint_for, mode)?;
         let done = claim().ok_or(StoreError::GivenUp)?;
         inner.update_from(access, state, hints, key, change, done)
@@ -166,7 +169,9 @@ impl Inner {
 
     /// Judges the write's condition. A node that may lack writes of the key cannot judge it and returns an error.
     fn judge<'a>(&self, key: &Key, held: &'a Object, change: &Change, now_us: u64) -> Result<Verdict<'a>, StoreError> {
-        let Some(condition) = &change.condition else { return Ok(Verdict::Write) };
+        let Some(condition) = &change.condition else {
+            return self.check_edit(key, held, change, now_us).map(|()| Verdict::Write);
+        };
         if !self.eligibility.covers(key.token()) {
             return Err(StoreError::Distrusted);
         }
@@ -191,6 +196,9 @@ impl Inner {
         change: &Change,
         now_us: u64,
     ) -> Result<(Updated, IndexEntries), StoreError> {
+        if let Some(edit) = &change.edit {
+            return self.change_document(key, session, held, (change, edit), now_us);
+        }
         if let Some(serving) = self.serving.get() {
             serving.stable.of(key).forget_actors(&mut held, &Object::default());
         }

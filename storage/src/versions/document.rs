@@ -100,7 +100,8 @@ impl Document {
 
     /// The entries here that `other` lacks although `known` covers them.
     fn replaced<'a>(&'a self, known: &'a CausalContext, other: &'a Self) -> impl Iterator<Item = Entry<'a>> {
-        let only_here = self.entries.beside(&other.entries).filter_map(|(own, theirs)| own.filter(|_| theirs.is_none()));
+        let only_here =
+            self.entries.beside(&other.entries).filter_map(|(own, theirs)| own.filter(|_| theirs.is_none()));
         only_here.filter(|entry| known.contains(entry.dot) && (entry.kind.is_head() || other.summarized.is_none()))
     }
 

@@ -88,7 +88,8 @@ impl ContextTokens {
     }
 
     fn sealed(&self, key: &Key, context: &CausalContext, sight: &[u8]) -> String {
-        let mut bytes = Vec::with_capacity(HEAD_BYTES + size_of::<u16>() + sight.len() + context.encoded_len() + MAC_BYTES);
+        let mut bytes =
+            Vec::with_capacity(HEAD_BYTES + size_of::<u16>() + sight.len() + context.encoded_len() + MAC_BYTES);
         bytes.push(if sight.is_empty() { VERSION } else { VERSION_WITH_SIGHT });
         bytes.extend_from_slice(&self.key_hash(key));
         if !sight.is_empty() {

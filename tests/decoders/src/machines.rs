@@ -80,6 +80,7 @@ pub(crate) fn change() -> Change {
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     }
 }

@@ -75,6 +75,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     let [object, several, register] = sample_objects();
     let context = several.context.clone();
     let answer = WriteAnswer {
+        sum: None,
         dot: Dot { actor: ActorId(1), counter: 2 },
         context: context.clone(),
         siblings: 1,
@@ -103,7 +104,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     ];
     let others = [
         ReplicaReply::Merged,
-        ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: context, values: 1 })),
+        ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: context, values: 1, document: None })),
         ReplicaReply::Forwarded(Ok(answer.clone())),
         ReplicaReply::Refused(Refusal::Busy),
         ReplicaReply::Listed(Box::new(ListPage { rows, through: Some("fig".into()), untrusted: set() })),

@@ -197,6 +197,7 @@ impl World {
             metadata: Metadata { content_type: label.clone(), ..Metadata::default() },
             ttl: expires.then(|| Ttl::new(seconds).expect("a valid TTL").into()),
             siblings_max: 12,
+            edit: None,
             durability: if self.random.chance(100) { Durability::Interval } else { Durability::Fsync },
         }
     }

@@ -78,6 +78,7 @@ pub(crate) fn plain_change(condition: Option<Condition>, value: Option<&str>) ->
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     }
 }

@@ -152,6 +152,7 @@ impl World {
             metadata: Metadata::default(),
             ttl: None,
             siblings_max: 100,
+            edit: None,
             durability: Durability::Fsync,
         };
         let object = self.nodes[at]

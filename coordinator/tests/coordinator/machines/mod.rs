@@ -103,6 +103,7 @@ fn write_request(w: u8, quorum: QuorumKind, origin: Origin) -> WriteRequest {
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     };
     let w = ConsistencyLevel::Count(w);

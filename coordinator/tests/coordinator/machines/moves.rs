@@ -266,7 +266,7 @@ fn a_second_round_follows_too() {
         let kept = Dot { actor: ActorId(if earlier { 0 } else { 9 }), counter: if earlier { 1 } else { 9 } };
         let kept: CausalContext = [kept].into_iter().collect();
         let second = write.on_event(
-            reply(one, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1 }))),
+            reply(one, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }))),
             ms(2),
         );
         assert_eq!(write_answer(&second), None);

@@ -102,7 +102,7 @@ fn after_a_failed_second_round_it_gets_the_last_version() {
     let mut writing = Writing::begin(2);
     writing.on_event(Event::Durable(Ok(())));
     let kept: CausalContext = [Dot { actor: ActorId(0), counter: 1 }].into_iter().collect();
-    let concurrent = ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1 }));
+    let concurrent = ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }));
     writing.on_event(reply(writing.owners[0], concurrent));
     let second = Updated { object: written(&Object::default(), 1, 2).encode(), ..updated() };
     writing.on_event(Event::Updated(Ok(second)));

@@ -107,7 +107,10 @@ fn concurrent(write: &mut Write, from: NodeId, at: Now) -> Actions {
 
 fn reports(write: &mut Write, from: NodeId, kept: Dot, at: Now) -> Actions {
     let kept = [kept].into_iter().collect();
-    write.on_event(reply(from, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1 }))), at)
+    write.on_event(
+        reply(from, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }))),
+        at,
+    )
 }
 
 fn covers(actions: &Actions) -> bool {

@@ -171,7 +171,7 @@ impl<'a> Planner<'a> {
     async fn bucket(&self, plan: &mut BucketPlan, saved: &Map<String, Value>) -> Result<(), Failure> {
         let (before, holds_keys) = self.examine(&plan.name).await?;
         let mut properties = Properties::choose(properties::parse(saved, &self.defaults)?, before, &self.defaults);
-        let needs_mode = properties.before.mode != properties.after.mode;
+        let needs_mode = !properties.before.stores_like(&properties.after);
         if holds_keys && self.args.key.is_some() {
             properties.keep();
         }
@@ -183,9 +183,13 @@ impl<'a> Planner<'a> {
         }
         let after = &properties.after;
         if needs_mode && holds_keys {
-            plan.conflict =
-                Some("it was linearizable, but is eventual here and holds keys; drop it, or use --as".into());
-        } else if plan.content.versions_max > 1 && (after.is_linearizable() || after.conflict == Conflict::Lww) {
+            let was = if after.holds_documents() {
+                "had conflict=merge, but has not"
+            } else {
+                "was linearizable, but is eventual"
+            };
+            plan.conflict = Some(format!("it {was} here and holds keys; drop it, or use --as"));
+        } else if plan.content.versions_max > 1 && (after.is_linearizable() || after.conflict != Conflict::Siblings) {
             plan.conflict = Some("its keys have siblings, which it would not keep here; reset it, or use --as".into());
         }
         (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after), holds_keys, properties);

@@ -67,9 +67,10 @@ impl Selection {
 impl Entries<'_> {
     pub(super) async fn next(&mut self) -> Result<Option<Entry>, Failure> {
         let Selection { buckets, prefix, key: only, .. } = self.selection;
-        while let Some((key, object)) = self.objects.next().await? {
+        while let Some((key, mut object)) = self.objects.next().await? {
             let is_selected = key.key().starts_with(prefix) && only.as_ref().is_none_or(|only| *only == key);
             let Some(bucket) = buckets.get(key.bucket()).filter(|_| is_selected) else { continue };
+            object.render();
             let is_lww = bucket.properties.get("conflict").is_some_and(|conflict| conflict == "lww");
             // The nodes leave out what has expired by their clocks. That of this machine may be wrong.
             let versions: Vec<_> =

@@ -93,7 +93,10 @@ impl Backlog {
 
 /// Whether the owners have done the work of a request, and refused it for what the key holds.
 pub(super) fn is_verdict(failure: &Failure) -> bool {
-    matches!(failure, Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. } | Failure::NotANumber)
+    matches!(
+        failure,
+        Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. } | Failure::NotANumber | Failure::Document(_)
+    )
 }
 
 impl State {

@@ -2,6 +2,7 @@
 
 pub(crate) mod absence;
 pub(crate) mod delete;
+pub(crate) mod documents;
 pub(crate) mod get;
 pub(crate) mod multipart;
 pub(crate) mod objects;

@@ -14,7 +14,7 @@ use crate::router::Body;
 use crate::routes::admin::{Leave, Remove, Replace, Stay, Weight, Zone, backup, buckets, log, repair, tokens, upgrade};
 use crate::routes::bulk::{batch, delete_many, listing, watch};
 use crate::routes::cluster::{events, health, hints, local, nodes, partitions, replicas, ring, staleness, transfers};
-use crate::routes::kv::{delete, get, patch, put, registers, terraform};
+use crate::routes::kv::{delete, documents, get, patch, put, terraform};
 use crate::routes::route::{IntoBody, Path, Route};
 use crate::routes::{Call, admin, cluster, console, index, openapi};
 use crate::telemetry::metrics::Operation;
@@ -58,7 +58,7 @@ routes! {
     "/v1/kv/{bucket}/{key}"
         GET    getObject              get::get,                   Bucket(&[Read]),        No,     Get,        Request;
         // An addition returns the sum, and a PATCH can return the value.
-        POST   addToObject            registers::add,             Bucket(&[Read, Write]), No,     Post,       Request;
+        POST   addToObject            documents::post,            Bucket(&[Read, Write]), No,     Post,       Request;
         PUT    putObject              put::put,                   Bucket(&[Write]),       No,     Put,        Request;
         PATCH  patchObject            patch::patch,               Bucket(&[Read, Write]), No,     Patch,      Request;
         DELETE deleteObject           delete::delete,             Bucket(&[Write]),       No,     Delete,     Request;

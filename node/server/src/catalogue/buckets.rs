@@ -236,6 +236,7 @@ fn rules_of(set: &HashMap<String, Arc<Bucket>>) -> HashMap<String, BucketRule> {
         let rule = BucketRule {
             generation,
             registers: bucket.is_linearizable().then_some(bucket.n),
+            holds_documents: bucket.holds_documents(),
             is_fenced: fence.is_some(),
         };
         (rule != BucketRule::default()).then(|| (name.clone(), rule))

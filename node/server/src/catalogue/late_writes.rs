@@ -90,6 +90,7 @@ fn request(driver: &Driver, key: Key, version: &Sibling) -> WriteRequest {
         metadata: Metadata { write_id: write_id.get(), ..version.metadata.clone() },
         ttl: bucket.ttl.map(Into::into),
         siblings_max: Bucket::SIBLINGS_MAX,
+        edit: None,
         durability: Durability::Fsync,
     };
     let (w, quorum, deadline) = (ConsistencyLevel::Quorum, QuorumKind::Strict, driver.clock.now() + WRITE_MAX);

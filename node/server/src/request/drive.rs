@@ -520,6 +520,7 @@ mod tests {
                 metadata: rondo_storage::versions::Metadata::default(),
                 ttl: None,
                 siblings_max: 100,
+                edit: None,
                 durability: rondo_storage::engine::Durability::Fsync,
             },
             n: one,

@@ -242,6 +242,7 @@ mod tests {
             metadata: Metadata::default(),
             ttl: None,
             siblings_max: 100,
+            edit: None,
             durability: Durability::Fsync,
         };
         let write = ForwardedWrite {

@@ -25,6 +25,8 @@ pub struct BucketRule {
     pub generation: Generation,
     /// The N of the bucket if it is linearizable.
     pub registers: Option<ReplicationFactor>,
+    /// Whether its values are documents.
+    pub holds_documents: bool,
     /// Whether requests may not write, because a node is finding out whether the bucket is empty.
     pub is_fenced: bool,
 }
@@ -63,7 +65,7 @@ impl Gate {
 
     /// Refuses a write that was meant for another mode or generation. `sent`: that of an object from another node.
     pub(in crate::store) fn check(self, writer: Writer, sent: Option<Generation>) -> Result<(), StoreError> {
-        let BucketRule { generation, registers, is_fenced } = self.rule;
+        let BucketRule { generation, registers, is_fenced, .. } = self.rule;
         let is_open =
             (!is_fenced || mutant("ignores the fence of a bucket")) && sent.is_none_or(|sent| sent == generation);
         let is_allowed = match writer {
@@ -76,6 +78,11 @@ impl Gate {
         }
         reached("writes of other generations refused");
         Err(StoreError::OtherGeneration)
+    }
+
+    /// Refuses a plain value for a bucket of documents, and the reverse.
+    pub(in crate::store) fn check_kind(self, change: &crate::store::Change) -> Result<(), StoreError> {
+        if change.edit.is_some() == self.rule.holds_documents { Ok(()) } else { Err(StoreError::OtherGeneration) }
     }
 
     /// Whether the object is from before the last change of the mode. Below cluster version 7, such a change began no

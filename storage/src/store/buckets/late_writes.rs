@@ -31,7 +31,9 @@ impl Buckets<'_> {
         let from = after.map_or_else(|| LATE.to_vec(), |after| [&after.row[..], &[0]].concat());
         let read = |(row, envelope): (Bytes, Bytes)| {
             let key = Key::from_row(row.slice_ref(row.get(LATE.len() + size_of::<u64>()..)?)).ok()?;
-            Some(LateWrite { key, object: Object::decode(&envelope).ok()?, row })
+            let mut object = Object::decode(&envelope).ok()?;
+            object.render();
+            Some(LateWrite { key, object, row })
         };
         Ok(self.inner.engine.scan(Keyspace::Meta, &from, Some(LATE_END), count)?.into_iter().filter_map(read).collect())
     }

@@ -91,6 +91,10 @@ impl Inner {
         let StoredState::Found { envelope, mut object, .. } = self.stored_state(&access, key, IoMode::Blocking)? else {
             return self.remove_entry(expiry, generation);
         };
+        if object.is_document() && object.is_dead(until_us) {
+            // It is reaped whole, once no owner can have a later lifetime for it.
+            self.add_dead_row(&Bytes::copy_from_slice(key.row()));
+        }
         let before = Some(IndexEntries::of(&object));
         if !object.drop_expired(until_us) {
             return self.remove_entry(expiry, generation);

@@ -95,7 +95,7 @@ impl Inner {
         let StoredState::Found { envelope, object, .. } = state else {
             return self.remove_entry(entry, access.session.generation);
         };
-        if object.has_value() {
+        if object.has_value() && !object.is_dead(self.clock.now_us()) {
             return self.remove_entry(entry, access.session.generation);
         }
         if !self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).can_reap(&object) {

@@ -126,7 +126,8 @@ impl<'a> Counter<'a> {
 
     /// Up to which counter a run was taken, and its total there.
     fn taken_of(&self, run: Run) -> (u64, i64) {
-        let last = self.taken.iter().filter(|taken| taken.run == run).max_by_key(|taken| (taken.upto, taken.entry.rank()));
+        let last =
+            self.taken.iter().filter(|taken| taken.run == run).max_by_key(|taken| (taken.upto, taken.entry.rank()));
         last.map_or((0, 0), |taken| (taken.upto, taken.total))
     }
 
@@ -147,7 +148,8 @@ impl<'a> Counter<'a> {
     /// Whether every owner has seen the last increment of the run.
     fn has_ended(&self, tally: &Tally<'_>, author: &Author<'_>) -> bool {
         let is_followed = |next: &Tally<'_>| next.run.follows(tally.run) && author.is_stable(&next.entry);
-        author.is_stable(&tally.entry) && (author.gone.contains(&tally.run.actor) || self.tallies.iter().any(is_followed))
+        author.is_stable(&tally.entry)
+            && (author.gone.contains(&tally.run.actor) || self.tallies.iter().any(is_followed))
     }
 
     /// Whether no tally can arrive any more that needs the note.
@@ -258,7 +260,8 @@ impl<'a> Draft<'a> {
         let (author, mut orphans) = (self.author, Vec::new());
         let paths = self.held.chunk_by(|one, other| one.path == other.path);
         for counter in paths.filter(|here| here[here.len() - 1].kind > Kind::Tally).map(Counter::of) {
-            let forgotten = counter.receipts.iter().filter(|receipt| !receipt.is_disputed && author.may_forget(receipt));
+            let forgotten =
+                counter.receipts.iter().filter(|receipt| !receipt.is_disputed && author.may_forget(receipt));
             forgotten.for_each(|receipt| self.discard(&receipt.entry));
             for taken in &counter.taken {
                 if counter.is_needless(taken, author) {

@@ -40,7 +40,18 @@ impl<'a> Author<'a> {
     /// The author of a blind write without a lifetime, at the time of its dot.
     pub fn new(dot: Dot, metadata: &'a Metadata, stable: &'a CausalContext) -> Self {
         let (head, now_us) = (Dot { counter: dot.counter + 1, ..dot }, dot.counter);
-        Self { dot, head, knows_after: 0, now_us, expires_us: 0, seen: None, metadata, stable, gone: &[], is_apart: false }
+        Self {
+            dot,
+            head,
+            knows_after: 0,
+            now_us,
+            expires_us: 0,
+            seen: None,
+            metadata,
+            stable,
+            gone: &[],
+            is_apart: false,
+        }
     }
 
     pub(super) fn is_stable(&self, entry: &Entry<'_>) -> bool {
@@ -169,7 +180,8 @@ impl<'a> Draft<'a> {
         let sent = fields.0.to_vec();
         let (nodes, mut unchanged) = (shown::nodes(&sent), Vec::new());
         for (leaf, is_unchanged) in self.sight.compare(&nodes) {
-            let (kind, is_known) = (if leaf.value.is_some() { Kind::Value } else { Kind::Object }, is_unchanged.is_some());
+            let (kind, is_known) =
+                (if leaf.value.is_some() { Kind::Value } else { Kind::Object }, is_unchanged.is_some());
             let is_contested = self.kept_at(leaf.path).any(|it| it.kind.is_field() && !self.author.has_seen(&it));
             if is_unchanged.unwrap_or_else(|| self.seems_unchanged(leaf)) && !mutant("writes unchanged fields") {
                 unchanged.push(leaf.path);
@@ -185,7 +197,9 @@ impl<'a> Draft<'a> {
             match (field.kind, entry.kind) {
                 (_, Kind::Meta) => false,
                 (Kind::Object, kind) => kind == Kind::Object,
-                _ => unchanged.binary_search(&entry.path).is_ok() && (entry.data == field.data || is_counter(entry.path)),
+                _ => {
+                    unchanged.binary_search(&entry.path).is_ok() && (entry.data == field.data || is_counter(entry.path))
+                }
             }
         };
         let replaced: Vec<usize> = (0..self.held.len()).filter(|place| !stays(&self.held[*place])).collect();

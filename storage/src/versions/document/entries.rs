@@ -161,7 +161,10 @@ impl Entries {
     }
 
     /// Every entry of either list in order, as that of this list and that of the other.
-    pub(super) fn beside<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Option<Entry<'a>>, Option<Entry<'a>>)> {
+    pub(super) fn beside<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = (Option<Entry<'a>>, Option<Entry<'a>>)> {
         let (mut own, mut theirs) = (self.iter().peekable(), other.iter().peekable());
         std::iter::from_fn(move || {
             let order = match (own.peek(), theirs.peek()) {

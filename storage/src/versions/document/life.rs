@@ -50,7 +50,10 @@ impl Life {
         let lives = heads.map(|head| head.life);
         let lives = lives.filter(|life| !life.has_ended(last_us) || mutant("counts ended lives"));
         let since = lives.clone().map(|life| life.since).min().unwrap_or(0);
-        Self { since, ..lives.max_by_key(|life| (life.set_at, Reverse(life.since), life.expires_us)).unwrap_or_default() }
+        Self {
+            since,
+            ..lives.max_by_key(|life| (life.set_at, Reverse(life.since), life.expires_us)).unwrap_or_default()
+        }
     }
 
     pub(super) fn has_ended(&self, now_us: u64) -> bool {

@@ -93,6 +93,7 @@ pub(crate) fn put(value: &str) -> Change {
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     }
 }

@@ -35,6 +35,7 @@ pub(crate) fn written(tokens: &ContextTokens, key: &Key, answer: &Answer) -> Res
     let (acks, n) = acks(answer);
     let number = |name| answer.header(name).map_or(0, |text| text.parse().unwrap());
     Ok(WriteAnswer {
+        sum: None,
         dot: dot.unwrap_or_else(|| panic!("a write without a dot: {answer:?}")),
         context,
         siblings: number("Rondo-Siblings"),

@@ -48,7 +48,8 @@ impl LocalCopy {
             let known = service.members().into_iter().find(|member| member.id == id);
             known.map_or_else(|| id.to_string(), |member| member.name)
         });
-        let object = copy.envelope.as_ref().and_then(|envelope| Object::decode(envelope).ok());
+        let mut object = copy.envelope.as_ref().and_then(|envelope| Object::decode(envelope).ok());
+        object.iter_mut().for_each(Object::render);
         let context = object.as_ref().and_then(|object| Some(service.tokens()?.seal(key, &object.seen())));
         Self { owner, hint_for, damaged: copy.is_damaged, conflict: bucket.conflict, object, context }
     }

@@ -18,6 +18,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::request::range;
 use crate::request::representation_headers::{add_times, confine, describe};
 use crate::request::{params, path};
+use crate::routes::kv::documents;
 use crate::routes::kv::multipart::{self, Multipart};
 use crate::routes::kv::objects::{self, CONTEXT, DELETED, ObjectRequest, SIBLINGS};
 use crate::routes::kv::registers;
@@ -27,7 +28,7 @@ use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
 const PARAMS: SupportedParams =
-    SupportedParams { values: &["r", "w", "quorum", "timeout", "siblings", "sibling"], flags: &[] };
+    SupportedParams { values: &["r", "w", "quorum", "timeout", "siblings", "sibling", "field"], flags: &["conflicts"] };
 
 /// `GET | HEAD /v1/kv/{bucket}/{key...}`
 pub(crate) async fn get(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
@@ -56,25 +57,29 @@ pub(crate) async fn read(
     let turn = state.admit(Class::Read, &asked.client)?;
     let read = fetch(state, asked, timing).await;
     turn.complete(&read, state.service().now());
-    let read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
+    let mut read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
     let now_us = state.service().wall_us();
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
     state.shared.in_flight.note_read(bytes, &asked.client, state.service().now());
-    answer(asked, &read, now_us, format, known)
+    documents::narrow(asked, &mut read, now_us)?;
+    let mut response = answer(asked, &read, now_us, format, known)?;
+    documents::describe(&mut response, asked, &read.object);
+    Ok(response)
 }
 
-/// Passes a read to the coordinator.
+/// Passes a read to the coordinator. A document comes with its JSON.
 pub(crate) async fn fetch(
     state: &HttpState,
     asked: &ObjectRequest,
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
-    let read = if asked.bucket.is_linearizable() {
+    let mut read = if asked.bucket.is_linearizable() {
         registers::read(state, asked, timing).await
     } else {
         fetch_object(state, asked, timing).await
     };
-    if let Ok(read) = &read {
+    if let Ok(read) = &mut read {
+        read.object.render();
         asked.note_values(state, live_values(read, state.service().wall_us()));
     }
     read

@@ -19,6 +19,7 @@ use crate::problem::{Kind, Problem};
 use crate::request::params::{RequestOptions, RondoHeaders};
 use crate::request::query::Query;
 use crate::routes::kv::absence;
+use crate::routes::kv::documents::DocumentOptions;
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 
@@ -47,6 +48,7 @@ pub(crate) struct ObjectRequest {
     /// The limits on the traffic of the bucket, if it has some.
     pub(crate) rate: Option<Arc<RateLimits>>,
     pub(crate) client: Client,
+    pub(crate) document: DocumentOptions,
 }
 
 impl ObjectRequest {
@@ -58,7 +60,8 @@ impl ObjectRequest {
         }
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let kind = if is_read { RequestKind::Read } else { RequestKind::Write };
-        let asked = Self::with_options(state, Client::of(&parts.extensions), key, kind, &headers, query)?;
+        let mut asked = Self::with_options(state, Client::of(&parts.extensions), key, kind, &headers, query)?;
+        asked.document.read(query)?;
         Ok(Self { idempotency_key: IdempotencyKey::read(&parts.headers)?, ..asked })
     }
 
@@ -78,10 +81,13 @@ impl ObjectRequest {
         let nothing_begun = |problem: Problem| if write { problem.outcome(Outcome::NotApplied) } else { problem };
         state.view().map_err(nothing_begun)?;
         let tokens = state.tokens()?;
-        let context = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?;
+        let (context, sight) = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?.unzip();
+        let mut document = DocumentOptions::default();
+        (document.sight, document.sets_lifetime) =
+            (sight.unwrap_or_default(), headers.ttl.is_some() || query.has("ttl"));
         let rate = state.admit_to(key.bucket()).map_err(nothing_begun)?;
         let deadline = state.service().now() + options.timeout;
-        Ok(Self { key, bucket, tokens, options, context, idempotency_key: None, deadline, rate, client })
+        Ok(Self { key, bucket, tokens, options, context, idempotency_key: None, deadline, rate, client, document })
     }
 
     /// One of the operations of a request on many keys. Waits while the bucket or the access token is at its limits,
@@ -114,7 +120,18 @@ impl ObjectRequest {
         let (bucket, rate, tokens) =
             (service.bucket(key.bucket()), service.buckets().rate_limits(key.bucket()), state.tokens()?);
         let (deadline, client) = (service.now() + options.timeout, client.clone());
-        Ok(Self { key, bucket, tokens, options, context: None, idempotency_key: None, deadline, rate, client })
+        Ok(Self {
+            key,
+            bucket,
+            tokens,
+            options,
+            context: None,
+            idempotency_key: None,
+            deadline,
+            rate,
+            client,
+            document: DocumentOptions::default(),
+        })
     }
 
     /// Counts the bytes of these values towards the limits of the bucket and of the access token.
@@ -141,8 +158,8 @@ impl ObjectRequest {
     }
 }
 
-fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<CausalContext, Problem> {
-    tokens.open(key, token).map_err(|error| {
+fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalContext, Bytes), Problem> {
+    tokens.open_with_sight(key, token).map_err(|error| {
         let shown: String = token.chars().take(100).collect();
         let detail = format!("Rondo-Context: {error}");
         Problem::new(Kind::BadContext, detail)
@@ -181,6 +198,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             let detail = "the value is not a whole number, or the sum would be out of range; nothing was written";
             telling(Problem::new(Kind::NotANumber, detail), Outcome::NotApplied)
         }
+        Failure::Document(error) => telling(error.into(), Outcome::NotApplied),
         Failure::LowDisk => telling(
             Problem::new(Kind::LowDisk, "this node's disk is nearly full; nothing was written, reads still work"),
             Outcome::NotApplied,

@@ -1,4 +1,4 @@
-//! PATCH: a new lifetime for a value, which stays as it is.
+//! PATCH. With a body, it is a merge patch (`documents.rs`). Without one, a value gets a new lifetime and stays as it is.
 //!
 //! The node reads the value and writes it again with the new lifetime, on the condition that the key still has exactly
 //! the version that was read. If another write came between, the node reads again. So a value that was replaced or
@@ -19,18 +19,19 @@ use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::conditions::{Preconditions, PreferredReturn};
-use crate::request::params::{self, RondoHeaders};
+use crate::request::params;
 use crate::request::query::{Query, SupportedParams};
 use crate::request::{path, unmodified_since};
 use crate::routes::kv::objects::{EXPIRES, ObjectRequest, RequestKind, condition_failed, failed, header_text};
 use crate::routes::kv::put::{CompletedWrite, WriteContent};
 use crate::routes::kv::siblings::rfc3339;
-use crate::routes::kv::{get, put};
+use crate::routes::kv::{documents, get, put};
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-const PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
+const PARAMS: SupportedParams =
+    SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &["keep_ttl"] };
 
 /// Pause before a read is repeated because the write that it needs cannot be read yet.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -39,14 +40,24 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
-    let condition = Preconditions::read(&parts.headers)?.of_change()?;
+    let conditions = Preconditions::read(&parts.headers)?;
     params::refuse_metadata(&parts.headers)?;
-    if RondoHeaders::read(&parts.headers)?.ttl.or(query.get("ttl")).is_none() {
-        let problem = Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH changes the lifetime of a value");
-        return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
-    }
     let mut asked = ObjectRequest::new(state, key, parts, &query)?;
-    refuse_body(state, incoming).await?;
+    let mut held = state.admit(Class::Upload, &asked.client)?;
+    let body = if documents::can_edit(&asked) {
+        let limits = BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() };
+        Some(body::collect(incoming, limits, &mut held).await?).filter(|body| !body.is_empty())
+    } else {
+        refuse_body(state, incoming).await.map(|()| None)?
+    };
+    let condition = if body.is_some() { conditions.of_put()? } else { check_refresh(&asked, &query, &conditions)? };
+    if body.is_some() || asked.bucket.holds_documents() {
+        refuse_json_patch(parts)?;
+        asked.client.confirm(state)?;
+        asked.restart_timeout(state);
+        let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+        return documents::patch(state, asked, body, (condition, PreferredReturn::read(&parts.headers)), timing).await;
+    }
     // The write needs a majority in any case. With fewer owners, the read could miss the value.
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
     asked.restart_timeout(state);
@@ -59,10 +70,39 @@ pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Cal
     Ok(response)
 }
 
+/// Checks a PATCH without a body, and returns its condition.
+fn check_refresh(
+    asked: &ObjectRequest,
+    query: &Query<'_>,
+    sent: &Preconditions<'_>,
+) -> Result<Option<Condition>, Problem> {
+    let condition = sent.of_change()?;
+    if query.has("keep_ttl") {
+        return Err(Problem::parameter("keep_ttl", "true", "keep_ttl on a PATCH with a body"));
+    }
+    if !asked.document.sets_lifetime {
+        let problem = Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH changes the lifetime of a value");
+        return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
+    }
+    Ok(condition)
+}
+
+/// A JSON Patch (RFC 6902) is an array. As a merge patch it would replace the document.
+fn refuse_json_patch(parts: &Parts) -> Result<(), Problem> {
+    let sent = parts.headers.get(http::header::CONTENT_TYPE).map(|sent| sent.as_bytes().to_ascii_lowercase());
+    if sent.is_some_and(|sent| sent.starts_with(b"application/json-patch")) {
+        return Err(Problem::new(Kind::MediaType, "the body must be application/merge-patch+json (RFC 7396)"));
+    }
+    Ok(())
+}
+
 async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<(), Problem> {
     let limits = BodyLimits { bytes_max: 0, stall: state.limits().body_stall() };
     let refused = |problem: Problem| match problem.kind() {
-        Kind::ValueTooLarge => Problem::new(Kind::BadRequest, "a PATCH has no body; it changes only the lifetime"),
+        Kind::ValueTooLarge => Problem::new(
+            Kind::BadRequest,
+            "here a PATCH has no body; a merge patch needs a linearizable bucket, or conflict=merge",
+        ),
         _ => problem,
     };
     body::collect_small(incoming, limits).await.map(drop).map_err(refused)

@@ -25,9 +25,9 @@ use crate::request::params;
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::request::unmodified_since;
-use crate::routes::kv::get;
 use crate::routes::kv::objects::{self, CONTEXT, HINTED, ObjectRequest, SIBLINGS};
 use crate::routes::kv::registers;
+use crate::routes::kv::{documents, get};
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -61,13 +61,15 @@ pub(crate) struct CompletedWrite {
     pub(crate) written: WriteAnswer,
     /// The stored version, if the client asked for it.
     representation: Option<Sibling>,
+    /// After the PUT of a document, what goes with the context.
+    sight: Bytes,
 }
 
 impl CompletedWrite {
     /// `represented` is the content of the write, if the client asked for it.
     pub(crate) fn new(asked: ObjectRequest, written: WriteAnswer, represented: Option<WriteContent>) -> Self {
         let representation = represented.map(|content| stored(content, &written));
-        Self { asked, written, representation }
+        Self { asked, written, representation, sight: Bytes::new() }
     }
 
     /// The response to a PUT.
@@ -112,16 +114,18 @@ async fn write(
 /// Stores a value, for a plain request or for a line of a batch.
 pub(crate) async fn store(
     state: &HttpState,
-    asked: ObjectRequest,
+    mut asked: ObjectRequest,
     options: PutOptions,
     value: Bytes,
     timing: &mut RequestTiming,
 ) -> Result<CompletedWrite, Problem> {
-    let PutOptions { condition, metadata, preferred } = options;
+    let PutOptions { condition, mut metadata, preferred } = options;
+    let sight = asked.bucket.holds_documents().then(|| documents::prepare_put(&mut asked, &value, &mut metadata));
+    let sight = sight.transpose()?.unwrap_or_default();
     let writing = WriteContent { value: Some(value), metadata, condition };
     let represented = (preferred == PreferredReturn::Representation).then(|| writing.clone());
     let written = coordinate(state, &asked, writing, timing).await?;
-    Ok(CompletedWrite::new(asked, written, represented))
+    Ok(CompletedWrite { sight, ..CompletedWrite::new(asked, written, represented) })
 }
 
 fn stored(content: WriteContent, written: &WriteAnswer) -> Sibling {
@@ -176,6 +180,7 @@ async fn carry_out(
     let WriteContent { value, mut metadata, condition } = writing;
     let named = asked.idempotency_key.map(|name| name.of(value.as_ref(), &metadata));
     metadata.write_id = named.map_or(0, NonZeroU64::get);
+    let edit = documents::edit(state, asked, value.as_ref()).map_err(Failure::Document)?;
     let change = Change {
         context: asked.context.clone(),
         blind: bucket.blind_put,
@@ -185,6 +190,7 @@ async fn carry_out(
         metadata,
         ttl: asked.options.ttl,
         siblings_max: bucket.max_siblings,
+        edit,
         durability: bucket.durability,
     };
     let request = WriteRequest {
@@ -207,6 +213,10 @@ async fn carry_out(
 fn answer(status: StatusCode, mut response: Response<Full<Bytes>>, put: &CompletedWrite) -> Response<Full<Bytes>> {
     let written = &put.written;
     acknowledge(&mut response, &put.asked, written);
+    if !put.sight.is_empty() {
+        let token = put.asked.tokens.seal_with_sight(&put.asked.key, &written.context, &put.sight);
+        response.headers_mut().insert(CONTEXT, objects::header_text(token));
+    }
     *response.status_mut() = status;
     if let Some(etag) = ETag::of([written.dot]) {
         response.headers_mut().extend([objects::quoted(etag.as_str())]);

@@ -11,7 +11,9 @@ use rondo_gossip::catalogue::EditError;
 pub enum BucketError {
     #[error("{} fields are unknown or have an invalid value", .0.len())]
     Refused(Vec<FieldError>),
-    #[error("{bucket} has keys, such as {key:?}; its mode can change only while it is empty")]
+    #[error(
+        "{bucket} has keys, such as {key:?}; its mode can change only while it is empty, and so can conflict=merge"
+    )]
     HoldsData { bucket: String, key: String },
     #[error("{bucket} was resized: set n={n} first, wait until `rondo transfers` is done, and repeat this")]
     Resized { bucket: String, n: u8 },

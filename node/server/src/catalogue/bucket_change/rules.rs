@@ -33,7 +33,7 @@ pub(super) struct Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Nothing,
-    /// The mode changes. That is refused if the bucket has a key.
+    /// The mode changes, or whether the values are documents. That is refused if the bucket has a key.
     NoKey,
     /// The bucket gets this N. That takes a resize if any owner has a value.
     NothingToMove(ReplicationFactor),
@@ -85,7 +85,10 @@ impl Change {
                 (r#""linearizable""#.into(), "eventual, because nodes store late writes here".into());
             return Err(BucketError::Refused(vec![FieldError { field: "mode".into(), value, allowed }]));
         }
-        Ok(if wanted.mode != current.mode {
+        if self.name == LATE_WRITES_BUCKET && wanted.holds_documents() {
+            return Err(refused_merge("siblings or lww, because nodes store late writes here"));
+        }
+        Ok(if !wanted.stores_like(current) {
             Need::NoKey
         } else if wanted.n != current.n && current.state.resized_from.is_none() {
             Need::NothingToMove(wanted.n)
@@ -131,6 +134,9 @@ impl Change {
     ) -> Result<Step, BucketError> {
         let (current, was_fenced) = (self.current(entries), self.lift(found.fence, entries, writes));
         let (mut bucket, need) = (self.wanted(&current)?, self.need(&current)?);
+        if bucket.holds_documents() && !entries.are_decided() {
+            return Err(refused_merge("siblings or lww, until the upgrade of the cluster is finished"));
+        }
         let may_have_filled = found.content == Content::Empty && !was_fenced && entries.are_decided();
         if need != Need::Nothing && (may_have_filled || !has_same_rows(&current, &found.of)) {
             return Ok(Step::Examine(current));
@@ -203,6 +209,11 @@ impl Change {
         let has_entry = !fields.is_empty() || mutant("keeps the entries of reset buckets");
         writes.push((self.name.clone(), has_entry.then(|| Value::Object(fields).to_string())));
     }
+}
+
+fn refused_merge(allowed: &str) -> BucketError {
+    let (field, value) = ("conflict".into(), r#""merge""#.into());
+    BucketError::Refused(vec![FieldError { field, value, allowed: allowed.into() }])
 }
 
 /// Whether a listing with either properties reads the same rows.

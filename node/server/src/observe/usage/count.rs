@@ -45,6 +45,12 @@ pub struct BucketUsage {
 impl BucketUsage {
     /// Adds a key with its versions.
     pub(crate) fn add_object(&mut self, object: &Object, now_us: u64, conflict: Conflict) {
+        let rendered = object.is_document().then(|| {
+            let mut document = object.clone();
+            document.render();
+            document
+        });
+        let object = rendered.as_ref().unwrap_or(object);
         let sizes = || object.shown(now_us, conflict).filter_map(|sibling| sibling.value.as_ref()).map(Bytes::len);
         match sizes().count() {
             0 => self.tombstones += 1,

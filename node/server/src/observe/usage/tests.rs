@@ -35,6 +35,7 @@ fn put(value: &'static str) -> Change {
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     }
 }

@@ -166,6 +166,7 @@ fn change() -> Change {
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     }
 }

@@ -25,7 +25,7 @@ use crate::routes::kv::get::Unchanged;
 use crate::routes::kv::objects::{CONTEXT, EXPIRES, ObjectRequest, RequestKind};
 use crate::routes::kv::put::PutOptions;
 use crate::routes::kv::siblings::{DEFAULT_TYPE, push, push_metadata, push_value};
-use crate::routes::kv::{delete, get, put};
+use crate::routes::kv::{delete, documents, get, put};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
@@ -72,7 +72,7 @@ impl From<LineError> for Problem {
 
 /// The headers that a plain request would have.
 fn headers(options: &Options) -> (RondoHeaders<'_>, Preconditions<'_>) {
-    let Options { r, w, ttl, context, if_match, if_none_match } = options;
+    let Options { r, w, ttl, context, if_match, if_none_match, .. } = options;
     let [r, w, ttl, context] = [r, w, ttl, context].map(Option::as_deref);
     let [if_match, if_none_match] = [if_match, if_none_match].map(|etag| etag.as_deref().into_iter().collect());
     (RondoHeaders { r, w, ttl, context, ..RondoHeaders::default() }, Preconditions { if_match, if_none_match })
@@ -130,6 +130,7 @@ async fn carry_out(
     let kind = if line.is_read() { RequestKind::Read } else { RequestKind::Write };
     let asked = ObjectRequest::with_options(state, client.clone(), key, kind, &headers, &Query::default())?;
     let mut asked = ObjectRequest { idempotency_key, ..asked };
+    asked.document.set(options.field.as_deref(), options.keep_ttl)?;
     match operation {
         Operation::Get => {
             get::read(state, &asked, &ResponseFormat::Value(None), &Unchanged::read(&conditions)?, timing).await
@@ -144,6 +145,12 @@ async fn carry_out(
             let options = PutOptions { condition, metadata, preferred: PreferredReturn::Nothing };
             let put = put::store(state, asked, options, value, timing).await;
             put.map(|put| put.response())
+        }
+        Operation::Patch(patch) => {
+            documents::patch(state, asked, Some(patch), (conditions.of_put()?, PreferredReturn::Nothing), timing).await
+        }
+        Operation::Add(text) => {
+            documents::add(state, asked, &text, conditions.of_put()?, "application/json", timing).await
         }
         Operation::Replace(versions) => replace(state, asked, versions, timing).await,
         Operation::Delete => delete::remove(state, &asked, conditions.of_change()?, timing).await,
@@ -162,7 +169,7 @@ pub(crate) fn refusal(text: &[u8]) -> Option<Vec<u8>> {
         refuse_ttl(&operation, &headers)?;
         match operation {
             Operation::Get => Unchanged::read(&conditions).map(drop)?,
-            Operation::Put(_) => conditions.of_put().map(drop)?,
+            Operation::Put(_) | Operation::Patch(_) | Operation::Add(_) => conditions.of_put().map(drop)?,
             Operation::Replace(versions) => versions.iter().try_for_each(|one| one.content(bytes_max).map(drop))?,
             Operation::Delete => conditions.of_change().map(drop)?,
         }
@@ -200,6 +207,9 @@ async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -
         push_header(&mut out, "content_type", Some(&content_type));
         push_header(&mut out, "content_encoding", text(&CONTENT_ENCODING));
         push_header(&mut out, "expires", text(&EXPIRES));
+        if let Some(count) = text(&documents::CONFLICTS) {
+            out.extend_from_slice(format!(",\"conflicts\":{count}").as_bytes());
+        }
         let user =
             parts.headers.iter().filter_map(|(name, value)| Some((name.as_str().strip_prefix("rondo-meta-")?, value)));
         let shown = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();

@@ -44,7 +44,7 @@ pub(super) async fn replace(
         // The versions before this one are stored already.
         let partly = |problem: Problem| if index > 0 { problem.outcome(Outcome::Unknown) } else { problem };
         let written = coordinate(state, &asked, writing, timing).await.map_err(partly)?;
-        if asked.bucket.conflict == Conflict::Lww {
+        if asked.bucket.conflict != Conflict::Siblings {
             dots.clear();
         }
         dots.push(written.dot);

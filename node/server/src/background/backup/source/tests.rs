@@ -35,6 +35,7 @@ fn write(store: &Store, key: &Key, value: &'static str) -> Bytes {
         metadata: Metadata::default(),
         ttl: None,
         siblings_max: 100,
+        edit: None,
         durability: Durability::Fsync,
     };
     store.update(key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(|_| ()))).unwrap().object

@@ -1,0 +1,100 @@
+//! Encoding of what a change has beside its value: its condition, and its edit of a document.
+
+use bytes::Bytes;
+use rondo_storage::store::Condition;
+use rondo_storage::versions::ETag;
+use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, Path};
+
+use crate::wire::{TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u32, take_u64};
+
+/// The errors that an owner can find. The node that the client has asked finds bad JSON.
+const ERRORS: [DocumentError; 8] = [
+    DocumentError::StoredNotJson,
+    DocumentError::TooDeep,
+    DocumentError::TooManyFields,
+    DocumentError::PathTooLong,
+    DocumentError::TooLarge,
+    DocumentError::NotANumber,
+    DocumentError::Missing,
+    DocumentError::KeyReused,
+];
+
+/// The fields are not written: the change's value has their text.
+pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
+    match &edit.action {
+        Action::Replace(_) => out.push(0),
+        Action::Patch(_) => out.push(1),
+        Action::Add(path, amount) => {
+            out.push(2);
+            out.extend_from_slice(&amount.to_le_bytes());
+            put_bytes(out, path.pointer().as_bytes());
+        }
+        Action::Refresh => out.push(3),
+        Action::Delete => out.push(4),
+    }
+    out.push(u8::from(edit.keeps_lifetime));
+    out.extend_from_slice(&edit.bytes_max.to_le_bytes());
+    put_bytes(out, &edit.sight);
+}
+
+pub(super) fn take_edit(input: &mut Bytes, value: &[u8]) -> Result<Edit, WireError> {
+    let action = match take_u8(input)? {
+        0 => Fields::of_document(value).ok().map(Action::Replace),
+        1 => Fields::of_patch(value).ok().map(Action::Patch),
+        2 => {
+            let (amount, pointer) = (take_u64(input)? as i64, take_bytes(input, "pointer", TEXT_BYTES_MAX)?);
+            let names = std::str::from_utf8(&pointer).ok().and_then(Path::names_of);
+            names.and_then(|names| Path::new(&names).ok()).map(|path| Action::Add(path, amount))
+        }
+        3 => Some(Action::Refresh),
+        4 => Some(Action::Delete),
+        _ => None,
+    };
+    let action = action.ok_or(WireError::Value("edit"))?;
+    let (keeps_lifetime, bytes_max) = (take_u8(input)? != 0, take_u32(input)?);
+    Ok(Edit { action, keeps_lifetime, bytes_max, sight: take_bytes(input, "sight", TEXT_BYTES_MAX)?, learnt: None })
+}
+
+pub(super) fn error_code(error: &DocumentError) -> u8 {
+    ERRORS.iter().position(|known| known == error).unwrap_or(0) as u8
+}
+
+pub(super) fn take_error(input: &mut Bytes) -> Result<DocumentError, WireError> {
+    ERRORS.get(usize::from(take_u8(input)?)).cloned().ok_or(WireError::Value("refusal of an edit"))
+}
+
+/// More than the length of any ETag.
+const ETAG_BYTES_MAX: usize = 64;
+
+pub(super) fn put_condition(out: &mut Vec<u8>, condition: &Condition) {
+    match condition {
+        Condition::Absent => out.push(0),
+        Condition::Present => out.push(1),
+        Condition::AnyOf(etags) => {
+            out.push(2);
+            put_len(out, etags.len());
+            etags.iter().for_each(|etag| put_bytes(out, etag.as_str().as_bytes()));
+        }
+    }
+}
+
+pub(super) fn take_condition(input: &mut Bytes) -> Result<Condition, WireError> {
+    match take_u8(input)? {
+        0 => Ok(Condition::Absent),
+        1 => Ok(Condition::Present),
+        2 => {
+            let len = take_len(input)?;
+            if len > Condition::ETAGS_MAX {
+                return Err(WireError::TooLong { what: "condition", len, max: Condition::ETAGS_MAX });
+            }
+            Ok(Condition::AnyOf((0..len).map(|_| take_etag(input)).collect::<Result<_, _>>()?))
+        }
+        _ => Err(WireError::Value("condition")),
+    }
+}
+
+pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
+    let text = take_bytes(input, "ETag", ETAG_BYTES_MAX)?;
+    let etag = std::str::from_utf8(&text).ok().and_then(|text| ETag::parse(text).ok());
+    etag.ok_or(WireError::Value("ETag"))
+}
