@@ -35,6 +35,7 @@ mod store_space;
 mod store_support;
 mod store_writes;
 mod versions_context;
+mod versions_document;
 mod versions_envelope;
 mod versions_history;
 mod versions_token;

@@ -8,6 +8,7 @@ mod buckets;
 mod clients;
 mod conflicts;
 mod docs_api;
+mod documents;
 mod drop;
 mod first_writes;
 mod followed;

@@ -43,10 +43,10 @@ pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Cal
     let conditions = Preconditions::read(&parts.headers)?;
     params::refuse_metadata(&parts.headers)?;
     let mut asked = ObjectRequest::new(state, key, parts, &query)?;
-    let mut held = state.admit(Class::Upload, &asked.client)?;
-    let body = if documents::can_edit(&asked) {
+    let mut held = documents::can_edit(&asked).then(|| state.admit(Class::Upload, &asked.client)).transpose()?;
+    let body = if let Some(held) = &mut held {
         let limits = BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() };
-        Some(body::collect(incoming, limits, &mut held).await?).filter(|body| !body.is_empty())
+        Some(body::collect(incoming, limits, held).await?).filter(|body| !body.is_empty())
     } else {
         refuse_body(state, incoming).await.map(|()| None)?
     };
@@ -88,7 +88,7 @@ fn check_refresh(
 }
 
 /// A JSON Patch (RFC 6902) is an array. As a merge patch it would replace the document.
-fn refuse_json_patch(parts: &Parts) -> Result<(), Problem> {
+fn refuse_json_patch(parts: &http::request::Parts) -> Result<(), Problem> {
     let sent = parts.headers.get(http::header::CONTENT_TYPE).map(|sent| sent.as_bytes().to_ascii_lowercase());
     if sent.is_some_and(|sent| sent.starts_with(b"application/json-patch")) {
         return Err(Problem::new(Kind::MediaType, "the body must be application/merge-patch+json (RFC 7396)"));

@@ -8,6 +8,7 @@ use rondo_storage::store::{BlindPut, Change, Operation};
 use rondo_storage::versions::register::NO_VALUE;
 use rondo_storage::versions::{CausalContext, Conflict, Metadata};
 
+use crate::admission::Class;
 use crate::problem::Problem;
 use crate::routes::kv::documents;
 use crate::routes::kv::objects::{ObjectRequest, RequestKind, failed};
@@ -64,9 +65,10 @@ pub(crate) async fn add(
 ) -> Result<WriteAnswer, Problem> {
     let bytes = writing.value.as_ref().map_or(0, Bytes::len);
     let operation = Operation::Add(summand, Box::new(change(state, asked, writing)));
-    let add = || carry_out(state, asked, operation, timing);
-    let answer = state.shared.writes.carry_out(state.service(), &asked.client, bytes, add).await.and_then(written);
-    answer.map_err(|failure| failed(state, failure, asked, RequestKind::Write))
+    let turn = state.admit(Class::Write(bytes), &asked.client)?;
+    let answer = carry_out(state, asked, operation, timing).await;
+    turn.complete(&answer, state.service().now());
+    answer.and_then(written).map_err(|failure| failed(state, failure, asked, RequestKind::Write))
 }
 
 fn written(answer: RegisterAnswer) -> Result<WriteAnswer, Failure> {

@@ -1,0 +1,181 @@
+//! Documents that merge, and edits of JSON in linearizable buckets.
+
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+use std::sync::Arc;
+use std::thread::scope;
+
+use rondo_tests::{Answer, Cluster, Node, Request, Shared, request, rondo};
+use serde_json::{Value, json};
+
+/// `docs` merges, and `exact` is linearizable.
+fn cluster() -> Arc<Cluster> {
+    static SHARED: Shared = Shared::new();
+    SHARED.get(|| {
+        let cluster = Cluster::start(4);
+        cluster[0].set_bucket("docs", &json!({"conflict": "merge"})).expect(200);
+        cluster.make_linearizable("exact");
+        cluster
+    })
+}
+
+fn at(node: &Node, method: &str, path: &str) -> Request {
+    request(method, &node.url(&format!("/v1/kv/{path}")))
+}
+
+fn get(node: &Node, path: &str) -> Answer {
+    at(node, "GET", path).send().expect(200)
+}
+
+fn problem(request: Request, status: u16) -> String {
+    request.send().problem(status)["type"].as_str().unwrap().rsplit(':').next().unwrap().to_owned()
+}
+
+#[test]
+fn the_examples_of_rfc_7396_hold_through_any_node() {
+    let cluster = cluster();
+    let cases = [
+        [r#"{"a":"b"}"#, r#"{"a":"c"}"#, r#"{"a":"c"}"#],
+        [r#"{"a":"b"}"#, r#"{"b":"c"}"#, r#"{"a":"b","b":"c"}"#],
+        [r#"{"a":"b"}"#, r#"{"a":null}"#, "{}"],
+        [r#"{"a":"b","b":"c"}"#, r#"{"a":null}"#, r#"{"b":"c"}"#],
+        [r#"{"a":["b"]}"#, r#"{"a":"c"}"#, r#"{"a":"c"}"#],
+        [r#"{"a":"c"}"#, r#"{"a":["b"]}"#, r#"{"a":["b"]}"#],
+        [r#"{"a":{"b":"c"}}"#, r#"{"a":{"b":"d","c":null}}"#, r#"{"a":{"b":"d"}}"#],
+        [r#"{"a":[{"b":"c"}]}"#, r#"{"a":[1]}"#, r#"{"a":[1]}"#],
+        [r#"["a","b"]"#, r#"["c","d"]"#, r#"["c","d"]"#],
+        [r#"{"a":"b"}"#, r#"["c"]"#, r#"["c"]"#],
+        [r#"{"a":"foo"}"#, "null", "null"],
+        [r#"{"a":"foo"}"#, r#""bar""#, r#""bar""#],
+        [r#"{"e":null}"#, r#"{"a":1}"#, r#"{"a":1,"e":null}"#],
+        ["[1,2]", r#"{"a":"b","c":null}"#, r#"{"a":"b"}"#],
+        ["{}", r#"{"a":{"bb":{"ccc":null}}}"#, r#"{"a":{"bb":{}}}"#],
+        [
+            r#"{"z": 1.10, "": [ {"b":1e400, "a":"\u00e9"} ]}"#,
+            r#"{"a\u0000/":{}}"#,
+            r#"{"":[{"a":"é","b":1e400}],"a\u0000/":{},"z":1.10}"#,
+        ],
+    ];
+    for path in ["docs/rfc", "exact/rfc"] {
+        for (turn, [before, patch, after]) in cases.into_iter().enumerate() {
+            at(&cluster[turn % 4], "PUT", path).body(before).send().expect(204);
+            at(&cluster[(turn + 1) % 4], "PATCH", path).body(patch).send().expect(204);
+            let read = get(&cluster[(turn + 2) % 4], path);
+            assert_eq!((&*read.text(), read.header("Rondo-Conflicts")), (after, None), "{path}: {before} with {patch}");
+        }
+    }
+}
+
+#[test]
+fn concurrent_patches_and_increments_all_count() {
+    let cluster = cluster();
+    for path in ["docs/busy", "exact/busy"] {
+        scope(|scope| {
+            for node in cluster.nodes() {
+                scope.spawn(move || {
+                    for turn in 0..10 {
+                        let patch = json!({"set": {format!("{}-{turn}", node.name()): true}}).to_string();
+                        at(node, "PATCH", path).body(patch).send().expect(204);
+                        at(node, "POST", &format!("{path}?add=2&field=/a~1b/n")).send().expect(200);
+                    }
+                });
+            }
+        });
+        assert_eq!(get(&cluster[0], &format!("{path}?field=/set")).json().as_object().unwrap().len(), 40);
+        for node in cluster.nodes() {
+            let add = at(node, "POST", &format!("{path}?add=1&field=/a~1b/n")).header("Idempotency-Key", "once");
+            assert_eq!(add.send().expect(200).text(), "81\n");
+        }
+        assert_eq!(problem(at(&cluster[0], "POST", &format!("{path}?add=1&field=/set")), 409), "not-a-number");
+        assert_eq!(problem(at(&cluster[0], "GET", &format!("{path}?field=/none")), 404), "no-such-field");
+    }
+}
+
+#[test]
+fn a_context_replaces_only_what_its_client_has_seen_and_changed() {
+    let (cluster, path) = (cluster(), "docs/cart");
+    at(&cluster[0], "PUT", path).body(r#"{"tea":1,"jam":1,"egg":1,"note":"a"}"#).send().expect(204);
+    at(&cluster[0], "POST", "docs/cart?add=100&field=/views").send().expect(200);
+    let seen = get(&cluster[1], path).context();
+    at(&cluster[2], "PATCH", path).body(r#"{"tea":null,"jam":2,"note":"b","new":1}"#).send().expect(204);
+    at(&cluster[0], "POST", "docs/cart?add=5&field=/views").send().expect(200);
+    at(&cluster[3], "PUT", path).context(&seen).body(r#"{"tea":1,"jam":1,"note":"c","views":100}"#).send().expect(204);
+    let both = get(&cluster[0], "docs/cart?conflicts=true");
+    let value = json!({"jam": 2, "new": 1, "note": "c", "views": 105});
+    assert_eq!(both.json(), json!({"value": value, "conflicts": {"/note": ["b"]}}));
+    assert_eq!(both.header("Rondo-Conflicts"), Some("1"));
+    at(&cluster[1], "DELETE", path).context(&seen).send().expect(204);
+    assert_eq!(get(&cluster[2], path).json(), json!({"jam": 2, "new": 1, "note": "c", "views": 5}));
+    let etag = format!("\"{}\"", get(&cluster[2], path).etag().trim_matches('"'));
+    at(&cluster[3], "DELETE", path).header("If-Match", etag).send().expect(204);
+    at(&cluster[0], "GET", path).send().problem(404);
+    at(&cluster[0], "PATCH", "docs/cart?ttl=60").send().problem(404);
+}
+
+#[test]
+fn edits_keep_the_lifetime_and_the_metadata() {
+    let cluster = cluster();
+    for bucket in ["docs", "exact"] {
+        let send = |node: usize, method, query: &str| at(&cluster[node], method, &format!("{bucket}/window{query}"));
+        let expires = || get(&cluster[3], &format!("{bucket}/window")).header("Rondo-Expires").unwrap().to_owned();
+        send(0, "POST", "?add=1&field=/n&ttl=1h&keep_ttl").send().expect(200);
+        let first = expires();
+        assert_eq!(send(1, "POST", "?add=1&field=/n&ttl=2h&keep_ttl").send().expect(200).text(), "2\n");
+        send(2, "PATCH", "").body(r#"{"a":1}"#).send().expect(204);
+        assert_eq!(expires(), first);
+        send(0, "PATCH", "?ttl=3h").send().expect(204);
+        assert_ne!(expires(), first);
+        send(1, "PUT", "").header("Rondo-Meta-By", "me").body("{}").send().expect(204);
+        let patched =
+            send(2, "PATCH", "").header("Prefer", "return=representation").body(r#"{"a":1}"#).send().expect(200);
+        assert_eq!((patched.header("Rondo-Meta-By"), patched.header("Rondo-Expires")), (Some("me"), None));
+        assert_eq!(patched.json(), json!({"a": 1}));
+    }
+}
+
+#[test]
+fn what_a_document_cannot_be_is_refused() {
+    let cluster = cluster();
+    let put = |body: String| at(&cluster[0], "PUT", "docs/refused").body(body);
+    assert!(put("{\n\"a\":}".into()).send().problem(400)["detail"].as_str().unwrap().contains("line 2 column 5"));
+    let members = |names: std::ops::Range<u32>| Value::from_iter(names.map(|name| (name.to_string(), 1))).to_string();
+    for body in ["[".repeat(33) + &"]".repeat(33), members(0..10_001), json!({"a".repeat(1_024): 1}).to_string()] {
+        assert_eq!(problem(put(body), 413), "document-too-large");
+    }
+    put(members(0..10_000)).send().expect(204);
+    for node in cluster.nodes() {
+        assert_eq!(problem(at(node, "PATCH", "docs/refused").body(r#"{"x":1}"#), 413), "document-too-large");
+    }
+    cluster[0].set_bucket("docs", &json!({"conflict": "siblings"})).problem(409);
+    at(&cluster[0], "PATCH", "plain/k").body("{}").send().problem(400);
+    at(&cluster[0], "PUT", "exact/text").body("text").send().expect(204);
+    assert_eq!(problem(at(&cluster[0], "PATCH", "exact/text").body("{}"), 409), "not-json");
+}
+
+#[test]
+fn batches_listings_dumps_and_backups_have_the_json() {
+    let cluster = cluster();
+    cluster[0].set_bucket("bulk", &json!({"conflict": "merge"})).expect(200);
+    let lines = [
+        r#""op":"put","value":{"b":[1,2],"a":1}"#,
+        r#""op":"patch","value":{"a":null}"#,
+        r#""op":"add","add":3,"field":"/n""#,
+        r#""op":"get","field":"/b/1""#,
+    ];
+    let body = lines.map(|fields| format!("{{\"bucket\":\"bulk\",\"key\":\"k\",{fields}}}\n")).concat();
+    let batch = request("POST", &cluster[1].url("/v1/batch")).header("Content-Type", "application/x-ndjson").body(body);
+    let answers = batch.send().expect(200).text();
+    let values: Vec<_> =
+        answers.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["value"].take()).collect();
+    assert_eq!(json!(values[..4]), json!([null, null, 3, 2]), "{answers}");
+    let json = r#"{"b":[1,2],"n":3}"#;
+    let item = get(&cluster[2], "bulk").json()["items"][0].take();
+    assert_eq!((&item["bytes"], &item["siblings"]), (&json!(json.len()), &json!(1)));
+    assert!(get(&cluster[2], "bulk?values=true").text().contains(json));
+    let (folder, endpoint) = (tempfile::tempdir().unwrap(), cluster[0].url(""));
+    let folder = folder.path().to_str().unwrap();
+    rondo(["backup", folder, "--endpoint", &endpoint]).run().expect(0);
+    rondo(["restore", folder, "--bucket", "bulk", "--as", "again", "--endpoint", &endpoint]).run().expect(0);
+    assert_eq!(get(&cluster[3], "again/k").text(), json);
+    assert_eq!(cluster[3].get("/v1/buckets/again").json()["conflict"], "merge");
+}
