@@ -171,7 +171,8 @@ fn batches_listings_dumps_and_backups_have_the_json() {
     let json = r#"{"b":[1,2],"n":3}"#;
     let item = get(&cluster[2], "bulk").json()["items"][0].take();
     assert_eq!((&item["bytes"], &item["siblings"]), (&json!(json.len()), &json!(1)));
-    assert!(get(&cluster[2], "bulk?values=true").text().contains(json));
+    let dump = at(&cluster[2], "GET", "bulk?values=true").header("Accept", "application/x-ndjson");
+    assert!(dump.send().expect(200).text().contains(json));
     let (folder, endpoint) = (tempfile::tempdir().unwrap(), cluster[0].url(""));
     let folder = folder.path().to_str().unwrap();
     rondo(["backup", folder, "--endpoint", &endpoint]).run().expect(0);
