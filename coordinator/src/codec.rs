@@ -52,7 +52,7 @@ impl ReplicaRequest {
                 put_forward(out, write);
             }
             Self::List(query) => {
-                out.extend_from_slice(&[VERSION, 4]);
+                out.push(VERSION);
                 list::put_query(out, query);
             }
             Self::Hint { target, key, object, durability } => {
@@ -92,7 +92,9 @@ impl ReplicaRequest {
                 Ok(Self::Read { key: take_key(input)?, want })
             }
             3 => Ok(Self::Forward(Box::new(take_forward(input)?))),
-            4 => Ok(Self::List(Box::new(list::take_query(input)?))),
+            kind @ (list::PLAIN_QUERY | list::SELECTING_QUERY) => {
+                Ok(Self::List(Box::new(list::take_query(kind, input)?)))
+            }
             5 => {
                 let (durability, target) = (take_durability(input)?, take_node(input)?);
                 let key = take_key(input)?;
@@ -155,10 +157,7 @@ impl ReplicaReply {
                 put_failure(out, failure);
             }
             Self::Refused(refusal) => out.extend_from_slice(&[9, refusal_code(*refusal)]),
-            Self::Listed(page) => {
-                out.push(10);
-                list::put_page(out, page);
-            }
+            Self::Listed(page) => list::put_page(out, page),
             Self::Moved(owners) => {
                 out.push(12);
                 moved::put_owners(out, owners);
@@ -183,7 +182,9 @@ impl ReplicaReply {
             7 => return Ok(Self::Forwarded(Ok(take_answer(input)?))),
             8 => return Ok(Self::Forwarded(Err(take_failure(input)?))),
             9 => return Ok(Self::Refused(take_refusal(input)?)),
-            10 => return Ok(Self::Listed(Box::new(list::take_page(input)?))),
+            kind @ (list::PLAIN_PAGE | list::SKIPPING_PAGE) => {
+                return Ok(Self::Listed(Box::new(list::take_page(kind, input)?)));
+            }
             11 => {
                 let kept = Concurrent { dots: take_context(input)?, values: take_u32(input)?, document: None };
                 return Ok(Self::MergedConcurrent(Box::new(kept)));

@@ -1,6 +1,6 @@
 //! A listing, from the client's request to its page of keys (C8; docs/decisions/0007-listings.md).
 //!
-//! Each node that is asked streams the keys that it holds of some partitions, in byte order, page by page. Every
+//! Each node that is asked streams the keys that it holds of some partitions, in order, page by page. Every
 //! partition is requested from as many owners as R needs. The streams are merged, and a key is decided once R owners of
 //! its partition have reported everything up to it. Keys beyond the end of the shortest page that is needed wait for
 //! the next page of that stream. If an owner is slow, another owner of its partitions is asked in addition, for the
@@ -12,28 +12,33 @@
 //! Pages have no deleted keys, so those cost nothing. If only some owners report a key, the others may have deleted it,
 //! and are asked for what they hold of it.
 //!
+//! A folder is shown if one of its keys is. So a replica sends only the first key of a folder that has a value there. If
+//! that key turns out to be deleted, the replica is asked for the following ones.
+//!
 //! A replica refuses a page if one of its partitions has other owners than the listing knows. The listing then continues
 //! with the owners of the newest topology, after the last key that is decided (C15).
 
 mod cover;
+mod position;
+mod request;
 mod stream;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rondo_ring::{Epoch, NodeId, ReplicationFactor, View};
-use rondo_storage::store::{ListPage, ListRange};
-use rondo_storage::versions::{Conflict, ETag, Object, Sibling};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
+use rondo_storage::store::{ListPage, ListRange, Selection};
+use rondo_storage::versions::Object;
 use smallvec::SmallVec;
 
 use crate::Now;
 use crate::answer::{Failure, Outcome};
-use crate::consistency_level::ConsistencyLevel;
 use crate::message::ListQuery;
 use crate::options::CoordinatorOptions;
 use crate::quorum::{Decision, Quorum};
 use cover::{Cover, GroupId, NodeGroups};
-use stream::{PendingPage, Position, ReplicaStream, token};
+use position::Position;
+pub use request::{ListAnswer, ListItem, ListRequest};
+use stream::{PendingPage, ReplicaStream, token};
 
 /// The maximum number of rows requested from a replica at once.
 const ROWS_MAX: usize = 2_048;
@@ -43,55 +48,6 @@ const ROWS_SPARE: usize = 16;
 const PAUSE: Now = Now::from_millis(20);
 /// The maximum number of rows read for one answer, including those of deleted keys. After that the answer may be short.
 const KEYS_MAX: usize = 50_000;
-
-/// A client's request for a listing.
-#[derive(Clone, Debug)]
-pub struct ListRequest {
-    /// The bucket to list.
-    pub bucket: String,
-    /// The prefix of the keys. May be empty.
-    pub prefix: String,
-    /// The key after which the listing begins.
-    pub after: Option<String>,
-    /// The maximum number of keys in the answer, at least 1.
-    pub limit: usize,
-    /// The N with which the bucket began. The topology has it once it was resized.
-    pub n: ReplicationFactor,
-    /// R: the owners of each partition that must report.
-    pub r: ConsistencyLevel,
-    /// How the bucket resolves concurrent writes. Decides which versions are shown.
-    pub conflict: Conflict,
-    /// Wall clock in µs since 1970. Decides which versions have expired.
-    pub now_us: u64,
-    /// The time by which the client is answered.
-    pub deadline: Now,
-}
-
-/// One page of a bucket's keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListAnswer {
-    /// The keys in byte order. The page can be short, or even empty, although more keys follow.
-    pub items: Vec<ListItem>,
-    /// The key after which to continue, or `None` if there are no more.
-    pub next: Option<String>,
-    /// Whether an owner has reported a value. Another owner may have had its tombstone.
-    pub has_met_values: bool,
-}
-
-/// A key with a value, as a listing shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListItem {
-    /// The key.
-    pub key: String,
-    /// The ETag of all its versions.
-    pub etag: ETag,
-    /// The number of versions.
-    pub siblings: usize,
-    /// The size of all versions together.
-    pub bytes: u64,
-    /// When the latest version was written, in µs since 1970.
-    pub modified_us: u64,
-}
 
 /// A task for the driver.
 #[derive(Clone, Debug)]
@@ -147,7 +103,12 @@ pub struct List {
     streams: Vec<ReplicaStream>,
     /// Every key up to here is decided.
     decided: Position,
-    items: Vec<ListItem>,
+    /// What the replicas are asked for. It can select more than the request.
+    asked: Selection,
+    /// The keys and folders so far. `next` is the position after the last one.
+    found: ListAnswer,
+    /// Whether more have been found than fit into the answer.
+    is_full: bool,
     keys: usize,
     answered: bool,
 }
@@ -163,8 +124,10 @@ impl List {
         let mut list = Self {
             cover: Cover::new(view, view.replication(&request.bucket, request.n), request.r),
             streams: Vec::new(),
-            decided: request.after.clone().map_or(Position::Start, Position::Key),
-            items: Vec::new(),
+            decided: beginning(&request),
+            asked: asked_of_replicas(&request, view),
+            found: ListAnswer::default(),
+            is_full: false,
             keys: 0,
             answered: false,
             options: options.clone(),
@@ -205,7 +168,7 @@ impl List {
     fn on_page(&mut self, index: usize, page: Option<Box<ListPage>>) {
         let Some(stream) = self.streams.get_mut(index).filter(|stream| stream.pending.is_some()) else { return };
         let rows = page.as_ref().map_or(0, |page| page.rows.len());
-        match page.and_then(|page| stream.on_page(*page, &self.request.bucket, &self.request.prefix)) {
+        match page.and_then(|page| stream.on_page(*page, &self.request.bucket, &self.request.selection)) {
             None => {
                 stream.fail();
                 self.cover.fail(stream.node, &stream.groups);
@@ -268,14 +231,10 @@ impl List {
         let asked = self.cover.ask_as_needed();
         self.open(asked);
         self.decide();
-        let more = self.items.len() > self.request.limit;
-        if more {
-            self.items.truncate(self.request.limit);
-        }
-        match (more, &self.decided) {
-            (true, _) => self.page(self.items.last().map(|item| item.key.clone()), actions),
-            (false, Position::End) => self.page(None, actions),
-            (false, Position::Key(through)) if self.keys >= KEYS_MAX => self.page(Some(through.clone()), actions),
+        match (self.decided.key(), &self.decided) {
+            _ if self.is_full => self.page(self.found.next.clone(), actions),
+            (_, Position::End) => self.page(None, actions),
+            (Some(through), _) if self.keys >= KEYS_MAX => self.page(Some(through.to_owned()), actions),
             _ => self.ask(now, actions),
         }
     }
@@ -283,18 +242,23 @@ impl List {
     fn open(&mut self, asked: NodeGroups) {
         for (node, groups) in asked {
             let partitions = self.cover.partitions(&groups);
-            self.streams.push(ReplicaStream::new(node, groups, partitions));
+            self.streams.push(ReplicaStream::new(node, groups, partitions, self.request.selection.order));
         }
     }
 
     /// Decides the keys up to the point that R owners of every partition have reported.
     fn decide(&mut self) {
-        let mut safe = self.decidable();
-        while self.items.len() <= self.request.limit {
+        let (order, mut safe) = (self.request.selection.order, self.decidable());
+        while !self.is_full {
             let heads = self.streams.iter().filter_map(ReplicaStream::head);
-            let Some(key) = heads.min().filter(|key| safe.covers(key)).map(str::to_owned) else {
-                self.decided = safe.max(std::mem::replace(&mut self.decided, Position::Start));
-                return;
+            let first = heads.min_by(|one, other| order.compare(one, other));
+            let Some(key) = first.filter(|key| safe.covers(key)).map(str::to_owned) else {
+                if safe <= self.decided {
+                    return;
+                }
+                self.pass(safe);
+                safe = self.decidable();
+                continue;
             };
             if self.note_unclear(&key) {
                 safe = self.decidable();
@@ -308,9 +272,37 @@ impl List {
                     Some(object) => object.merge(held),
                 }
             }
-            let item = merged.and_then(|object| item(&key, &object, &self.request));
-            self.items.extend(item);
-            self.decided = Position::Key(key);
+            let item = merged.and_then(|object| self.request.item(&key, &object));
+            let folders = self.found.folders.len();
+            let through = item.map_or(key, |item| self.add(item));
+            self.pass(Position::after(through, order));
+            if self.found.folders.len() > folders {
+                safe = self.decidable();
+            }
+        }
+    }
+
+    /// Adds a key to the answer, or its folder, if there is room. Returns the last key that is decided by this.
+    fn add(&mut self, item: ListItem) -> String {
+        self.is_full = self.found.entries() >= self.request.limit;
+        if self.is_full {
+            return item.key;
+        }
+        let folder = self.request.selection.folder_of(&item.key);
+        let through = folder.map_or_else(|| item.key.clone(), |folder| self.request.selection.last_in(folder));
+        match folder {
+            Some(folder) => self.found.folders.push(folder.to_owned()),
+            None => self.found.items.push(item),
+        }
+        self.found.next.get_or_insert_default().clone_from(&through);
+        through
+    }
+
+    /// Notes that every key up to a position is decided.
+    fn pass(&mut self, through: Position) {
+        if through > self.decided {
+            self.streams.iter_mut().for_each(|stream| stream.skip(&through));
+            self.decided = through;
         }
     }
 
@@ -324,7 +316,9 @@ impl List {
             return false;
         }
         // Later keys of the same kind are asked for as well, so that one round trip is enough for a page.
-        let live: BTreeSet<&str> = self.streams.iter().flat_map(|stream| stream.live_keys(now_us)).collect();
+        let mut live: Vec<&str> = self.streams.iter().flat_map(|stream| stream.live_keys(now_us)).collect();
+        live.sort_by(|one, other| self.request.selection.order.compare(one, other));
+        live.dedup();
         let unclear = |stream: &ReplicaStream| -> Vec<String> {
             let unclear = live.iter().filter(|key| may_have(stream, key)).take(ListQuery::KEYS_MAX);
             unclear.map(ToString::to_string).collect()
@@ -371,14 +365,23 @@ impl List {
                 true => self.request.deadline.min(now + self.options.down_patience()),
                 false => self.request.deadline,
             };
-            let ListRequest { bucket, prefix, limit, .. } = &self.request;
-            let missing = limit + 1 - self.items.len();
-            let share = missing * stream.partitions.len() * 5 / 4 / usize::from(self.cover.of().get());
+            let missing = self.request.limit + 1 - self.found.entries();
+            // A large folder has keys in every partition.
+            let share = match self.asked.delimiter.is_empty() {
+                true => missing * stream.partitions.len() * 5 / 4 / usize::from(self.cover.of().get()),
+                false => missing,
+            };
+            // Few keys have siblings, so the pages grow while none is found.
+            let share = if self.request.only_siblings { share.max(self.keys) } else { share };
             let rows_max = (share + ROWS_SPARE).min(ROWS_MAX) as u32;
-            let (bucket, prefix, partitions) = (bucket.clone(), prefix.clone(), stream.partitions.clone());
             let (keys, late_at) = (stream.unclear.clone(), Some(now + self.options.page_patience()));
-            let range =
-                ListRange { bucket, prefix, after: after.key().map(str::to_owned), partitions, keys: keys.clone() };
+            let range = ListRange {
+                bucket: self.request.bucket.clone(),
+                selection: self.asked.clone(),
+                after: after.key().map(str::to_owned),
+                partitions: stream.partitions.clone(),
+                keys: keys.clone(),
+            };
             let query = Box::new(ListQuery { range, rows_max });
             actions.push(ListAction::Ask { from: stream.node, stream: index, query, deadline });
             stream.pending = Some(PendingPage { after, late_at, keys });
@@ -389,13 +392,13 @@ impl List {
     }
 
     fn page(&mut self, next: Option<String>, actions: &mut ListActions) {
-        let items = std::mem::take(&mut self.items);
-        self.answer(Ok(ListAnswer { items, next, has_met_values: self.keys > 0 }), actions);
+        let found = std::mem::take(&mut self.found);
+        self.answer(Ok(ListAnswer { next, has_met_values: self.keys > 0, ..found }), actions);
     }
 
     /// Answers at the deadline. A short page is better than none, because the client makes progress with each one.
     fn time_out(&mut self, actions: &mut ListActions) {
-        let began = self.request.after.clone().map_or(Position::Start, Position::Key);
+        let began = beginning(&self.request);
         match self.decided.key().filter(|_| self.decided > began).map(str::to_owned) {
             Some(through) => self.page(Some(through), actions),
             None => {
@@ -431,15 +434,16 @@ impl List {
     }
 }
 
-/// Returns what a client is shown of a key, or `None` if it is deleted or has expired (C5).
-fn item(key: &str, object: &Object, request: &ListRequest) -> Option<ListItem> {
-    let live: SmallVec<[&Sibling; 4]> = object.shown(request.now_us, request.conflict).collect();
-    let etag = ETag::of(live.iter().map(|sibling| sibling.name()))?;
-    Some(ListItem {
-        key: key.to_owned(),
-        etag,
-        siblings: live.len(),
-        bytes: live.iter().map(|sibling| sibling.summarized_bytes()).sum(),
-        modified_us: live.iter().map(|sibling| sibling.metadata.modified_us).max().unwrap_or(0),
-    })
+fn beginning(request: &ListRequest) -> Position {
+    request.after.clone().map_or(Position::Start, |key| Position::after(key, request.selection.order))
+}
+
+/// Returns the part of the selection that replicas apply. The listing applies all of it again.
+fn asked_of_replicas(request: &ListRequest, view: &View) -> Selection {
+    let selection = request.selection.clone();
+    if view.cluster_version() < ClusterVersion::SELECTIONS {
+        return Selection { delimiter: String::new(), end: None, ..selection };
+    }
+    // No replica knows which keys have siblings, because others may have further versions.
+    if request.only_siblings { Selection { delimiter: String::new(), ..selection } } else { selection }
 }

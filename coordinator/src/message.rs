@@ -65,7 +65,7 @@ impl ReplicaRequest {
                 (key.bucket(), key.key())
             }
             Self::Forward(write) => (write.key.bucket(), write.key.key()),
-            Self::List(query) => (&query.range.bucket, &query.range.prefix),
+            Self::List(query) => (&query.range.bucket, &query.range.selection.prefix),
             Self::Register(message) => message.subject(),
         }
     }

@@ -170,6 +170,46 @@ pub struct ScrubProgress {
 /// Keys and values of one page of a scan, in byte order of the keys.
 pub type Rows = Vec<(Bytes, Bytes)>;
 
+/// The order in which keys are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Order {
+    /// Byte order.
+    #[default]
+    Ascending,
+    /// The highest key first.
+    Descending,
+}
+
+impl Order {
+    /// Compares two keys. The one that comes first is the lesser.
+    pub fn compare<T: Ord + ?Sized>(self, one: &T, other: &T) -> std::cmp::Ordering {
+        match self {
+            Self::Ascending => one.cmp(other),
+            Self::Descending => other.cmp(one),
+        }
+    }
+
+    /// The other order.
+    #[must_use]
+    pub fn reversed(self) -> Self {
+        match self {
+            Self::Ascending => Self::Descending,
+            Self::Descending => Self::Ascending,
+        }
+    }
+}
+
+/// The result of [`Engine::scan_part`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanPart {
+    /// The rows, in the order of the scan.
+    pub rows: Rows,
+    /// The last key that was examined, if their limit ended the scan.
+    pub stopped_at: Option<Bytes>,
+    /// The number of rows examined, removed ones included.
+    pub examined: usize,
+}
+
 /// Ordered, durable maps. Reads are synchronous and may wait for the disk unless their documentation says otherwise.
 /// Writes never block.
 pub trait Engine: Send + Sync + 'static {
@@ -200,19 +240,28 @@ pub trait Engine: Send + Sync + 'static {
         bytes_max: usize,
     ) -> Result<Rows, EngineError>;
 
-    /// Like [`scan`](Self::scan), but examines at most `examined_max` rows, removed ones included. Removed rows take
-    /// time until the engine has merged their tables. If the limit ends the page, the last key that was examined is
-    /// returned too.
+    /// Like [`scan`](Self::scan), but in either order, and ends at the first removed row after `examined_max` rows.
+    /// Removed rows take time until the engine has merged their tables.
+    ///
+    /// By default a descending scan reads the whole range, which suits only an engine with few rows.
     fn scan_part(
         &self,
         keyspace: Keyspace,
         from: &[u8],
-        to: Option<&[u8]>,
+        to: &[u8],
+        order: Order,
         limit: usize,
         examined_max: usize,
-    ) -> Result<(Rows, Option<Bytes>), EngineError> {
+    ) -> Result<ScanPart, EngineError> {
         let _ = examined_max;
-        Ok((self.scan(keyspace, from, to, limit)?, None))
+        let rows = match order {
+            Order::Ascending => self.scan(keyspace, from, Some(to), limit)?,
+            Order::Descending => {
+                let all = self.scan_bytes(keyspace, from, Some(to), usize::MAX, usize::MAX)?;
+                all.into_iter().rev().take(limit).collect()
+            }
+        };
+        Ok(ScanPart { examined: rows.len(), rows, stopped_at: None })
     }
 
     /// Returns the current generation. Every write failure increments it (E6).

@@ -65,7 +65,7 @@ pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, jud
 pub use directory::{DataDirectory, FORMAT, SEEDS_FILE};
 pub use error::{DirectoryError, StoreError};
 pub use hints::{Hint, HintCount, HintPage, KeyHints};
-pub use list::{ListPage, ListRange, Listed};
+pub use list::{ListPage, ListRange, Listed, Selection};
 pub use options::StoreOptions;
 pub use partitions::fence::Fence;
 pub use partitions::removal::{BucketFilter, PartitionRemoval};

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use rondo_ring::{PartitionCount, PartitionSet};
 use rondo_storage::Key;
-use rondo_storage::store::{ListPage, ListRange, Listed};
+use rondo_storage::engine::Order;
+use rondo_storage::store::{ListPage, ListRange, Listed, Selection};
 use rondo_storage::versions::Object;
 
 use crate::message::ListQuery;
@@ -11,46 +12,81 @@ use crate::wire::{
     OBJECT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
 };
 
+/// The kinds of a query that has only a prefix, and of one with a whole selection, which needs cluster version 7.
+pub(super) const PLAIN_QUERY: u8 = 4;
+pub(super) const SELECTING_QUERY: u8 = 8;
+/// The kinds of a page that leaves nothing out, and of one with skips, which answers only a query with a delimiter.
+pub(super) const PLAIN_PAGE: u8 = 10;
+pub(super) const SKIPPING_PAGE: u8 = 14;
 /// The maximum number of rows in a page that is accepted.
 const ROWS_MAX: usize = 64 << 10;
 
 pub(super) fn query_bytes(query: &ListQuery) -> usize {
-    let ListRange { bucket, prefix, after, partitions, keys } = &query.range;
-    let keys: usize = keys.iter().map(|key| key.len() + size_of::<u32>()).sum();
-    bucket.len() + prefix.len() + after.as_ref().map_or(0, String::len) + 8 * partitions.words().len() + keys
+    let ListRange { bucket, selection: Selection { prefix, delimiter, end, .. }, after, partitions, keys } =
+        &query.range;
+    let texts = [bucket, prefix, delimiter].into_iter().chain(end).chain(after).chain(keys);
+    8 * partitions.words().len() + texts.map(|text| text.len() + size_of::<u32>()).sum::<usize>()
 }
 
+/// Writes the kind and the query.
 pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
-    let range = &query.range;
-    put_bytes(out, range.bucket.as_bytes());
-    put_bytes(out, range.prefix.as_bytes());
-    put_optional(out, range.after.as_deref());
-    put_set(out, &range.partitions);
-    put_len(out, range.keys.len());
-    range.keys.iter().for_each(|key| put_bytes(out, key.as_bytes()));
+    let ListRange { bucket, selection, after, partitions, keys } = &query.range;
+    out.push(if selection.is_plain() { PLAIN_QUERY } else { SELECTING_QUERY });
+    put_bytes(out, bucket.as_bytes());
+    put_bytes(out, selection.prefix.as_bytes());
+    put_optional(out, after.as_deref());
+    put_set(out, partitions);
+    put_keys(out, keys);
     out.extend_from_slice(&query.rows_max.to_le_bytes());
+    if !selection.is_plain() {
+        put_bytes(out, selection.delimiter.as_bytes());
+        out.push(u8::from(selection.order == Order::Descending));
+        put_optional(out, selection.end.as_deref());
+    }
 }
 
-pub(super) fn take_query(input: &mut Bytes) -> Result<ListQuery, WireError> {
-    let range = ListRange {
+pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireError> {
+    let mut range = ListRange {
         bucket: take_text(input, "bucket", Key::BUCKET_BYTES_MAX)?,
-        prefix: take_text(input, "prefix", Key::KEY_BYTES_MAX)?,
+        selection: Selection { prefix: take_text(input, "prefix", Key::KEY_BYTES_MAX)?, ..Selection::default() },
         after: take_optional(input)?,
         partitions: take_set(input)?,
-        keys: take_keys(input)?,
+        keys: take_keys(input, ListQuery::KEYS_MAX)?,
     };
-    Ok(ListQuery { range, rows_max: take_u32(input)? })
+    let rows_max = take_u32(input)?;
+    if kind == SELECTING_QUERY {
+        range.selection.delimiter = take_text(input, "delimiter", Key::KEY_BYTES_MAX)?;
+        range.selection.order = match take_u8(input)? {
+            0 => Order::Ascending,
+            1 => Order::Descending,
+            _ => return Err(WireError::Value("order")),
+        };
+        range.selection.end = take_optional(input)?;
+    }
+    Ok(ListQuery { range, rows_max })
 }
 
-fn take_keys(input: &mut Bytes) -> Result<Vec<String>, WireError> {
+fn put_keys(out: &mut Vec<u8>, keys: &[String]) {
+    put_len(out, keys.len());
+    keys.iter().for_each(|key| put_bytes(out, key.as_bytes()));
+}
+
+fn take_keys(input: &mut Bytes, max: usize) -> Result<Vec<String>, WireError> {
     let len = take_len(input)?;
-    if len > ListQuery::KEYS_MAX {
-        return Err(WireError::TooLong { what: "list of keys", len, max: ListQuery::KEYS_MAX });
+    if len > max {
+        return Err(WireError::TooLong { what: "list of keys", len, max });
     }
     (0..len).map(|_| take_text(input, "key", Key::KEY_BYTES_MAX)).collect()
 }
 
+/// Writes the kind and the page.
 pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
+    if page.skips.is_empty() {
+        out.push(PLAIN_PAGE);
+    } else {
+        out.push(SKIPPING_PAGE);
+        put_keys(out, &page.skips);
+    }
     put_optional(out, page.through.as_deref());
     put_set(out, &page.untrusted);
     put_len(out, page.rows.len());
@@ -66,7 +102,8 @@ pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
     }
 }
 
-pub(super) fn take_page(input: &mut Bytes) -> Result<ListPage, WireError> {
+pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireError> {
+    let skips = if kind == SKIPPING_PAGE { take_keys(input, ROWS_MAX)? } else { Vec::new() };
     let (through, untrusted) = (take_optional(input)?, take_set(input)?);
     let len = take_len(input)?;
     if len > ROWS_MAX {
@@ -82,7 +119,7 @@ pub(super) fn take_page(input: &mut Bytes) -> Result<ListPage, WireError> {
         };
         rows.push(Listed { key, summary });
     }
-    Ok(ListPage { rows, through, untrusted })
+    Ok(ListPage { rows, through, untrusted, skips })
 }
 
 fn take_text(input: &mut Bytes, what: &'static str, max: usize) -> Result<String, WireError> {

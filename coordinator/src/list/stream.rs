@@ -3,39 +3,20 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use rondo_ring::{NodeId, PartitionSet, Token};
-use rondo_storage::store::{ListPage, Listed};
+use rondo_storage::engine::Order;
+use rondo_storage::store::{ListPage, Listed, Selection};
 use rondo_storage::versions::Object;
 
 use crate::Now;
 use crate::list::cover::GroupId;
+use crate::list::position::Position;
 
-/// A position in the order of the keys.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Position {
-    /// Before the first key.
-    Start,
-    /// Up to and including this key.
-    Key(String),
-    /// After the last key.
-    End,
-}
-
-impl Position {
-    pub(super) fn key(&self) -> Option<&str> {
-        match self {
-            Self::Key(key) => Some(key),
-            Self::Start | Self::End => None,
-        }
-    }
-
-    /// Returns true if the key is not beyond this position.
-    pub(super) fn covers(&self, key: &str) -> bool {
-        match self {
-            Self::Start => false,
-            Self::Key(through) => key <= through.as_str(),
-            Self::End => true,
-        }
-    }
+/// The rest of a folder, which a replica has left out because it has a value of a key before.
+#[derive(Debug)]
+struct Hole {
+    /// Just after that key.
+    begin: Position,
+    end: Position,
 }
 
 /// A request for a page that was not answered yet.
@@ -55,8 +36,11 @@ pub(super) struct ReplicaStream {
     pub(super) node: NodeId,
     pub(super) groups: Vec<GroupId>,
     pub(super) partitions: PartitionSet,
-    /// The replica has reported every key with a value up to here. What it holds beyond is unknown.
+    /// The replica has reported every key with a value up to here, except in `holes`. What it holds beyond is unknown.
     pub(super) reported: Position,
+    /// In order. The replica votes only up to the first one.
+    holes: VecDeque<Hole>,
+    order: Order,
     /// Keys in this range that only others have reported. The replica may have deleted them, so it is asked for its
     /// tombstones. It does not vote until it has answered.
     pub(super) unclear: Vec<String>,
@@ -65,19 +49,21 @@ pub(super) struct ReplicaStream {
     pub(super) pending: Option<PendingPage>,
     /// The earliest time to request the next page.
     pub(super) ask_from: Now,
-    /// Rows that were not used yet, in ascending order, none beyond `reported`.
+    /// Rows that were not used yet, in order, none beyond `reported`.
     rows: VecDeque<(String, Object)>,
     /// True if the replica sent no page, or an invalid one.
     failed: bool,
 }
 
 impl ReplicaStream {
-    pub(super) fn new(node: NodeId, groups: Vec<GroupId>, partitions: PartitionSet) -> Self {
+    pub(super) fn new(node: NodeId, groups: Vec<GroupId>, partitions: PartitionSet, order: Order) -> Self {
         Self {
             node,
             groups,
             partitions,
             reported: Position::Start,
+            holes: VecDeque::new(),
+            order,
             unclear: Vec::new(),
             clarified: BTreeSet::new(),
             pending: None,
@@ -94,13 +80,15 @@ impl ReplicaStream {
 
     /// Returns true if something must be requested, now or at `ask_from`: unclear keys or the next page.
     pub(super) fn needs_page(&self) -> bool {
-        let has_more = self.reported != Position::End && self.rows.is_empty() && !self.partitions.is_empty();
+        let is_used_up = self.rows.is_empty() && self.holes.is_empty();
+        let has_more = self.reported != Position::End && is_used_up && !self.partitions.is_empty();
         self.is_alive() && self.pending.is_none() && (!self.unclear.is_empty() || has_more)
     }
 
     /// The position up to which the replica votes, if all keys up to `decided` are decided.
     pub(super) fn votes_through<'a>(&'a self, decided: &'a Position) -> &'a Position {
-        if self.unclear.is_empty() { &self.reported } else { decided.min(&self.reported) }
+        let known = self.holes.front().map_or(&self.reported, |hole| &hole.begin);
+        if self.unclear.is_empty() { known } else { decided.min(known) }
     }
 
     /// Returns true if the replica votes on this key, but has sent no row for it and may have a tombstone.
@@ -114,7 +102,7 @@ impl ReplicaStream {
     }
 
     fn place_of(&self, key: &str) -> Result<usize, usize> {
-        self.rows.binary_search_by(|(row, _)| row.as_str().cmp(key))
+        self.rows.binary_search_by(|(row, _)| self.order.compare(row.as_str(), key))
     }
 
     /// The next keys that have a value here at this time (µs since 1970).
@@ -126,34 +114,48 @@ impl ReplicaStream {
     pub(super) fn fail(&mut self) {
         (self.failed, self.pending) = (true, None);
         self.rows.clear();
+        self.holes.clear();
         self.unclear.clear();
     }
 
     /// Takes the requested page and returns the partitions on which the replica does not vote. Returns `None` if the
     /// page is invalid: its keys must be in order, have the prefix, and be after the requested position.
-    pub(super) fn on_page(&mut self, mut page: ListPage, bucket: &str, prefix: &str) -> Option<PartitionSet> {
+    pub(super) fn on_page(&mut self, mut page: ListPage, bucket: &str, selection: &Selection) -> Option<PartitionSet> {
         let PendingPage { after, keys: asked, .. } = self.pending.take()?;
         if !asked.is_empty() {
             return self.on_clarified(page, asked, bucket);
         }
-        let through = page.through.take().map_or(Position::End, Position::Key);
-        let keys = page.rows.iter().map(|row| row.key.as_str());
-        let ordered = keys.clone().zip(keys.clone().skip(1)).all(|(one, next)| one < next);
-        let inside = keys.clone().all(|key| key.starts_with(prefix) && !after.covers(key) && through.covers(key));
-        if !ordered || !inside || through <= after || page.untrusted.of() != self.partitions.of() {
+        let through = page.through.take().map_or(Position::End, |key| Position::after(key, self.order));
+        let are_valid = |keys: Vec<&str>| {
+            let is_inside =
+                |key: &&str| key.starts_with(&selection.prefix) && !after.covers(key) && through.covers(key);
+            keys.is_sorted_by(|one, next| self.order.compare(one, next).is_lt()) && keys.iter().all(is_inside)
+        };
+        let is_valid = are_valid(page.rows.iter().map(|row| row.key.as_str()).collect())
+            && are_valid(page.skips.iter().map(String::as_str).collect());
+        if !is_valid || through <= after || page.untrusted.of() != self.partitions.of() {
             return None;
         }
-        self.reported = through;
+        for key in std::mem::take(&mut page.skips) {
+            let end = Position::after(selection.last_in(selection.folder_of(&key)?), self.order);
+            self.holes.push_back(Hole { begin: Position::after(key, self.order), end });
+        }
+        // Below cluster version 7, replicas do not know where the listing ends.
+        page.rows.retain(|row| !selection.ends_before(&row.key));
+        let has_ended = through.key().is_some_and(|key| selection.ends_before(key));
+        self.reported = if has_ended { Position::End } else { through };
         Some(self.take_rows(page, bucket))
     }
 
     /// Takes the rows of the unclear keys.
-    fn on_clarified(&mut self, page: ListPage, asked: Vec<String>, bucket: &str) -> Option<PartitionSet> {
+    fn on_clarified(&mut self, mut page: ListPage, asked: Vec<String>, bucket: &str) -> Option<PartitionSet> {
         if !page.rows.iter().all(|row| asked.contains(&row.key)) || page.untrusted.of() != self.partitions.of() {
             return None;
         }
         self.unclear.clear();
-        self.clarified.extend(asked);
+        // The stream may have gone back into a hole meanwhile.
+        page.rows.retain(|row| self.reported.covers(&row.key));
+        self.clarified.extend(asked.into_iter().filter(|key| self.reported.covers(key)));
         Some(self.take_rows(page, bucket))
     }
 
@@ -186,10 +188,21 @@ impl ReplicaStream {
         self.rows.pop_front().map(|(_, object)| object)
     }
 
-    /// Drops the rows up to a position that was decided without this stream.
+    /// Drops the rows and holes up to a position that is decided. If the position is in a hole, its folder has shown no
+    /// key yet. The stream then goes back, so that its next page begins there.
     pub(super) fn skip(&mut self, through: &Position) {
         while self.head().is_some_and(|key| through.covers(key)) {
             self.rows.pop_front();
+        }
+        while self.holes.front().is_some_and(|hole| hole.end <= *through) {
+            self.holes.pop_front();
+        }
+        if let Some(hole) = self.holes.front().filter(|hole| hole.begin <= *through) {
+            self.reported = hole.begin.clone();
+            self.rows.clear();
+            self.holes.clear();
+            self.unclear.clear();
+            self.clarified.clear();
         }
     }
 }

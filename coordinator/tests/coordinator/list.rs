@@ -18,8 +18,11 @@ use rondo_ring::{
     Layout, Liveness, Member, NodeId, PartitionCount, PartitionId, PartitionSet, Random, ReplicationFactor, Token,
     Topology, TopologyMember, View,
 };
-use rondo_storage::store::{ListPage, Listed};
+use rondo_storage::engine::Order;
+use rondo_storage::store::{ListPage, Listed, Selection};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Sibling};
+
+mod selections;
 
 const DEADLINE: Now = Duration::from_secs(5);
 const NOW_US: u64 = 1_000;
@@ -54,6 +57,8 @@ struct World {
     newest: Option<Arc<View>>,
     /// The number of pages that were requested.
     pages: Cell<usize>,
+    /// The number of rows that were sent.
+    rows: Cell<usize>,
 }
 
 impl World {
@@ -108,23 +113,43 @@ impl World {
         mine.filter(|(_, p)| range.partitions.contains(*p)).for_each(|(_, p)| untrusted.insert(*p));
         let none = BTreeMap::new();
         let held = self.replicas.get(&node).unwrap_or(&none);
-        let inside =
-            |key: &String| key.starts_with(&range.prefix) && range.after.as_ref().is_none_or(|after| key > after);
+        let selection = &range.selection;
+        let inside = |key: &String| {
+            let is_after = range.after.as_ref().is_none_or(|after| selection.order.compare(key, after).is_gt());
+            key.starts_with(&selection.prefix) && is_after && !selection.ends_before(key)
+        };
         let is_listed = |key: &&String| match range.keys.is_empty() {
             true => inside(key) && held[*key].has_value(),
             false => range.keys.contains(key),
         };
-        let rows_max = if range.keys.is_empty() { rows_max } else { usize::MAX };
-        let keys: Vec<&String> = held.keys().filter(is_listed).collect();
-        let through = (keys.len() > rows_max).then(|| keys[rows_max - 1].clone());
-        let rows = keys.into_iter().take(rows_max).filter(|key| {
-            let partition = partition(key);
-            range.partitions.contains(partition) && !untrusted.contains(partition)
-        });
-        let summary =
-            |key: &String| (!self.damaged.contains(&(node, key.clone()))).then(|| held[key].clone().summary());
-        let rows = rows.map(|key| Listed { key: key.clone(), summary: summary(key) }).collect();
-        Some(Box::new(ListPage { rows, through, untrusted }))
+        let mut keys: Vec<&String> = held.keys().filter(is_listed).collect();
+        keys.sort_by(|one, other| selection.order.compare(one, other));
+        let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new() };
+        let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
+        let (mut skipped, mut looked_at) = (None, 0);
+        for key in keys {
+            let folder = selection.folder_of(key).filter(|_| range.keys.is_empty());
+            if folder.is_some() && folder == skipped {
+                continue;
+            }
+            let is_asked = range.partitions.contains(partition(key));
+            let summary = (!self.damaged.contains(&(node, key.clone()))).then(|| held[key].clone().summary());
+            let is_live = summary.as_ref().is_some_and(|object| object.live(NOW_US).next().is_some());
+            if is_asked && !page.untrusted.contains(partition(key)) {
+                page.rows.push(Listed { key: key.clone(), summary });
+            }
+            looked_at += 1;
+            if looked_at == rows_max && range.keys.is_empty() {
+                page.through = Some(key.clone());
+                break;
+            }
+            if is_asked && is_live && folder.is_some() && folder != entered {
+                skipped = folder;
+                page.skips.push(key.clone());
+            }
+        }
+        self.rows.update(|rows| rows + page.rows.len());
+        Some(Box::new(page))
     }
 }
 
@@ -177,9 +202,20 @@ fn carry_out(
 
 fn request(prefix: &str, after: Option<String>, limit: usize, r: ConsistencyLevel) -> ListRequest {
     let n = ReplicationFactor::new(3).unwrap();
-    let (bucket, prefix) = (BUCKET.to_string(), prefix.to_string());
+    let (bucket, selection) = (BUCKET.to_string(), Selection::with_prefix(prefix));
     let conflict = Conflict::Siblings;
-    ListRequest { bucket, prefix, after, limit, n, r, conflict, now_us: NOW_US, deadline: DEADLINE }
+    ListRequest {
+        bucket,
+        selection,
+        only_siblings: false,
+        after,
+        limit,
+        n,
+        r,
+        conflict,
+        now_us: NOW_US,
+        deadline: DEADLINE,
+    }
 }
 
 /// Reads all pages of a listing. Returns key, number of versions and bytes.
@@ -377,6 +413,7 @@ fn a_replica_that_makes_no_sense_is_not_believed() {
         rows: keys.iter().map(|key| row(key)).collect(),
         through: through.map(str::to_owned),
         untrusted: PartitionSet::empty(q),
+        skips: Vec::new(),
     };
     let bad = [
         page(&["kb", "ka"], None, of),
@@ -386,6 +423,7 @@ fn a_replica_that_makes_no_sense_is_not_believed() {
         page(&["kb"], Some("ka"), of),
         page(&[], Some("k"), of),
         page(&[], None, PartitionCount::new(8).unwrap()),
+        ListPage { skips: vec!["kb".into()], ..page(&["kb"], None, of) },
     ];
     for page in bad {
         let asked = request("k", Some("k".into()), 10, ConsistencyLevel::All);

@@ -12,8 +12,10 @@ use rondo_coordinator::{
 };
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Replication, ReplicationFactor};
 use rondo_storage::Key;
-use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Ttl};
+use rondo_storage::engine::{Durability, Order};
+use rondo_storage::store::{
+    BlindPut, Change, Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl,
+};
 use rondo_storage::versions::{
     ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Sibling,
 };
@@ -109,9 +111,13 @@ fn partitions() -> impl Strategy<Value = PartitionSet> {
 
 fn query() -> impl Strategy<Value = ListQuery> {
     let keys = proptest::collection::vec("\\PC{1,9}", 0..3);
-    ("[a-z]{1,9}", "\\PC{0,9}", proptest::option::of("\\PC{1,30}"), partitions(), keys, any::<u32>()).prop_map(
-        |(bucket, prefix, after, partitions, keys, rows_max)| ListQuery {
-            range: ListRange { bucket, prefix, after, partitions, keys },
+    let order = prop_oneof![Just(Order::Ascending), Just(Order::Descending)];
+    let selection = ("\\PC{0,9}", "\\PC{0,2}", order, proptest::option::of("\\PC{1,9}"))
+        .prop_map(|(prefix, delimiter, order, end)| Selection { prefix, delimiter, order, end })
+        .boxed();
+    ("[a-z]{1,9}", selection, proptest::option::of("\\PC{1,30}"), partitions(), keys, any::<u32>()).prop_map(
+        |(bucket, selection, after, partitions, keys, rows_max)| ListQuery {
+            range: ListRange { bucket, selection, after, partitions, keys },
             rows_max,
         },
     )
@@ -127,11 +133,8 @@ fn summary() -> impl Strategy<Value = Object> {
 
 fn page() -> impl Strategy<Value = ListPage> {
     let row = ("\\PC{1,30}", proptest::option::of(summary())).prop_map(|(key, summary)| Listed { key, summary });
-    (vec(row, 0..5), proptest::option::of("\\PC{1,30}"), partitions()).prop_map(|(rows, through, untrusted)| ListPage {
-        rows,
-        through,
-        untrusted,
-    })
+    (vec(row, 0..5), proptest::option::of("\\PC{1,30}"), partitions(), vec("\\PC{1,9}", 0..2))
+        .prop_map(|(rows, through, untrusted, skips)| ListPage { skips, rows, through, untrusted })
 }
 
 fn factor() -> impl Strategy<Value = ReplicationFactor> {

@@ -53,7 +53,7 @@ use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use parking_lot::Mutex;
 
 use self::catalogue::{Catalogue, log_dir};
-use self::core::Core;
+use self::core::{Core, ScanLimits};
 use self::files::unopenable;
 use self::log::Log;
 use self::row::{IoMode, ReadError};
@@ -61,7 +61,7 @@ use self::scrub::Scrub;
 use self::writer::{Command, QueuedBatch, Writer};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, KEY_BYTES_MAX,
-    Keyspace, Rows, SCAN_BYTES_MAX, ScrubProgress,
+    Keyspace, Order, Rows, SCAN_BYTES_MAX, ScanPart, ScrubProgress,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
@@ -225,19 +225,22 @@ impl Engine for DiskEngine {
         bytes_max: usize,
     ) -> Result<Rows, EngineError> {
         self.check_open()?;
-        Ok(self.core.scan(keyspace, from, to, limit, bytes_max, usize::MAX)?.0)
+        let limits = ScanLimits { rows: limit, bytes: bytes_max, examined: usize::MAX };
+        Ok(self.core.scan(keyspace, from, to, Order::Ascending, limits)?.rows)
     }
 
     fn scan_part(
         &self,
         keyspace: Keyspace,
         from: &[u8],
-        to: Option<&[u8]>,
+        to: &[u8],
+        order: Order,
         limit: usize,
         examined_max: usize,
-    ) -> Result<(Rows, Option<Bytes>), EngineError> {
+    ) -> Result<ScanPart, EngineError> {
         self.check_open()?;
-        self.core.scan(keyspace, from, to, limit, SCAN_BYTES_MAX, examined_max)
+        let limits = ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: examined_max };
+        self.core.scan(keyspace, from, Some(to), order, limits)
     }
 
     fn generation(&self) -> u64 {

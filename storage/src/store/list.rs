@@ -1,21 +1,19 @@
 //! Listings: the keys of a bucket in order, each with a summary of its object.
 
+mod names;
+mod selection;
+
 use rondo_ring::{Epoch, PartitionId, PartitionSet, Token};
 
 use super::{Inner, StoreError, Stored};
 use crate::Key;
-use crate::engine::{Damage, Keyspace};
 use crate::key::check_bucket;
 use crate::versions::Object;
+use names::{Names, Step};
+pub use selection::Selection;
 
-/// The number of names per scan of the engine.
-const NAMES_AT_ONCE: usize = 1_024;
 /// The maximum number of names examined for one page, including those of other partitions.
 const NAMES_MAX: usize = 16 << 10;
-/// The maximum number of names examined at once, including those of deleted keys. They take far less time, since their
-/// objects are not read.
-const EXAMINED_MAX: usize = 256 << 10;
-
 /// The approximate size of one version in a summary.
 const SUMMARY_BYTES: usize = 80;
 
@@ -24,8 +22,8 @@ const SUMMARY_BYTES: usize = 80;
 pub struct ListRange {
     /// The name of the bucket.
     pub bucket: String,
-    /// The prefix of the keys. May be empty.
-    pub prefix: String,
+    /// The keys and their order.
+    pub selection: Selection,
     /// The page begins after this key.
     pub after: Option<String>,
     /// The partitions whose keys are listed.
@@ -43,7 +41,7 @@ pub struct Listed {
     pub summary: Option<Object>,
 }
 
-/// A page of keys, in byte order.
+/// A page of keys, in the order of the listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListPage {
     /// The keys of the requested partitions, except those in `untrusted`.
@@ -53,19 +51,9 @@ pub struct ListPage {
     /// The requested partitions in which this disk may lack writes, also because they have moved on since the listing
     /// was planned. The page does not cover them.
     pub untrusted: PartitionSet,
-}
-
-impl ListRange {
-    /// The range in the names index. Its end is exclusive.
-    fn bounds(&self) -> (Vec<u8>, Vec<u8>) {
-        let name = |key: &str| [self.bucket.as_bytes(), &[0], key.as_bytes()].concat();
-        let from = match &self.after {
-            Some(after) if after.as_str() >= self.prefix.as_str() => [name(after), vec![0]].concat(),
-            _ => name(&self.prefix),
-        };
-        // UTF-8 never contains the byte 0xff, so this end is above every key with the prefix.
-        (from, [name(&self.prefix), vec![0xff]].concat())
-    }
+    /// The keys after which the page leaves out the rest of their folder, in order. Each has a value here, so the folder
+    /// exists unless another replica has deleted the key.
+    pub skips: Vec<String>,
 }
 
 impl Inner {
@@ -79,15 +67,16 @@ impl Inner {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        if range.keys.is_empty() && self.lacks_names(range) {
+        let names = Names::new(&*self.engine, range);
+        if range.keys.is_empty() && names.may_lack_some() {
             return Err(StoreError::Damaged);
         }
         let before = self.uncounted(&range.partitions, planned);
-        let mut page = ListPage { rows: Vec::new(), through: None, untrusted: before };
+        let mut page = ListPage { rows: Vec::new(), through: None, untrusted: before, skips: Vec::new() };
         if !range.keys.is_empty() {
             page.rows = range.keys.iter().filter_map(|key| self.listed(range, key)).collect();
         } else if check_bucket(&range.bucket).is_ok() {
-            self.fill(&mut page, range, rows_max, bytes_max)?;
+            self.fill(&mut page, range, names, rows_max, bytes_max)?;
         }
         // A partition that was distrusted or moved meanwhile may have lost rows before they were read.
         self.uncounted(&range.partitions, planned).iter().for_each(|partition| page.untrusted.insert(partition));
@@ -96,49 +85,39 @@ impl Inner {
         Ok(page)
     }
 
-    /// Returns true if names in the range may be lost.
-    fn lacks_names(&self, range: &ListRange) -> bool {
-        let (from, to) = range.bounds();
-        let overlaps = |damage: &Damage| {
-            damage.keyspace == Keyspace::Names
-                && *damage.first < *to
-                && damage.last.as_ref().is_none_or(|last| *from <= **last)
-        };
-        self.engine.damage().iter().any(overlaps)
-    }
-
     fn fill(
         &self,
         page: &mut ListPage,
         range: &ListRange,
+        mut names: Names<'_>,
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<(), StoreError> {
-        let (mut from, to) = range.bounds();
+        let (selection, now_us) = (&range.selection, self.clock.now_us());
+        // A page begins inside a folder if its first keys were deleted elsewhere. So may be the next ones: all are listed.
+        let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let (mut looked_at, mut bytes) = (0, 0);
-        while from < to {
-            let names = self.engine.scan_part(Keyspace::Names, &from, Some(&to), NAMES_AT_ONCE, EXAMINED_MAX);
-            let (names, stopped_at) = names.map_err(|error| self.damaged_or(error))?;
-            let Some(last) = stopped_at.as_ref().or(names.last().map(|(last, _)| last)) else { break };
-            from = [last, &[0][..]].concat();
-            for (name, _) in &names {
-                let Ok(key) = std::str::from_utf8(&name[range.bucket.len() + 1..]) else { continue };
-                looked_at += 1;
-                if let Some(row) = self.listed(range, key) {
-                    bytes += key.len() + SUMMARY_BYTES * row.summary.as_ref().map_or(1, |object| object.siblings.len());
-                    page.rows.push(row);
-                }
-                if page.rows.len() >= rows_max || bytes >= bytes_max || looked_at >= NAMES_MAX {
-                    page.through = Some(key.to_owned());
-                    return Ok(());
-                }
+        page.through = loop {
+            let key = match names.next().map_err(|error| self.damaged_or(error))? {
+                Step::Key(key) => key,
+                Step::Stopped(key) => break Some(key),
+                Step::End => break None,
+            };
+            looked_at += 1;
+            let row = self.listed(range, &key);
+            let summary = row.as_ref().and_then(|row| row.summary.as_ref());
+            let is_live = summary.is_some_and(|object| object.live(now_us).next().is_some());
+            bytes += row.as_ref().map_or(0, |_| key.len() + SUMMARY_BYTES * summary.map_or(1, |it| it.siblings.len()));
+            page.rows.extend(row);
+            if page.rows.len() >= rows_max || bytes >= bytes_max || looked_at >= NAMES_MAX {
+                break Some(key);
             }
-            let stopped_at = stopped_at.as_ref().map(|name| std::str::from_utf8(&name[range.bucket.len() + 1..]));
-            if let Some(Ok(key)) = stopped_at {
-                page.through = Some(key.to_owned());
-                return Ok(());
+            if let Some(folder) = selection.folder_of(&key).filter(|folder| is_live && Some(*folder) != entered) {
+                names.jump(&selection.last_in(folder));
+                bytes += key.len();
+                page.skips.push(key);
             }
-        }
+        };
         Ok(())
     }
 

@@ -24,7 +24,8 @@ fn engine() -> Arc<MemoryEngine> {
 fn listed(store: &Store) -> Result<Vec<String>, StoreError> {
     let mut partitions = PartitionSet::empty(q(8));
     (0..8).for_each(|partition| partitions.insert(rondo_ring::PartitionId(partition)));
-    let range = ListRange { bucket: "fruit".into(), prefix: String::new(), after: None, partitions, keys: vec![] };
+    let range =
+        ListRange { bucket: "fruit".into(), selection: Default::default(), after: None, partitions, keys: vec![] };
     let page = store.list(&range, ANY, 1_000, 1 << 20)?;
     Ok(page.rows.into_iter().map(|row| row.key).collect())
 }

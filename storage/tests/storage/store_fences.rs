@@ -222,7 +222,8 @@ fn s5_a_listing_does_not_cover_partitions_that_moved() {
     store.partitions().install(Epoch(2), fences(2).filter(|(partition, _)| *partition == moved)).unwrap();
     let mut partitions = PartitionSet::empty(q(8));
     (0..8).for_each(|partition| partitions.insert(PartitionId(partition)));
-    let range = ListRange { bucket: "fruit".into(), prefix: String::new(), after: None, partitions, keys: vec![] };
+    let range =
+        ListRange { bucket: "fruit".into(), selection: Default::default(), after: None, partitions, keys: vec![] };
     let page = |epoch| store.list(&range, Epoch(epoch), 10, 1 << 20).unwrap();
     assert_eq!((page(1).rows, page(1).untrusted.iter().collect::<Vec<_>>()), (vec![], vec![moved]));
     assert_eq!((page(2).rows.len(), page(2).untrusted.len()), (1, 0));

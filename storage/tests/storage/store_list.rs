@@ -2,15 +2,20 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 
 use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use rondo_ring::{PartitionId, PartitionSet};
 use rondo_storage::Key;
-use rondo_storage::engine::{Durability, Engine, Keyspace, MemoryEngine, Write};
-use rondo_storage::store::{ListPage, ListRange, Store};
+use rondo_storage::engine::{
+    Batch, BatchCallback, DiskEngine, Durability, Engine, EngineError, EngineOptions, EngineStatus, Keyspace,
+    MemoryEngine, Order, Rows, ScanPart, Write,
+};
+use rondo_storage::store::{ListPage, ListRange, Selection, Store};
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object, Sibling};
 use smallvec::smallvec;
 
@@ -23,7 +28,7 @@ fn range(bucket: &str, prefix: &str, after: Option<&str>, partitions: impl IntoI
     partitions.into_iter().for_each(|partition| set.insert(PartitionId(partition)));
     ListRange {
         bucket: bucket.into(),
-        prefix: prefix.into(),
+        selection: Selection::with_prefix(prefix),
         after: after.map(str::to_owned),
         partitions: set,
         keys: vec![],
@@ -35,9 +40,10 @@ fn walk(store: &Store, range: &ListRange, rows_max: usize, bytes_max: usize) -> 
     let mut range = range.clone();
     let mut keys = Vec::new();
     loop {
-        let ListPage { rows, through, untrusted } = store.list(&range, ANY, rows_max, bytes_max).unwrap();
+        let ListPage { rows, through, untrusted, .. } = store.list(&range, ANY, rows_max, bytes_max).unwrap();
         assert!(rows.len() <= rows_max && untrusted.is_empty());
-        assert!(through.is_none() || rows.last().is_none_or(|row| Some(&row.key) <= through.as_ref()));
+        let last = rows.last().zip(through.as_ref());
+        assert!(last.is_none_or(|(row, through)| range.selection.order.compare(&row.key, through).is_le()));
         keys.extend(rows.into_iter().map(|row| row.key));
         match through {
             None => return keys,
@@ -65,6 +71,15 @@ fn a_walk_gives_every_key_of_the_partitions_once_and_in_order() {
         assert_eq!(walk(&store, &range("fruit", prefix, Some("A"), 0..8), 999, 1 << 20), expected, "{prefix:?}");
         assert!(walk(&store, &range("fruit", prefix, Some("\u{ffff}"), 0..8), 9, 1 << 20).is_empty());
     }
+    for (after, end) in [(None, None), (Some("a/5"), Some("a1")), (Some("a"), None), (None, Some("\u{e9}2"))] {
+        let mut range = range("fruit", "", after, 0..8);
+        (range.selection.order, range.selection.end) = (Order::Descending, end.map(str::to_owned));
+        let is_between = |key: &&String| after.is_none_or(|it| key.as_str() < it) && Some(key.as_str()) > end;
+        assert!(walk(&store, &range, 33, 1 << 20).iter().eq(names.iter().rev().filter(is_between)), "{range:?}");
+        range.selection.order = Order::Ascending;
+        let is_between = |key: &&String| end.is_none_or(|it| key.as_str() < it) && Some(key.as_str()) > after;
+        assert!(walk(&store, &range, 33, 1 << 20).iter().eq(names.iter().filter(is_between)), "{range:?}");
+    }
     let mut parts: Vec<_> = [[0, 3, 5], [1, 2, 4]].into_iter().map(|set| range("fruit", "", None, set)).collect();
     parts.push(range("fruit", "", None, [6, 7]));
     let mut all: Vec<_> = parts.iter().flat_map(|part| walk(&store, part, 100, 1 << 20)).collect();
@@ -72,6 +87,97 @@ fn a_walk_gives_every_key_of_the_partitions_once_and_in_order() {
     assert_eq!(all, names);
     assert_eq!(walk(&store, &range("fruit2", "", None, 0..8), 9, 1 << 20), ["x"]);
     assert!(walk(&store, &range("a/b", "", None, 0..8), 9, 1 << 20).is_empty());
+}
+
+/// Real tables of names, in which every key has the same object. Counts the names and objects that are read.
+struct Counting {
+    names: DiskEngine,
+    object: Bytes,
+    rows_read: AtomicUsize,
+}
+
+impl Engine for Counting {
+    fn get(&self, keyspace: Keyspace, _: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.rows_read.fetch_add(1, Ordering::SeqCst);
+        Ok((keyspace == Keyspace::Objects).then(|| self.object.clone()))
+    }
+    fn scan_bytes(
+        &self,
+        keyspace: Keyspace,
+        _: &[u8],
+        _: Option<&[u8]>,
+        _: usize,
+        _: usize,
+    ) -> Result<Rows, EngineError> {
+        assert_ne!(keyspace, Keyspace::Names, "these would not be counted");
+        Ok(Rows::new())
+    }
+    fn scan_part(
+        &self,
+        keyspace: Keyspace,
+        from: &[u8],
+        to: &[u8],
+        order: Order,
+        limit: usize,
+        examined_max: usize,
+    ) -> Result<ScanPart, EngineError> {
+        let part = self.names.scan_part(keyspace, from, to, order, limit, examined_max)?;
+        self.rows_read.fetch_add(part.examined, Ordering::SeqCst);
+        Ok(part)
+    }
+    fn generation(&self) -> u64 {
+        self.names.generation()
+    }
+    fn submit(
+        &self,
+        generation: u64,
+        batch: Batch,
+        durability: Durability,
+        done: BatchCallback,
+    ) -> Result<(), EngineError> {
+        self.names.submit(generation, batch, durability, done)
+    }
+    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
+        self.names.checkpoint(dir)
+    }
+    fn status(&self) -> EngineStatus {
+        self.names.status()
+    }
+    fn close(&self) -> Result<(), EngineError> {
+        self.names.close()
+    }
+}
+
+#[test]
+fn a_page_among_a_million_keys_reads_about_as_many_rows_as_it_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let names = DiskEngine::open(dir.path(), &EngineOptions::default()).unwrap();
+    for folder in 0..100 {
+        let name = |number| Bytes::from(format!("fruit\0{folder:02}/{number:04}"));
+        let batch = (0..10_000).map(|n| Write { keyspace: Keyspace::Names, key: name(n), value: Some(Bytes::new()) });
+        let (done, written) = mpsc::channel();
+        names.submit_copy(names.generation(), batch.collect(), Box::new(move |it| done.send(it).unwrap())).unwrap();
+        written.recv().unwrap().unwrap();
+    }
+    let object = build(&[(1, 0, Some(1), 0)], 1).encode();
+    let engine = Arc::new(Counting { names, object, rows_read: AtomicUsize::new(0) });
+    let store = Store::over(engine.clone(), TestClock::at(NOW_US), ActorId(1), q(8));
+    for (order, delimiter, after, end, first, rows) in [
+        (Order::Ascending, "/", None, None, "00/0000", 100),
+        (Order::Descending, "/", None, None, "99/9999", 100),
+        (Order::Ascending, "", Some("50/5000"), Some("50/5011"), "50/5001", 10),
+        (Order::Descending, "", Some("50/5000"), Some("50/4989"), "50/4999", 10),
+        (Order::Descending, "", None, None, "99/9999", 200),
+    ] {
+        let selection =
+            Selection { order, delimiter: delimiter.into(), end: end.map(str::to_owned), prefix: "".into() };
+        let range = ListRange { selection, ..range("fruit", "", after, 0..8) };
+        engine.rows_read.store(0, Ordering::SeqCst);
+        let page = store.list(&range, ANY, 200, 1 << 20).unwrap();
+        assert_eq!((page.rows[0].key.as_str(), page.rows.len()), (first, rows));
+        let read = engine.rows_read.load(Ordering::SeqCst);
+        assert!((2 * rows..=5 * rows).contains(&read), "{read} rows for {range:?}");
+    }
 }
 
 /// S3: a damaged object is listed as unknown, not left out.

@@ -199,7 +199,8 @@ fn updated() -> Updated {
 fn list(reply: &ReplicaReply, options: &CoordinatorOptions) {
     let request = ListRequest {
         bucket: "fruit".into(),
-        prefix: "a".into(),
+        selection: rondo_storage::store::Selection::with_prefix("a"),
+        only_siblings: false,
         after: None,
         limit: 10,
         n: n(),

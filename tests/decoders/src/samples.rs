@@ -9,7 +9,7 @@ use rondo_coordinator::{
 use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Ttl};
+use rondo_storage::store::{Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl};
 use rondo_storage::versions::{ActorId, Concurrent, Dot, Metadata, Object, Round};
 
 use crate::machines::{change, n, own_key, view};
@@ -36,7 +36,7 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
     let [object, several, register] = sample_objects().map(|object| object.encode());
     let range = ListRange {
         bucket: "fruit".into(),
-        prefix: "a".into(),
+        selection: Selection::with_prefix("a"),
         after: Some("apple".into()),
         partitions: set(),
         keys: vec!["apple-1".into()],
@@ -107,7 +107,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: context, values: 1, document: None })),
         ReplicaReply::Forwarded(Ok(answer.clone())),
         ReplicaReply::Refused(Refusal::Busy),
-        ReplicaReply::Listed(Box::new(ListPage { rows, through: Some("fig".into()), untrusted: set() })),
+        ReplicaReply::Listed(Box::new(ListPage { rows, through: Some("fig".into()), untrusted: set(), skips: vec![] })),
         ReplicaReply::Moved(moved),
         ReplicaReply::Register(RegisterReply::Outvoted(Round(9))),
         ReplicaReply::Register(RegisterReply::Answered(Ok(RegisterAnswer::Read(read)))),

@@ -50,7 +50,7 @@ fn list(store: &rondo_storage::store::Store, name: &[u8]) {
     let mut partitions = PartitionSet::empty(view().partitions());
     (0..partitions.of().get()).for_each(|partition| partitions.insert(PartitionId(partition)));
     let bucket = String::from_utf8_lossy(bucket).into_owned();
-    let range = ListRange { bucket, prefix: String::new(), after: None, partitions, keys: Vec::new() };
+    let range = ListRange { bucket, selection: Default::default(), after: None, partitions, keys: Vec::new() };
     drop(store.list(&range, Epoch::ANY, 100, PAGE_BYTES_MAX));
 }
 

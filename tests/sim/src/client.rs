@@ -263,7 +263,8 @@ impl World {
         let (n, deadline) = self.n_and_deadline(node, key, timeout);
         let request = ListRequest {
             bucket: key.bucket().into(),
-            prefix: String::new(),
+            selection: Default::default(),
+            only_siblings: false,
             after: None,
             limit: 1_000,
             n,

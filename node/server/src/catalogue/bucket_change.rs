@@ -128,7 +128,8 @@ impl Changing {
     fn listing(&self, bucket: &Bucket, r: ConsistencyLevel) -> ListRequest {
         ListRequest {
             bucket: self.change.name.clone(),
-            prefix: String::new(),
+            selection: Default::default(),
+            only_siblings: false,
             after: None,
             limit: 1,
             n: bucket.first_n(),

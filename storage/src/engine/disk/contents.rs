@@ -10,7 +10,7 @@ use super::levels::Levels;
 use super::memtable::{Memtables, RowVersion};
 use super::merge_iterator::MergeIterator;
 use super::row::{IoMode, ReadError, Row};
-use crate::engine::Keyspace;
+use crate::engine::{Keyspace, Order};
 
 /// Only the active memtables change.
 #[derive(Clone)]
@@ -59,10 +59,12 @@ impl Contents {
         keyspace: Keyspace,
         from: &'a [u8],
         to: Option<&'a [u8]>,
+        order: Order,
         snapshot: u64,
     ) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
-        let memtables = self.memtables.iter().map(move |memtables| memtables.of(keyspace).source(from, to, snapshot));
-        MergeIterator::new(memtables.chain(self.tables[keyspace as usize].sources(from, to)))
+        let memtables =
+            self.memtables.iter().map(move |memtables| memtables.of(keyspace).source_in(order, from, to, snapshot));
+        MergeIterator::in_order(order, memtables.chain(self.tables[keyspace as usize].sources(from, to, order)))
     }
 
     pub(super) fn memtable_bytes(&self) -> u64 {

@@ -12,7 +12,7 @@ use super::log::LogShared;
 use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
-use crate::engine::{EngineError, EngineOptions, Keyspace, Rows};
+use crate::engine::{EngineError, EngineOptions, Keyspace, Order, ScanPart};
 
 /// Number of spins before a waiting reader yields its core to the writer.
 const SPINS: u32 = 64;
@@ -126,31 +126,41 @@ impl Core {
         keyspace: Keyspace,
         from: &[u8],
         to: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-        examined_max: usize,
-    ) -> Result<(Rows, Option<Bytes>), EngineError> {
-        if limit == 0 || to.is_some_and(|to| to <= from) {
-            return Ok((Rows::new(), None));
+        order: Order,
+        limits: ScanLimits,
+    ) -> Result<ScanPart, EngineError> {
+        let (mut part, mut bytes) = (ScanPart::default(), 0);
+        if limits.rows == 0 || to.is_some_and(|to| to <= from) {
+            return Ok(part);
         }
         let (snapshot, contents) = Snapshot::take(self, keyspace);
-        let (mut page, mut bytes) = (Rows::new(), 0);
-        for (examined, row) in (1..).zip(contents.scan(keyspace, from, to, snapshot.number)) {
+        for row in contents.scan(keyspace, from, to, order, snapshot.number) {
             let row = row?;
+            part.examined += 1;
             match row.value {
                 Some(value) => {
                     bytes += value.len();
-                    page.push((row.key, value));
-                    if page.len() == limit || bytes >= bytes_max {
+                    part.rows.push((row.key, value));
+                    if part.rows.len() == limits.rows || bytes >= limits.bytes {
                         break;
                     }
                 }
-                None if examined >= examined_max => return Ok((page, Some(row.key))),
+                None if part.examined >= limits.examined => return Ok(ScanPart { stopped_at: Some(row.key), ..part }),
                 None => {}
             }
         }
-        Ok((page, None))
+        Ok(part)
     }
+}
+
+/// A scan ends at the first of these limits.
+#[derive(Clone, Copy)]
+pub(super) struct ScanLimits {
+    pub(super) rows: usize,
+    /// The size of the values.
+    pub(super) bytes: usize,
+    /// Rows and removed rows. Only a removed row ends the scan for this.
+    pub(super) examined: usize,
 }
 
 /// The sequence number at which a scan reads. Memtables keep the versions that it sees.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::damage::Damages;
 use super::row::{IoMode, ReadError, Source};
 use super::table::{KeyHash, Table};
+use crate::engine::Order;
 
 /// Number of levels. Level 6 may hold 100,000 times as much as level 1.
 pub(super) const LEVELS: usize = 7;
@@ -100,13 +101,23 @@ impl Levels {
     }
 
     /// Returns the rows with `from <= key < to`, newest source first.
-    pub(super) fn sources<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> impl Iterator<Item = Source<'a>> {
+    pub(super) fn sources<'a>(
+        &'a self,
+        from: &'a [u8],
+        to: Option<&'a [u8]>,
+        order: Order,
+    ) -> impl Iterator<Item = Source<'a>> {
         let reaches =
             move |table: &&Arc<Table>| *table.info.last >= *from && to.is_none_or(|to| *table.info.first < *to);
-        let rows = move |table: &'a Arc<Table>| table.rows(from, to, SCAN_READ_BYTES);
-        let fresh = self.0[0].iter().filter(reaches).map(move |table| Box::new(rows(table)) as Source<'a>);
-        let deeper = self.0[1..].iter().filter(|level| !level.is_empty());
-        fresh.chain(deeper.map(move |level| Box::new(level.iter().filter(reaches).flat_map(rows)) as Source<'a>))
+        let run = move |tables: &'a [Arc<Table>]| -> Source<'a> {
+            let tables = tables.iter().filter(reaches);
+            match order {
+                Order::Ascending => Box::new(tables.flat_map(move |table| table.rows(from, to, SCAN_READ_BYTES))),
+                Order::Descending => Box::new(tables.rev().flat_map(move |table| table.rows_descending(from, to))),
+            }
+        };
+        let fresh = self.0[0].iter().filter(reaches).map(std::slice::from_ref);
+        fresh.chain(self.0[1..].iter().filter(|level| !level.is_empty()).map(Vec::as_slice)).map(run)
     }
 
     /// Returns new levels with a newer table in level 0.

@@ -9,10 +9,10 @@
 //! the processor's cache.
 
 use std::borrow::Borrow;
-use std::cmp::Ordering as Order;
+use std::cmp;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use smallvec::{SmallVec, smallvec};
 
 use super::row::{Row, Source};
-use crate::engine::{Keyspace, Write};
+use crate::engine::{Keyspace, Order, Write};
 
 /// Number of key bits that select the part, if the keys are spread evenly.
 const PARTS_BITS: u32 = 10;
@@ -110,10 +110,15 @@ impl Memtable {
     }
 
     /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`. Removed rows are included.
-    pub(super) fn source<'a>(&'a self, from: &[u8], to: Option<&'a [u8]>, snapshot: u64) -> Source<'a> {
-        let last = to.map_or(self.parts.len() - 1, |to| self.part_of(head_of(to)));
-        let (part, from) = (self.part_of(head_of(from)), Bound::Included(Bytes::copy_from_slice(from)));
-        let walk = MemtableIter { memtable: self, part, last, from, to, snapshot, chunk: Vec::new().into_iter() };
+    pub(super) fn source<'a>(&'a self, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> Source<'a> {
+        self.source_in(Order::Ascending, from, to, snapshot)
+    }
+
+    /// Like [`source`](Self::source), in either order.
+    pub(super) fn source_in<'a>(&'a self, order: Order, from: &[u8], to: Option<&[u8]>, snapshot: u64) -> Source<'a> {
+        let parts = self.part_of(head_of(from))..to.map_or(self.parts.len(), |to| self.part_of(head_of(to)) + 1);
+        let (from, to) = (Bound::Included(Bytes::copy_from_slice(from)), to.map(Bytes::copy_from_slice));
+        let walk = MemtableIter { memtable: self, order, parts, from, to, snapshot, chunk: Vec::new().into_iter() };
         Box::new(walk.map(Ok))
     }
 
@@ -204,13 +209,13 @@ impl AsMemKey for MemKeyRef<'_> {
 }
 
 impl Ord for dyn AsMemKey + '_ {
-    fn cmp(&self, other: &Self) -> Order {
+    fn cmp(&self, other: &Self) -> cmp::Ordering {
         self.mem_key().cmp(&other.mem_key())
     }
 }
 
 impl PartialOrd for dyn AsMemKey + '_ {
-    fn partial_cmp(&self, other: &Self) -> Option<Order> {
+    fn partial_cmp(&self, other: &Self) -> Option<cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
@@ -224,13 +229,13 @@ impl PartialEq for dyn AsMemKey + '_ {
 impl Eq for dyn AsMemKey + '_ {}
 
 impl Ord for MemKey {
-    fn cmp(&self, other: &Self) -> Order {
+    fn cmp(&self, other: &Self) -> cmp::Ordering {
         self.mem_key().cmp(&other.mem_key())
     }
 }
 
 impl PartialOrd for MemKey {
-    fn partial_cmp(&self, other: &Self) -> Option<Order> {
+    fn partial_cmp(&self, other: &Self) -> Option<cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
@@ -273,10 +278,11 @@ impl Versions {
 /// Iterates over a memtable in order, a chunk of rows at a time.
 struct MemtableIter<'a> {
     memtable: &'a Memtable,
-    part: usize,
-    last: usize,
+    order: Order,
+    /// The parts and the keys that are left.
+    parts: Range<usize>,
     from: Bound<Bytes>,
-    to: Option<&'a [u8]>,
+    to: Option<Bytes>,
     snapshot: u64,
     chunk: std::vec::IntoIter<Row>,
 }
@@ -284,23 +290,28 @@ struct MemtableIter<'a> {
 impl MemtableIter<'_> {
     /// Copies the next chunk, which may be empty. Returns false at the end.
     fn take_chunk(&mut self) -> bool {
-        let Some(part) = self.memtable.parts.get(self.part).filter(|_| self.part <= self.last) else { return false };
+        let (is_ascending, mut later) = (self.order == Order::Ascending, self.parts.clone());
+        let Some(part) = (if is_ascending { later.next() } else { later.next_back() }) else { return false };
         let sought = |key| MemKeyRef { head: head_of(key), key };
-        let (from, to) = (self.from.as_ref().map(|key| sought(key)), self.to.map(sought));
+        let (from, to) = (self.from.as_ref().map(|key| sought(key)), self.to.as_deref().map(sought));
         let from = from.as_ref().map(|from| from as &dyn AsMemKey);
         let to = to.as_ref().map_or(Bound::Unbounded, |to| Bound::Excluded(to as &dyn AsMemKey));
         let (mut chunk, mut seen, mut last) = (Vec::new(), 0, None);
-        let part = part.read();
-        for (name, row) in part.range::<dyn AsMemKey, _>((from, to)).take(CHUNK_ROWS) {
+        let part = self.memtable.parts[part].read();
+        let mut rows = part.range::<dyn AsMemKey, _>((from, to));
+        let rows = std::iter::from_fn(|| if is_ascending { rows.next() } else { rows.next_back() });
+        for (name, row) in rows.take(CHUNK_ROWS) {
             seen += 1;
             chunk.extend(row.at(self.snapshot).map(|it| Row { key: name.key.clone(), value: it.value.clone() }));
             last = Some(&name.key);
         }
         if seen < CHUNK_ROWS {
-            self.part += 1;
+            self.parts = later;
         }
-        if let Some(last) = last {
-            self.from = Bound::Excluded(last.clone());
+        match last.cloned() {
+            Some(last) if is_ascending => self.from = Bound::Excluded(last),
+            Some(last) => self.to = Some(last),
+            None => {}
         }
         self.chunk = chunk.into_iter();
         true

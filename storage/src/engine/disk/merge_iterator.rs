@@ -3,25 +3,34 @@
 use std::iter::Peekable;
 
 use super::row::{ReadError, Row, Source};
+use crate::engine::Order;
 
 /// Returns each key once. If several sources have a key, the row of the first source is used.
 pub(super) struct MergeIterator<'a> {
     sources: Vec<Peekable<Source<'a>>>,
+    order: Order,
 }
 
 impl<'a> MergeIterator<'a> {
     /// The newest source comes first.
     pub(super) fn new(sources: impl IntoIterator<Item = Source<'a>>) -> Self {
-        Self { sources: sources.into_iter().map(Iterator::peekable).collect() }
+        Self::in_order(Order::Ascending, sources)
     }
 
-    /// Returns the index of the next source: one that failed, or the one with the lowest key.
+    /// Like [`new`](Self::new), for sources that all have this order.
+    pub(super) fn in_order(order: Order, sources: impl IntoIterator<Item = Source<'a>>) -> Self {
+        Self { sources: sources.into_iter().map(Iterator::peekable).collect(), order }
+    }
+
+    /// Returns the index of the next source: one that failed, or the one whose key comes first.
     fn first(&mut self) -> Option<usize> {
         let mut first: Option<(usize, &[u8])> = None;
         for (at, source) in self.sources.iter_mut().enumerate() {
             match source.peek() {
                 Some(Err(_)) => return Some(at),
-                Some(Ok(row)) if first.is_none_or(|(_, lowest)| *row.key < *lowest) => first = Some((at, &row.key)),
+                Some(Ok(row)) if first.is_none_or(|(_, key)| self.order.compare(&*row.key, key).is_lt()) => {
+                    first = Some((at, &row.key))
+                }
                 Some(Ok(_)) | None => {}
             }
         }

@@ -3,6 +3,7 @@
 //! bytes.
 
 mod block;
+mod descending;
 mod file;
 mod filter;
 pub(super) mod fuzzing;

@@ -120,7 +120,8 @@ fn a_scan_under_way_keeps_what_it_will_read() {
         });
         status.compactions_total > 1 && turn > 20
     });
-    let rows: Vec<_> = contents.scan(Keyspace::Objects, &[], None, snapshot.number).map(Result::unwrap).collect();
+    let rows: Vec<_> =
+        contents.scan(Keyspace::Objects, &[], None, Order::Ascending, snapshot.number).map(Result::unwrap).collect();
     let (new, old): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.key[1] == 0xFF);
     assert_eq!((new.len(), old.len()), (600, 600));
     assert!(old.iter().all(|row| row.value.as_ref().unwrap() == "before"));
@@ -144,7 +145,8 @@ fn a_scan_can_stop_among_removed_rows() {
     write(1..999, None);
     let (mut from, mut found, mut parts) = (key(0), Vec::new(), 0);
     loop {
-        let (rows, stopped_at) = engine.scan_part(Keyspace::Names, &from, None, 10, 100).unwrap();
+        let ScanPart { rows, stopped_at, .. } =
+            engine.scan_part(Keyspace::Names, &from, b"z", Order::Ascending, 10, 100).unwrap();
         let last = stopped_at.or(rows.last().map(|(key, _)| key.clone()));
         found.extend(rows.into_iter().map(|(key, _)| key));
         let Some(last) = last else { break };
@@ -152,6 +154,31 @@ fn a_scan_can_stop_among_removed_rows() {
     }
     assert_eq!(found, [key(0), key(999)]);
     assert!(parts >= 10, "{parts}");
+}
+
+/// Rows, newer rows and removals lie in memtables and in tables of several levels.
+#[test]
+fn a_descending_scan_has_the_rows_of_an_ascending_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path(), &EngineOptions { memtable_bytes: 64 << 10, ..EngineOptions::default() });
+    let mut random = rondo_ring::Random::new(1);
+    let key = |number: u64| Bytes::from([&(number * 13).to_be_bytes()[6..], &[b'k'; 300]].concat());
+    for keyspace in [Keyspace::Objects, Keyspace::Names] {
+        for _ in 0..100 {
+            let write = |_| {
+                let value = (random.below(4) > 0).then(|| Bytes::from(random.below(1_000).to_string()));
+                Write { keyspace, key: key(random.below(5_000)), value }
+            };
+            commit(&engine, (0..100).map(write).collect(), Durability::Interval).unwrap();
+        }
+        until(&engine, "merged tables", |status| status.compactions_total > 0);
+        for _ in 0..50 {
+            let (from, to, limit) = (key(random.below(5_000)), key(random.below(5_000)), 1 + random.index(2_000));
+            let all = engine.scan(keyspace, &from, Some(&to), usize::MAX).unwrap();
+            let part = engine.scan_part(keyspace, &from, &to, Order::Descending, limit, usize::MAX).unwrap();
+            assert!(part.rows.into_iter().eq(all.into_iter().rev().take(limit)));
+        }
+    }
 }
 
 /// Rows in a table survive the loss of the log. The rows of the same batch in another keyspace must survive it too.

@@ -230,7 +230,8 @@ impl ListingRequest {
         let bucket = service.bucket(&self.bucket);
         let request = ListRequest {
             bucket: self.bucket.clone(),
-            prefix: self.prefix.clone(),
+            selection: rondo_storage::store::Selection::with_prefix(&self.prefix),
+            only_siblings: false,
             after,
             limit,
             n: bucket.first_n(),

@@ -151,6 +151,8 @@ proptest! {
         let table = open(dir.path(), Keyspace::Hints, &info);
         let in_range = |key: &Vec<u8>| *key >= from && to.as_ref().is_none_or(|to| key < to);
         let rows: Vec<_> = table.rows(&from, to.as_deref(), 5_000).map(|row| shown(row.unwrap())).collect();
+        let descending = table.rows_descending(&from, to.as_deref()).map(|row| shown(row.unwrap()));
+        prop_assert!(descending.eq(rows.iter().rev().cloned()));
         prop_assert_eq!(rows, model.into_iter().filter(|(key, _)| in_range(key)).collect::<Vec<_>>());
     }
 }

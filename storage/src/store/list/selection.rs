@@ -1,0 +1,79 @@
+//! Which keys of a bucket a listing has, in which order, and which of them form folders.
+
+use crate::Key;
+use crate::engine::Order;
+
+/// The keys of a listing. The default is all keys, in byte order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// The prefix of the keys. May be empty.
+    pub prefix: String,
+    /// Keys that have this text after the prefix belong to a folder. Empty if there are no folders.
+    pub delimiter: String,
+    /// The order of the keys.
+    pub order: Order,
+    /// The listing ends before it reaches this key.
+    pub end: Option<String>,
+}
+
+impl Selection {
+    /// All keys with a prefix, in byte order.
+    pub fn with_prefix(prefix: &str) -> Self {
+        Self { prefix: prefix.to_owned(), ..Self::default() }
+    }
+
+    /// Whether only the prefix selects. Nodes below cluster version 7 know nothing else.
+    pub fn is_plain(&self) -> bool {
+        self.delimiter.is_empty() && self.order == Order::Ascending && self.end.is_none()
+    }
+
+    /// Whether the listing ends before this key.
+    pub fn ends_before(&self, key: &str) -> bool {
+        self.end.as_deref().is_some_and(|end| self.order.compare(key, end).is_ge())
+    }
+
+    /// The folder of a key: its beginning, through the first delimiter after the prefix.
+    pub fn folder_of<'a>(&self, key: &'a str) -> Option<&'a str> {
+        let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
+        Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
+    }
+
+    /// The last key that a folder can have in the listing. So "after this folder" is a key like any other position.
+    pub fn last_in(&self, folder: &str) -> String {
+        if self.order == Order::Descending {
+            return folder.to_owned();
+        }
+        // Keys have a maximum length, so there is a highest one. It ends with the highest character that still fits.
+        let room = Key::KEY_BYTES_MAX.saturating_sub(folder.len());
+        [folder, &"\u{10ffff}".repeat(room / 4), ["", "\u{7f}", "\u{7ff}", "\u{ffff}"][room % 4]].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_ends_with_the_first_delimiter_after_the_prefix() {
+        let selection = Selection { delimiter: "::".into(), ..Selection::with_prefix("a:") };
+        let folders = ["a::b", "a:::b", "a:b::c::d", "a:b::", "b::c"].map(|key| selection.folder_of(key));
+        assert_eq!(folders, [None, Some("a:::"), Some("a:b::"), Some("a:b::"), None]);
+        assert_eq!(Selection::default().folder_of("a/b"), None);
+    }
+
+    #[test]
+    fn no_key_of_a_folder_follows_its_last_one() {
+        for length in [1, 2, 3, 4, 1_021, 1_022, 1_023, 1_024] {
+            let folder = "/".repeat(length);
+            let last = Selection::default().last_in(&folder);
+            assert!(Key::new("b", &last).is_ok() && last.starts_with(&folder));
+            let mut highest = folder;
+            for character in [char::MAX, '\u{ffff}', '\u{7ff}', '\u{7f}'] {
+                while highest.len() + character.len_utf8() <= Key::KEY_BYTES_MAX {
+                    highest.push(character);
+                }
+            }
+            assert_eq!(last, highest);
+        }
+    }
+}
