@@ -30,18 +30,21 @@ pub fn dump_line(key: &Key, object: &Object, conflict: Conflict, blind_put: Blin
     match live[..] {
         // Without `siblings`, a write into such a bucket would be a sibling of what is there.
         [one] if blind_put == BlindPut::Overwrite => push_version(&mut out, one),
-        _ => {
-            out.extend_from_slice(b"\"siblings\":[");
-            for (index, version) in live.iter().enumerate() {
-                out.extend_from_slice(if index == 0 { b"{" } else { b",{" });
-                push_version(&mut out, version);
-                out.push(b'}');
-            }
-            out.push(b']');
-        }
+        _ => push_siblings(&mut out, &live),
     }
     out.extend_from_slice(b"}\n");
     out
+}
+
+/// Appends the field `siblings`.
+pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling]) {
+    out.extend_from_slice(b"\"siblings\":[");
+    for (index, version) in versions.iter().enumerate() {
+        out.extend_from_slice(if index == 0 { b"{" } else { b",{" });
+        push_version(out, version);
+        out.push(b'}');
+    }
+    out.push(b']');
 }
 
 /// Appends the fields of a version. Only those that it has, except for the content type.

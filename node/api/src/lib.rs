@@ -26,7 +26,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Advice, Check};
-pub use dump_line::{DEFAULT_TYPE, content_type, dump_line, is_json, push, push_version, rfc3339, timestamp};
+pub use dump_line::{
+    DEFAULT_TYPE, content_type, dump_line, is_json, push, push_siblings, push_version, rfc3339, timestamp,
+};
 
 /// `GET /v1/cluster`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -8,6 +8,7 @@ use http_body_util::Full;
 use rondo_config::HttpLimits;
 use rondo_coordinator::Bucket;
 use rondo_storage::Key;
+use rondo_storage::store::Selection;
 
 use crate::auth::access;
 use crate::connection::head;
@@ -116,10 +117,10 @@ pub fn new_token(body: &[u8], now_s: u64) -> Result<String, Box<Response<Full<By
 
 /// Makes the cursor of a listing.
 pub fn seal_cursor(bucket: &str, prefix: &str, key: &str) -> String {
-    cursor::seal(bucket, prefix, key)
+    cursor::Cursor { after: key.to_owned(), watch_id: None }.seal(bucket, &Selection::with_prefix(prefix))
 }
 
 /// Returns the key in a cursor.
 pub fn open_cursor(bucket: &str, prefix: &str, cursor: &str) -> Option<String> {
-    cursor::open(bucket, prefix, cursor)
+    cursor::Cursor::open(bucket, &Selection::with_prefix(prefix), cursor).map(|cursor| cursor.after)
 }

@@ -233,8 +233,8 @@ impl PeerControl {
 
     /// Returns the changes of watched buckets on a node. `None` if it did not answer.
     pub(crate) async fn watch(&self, node: NodeId, question: &WatchQuestion) -> Option<Vec<Option<ChangePage>>> {
-        let answer = self.control.call_node(node, framed(WATCH, &encode(question)), WATCH_LIMIT).await.ok()?;
-        answer.strip_prefix(&[WATCH]).and_then(|pages| postcard::from_bytes(pages).ok())
+        let answer = self.control.call_node(node, framed(WATCH, &question.encode()), WATCH_LIMIT).await.ok()?;
+        question.decode_answer(answer.strip_prefix(&[WATCH])?)
     }
 
     /// Returns the answer to a question of anti-entropy. `None` if there was none.

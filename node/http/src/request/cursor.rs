@@ -4,41 +4,108 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rondo_storage::Key;
+use rondo_storage::engine::Order;
+use rondo_storage::store::Selection;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Version of the cursor format.
-const VERSION: u8 = 1;
+/// The formats: one with only a key, which earlier releases accept too, and one with flags.
+const PLAIN: u8 = 1;
+const FLAGGED: u8 = 2;
+/// The text is a folder, and the listing continues after its last key.
+const AFTER_FOLDER: u8 = 1;
+/// An id precedes the text.
+const HAS_WATCH_ID: u8 = 2;
 const SUM_BYTES: usize = 8;
 /// Longest cursor, in characters.
-const CHARS_MAX: usize = (1 + Key::KEY_BYTES_MAX + SUM_BYTES) * 4 / 3 + 4;
+const CHARS_MAX: usize = (2 + size_of::<u64>() + Key::KEY_BYTES_MAX + SUM_BYTES) * 4 / 3 + 4;
 
-/// Makes a cursor for the keys after this one.
-pub(crate) fn seal(bucket: &str, prefix: &str, key: &str) -> String {
-    let mut bytes = vec![VERSION];
-    bytes.extend_from_slice(key.as_bytes());
-    bytes.extend_from_slice(&sum(bucket, prefix, key).to_le_bytes());
-    URL_SAFE_NO_PAD.encode(bytes)
+/// Where a listing continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Cursor {
+    /// The key after which it continues.
+    pub(crate) after: String,
+    /// The id for a watch, from the first page.
+    pub(crate) watch_id: Option<u64>,
 }
 
-/// The key in a cursor, or `None` if the cursor is not valid for this bucket and prefix. The checksum detects cursors
-/// that are cut off or belong to another listing. It does not prevent forgery, which is harmless: a client may start
-/// anywhere in the prefix.
-pub(crate) fn open(bucket: &str, prefix: &str, cursor: &str) -> Option<String> {
-    let bytes = URL_SAFE_NO_PAD.decode(Some(cursor).filter(|cursor| cursor.len() <= CHARS_MAX)?).ok()?;
-    let (content, claimed) = bytes.split_last_chunk::<SUM_BYTES>()?;
-    let (&VERSION, key) = content.split_first()? else { return None };
-    let key = std::str::from_utf8(key).ok().filter(|key| key.starts_with(prefix))?;
-    (Key::new(bucket, key).is_ok() && sum(bucket, prefix, key).to_le_bytes() == *claimed).then(|| key.to_owned())
+impl Cursor {
+    /// The text that a client gets.
+    pub(crate) fn seal(&self, bucket: &str, selection: &Selection) -> String {
+        let folder = selection.folder_of(&self.after).filter(|folder| selection.last_in(folder) == self.after);
+        let flags = folder.map_or(0, |_| AFTER_FOLDER) | self.watch_id.map_or(0, |_| HAS_WATCH_ID);
+        let mut bytes = if flags == 0 && is_plain(selection) { vec![PLAIN] } else { vec![FLAGGED, flags] };
+        bytes.extend(self.watch_id.into_iter().flat_map(u64::to_le_bytes));
+        bytes.extend_from_slice(folder.unwrap_or(&self.after).as_bytes());
+        bytes.extend_from_slice(&sum(bucket, selection, &bytes).to_le_bytes());
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    /// Returns `None` if the text is no cursor for this bucket, prefix, delimiter and order. The checksum detects cursors
+    /// that are cut off or belong to another listing. It does not prevent forgery, which is harmless: a client may start
+    /// anywhere in the prefix.
+    pub(crate) fn open(bucket: &str, selection: &Selection, text: &str) -> Option<Self> {
+        let bytes = URL_SAFE_NO_PAD.decode(Some(text).filter(|text| text.len() <= CHARS_MAX)?).ok()?;
+        let (content, claimed) = bytes.split_last_chunk::<SUM_BYTES>()?;
+        let (flags, rest) = match content {
+            [PLAIN, rest @ ..] if is_plain(selection) => (0, rest),
+            [FLAGGED, flags, rest @ ..] => (*flags, rest),
+            _ => return None,
+        };
+        let (watch_id, name) = match flags & HAS_WATCH_ID {
+            0 => (None, rest),
+            _ => rest.split_first_chunk().map(|(id, name)| (Some(u64::from_le_bytes(*id)), name))?,
+        };
+        let name = std::str::from_utf8(name).ok().filter(|name| name.starts_with(&selection.prefix))?;
+        let after = if flags & AFTER_FOLDER == 0 { name.to_owned() } else { selection.last_in(name) };
+        let is_valid = Key::new(bucket, name).is_ok() && sum(bucket, selection, content).to_le_bytes() == *claimed;
+        is_valid.then_some(Self { after, watch_id })
+    }
 }
 
-fn sum(bucket: &str, prefix: &str, key: &str) -> u64 {
-    // A bucket has no 0 byte and a prefix no 0xff byte, so no other bucket, prefix and key give the same bytes.
-    xxh3_64(&[bucket.as_bytes(), &[0], prefix.as_bytes(), &[0xff], key.as_bytes()].concat())
+/// Whether a key alone says where the listing continues.
+fn is_plain(selection: &Selection) -> bool {
+    selection.delimiter.is_empty() && selection.order == Order::Ascending
+}
+
+fn sum(bucket: &str, selection: &Selection, content: &[u8]) -> u64 {
+    // A bucket has no 0 byte and a text no 0xff byte, so no other listing and content give the same bytes.
+    let listing = [bucket.as_bytes(), &[0], selection.prefix.as_bytes(), &[0xff]].concat();
+    let is_reversed = u8::from(selection.order == Order::Descending);
+    xxh3_64(&match content {
+        [PLAIN, key @ ..] => [&listing, key].concat(),
+        _ => [&listing, selection.delimiter.as_bytes(), &[0xff, is_reversed], content].concat(),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn seal(bucket: &str, prefix: &str, key: &str) -> String {
+        Cursor { after: key.into(), watch_id: None }.seal(bucket, &Selection::with_prefix(prefix))
+    }
+
+    fn open(bucket: &str, prefix: &str, text: &str) -> Option<String> {
+        Cursor::open(bucket, &Selection::with_prefix(prefix), text).map(|cursor| cursor.after)
+    }
+
+    #[test]
+    fn a_cursor_keeps_a_folder_and_an_id_and_fits_no_other_order_or_delimiter() {
+        let orders = [Order::Ascending, Order::Descending];
+        let selection =
+            |order, delimiter: &str| Selection { order, delimiter: delimiter.into(), ..Selection::default() };
+        let all: Vec<_> = orders.iter().flat_map(|order| ["", "/", ":"].map(|it| selection(*order, it))).collect();
+        for (selection, watch_id) in all.iter().flat_map(|one| [(one, None), (one, Some(u64::MAX))]) {
+            for after in ["a/".into(), "a/b".into(), selection.last_in("a/"), "k".repeat(1_024)] {
+                let cursor = Cursor { after, watch_id };
+                let text = cursor.seal("b", selection);
+                assert!(selection.delimiter != "/" || cursor.after.starts_with('k') || text.len() < 30, "{text}");
+                for other in &all {
+                    assert_eq!(Cursor::open("b", other, &text), (other == selection).then(|| cursor.clone()));
+                }
+            }
+        }
+    }
 
     #[test]
     fn a_cursor_is_good_for_its_bucket_and_prefix_only() {

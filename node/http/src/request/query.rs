@@ -21,14 +21,14 @@ impl SupportedParams {
     pub(crate) const NONE: Self = Self { values: &[], flags: &[] };
 }
 
-const MAY_BE_EMPTY: [&str; 3] = ["prefix", "cursor", "after"];
+const MAY_BE_EMPTY: [&str; 4] = ["prefix", "cursor", "after", "delimiter"];
 
 /// The parameters of a request, checked and decoded.
 #[derive(Debug, Default)]
 pub(crate) struct Query<'a>(SmallVec<[(Cow<'a, str>, Cow<'a, str>); 4]>);
 
 impl<'a> Query<'a> {
-    /// Refuses parameters that are unknown to the route, empty or repeated. `prefix`, `cursor` and `after` may be
+    /// Refuses parameters that are unknown to the route, empty or repeated. Those in `MAY_BE_EMPTY` may be
     /// empty, because scripts take them from variables.
     pub(crate) fn parse(query: Option<&'a str>, known: &SupportedParams) -> Result<Self, Problem> {
         let mut pairs = Self::default();
@@ -57,8 +57,7 @@ impl<'a> Query<'a> {
         Ok(pairs)
     }
 
-    /// The value of a parameter. A flag has a value if it is on. An empty `prefix`, `cursor` or `after` counts as
-    /// absent.
+    /// The value of a parameter. A flag has a value if it is on. An empty value counts as absent.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let is_there = |(known, value): &&(Cow<'_, str>, Cow<'_, str>)| {
             known == name && !(value.is_empty() && MAY_BE_EMPTY.contains(&name))

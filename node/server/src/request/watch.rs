@@ -6,9 +6,11 @@
 //! The id of an event is a stamp up to which all logs were read before it. A client that comes back with it, to any node, gets
 //! everything after that. It may get an event twice, but misses none without being told.
 
+mod expiries;
 mod keys;
 mod log;
 mod missed;
+mod question;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -17,12 +19,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_coordinator::{ConsistencyLevel, Visibility};
-use rondo_ring::{Liveness, NodeId};
+use rondo_ring::{ClusterVersion, Liveness, NodeId};
 use rondo_storage::Key;
-use rondo_storage::store::WallClock;
+use rondo_storage::store::{Store, WallClock};
 use rondo_storage::versions::Object;
 use tokio::runtime::Handle;
-use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,9 +36,10 @@ use crate::membership::Membership;
 use crate::time::SystemClock;
 pub use keys::KeyStates;
 use keys::{Arrival, Judge};
-pub(crate) use log::{ChangeLog, ChangePage, WatchQuestion};
+pub(crate) use log::{ChangeLog, ChangePage};
 use log::{KEPT, Question};
 pub use missed::Missed;
+pub(crate) use question::WatchQuestion;
 
 /// Maximum number of watched buckets.
 const BUCKETS_MAX: usize = 1_000;
@@ -70,6 +74,8 @@ pub struct WatchEvent {
     pub key: String,
     /// What is left of all its versions, without their values.
     pub object: Object,
+    /// For an expiry, its time in µs since 1970. `object` is then that of one owner, which may have missed writes.
+    pub expired_us: Option<u64>,
     /// The event as a client gets it, once the first watcher has written it.
     pub text: OnceLock<Bytes>,
 }
@@ -147,6 +153,7 @@ impl Watches {
     /// Starts the thread.
     pub(crate) fn start(
         log: Arc<ChangeLog>,
+        store: Arc<Store>,
         peers: Arc<PeerControl>,
         membership: Membership,
         buckets: Arc<Buckets>,
@@ -155,6 +162,7 @@ impl Watches {
         let (control, own) = (Handle::current(), thread.handle());
         let (watched, added, roster) = (Mutex::default(), watch::Sender::new(()), Mutex::default());
         let this = Arc::new(Self { log, peers, membership, buckets, control, own, watched, added, roster });
+        this.own.spawn(rondo_host::task(expiries::note_expiries(this.log.clone(), store)));
         thread.run("watch", this.clone().run())?;
         Ok(this)
     }
@@ -231,12 +239,14 @@ impl Watches {
 
     /// Asks a node, which can be this one. `None` if it does not answer.
     async fn ask(&self, node: NodeId, questions: Vec<Question>, waits: bool) -> Option<Vec<Option<ChangePage>>> {
-        let is_own = self.membership.now().view.as_ref().is_some_and(|view| view.this() == node);
+        let view = self.membership.now().view.clone();
+        let is_own = view.as_ref().is_some_and(|view| view.this() == node);
+        let with_expiries = view.is_some_and(|view| view.cluster_version() >= ClusterVersion::SELECTIONS);
         match is_own {
             true if waits => Some(self.log.answer(&questions).await),
             true => Some(self.log.pages(&questions)),
             false => {
-                let (peers, question) = (self.peers.clone(), WatchQuestion { questions, waits });
+                let (peers, question) = (self.peers.clone(), WatchQuestion { questions, waits, with_expiries });
                 let answer = self.control.spawn(rondo_host::task(async move { peers.watch(node, &question).await }));
                 // An error means that the process is ending.
                 answer.await.ok().flatten()
@@ -323,6 +333,11 @@ impl Subscription {
         self.events.recv().await
     }
 
+    /// The next event, if it is there already.
+    pub fn try_next(&mut self) -> Result<Arc<WatchEvent>, TryRecvError> {
+        self.events.try_recv()
+    }
+
     /// Whether most members are out of reach. The client then learns more at another node.
     pub fn is_cut_off(&self) -> bool {
         !self.bucket.state.lock().has_half(Position::is_in_reach)
@@ -337,13 +352,7 @@ impl Subscription {
 
 impl WatchEvent {
     fn new(id: u64, key: String, object: Object) -> Self {
-        Self { id, key, object, text: OnceLock::new() }
-    }
-
-    /// The same change with another state of the key.
-    #[must_use]
-    pub fn with(&self, object: Object) -> Self {
-        Self::new(self.id, self.key.clone(), object)
+        Self { id, key, object, expired_us: None, text: OnceLock::new() }
     }
 }
 
@@ -391,6 +400,8 @@ impl WatchedBucket {
         for (key, object) in state.keys.events(arrival.at_us) {
             self.report(WatchEvent::new(state.id, key, object));
         }
+        let id = state.id;
+        page.changes.iter().filter_map(|change| state.keys.expiries.event(id, change)).for_each(|it| self.report(it));
         // Only now: a client that has got some of these events must get the others too.
         state.positions.insert(node, Position { upto: page.upto, since: Some(page.since), answered: Instant::now() });
         state.advance(writes_min);

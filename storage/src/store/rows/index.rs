@@ -109,6 +109,11 @@ pub(in crate::store) fn row_expiring(expiry: &Bytes) -> Bytes {
     expiry.slice((EXPIRY.len() + size_of::<u64>()).min(expiry.len())..)
 }
 
+/// The time in an expiry row, in µs since 1970.
+pub(in crate::store) fn time_of_expiry(expiry: &[u8]) -> Option<u64> {
+    expiry.strip_prefix(EXPIRY)?.first_chunk().copied().map(u64::from_be_bytes)
+}
+
 /// The row that says that the object in `row` is dead.
 pub(in crate::store) fn dead_row(row: &[u8]) -> Bytes {
     [DEAD, row].concat().into()

@@ -4,7 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::store::Store;
+use crate::Key;
+use crate::engine::Keyspace;
+use crate::store::rows::index::{expiry_row, row_expiring, time_of_expiry};
+use crate::store::{Store, StoreError, Stored};
+
+/// The number of expiry times that are read at once.
+const PAGE_ROWS: usize = 1_024;
 
 /// Learns of all writes of objects, in the order of their publication. What is copied from another owner to fill a
 /// partition, and what expires, is no write.
@@ -12,6 +18,12 @@ pub trait WriteObserver: Send + Sync {
     /// Called on the writer's thread before the write is acknowledged, with the row of the key and the new envelope. Must
     /// not block, and must not call the store.
     fn written(&self, row: &Bytes, envelope: &Bytes);
+
+    /// Whether it wants to know of values that expire in this bucket.
+    fn observes(&self, bucket: &str) -> bool;
+
+    /// Called by [`Store::report_expiries`] with the envelope of a key that has a value which expired at this time.
+    fn expired(&self, key: &Key, envelope: &Bytes, at_us: u64);
 }
 
 impl Store {
@@ -19,5 +31,25 @@ impl Store {
     pub fn observe(&self, observer: Arc<dyn WriteObserver>) {
         // An observer that is there already stays.
         let _ = self.inner.observer.set(observer);
+    }
+
+    /// Tells the observer of the values that expired after `since_us` and until `until_us`, in µs since 1970. They are
+    /// known for a minute at least. Waits for the disk.
+    pub fn report_expiries(&self, since_us: u64, until_us: u64) -> Result<(), StoreError> {
+        let Some(observer) = self.inner.observer.get() else { return Ok(()) };
+        let [mut from, to] = [since_us, until_us].map(|time| expiry_row(time.saturating_add(1), &[]));
+        loop {
+            let entries = self.inner.engine.scan(Keyspace::Meta, &from, Some(&to), PAGE_ROWS)?;
+            let Some((last, _)) = entries.last() else { return Ok(()) };
+            from = [last, &[0][..]].concat().into();
+            for (entry, _) in &entries {
+                let key = Key::from_row(row_expiring(entry)).ok().filter(|key| observer.observes(key.bucket()));
+                if let Some((key, at_us)) = key.zip(time_of_expiry(entry))
+                    && let Stored::Found(envelope) = self.inner.read_uncached(&key)
+                {
+                    observer.expired(&key, &envelope, at_us);
+                }
+            }
+        }
     }
 }

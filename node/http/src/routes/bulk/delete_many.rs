@@ -29,7 +29,8 @@ use crate::routes::kv::put::{self, WriteContent};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-const PARAMS: SupportedParams = SupportedParams { values: &["prefix", "r", "w", "quorum", "timeout"], flags: &[] };
+const PARAMS: SupportedParams =
+    SupportedParams { values: &["prefix", "after", "end", "r", "w", "quorum", "timeout"], flags: &[] };
 /// Maximum number of deletes of one request in progress.
 const CONCURRENT_MAX: usize = 64;
 /// The response gets a line after this many deletes, and after this time.
@@ -63,6 +64,10 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     if !query.has("prefix") {
         let detail = "prefix is missing: it names the keys to delete; an empty one, ?prefix=, deletes all keys";
         return Err(Problem::new(Kind::BadParameter, detail).naming("prefix", "").allowing("a prefix, or ?prefix="));
+    }
+    // An empty variable in a script must not widen the range.
+    if query.has("after") && query.get("after").is_none() {
+        return Err(Problem::parameter("after", "", "a key that begins with the prefix"));
     }
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;

@@ -11,6 +11,7 @@ use rondo_api::dump_line;
 use rondo_coordinator::{ListItem, Trace};
 use rondo_server::panics::contained;
 use rondo_storage::Key;
+use rondo_storage::versions::Object;
 use tokio::task::JoinHandle;
 
 use crate::admission::Class;
@@ -27,7 +28,7 @@ use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
 /// Maximum number of keys that a dump reads at a time.
-const CONCURRENT_MAX: usize = 16;
+pub(crate) const CONCURRENT_MAX: usize = 16;
 /// Maximum size of the values that a dump reads at a time. A larger value is read alone.
 pub(crate) const BYTES_MAX: u64 = 8 << 20;
 /// Lines are sent once they have this many bytes, or when the next one is not ready.
@@ -67,7 +68,7 @@ pub(crate) async fn send(
             lines.next().await?;
         }
         let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
-        let reading = read(state.clone(), listing.client.clone(), key, listing.options, listing.trace.clone());
+        let reading = line_of(state.clone(), listing.client.clone(), key, listing.options, listing.trace.clone());
         let line = tokio::spawn(async { contained("a dump", reading).await? });
         lines.bytes += bytes;
         lines.running.push_back(RunningRead { bytes: *bytes, line });
@@ -102,20 +103,31 @@ impl Lines<'_> {
     }
 }
 
-async fn read(
+async fn line_of(
     state: Arc<HttpState>,
     client: Client,
     key: Key,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
 ) -> Result<Vec<u8>, Problem> {
-    let read = retried(|| async {
-        let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
-        let _admitted = state.admit(Class::Request, &client)?;
-        let read = get::fetch(&state, &asked, &mut RequestTiming::of(trace.clone())).await;
-        read.map_err(|failure| failed(&state, failure, &asked, RequestKind::Read))
-    });
-    let object = read.await?.object;
+    let object = read(&state, &client, &key, options, trace).await?;
     let (bucket, now_us) = (state.service().bucket(key.bucket()), state.service().wall_us());
     Ok(dump_line(&key, &object, bucket.conflict, bucket.blind_put, now_us))
+}
+
+/// Reads one of many keys. Waits for the limits of the bucket and the client, and tries again after a failure.
+pub(crate) async fn read(
+    state: &HttpState,
+    client: &Client,
+    key: &Key,
+    options: RequestOptions,
+    trace: Option<Arc<Trace>>,
+) -> Result<Object, Problem> {
+    let read = retried(|| async {
+        let asked = ObjectRequest::of_many(state, client, key.clone(), options).await?;
+        let _admitted = state.admit(Class::Request, client)?;
+        let read = get::fetch(state, &asked, &mut RequestTiming::of(trace.clone())).await;
+        read.map_err(|failure| failed(state, failure, &asked, RequestKind::Read))
+    });
+    Ok(read.await?.object)
 }

@@ -1,15 +1,17 @@
 //! `GET /v1/kv/{bucket}`: the keys of a bucket, as a page or as a stream of all.
 
+mod scope;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
 use rondo_api::schema;
 use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
-use rondo_storage::Key;
+use rondo_server::Subscription;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -19,18 +21,23 @@ use crate::problem::{Kind, Problem};
 use crate::request::params::{self, RequestOptions, RondoHeaders};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::retry::retried;
-use crate::request::{content_negotiation, cursor, path};
+use crate::request::{content_negotiation, path};
 use crate::router::Body;
 use crate::routes::Call;
-use crate::routes::bulk::dump;
 use crate::routes::bulk::stream::{self, BodySender, NDJSON, Stopped, push_line};
+use crate::routes::bulk::{dump, watch};
 use crate::routes::kv::objects;
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
+use scope::Scope;
+pub(crate) use scope::check_upgraded;
 
-const PARAMS: SupportedParams =
-    SupportedParams { values: &["prefix", "limit", "cursor", "after", "r", "quorum", "timeout"], flags: &["values"] };
+const PARAMS: SupportedParams = SupportedParams {
+    values: &["prefix", "delimiter", "limit", "cursor", "after", "end", "r", "quorum", "timeout"],
+    flags: &["reverse", "siblings", "values", "watch"],
+};
+const WATCH_ID: HeaderName = HeaderName::from_static("rondo-watch-id");
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 10_000;
 /// Number of keys that a stream reads and holds at a time.
@@ -41,8 +48,7 @@ const ITEM_BYTES: usize = 128;
 /// The options of a listing, which all its pages share.
 pub(crate) struct ListingRequest {
     pub(crate) bucket: String,
-    prefix: String,
-    after: Option<String>,
+    scope: Scope,
     limit: Option<usize>,
     /// Whether a stream has the values too.
     with_values: bool,
@@ -71,8 +77,20 @@ struct Item<'a> {
 #[schemars(rename = "Listing")]
 pub(crate) struct Page<'a> {
     items: Vec<Item<'a>>,
+    /// The folders. Only with a delimiter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    folders: Option<&'a [String]>,
     /// The `cursor` of the next page; null if there are no more keys.
     next: Option<String>,
+    /// The id from which a watch goes on. Only with `watch=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    watch_id: Option<String>,
+}
+
+/// A folder in a stream.
+#[derive(Serialize)]
+struct Folder<'a> {
+    folder: &'a str,
 }
 
 /// The last line of a stream.
@@ -83,6 +101,9 @@ struct StreamEnd {
     /// The cursor for the remaining keys, if the limit ended the stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
+    /// The id from which a watch goes on. Not in a dump, which a batch must take back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    watch_id: Option<String>,
 }
 
 impl<'a> Item<'a> {
@@ -106,9 +127,14 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
         let detail = "values=true returns a stream; send Accept: application/x-ndjson";
         return Err(Problem::new(Kind::BadParameter, detail).naming("values", "true").allowing(NDJSON));
     }
-    let asked = if asked.with_values { asked.with_a_majority(state) } else { asked };
+    let is_watched = query.has("watch") || asked.scope.watch_id.is_some();
+    let mut asked = if asked.with_values || is_watched { asked.with_a_majority(state) } else { asked };
     let bytes = if asked.with_values { dump::BYTES_MAX as usize } else { 0 };
     let held = state.admit(Class::Response(bytes), &asked.client)?;
+    // From now on the owners note the writes, and keep them for a while after each page.
+    let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket).await?) } else { None };
+    let watch_id = asked.scope.watch_id.or(watched.as_ref().map(|watched| watched.id));
+    asked.scope.watch_id = watch_id;
     let first = asked.first_page(state, as_lines, timing).await?;
     let mut response = match as_lines {
         false => asked.json(&first),
@@ -118,24 +144,19 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
                 stream::spawn(
                     pieces.clone(),
                     id,
-                    asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, held)),
+                    asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, held, watched)),
                 );
             }
             response
         }
     };
     response.headers_mut().insert(objects::QUORUM, HeaderValue::from_static("strict"));
+    response.headers_mut().extend(watch_id.map(|id| (WATCH_ID, HeaderValue::from(id))));
     Ok(response)
 }
 
 /// What a stream holds until it ends.
-type Kept = (Permit, Permit);
-
-fn lines_of(items: &[ListItem]) -> Vec<u8> {
-    let mut lines = Vec::with_capacity(ITEM_BYTES * items.len());
-    items.iter().for_each(|item| push_line(&mut lines, &Item::of(item)));
-    lines
-}
+type Kept = (Permit, Permit, Option<Subscription>);
 
 fn accepts_lines(headers: &HeaderMap) -> bool {
     content_negotiation::ranges(headers).any(|(essence, weight)| weight > 0 && essence.eq_ignore_ascii_case(NDJSON))
@@ -152,25 +173,9 @@ impl ListingRequest {
         trace: Option<Arc<Trace>>,
     ) -> Result<Self, Problem> {
         let options = headers.request_options(query, &state.service().bucket(&bucket), state.limits())?;
-        let prefix = query.get("prefix").unwrap_or_default().to_owned();
-        if prefix.len() > Key::KEY_BYTES_MAX {
-            return Err(Problem::parameter("prefix", &prefix, "1 to 1,024 bytes"));
-        }
-        let limit = query.get("limit").map(limit).transpose()?;
-        let place = |text: &str| {
-            let allowed = "the `next` of an earlier page of the same bucket and prefix";
-            cursor::open(&bucket, &prefix, text).ok_or_else(|| Problem::parameter("cursor", text, allowed))
-        };
-        let after = match (query.get("cursor"), query.get("after")) {
-            (Some(_), Some(key)) => return Err(Problem::parameter("after", key, "cursor or after, not both")),
-            (None, Some(key)) if !key.starts_with(&prefix) => {
-                return Err(Problem::parameter("after", key, "a key that begins with the prefix"));
-            }
-            (None, Some(key)) => Some(Key::new(&bucket, key).map_err(path::refused)?.key().to_owned()),
-            (cursor, None) => cursor.map(place).transpose()?,
-        };
-        state.view()?;
-        Ok(Self { bucket, prefix, after, limit, with_values: query.has("values"), options, trace, client })
+        let (scope, limit) = (Scope::read(&bucket, query)?, query.get("limit").map(limit).transpose()?);
+        check_upgraded(&*state.view()?, query, "reverse")?;
+        Ok(Self { bucket, scope, limit, with_values: query.has("values"), options, trace, client })
     }
 
     /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one.
@@ -200,7 +205,7 @@ impl ListingRequest {
         let deadline = began + self.options.timeout;
         let turn = state.admit(Class::Page(ITEM_BYTES * limit), &self.client)?;
         state.service().wait_for_page(self.options.timeout).await;
-        let first = self.list(state, self.after.clone(), limit, deadline).await;
+        let first = self.list(state, self.scope.after.clone(), limit, deadline).await;
         turn.complete(&first, state.service().now());
         timing.quorum = Some(state.service().now().saturating_sub(began));
         first.map_err(|failure| failed(&failure, self.options.timeout))
@@ -230,8 +235,8 @@ impl ListingRequest {
         let bucket = service.bucket(&self.bucket);
         let request = ListRequest {
             bucket: self.bucket.clone(),
-            selection: rondo_storage::store::Selection::with_prefix(&self.prefix),
-            only_siblings: false,
+            selection: self.scope.selection.clone(),
+            only_siblings: self.scope.only_siblings,
             after,
             limit,
             n: bucket.first_n(),
@@ -246,7 +251,9 @@ impl ListingRequest {
     fn json(&self, page: &ListAnswer) -> Response<Body> {
         let next = page.next.as_ref().map(|key| self.cursor(key));
         let mut body = Vec::with_capacity(ITEM_BYTES * page.items.len());
-        push_line(&mut body, &Page { items: page.items.iter().map(Item::of).collect(), next });
+        let folders = (!self.scope.selection.delimiter.is_empty()).then_some(&page.folders[..]);
+        let items = page.items.iter().map(Item::of).collect();
+        push_line(&mut body, &Page { items, folders, next, watch_id: self.watch_id() });
         let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         response
@@ -273,10 +280,10 @@ impl ListingRequest {
     ) -> Result<Vec<u8>, Stopped> {
         let (mut listed, mut count) = (0, 0);
         loop {
-            listed += page.items.len();
+            listed += if self.with_values { page.items.len() } else { page.entries() };
             let (sent, mut lines) = match self.with_values {
                 true => dump::send(state, self, &page.items, pieces).await?,
-                false => (page.items.len(), lines_of(&page.items)),
+                false => (page.entries(), self.lines_of(&page)),
             };
             count += sent;
             let full = self.limit.is_some_and(|limit| listed >= limit);
@@ -284,7 +291,10 @@ impl ListingRequest {
                 Some(next) if !full => next,
                 next => {
                     let next = next.map(|key| self.cursor(&key));
-                    push_line(&mut lines, &StreamEnd { end: true, count, next });
+                    push_line(
+                        &mut lines,
+                        &StreamEnd { end: true, count, next, watch_id: self.watch_id().filter(|_| !self.with_values) },
+                    );
                     return Ok(lines);
                 }
             };
@@ -295,7 +305,26 @@ impl ListingRequest {
     }
 
     fn cursor(&self, key: &str) -> String {
-        cursor::seal(&self.bucket, &self.prefix, key)
+        self.scope.cursor(&self.bucket, key)
+    }
+
+    fn watch_id(&self) -> Option<String> {
+        self.scope.watch_id.map(|id| id.to_string())
+    }
+
+    /// The lines of the keys and the folders, in the order of the listing.
+    fn lines_of(&self, page: &ListAnswer) -> Vec<u8> {
+        let (mut lines, mut folders) =
+            (Vec::with_capacity(ITEM_BYTES * page.entries()), page.folders.iter().peekable());
+        for item in &page.items {
+            let is_earlier = |folder: &&String| self.scope.selection.order.compare(*folder, &item.key).is_lt();
+            while let Some(folder) = folders.next_if(is_earlier) {
+                push_line(&mut lines, &Folder { folder });
+            }
+            push_line(&mut lines, &Item::of(item));
+        }
+        folders.for_each(|folder| push_line(&mut lines, &Folder { folder }));
+        lines
     }
 }
 

@@ -1,5 +1,9 @@
 //! `GET /v1/watch/{bucket}`: every write of a bucket, as server-sent events.
 
+mod reads;
+mod text;
+
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,50 +11,37 @@ use bytes::Bytes;
 use http::{HeaderMap, Response};
 use rondo_server::panics::contained;
 use rondo_server::{KeyStates, Missed, Subscription, WatchEvent, WatchRefused};
-use rondo_storage::Key;
-use serde::Serialize;
-use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, interval_at};
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
+use crate::request::params::RondoHeaders;
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
-use crate::router::{Body, json_text};
+use crate::router::Body;
 use crate::routes::Call;
+use crate::routes::bulk::listing::check_upgraded;
 use crate::routes::bulk::stream::{self, BodySender};
-use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
+use reads::Reader;
+use text::Extra;
 
-const PARAMS: SupportedParams = SupportedParams { values: &["prefix"], flags: &[] };
+const PARAMS: SupportedParams = SupportedParams { values: &["prefix", "after"], flags: &["values", "expiry"] };
 const LAST_EVENT_ID: &str = "Last-Event-ID";
 /// Longest pause in a response.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 /// How long after an event that a client had missed the same one can still come live.
 const SENT_KEPT: Duration = Duration::from_secs(60);
-
-/// The data of an event.
-#[derive(Serialize)]
-struct Changed<'a> {
-    key: &'a str,
-    /// `null` after a delete.
-    etag: Option<&'a str>,
-    context: &'a str,
-    modified: String,
-}
-
-#[derive(Serialize)]
-struct Lost {
-    oldest_kept: String,
-}
+/// Maximum number of live events that are taken at once, so that their keys are read together.
+const EVENTS_AT_ONCE: usize = 256;
 
 /// A client that watches a bucket.
 struct Watcher {
-    state: Arc<HttpState>,
-    bucket: String,
+    reader: Reader,
     prefix: String,
-    client: Client,
+    with_expiries: bool,
     pieces: BodySender,
     /// Everything up to this id was sent.
     id: u64,
@@ -62,33 +53,60 @@ struct Watcher {
 struct Ended;
 
 /// `GET /v1/watch/{bucket}`
-pub(crate) async fn watch(Call { state, parts, rest, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
+pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let bucket = path::bucket(rest)?;
-    let after = last_event_id(&parts.headers)?;
-    state.view()?;
+    let first = query.get("after").map(|text| event_id("after", text)).transpose()?;
+    // A browser repeats the address when it comes back.
+    let after = last_event_id(&parts.headers)?.or(first);
+    check_upgraded(&*state.view()?, &query, "expiry")?;
     state.admit_to(&bucket)?;
-    let prefix = query.get("prefix").unwrap_or_default().to_owned();
-    let events = state.service().watches().subscribe(&bucket).await.map_err(|refused| match refused {
-        WatchRefused::Full => Problem::new(Kind::Refused(Reason::Watches), "too many buckets are watched at this node"),
-        WatchRefused::Unreachable => {
-            Problem::new(Kind::NotReady, "most members do not report writes to this node; try another one")
-        }
-    })?;
+    let properties = state.service().bucket(&bucket);
+    let mut options = RondoHeaders::read(&HeaderMap::new())?.request_options(&query, &properties, state.limits())?;
+    options.r = options.r.at_least_quorum(properties.n);
+    let events = subscribe(state, &bucket).await?;
     let (pieces, response) = stream::events();
-    let (client, id) = (Client::of(&parts.extensions), after.unwrap_or(events.id));
-    let watcher = Watcher { state: state.clone(), bucket, prefix, client, pieces, id, sent: None };
+    let (client, request_id, with_values) = (Client::of(&parts.extensions), id.to_owned(), query.has("values"));
+    let watcher = Watcher {
+        reader: Reader {
+            state: state.clone(),
+            client,
+            bucket,
+            options,
+            request_id,
+            with_values,
+            ahead: HashMap::new(),
+        },
+        prefix: query.get("prefix").unwrap_or_default().to_owned(),
+        with_expiries: query.has("expiry"),
+        pieces,
+        id: after.unwrap_or(events.id),
+        sent: None,
+    };
     // It ends with the client.
     tokio::spawn(contained("a watch", async move { drop(watcher.run(events, after.is_some()).await) }));
     Ok(response)
 }
 
+/// Lets the members note the writes of a bucket.
+pub(crate) async fn subscribe(state: &HttpState, bucket: &str) -> Result<Subscription, Problem> {
+    state.service().watches().subscribe(bucket).await.map_err(|refused| match refused {
+        WatchRefused::Full => Problem::new(Kind::Refused(Reason::Watches), "too many buckets are watched at this node"),
+        WatchRefused::Unreachable => {
+            Problem::new(Kind::NotReady, "most members do not report writes to this node; try another one")
+        }
+    })
+}
+
 /// The id of the last event that the client got. An empty header counts as absent.
 fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let Some(value) = headers.get(LAST_EVENT_ID).filter(|value| !value.is_empty()) else { return Ok(None) };
-    let text = value.to_str().unwrap_or_default();
+    let value = headers.get(LAST_EVENT_ID).filter(|value| !value.is_empty());
+    value.map(|value| event_id(LAST_EVENT_ID, value.to_str().unwrap_or_default())).transpose()
+}
+
+fn event_id(name: &str, text: &str) -> Result<u64, Problem> {
     let id = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-    id.map(Some).ok_or_else(|| Problem::parameter(LAST_EVENT_ID, text, "the id of an earlier event"))
+    id.ok_or_else(|| Problem::parameter(name, text, "the id of an earlier event, or the watch_id of a listing"))
 }
 
 impl Watcher {
@@ -98,13 +116,13 @@ impl Watcher {
         if has_missed {
             self.send_missed().await?;
         }
-        let state = self.state.clone();
+        let state = self.reader.state.clone();
         let mut drained = std::pin::pin!(state.service().drained());
         let mut comments = interval_at(Instant::now() + COMMENT_INTERVAL, COMMENT_INTERVAL);
         loop {
             tokio::select! {
                 event = events.next() => match event {
-                    Ok(event) => self.send_live(&event).await?,
+                    Ok(event) => self.send_live(event, &mut events).await?,
                     // The client reads too slowly. It goes on with the logs.
                     Err(RecvError::Lagged(_)) => self.send_missed().await?,
                     Err(RecvError::Closed) => return Ok(()),
@@ -127,43 +145,68 @@ impl Watcher {
         }
     }
 
-    async fn send_live(&mut self, event: &Arc<WatchEvent>) -> Result<(), Ended> {
-        self.id = event.id;
+    /// Sends an event, and those that wait behind it.
+    async fn send_live(&mut self, first: Arc<WatchEvent>, later: &mut Subscription) -> Result<(), Ended> {
+        let (mut events, mut has_missed) = (vec![first], false);
+        while events.len() < EVENTS_AT_ONCE && !has_missed {
+            match later.try_next() {
+                Ok(event) => events.push(event),
+                Err(TryRecvError::Lagged(_)) => has_missed = true,
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            }
+        }
+        self.id = events.last().map_or(self.id, |last| last.id);
         self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);
-        let newer = match &self.sent {
-            Some((_, sent)) if !event.key.is_empty() => match sent.news(&event.key, event.object.clone()) {
-                Some(object) => Some(event.with(object)),
-                None => return Ok(()),
-            },
-            _ => None,
-        };
-        self.send_event(newer.as_ref().unwrap_or(event)).await
+        if let Some((_, sent)) = &self.sent {
+            events = events.into_iter().filter_map(|event| sent.after_these(event)).collect();
+        }
+        self.send_events(events).await?;
+        if has_missed { self.send_missed().await } else { Ok(()) }
     }
 
     async fn send_missed(&mut self) -> Result<(), Ended> {
-        let mut missed = self.state.service().watches().missed(&self.bucket, self.id);
+        let mut missed = self.reader.state.service().watches().missed(&self.reader.bucket, self.id);
         while let Some(part) = missed.recv().await {
             match part {
-                Missed::Gap(oldest) => self.send(gap(oldest)).await?,
-                Missed::Events(events) => {
-                    for event in events {
-                        self.send_event(&event).await?;
-                    }
-                }
+                Missed::Gap(oldest) => self.send(text::gap(oldest)).await?,
+                Missed::Events(events) => self.send_events(events).await?,
                 Missed::End(upto, keys) => (self.id, self.sent) = (upto, Some((Instant::now(), keys))),
             }
         }
         Ok(())
     }
 
-    async fn send_event(&self, event: &WatchEvent) -> Result<(), Ended> {
+    async fn send_events(&mut self, mut events: Vec<Arc<WatchEvent>>) -> Result<(), Ended> {
+        let is_wanted = |event: &WatchEvent| self.with_expiries || event.expired_us.is_none();
+        events.retain(|event| event.key.is_empty() || event.key.starts_with(&self.prefix) && is_wanted(event));
+        let mut left = &events[..];
+        while !left.is_empty() {
+            // A read can wait long for the limits of its bucket or token.
+            let (count, objects) = tokio::select! {
+                biased;
+                read = self.reader.read(left) => read,
+                () = self.pieces.closed() => return Err(Ended),
+            };
+            for event in &left[..count] {
+                let text =
+                    if self.reader.needs(event) { self.reader.text(event, &objects) } else { Some(self.text(event)) };
+                if let Some(text) = text {
+                    self.send(text).await?;
+                }
+            }
+            self.reader.note_passed(&left[..count]);
+            left = &left[count..];
+        }
+        Ok(())
+    }
+
+    /// The text of an event without values. All watchers send the same one.
+    fn text(&self, event: &WatchEvent) -> Bytes {
         if event.key.is_empty() {
-            return self.send(gap(event.id)).await;
+            return text::gap(event.id);
         }
-        if !event.key.starts_with(&self.prefix) {
-            return Ok(());
-        }
-        self.send(event.text.get_or_init(|| self.text(event)).clone()).await
+        let Reader { state, bucket, .. } = &self.reader;
+        event.text.get_or_init(|| text::change(state, bucket, event, &event.object, &Extra::Nothing)).clone()
     }
 
     /// Sends a comment with an id, from which the client can go on although nothing was written.
@@ -172,37 +215,9 @@ impl Watcher {
     }
 
     async fn send(&self, piece: Bytes) -> Result<(), Ended> {
-        self.client.confirm(&self.state).map_err(|_| Ended)?;
+        self.reader.client.confirm(&self.reader.state).map_err(|_| Ended)?;
         self.pieces.send(piece).await.map_err(|_| Ended)
     }
-
-    /// All watchers send the same text.
-    fn text(&self, event: &WatchEvent) -> Bytes {
-        let (service, now_us) = (self.state.service(), self.state.service().wall_us());
-        let conflict = service.bucket(&self.bucket).conflict;
-        let (key, tokens) = (Key::new(&self.bucket, &event.key), service.tokens());
-        let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal(&key, &event.object.seen()));
-        let kind = match event.object.shown(now_us, conflict).count() {
-            0 => "delete",
-            1 => "put",
-            _ => "conflict",
-        };
-        let etag = event.object.etag(now_us, conflict);
-        let modified = event.object.siblings.iter().map(|sibling| sibling.metadata.modified_us).max();
-        let changed = Changed {
-            key: &event.key,
-            etag: etag.as_ref().map(|etag| etag.as_str()),
-            context: context.as_deref().unwrap_or_default(),
-            modified: rfc3339(modified.unwrap_or(now_us)),
-        };
-        format!("id: {}\nevent: {kind}\ndata: {}\n\n", event.id, json_text(&changed)).into()
-    }
-}
-
-/// Tells the client that it may have missed writes before this id.
-fn gap(oldest: u64) -> Bytes {
-    let data = json_text(&Lost { oldest_kept: oldest.to_string() });
-    format!("id: {oldest}\nevent: gap\ndata: {data}\n\n").into()
 }
 
 #[cfg(test)]

@@ -4,11 +4,14 @@
 //! each further owner, until reads show the write. So the last event of a key never comes before its value.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 
 use rondo_coordinator::Visibility;
 use rondo_ring::NodeId;
 use rondo_storage::versions::Object;
 
+use super::WatchEvent;
+use super::expiries::Reported;
 use super::log::Change;
 
 /// How long an event waits for further owners, in µs. By then a write with the default timeout has its answer.
@@ -43,6 +46,7 @@ pub struct KeyStates {
     /// The last number of an event or of a waiting write.
     number: u64,
     due: Vec<(String, Object)>,
+    pub(super) expiries: Reported,
 }
 
 /// The last event of a key.
@@ -72,9 +76,9 @@ impl KeyStates {
         self.changes_max = changes_max;
     }
 
-    /// Adds what a node has of a key.
+    /// Adds what a node has of a key after a write.
     pub(super) fn add(&mut self, node: NodeId, change: &Change, arrival: Arrival, judge: Judge<'_>) {
-        let (key, Ok(object)) = (&change.key, Object::decode(&change.object)) else { return };
+        let (key, None, Ok(object)) = (&change.key, change.expired_us, Object::decode(&change.object)) else { return };
         if self.sent.get(key).is_some_and(|sent| sent.object.dominates(&object)) {
             return self.add_late(node, key, &object, judge);
         }
@@ -137,8 +141,17 @@ impl KeyStates {
         self.arrivals.first_key_value().map_or(read_upto, |(_, (_, arrival))| arrival.id.min(read_upto))
     }
 
+    /// A live event, for a client that has got the events here. `None` if it tells the client nothing.
+    pub fn after_these(&self, event: Arc<WatchEvent>) -> Option<Arc<WatchEvent>> {
+        if event.key.is_empty() || event.expired_us.is_some() {
+            return Some(event).filter(|event| !self.expiries.has(event));
+        }
+        let object = self.news(&event.key, event.object.clone())?;
+        Some(Arc::new(WatchEvent::new(event.id, event.key.clone(), object)))
+    }
+
     /// The state for a live event, after the client has got the events here. `None` if it tells the client nothing.
-    pub fn news(&self, key: &str, mut object: Object) -> Option<Object> {
+    fn news(&self, key: &str, mut object: Object) -> Option<Object> {
         match self.sent.get(key) {
             Some(sent) if sent.early.is_none() && sent.object.dominates(&object) => return None,
             Some(sent) => object.merge(sent.object.clone()),
@@ -200,7 +213,7 @@ mod tests {
 
     /// Reports a state of a key with three owners and R = 2. Returns the states of the events.
     fn report(keys: &mut KeyStates, node: usize, key: &str, object: &Object, at_us: u64) -> Vec<Object> {
-        let change = Change { stamp: at_us, key: key.into(), object: object.encode() };
+        let change = Change { stamp: at_us, key: key.into(), object: object.encode(), expired_us: None };
         let judge = |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
         keys.add(NodeId(node as u128), &change, Arrival { at_us, id: at_us }, &judge);
         keys.events(at_us).into_iter().map(|(_, object)| object).collect()

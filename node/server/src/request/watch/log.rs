@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::question::WatchQuestion;
 use crate::time::SystemClock;
 
 /// Maximum number of changes of one bucket.
@@ -40,7 +41,7 @@ const WAIT: Duration = Duration::from_secs(1);
 /// How long an answer waits for more changes after the first one.
 const GATHERED: Duration = Duration::from_millis(2);
 
-/// A write on one node.
+/// A write on one node, or the expiry of a value there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Change {
     /// Later writes of the same node have higher stamps. They are near its wall clock, in µs since 1970.
@@ -48,18 +49,13 @@ pub(super) struct Change {
     pub(super) key: String,
     /// The envelope of the object's summary.
     pub(super) object: Bytes,
+    /// When the value expired, in µs since 1970. `None` for a write. It travels at the end of an answer.
+    #[serde(skip)]
+    pub(super) expired_us: Option<u64>,
 }
 
 /// A question for the changes of a bucket: its name, and the stamp after which they begin.
 pub(super) type Question = (String, u64);
-
-/// What a node asks another one.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WatchQuestion {
-    pub(super) questions: Vec<Question>,
-    /// Whether the answer may wait for a change.
-    pub(super) waits: bool,
-}
 
 /// Some changes of one bucket.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -95,6 +91,7 @@ pub(crate) struct ChangeLog {
     buckets: RwLock<HashMap<String, Arc<Mutex<BucketLog>>>>,
     /// Whether there is any log. Most nodes have none, and each write looks here.
     is_used: AtomicBool,
+    begun: Notify,
     grown: Notify,
 }
 
@@ -120,12 +117,22 @@ impl ChangeLog {
 
     /// Answers another node. The answer is empty if the question is not understood.
     pub(crate) async fn answer_peer(&self, question: &[u8]) -> Vec<u8> {
-        let pages = match postcard::from_bytes(question) {
-            Ok(WatchQuestion { questions, waits: true }) => self.answer(&questions).await,
-            Ok(WatchQuestion { questions, waits: false }) => self.pages(&questions),
-            Err(_) => return Vec::new(),
-        };
-        postcard::to_stdvec(&pages).expect("invariant: writing to a vector cannot fail")
+        let Some(question) = WatchQuestion::decode(question) else { return Vec::new() };
+        let pages =
+            if question.waits { self.answer(&question.questions).await } else { self.pages(&question.questions) };
+        question.encode_answer(pages)
+    }
+
+    /// Whether there is any log.
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
+    }
+
+    /// Waits until there is a log. Only one task may wait.
+    pub(super) async fn until_used(&self) {
+        while !self.is_used() {
+            self.begun.notified().await;
+        }
     }
 
     /// Answers questions at once. The logs begin where there are none.
@@ -148,7 +155,21 @@ impl ChangeLog {
         }
         // Before the log has its first stamp, so that no later write is missing.
         self.is_used.store(true, Ordering::SeqCst);
+        self.begun.notify_one();
         Some(buckets.entry(name.to_owned()).or_insert_with(BucketLog::begin).clone())
+    }
+
+    /// Adds a change to the log of its bucket, if that has one.
+    fn note(&self, key: &Key, envelope: &Bytes, expired_us: Option<u64>) {
+        let (log, logs) = {
+            let buckets = self.buckets.read();
+            let Some(log) = buckets.get(key.bucket()) else { return };
+            (log.clone(), buckets.len())
+        };
+        // The envelope was written or checked by this process.
+        let Ok(object) = Object::decode_verified(envelope) else { return };
+        log.lock().push(key.key(), object.summary().encode(), expired_us, BYTES_MAX / logs);
+        self.grown.notify_waiters();
     }
 
     /// Removes the logs that no node has asked for lately, and shortens those that had a larger share.
@@ -201,9 +222,9 @@ impl BucketLog {
         ChangePage { since: self.since, upto, has_more, changes }
     }
 
-    fn push(&mut self, key: &str, object: Bytes, bytes_max: usize) {
+    fn push(&mut self, key: &str, object: Bytes, expired_us: Option<u64>, bytes_max: usize) {
         self.last = SystemClock.now_us().max(self.last + 1);
-        let change = Change { stamp: self.last, key: key.to_owned(), object };
+        let change = Change { stamp: self.last, key: key.to_owned(), object, expired_us };
         self.bytes += change.bytes();
         self.changes.push_back(change);
         self.shorten(bytes_max);
@@ -226,19 +247,19 @@ impl Change {
 
 impl WriteObserver for ChangeLog {
     fn written(&self, row: &Bytes, envelope: &Bytes) {
-        if !self.is_used.load(Ordering::SeqCst) {
-            return;
+        if self.is_used()
+            && let Ok(key) = Key::from_row(row.clone())
+        {
+            self.note(&key, envelope, None);
         }
-        let Ok(key) = Key::from_row(row.clone()) else { return };
-        let (log, logs) = {
-            let buckets = self.buckets.read();
-            let Some(log) = buckets.get(key.bucket()) else { return };
-            (log.clone(), buckets.len())
-        };
-        // The envelope was written by this process.
-        let Ok(object) = Object::decode_verified(envelope) else { return };
-        log.lock().push(key.key(), object.summary().encode(), BYTES_MAX / logs);
-        self.grown.notify_waiters();
+    }
+
+    fn observes(&self, bucket: &str) -> bool {
+        self.buckets.read().contains_key(bucket)
+    }
+
+    fn expired(&self, key: &Key, envelope: &Bytes, at_us: u64) {
+        self.note(key, envelope, Some(at_us));
     }
 }
 

@@ -78,12 +78,15 @@ impl Watches {
                 parts.send(Missed::Gap(id)).await?;
             }
             let (sent_upto, judge) = (keys.id(id), self.judge(&name));
-            for (node, change) in reading.complete() {
-                keys.add(node, &change, Arrival { at_us: change.stamp, id }, &judge);
+            let changes = reading.complete();
+            for (node, change) in &changes {
+                keys.add(*node, change, Arrival { at_us: change.stamp, id }, &judge);
             }
             // At the end of the logs, all events are due. If one is early, a live one follows.
             let event = |(key, object)| Arc::new(WatchEvent::new(sent_upto, key, object));
-            let events: Vec<_> = keys.events(reading.complete_upto()).into_iter().map(event).collect();
+            let mut events: Vec<_> = keys.events(reading.complete_upto()).into_iter().map(event).collect();
+            events
+                .extend(changes.iter().filter_map(|(_, change)| keys.expiries.event(sent_upto, change)).map(Arc::new));
             if !events.is_empty() {
                 parts.send(Missed::Events(events)).await?;
             }
@@ -161,7 +164,12 @@ mod tests {
     use super::*;
 
     fn page(stamps: &[u64], has_more: bool) -> Option<ChangePage> {
-        let change = |stamp: &u64| Change { stamp: *stamp, key: stamp.to_string(), object: bytes::Bytes::new() };
+        let change = |stamp: &u64| Change {
+            stamp: *stamp,
+            key: stamp.to_string(),
+            object: bytes::Bytes::new(),
+            expired_us: None,
+        };
         let changes: Vec<_> = stamps.iter().map(change).collect();
         Some(ChangePage { since: 1, upto: if has_more { stamps[stamps.len() - 1] } else { 100 }, has_more, changes })
     }

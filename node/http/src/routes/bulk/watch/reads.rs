@@ -1,0 +1,149 @@
+//! Events for which their key is read: those with a value, because the logs have none, and those of an expiry, because
+//! the owner that reports it may have missed a later write.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_server::WatchEvent;
+use rondo_server::panics::contained;
+use rondo_storage::Key;
+use rondo_storage::versions::{CausalContext, Conflict, Object, Sibling};
+use tokio::task::JoinSet;
+
+use super::text::{self, Extra};
+use crate::admission::{Class, Permit};
+use crate::auth::access::Client;
+use crate::problem::Problem;
+use crate::request::params::RequestOptions;
+use crate::request::path;
+use crate::request::retry::retried;
+use crate::routes::bulk::dump::{self, BYTES_MAX, CONCURRENT_MAX};
+use crate::state::HttpState;
+
+/// Maximum number of keys of which a watcher remembers that it has sent a later state than that of their last event.
+const AHEAD_MAX: usize = 1_024;
+
+/// The keys of some events, each with its object and the room that this takes.
+pub(super) type Objects = BTreeMap<String, Result<(Object, Permit), Problem>>;
+
+/// Reads the keys for one watcher.
+pub(super) struct Reader {
+    pub(super) state: Arc<HttpState>,
+    pub(super) client: Client,
+    pub(super) bucket: String,
+    pub(super) options: RequestOptions,
+    pub(super) request_id: String,
+    pub(super) with_values: bool,
+    /// The writes that the client has got before their events.
+    pub(super) ahead: HashMap<String, CausalContext>,
+}
+
+impl Reader {
+    /// Whether an event needs its key. A gap has none.
+    pub(super) fn needs(&self, event: &WatchEvent) -> bool {
+        !event.key.is_empty() && (self.with_values || event.expired_us.is_some())
+    }
+
+    /// Reads the keys of the first events, as many as a dump would at a time. Returns how many events these are.
+    pub(super) async fn read(&self, events: &[Arc<WatchEvent>]) -> (usize, Objects) {
+        let (mut sizes, mut count) = (BTreeMap::<&str, u64>::new(), 0);
+        for event in events {
+            if self.needs(event) && !self.was_sent(event) {
+                let bytes = event.object.siblings.iter().map(Sibling::summarized_bytes).sum();
+                let is_full = sizes.len() >= CONCURRENT_MAX || sizes.values().sum::<u64>() + bytes > BYTES_MAX;
+                if is_full && !sizes.is_empty() {
+                    break;
+                }
+                sizes.insert(&event.key, bytes);
+            }
+            count += 1;
+        }
+        let mut reads = JoinSet::new();
+        for (name, bytes) in sizes {
+            let (name, key) = (name.to_owned(), Key::new(&self.bucket, name).map_err(path::refused));
+            let (state, client, options) = (self.state.clone(), self.client.clone(), self.options);
+            let read = async move {
+                let room = retried(|| async { state.admit(Class::Response(bytes as usize), &client) }).await?;
+                Ok((dump::read(&state, &client, &key?, options, None).await?, room))
+            };
+            reads.spawn(async { (name, contained("a watch", read).await.unwrap_or_else(|it| Err(it.into()))) });
+        }
+        (count, reads.join_all().await.into_iter().collect())
+    }
+
+    /// The text of an event whose key was read. `None` if it would tell the client nothing.
+    pub(super) fn text(&mut self, event: &WatchEvent, objects: &Objects) -> Option<Bytes> {
+        if self.was_sent(event) {
+            return None;
+        }
+        let (object, extra) = match objects.get(&event.key)? {
+            Ok((object, _)) => (object, if self.with_values { Extra::Values } else { Extra::Nothing }),
+            Err(problem) => (&event.object, Extra::Error(problem, &self.request_id)),
+        };
+        let conflict = self.state.service().bucket(&self.bucket).conflict;
+        if event.expired_us.is_some_and(|at_us| !has_expired(&event.object, object, at_us, conflict)) {
+            return None;
+        }
+        self.ahead.remove(&event.key);
+        if event.expired_us.is_none() && !event.object.context.covers(&object.context) && self.ahead.len() < AHEAD_MAX {
+            self.ahead.insert(event.key.clone(), object.context.clone());
+        }
+        Some(text::change(&self.state, &self.bucket, event, object, &extra))
+    }
+
+    /// Forgets the keys of these events unless further writes of them were sent.
+    pub(super) fn note_passed(&mut self, events: &[Arc<WatchEvent>]) {
+        for event in events {
+            if self.ahead.get(&event.key).is_some_and(|sent| event.object.context.covers(sent)) {
+                self.ahead.remove(&event.key);
+            }
+        }
+    }
+
+    fn was_sent(&self, event: &WatchEvent) -> bool {
+        event.expired_us.is_none() && self.ahead.get(&event.key).is_some_and(|sent| sent.covers(&event.object.context))
+    }
+}
+
+/// Whether readers lose a value at this time, as one owner has `reported`.
+fn has_expired(reported: &Object, read: &Object, at_us: u64, conflict: Conflict) -> bool {
+    let was_shown = reported.etag(at_us.saturating_sub(1), conflict) != reported.etag(at_us, conflict);
+    let is_still_there = read.siblings.iter().any(|sibling| sibling.metadata.expires_us == at_us);
+    let was_reaped = !read.context.covers(&reported.context) && read.shown(at_us, conflict).next().is_none();
+    was_shown && (is_still_there || was_reaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use rondo_storage::versions::{ActorId, Dot, Metadata};
+
+    use super::*;
+
+    fn written(
+        mut object: Object,
+        seen: &CausalContext,
+        counter: u64,
+        value: Option<&'static str>,
+        expires_us: u64,
+    ) -> Object {
+        let (dot, metadata) =
+            (Dot { actor: ActorId(counter), counter }, Metadata { expires_us, ..Metadata::default() });
+        object.update(seen, Sibling { dot, value: value.map(Bytes::from), metadata });
+        object
+    }
+
+    #[test]
+    fn an_owner_that_has_missed_a_write_reports_no_expiry() {
+        let nothing = CausalContext::default();
+        let old = written(Object::default(), &nothing, 1, Some("old"), 10);
+        let later = |value, expires_us| written(old.clone(), &old.context, 2, value, expires_us);
+        let beside = written(old.clone(), &nothing, 2, Some("sibling"), 0);
+        let reads = [old.clone(), Object::default(), beside.clone(), later(Some("new"), 20), later(None, 0)];
+        assert_eq!(
+            reads.map(|read| has_expired(&old, &read, 10, Conflict::Siblings)),
+            [true, true, true, false, false]
+        );
+        assert!(!has_expired(&beside, &beside, 10, Conflict::Lww), "no reader got the value");
+    }
+}
