@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::{ConsistencyLevel, ListRequest, Now, Origin, QuorumKind, ReadRequest, WriteRequest};
-use rondo_ring::ReplicationFactor;
 use rondo_ring::simulation::mutant;
+use rondo_ring::{Random, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, Ttl, WallClock};
@@ -259,12 +259,14 @@ impl World {
         let staying: Vec<Key> =
             self.setup.bucket(key).keys.iter().filter(|key| self.setup.stays(key)).cloned().collect();
         let must_have = listings::must_have(&mut self.history, &staying, required);
-        let op = self.open_op(client, node, ClientRequest::List(ListRecord { must_have }), timeout);
+        let asked = listings::draw(&mut Random::new(self.history.ops.len() as u64), key, must_have);
+        let ListRecord { selection, only_siblings, .. } = asked.clone();
+        let op = self.open_op(client, node, ClientRequest::List(asked), timeout);
         let (n, deadline) = self.n_and_deadline(node, key, timeout);
         let request = ListRequest {
             bucket: key.bucket().into(),
-            selection: Default::default(),
-            only_siblings: false,
+            selection,
+            only_siblings,
             after: None,
             limit: 1_000,
             n,
@@ -275,7 +277,7 @@ impl World {
         };
         self.ask(
             node,
-            |service| async move { service.list(request, None).await },
+            |service| async move { listings::list(&service, request).await },
             move |world, it| world.answer(op, &Answer::List(it)),
         );
     }

@@ -89,9 +89,13 @@ pub struct ReadRecord {
 }
 
 /// A listing.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ListRecord {
-    /// Keys that the listing must contain.
+    /// The keys that were asked for.
+    pub selection: rondo_storage::store::Selection,
+    /// Whether only keys with siblings were asked for.
+    pub only_siblings: bool,
+    /// Keys that the listing must contain, or their folders.
     pub must_have: BTreeSet<String>,
 }
 

@@ -214,3 +214,59 @@ fn bad_listings_are_refused_by_name() {
     let head = request("HEAD", &node.url("/v1/kv/bad")).send().expect(200);
     assert!(head.body.is_empty() && head.header("Content-Type") == Some("application/json"));
 }
+
+/// The names of the keys and folders on all pages, in byte order within each page.
+fn names(cluster: &Cluster, query: &str) -> Vec<String> {
+    let (mut all, mut cursor) = (Vec::new(), String::new());
+    for turn in 0.. {
+        let page = cluster[turn % 3].get(&format!("/v1/kv/{query}&limit=1&cursor={cursor}")).expect(200).json();
+        all.extend(keys_of(&page));
+        all.extend(page["folders"].as_array().into_iter().flatten().map(|name| name.as_str().unwrap().to_owned()));
+        let Some(next) = page["next"].as_str() else { break };
+        cursor = next.to_owned();
+    }
+    all
+}
+
+#[test]
+fn folders_ranges_and_siblings_combine_in_pages_streams_and_deletes() {
+    let cluster = cluster();
+    let lines = |query: &str| {
+        let asked =
+            request("GET", &cluster[1].url(&format!("/v1/kv/{query}"))).header("Accept", "application/x-ndjson");
+        let lines: Vec<Value> = asked.send().expect(200).text().lines().map(|it| it.parse().unwrap()).collect();
+        let name = |line: &Value| Some(line["key"].as_str().or(line["folder"].as_str())?.to_owned());
+        lines.iter().filter_map(name).collect::<Vec<_>>()
+    };
+    for (bucket, properties) in [("tree", r#"{"blind_put":"sibling"}"#), ("registers", r#"{"mode":"linearizable"}"#)] {
+        request("PUT", &cluster[0].url(&format!("/v1/buckets/{bucket}"))).body(properties).send().expect(200);
+        for key in ["a", "a/", "a/1", "a/b/2", "b/1", "b/2", "b/2", "c", "c", "gone/1"] {
+            cluster[0].object("PUT", bucket, key).body("v").send().expect(204);
+        }
+        cluster[0].object("DELETE", bucket, "gone/1").send().expect(204);
+        for (query, expected) in [
+            ("delimiter=/", "a a/ b/ c"),
+            ("delimiter=/&reverse=true", "c b/ a/ a"),
+            ("delimiter=/&prefix=a/", "a/ a/1 a/b/"),
+            ("delimiter=/&end=b/1", "a a/"),
+            ("delimiter=&reverse&end=a/b/2", "c b/2 b/1"),
+            ("siblings=true", if bucket == "tree" { "b/2 c" } else { "" }),
+            ("siblings=true&delimiter=/&reverse", if bucket == "tree" { "c b/" } else { "" }),
+        ] {
+            let query = format!("{bucket}?{query}");
+            assert_eq!([names(&cluster, &query).join(" "), lines(&query).join(" ")], [expected; 2], "{query}");
+        }
+    }
+    assert_eq!(lines("tree?delimiter=/&after=a/1"), ["b/", "c"]);
+    assert_eq!(lines("tree?delimiter=/&values=true&reverse&limit=2"), ["c", "a"]);
+    let next = cluster[0].get("/v1/kv/tree?limit=1").json()["next"].as_str().unwrap().to_owned();
+    for other in ["reverse", "delimiter=/", "watch"] {
+        cluster[0].get(&format!("/v1/kv/tree?{other}&cursor={next}")).expect(400);
+    }
+    let delete = |query: &str| request("DELETE", &cluster[2].url(&format!("/v1/kv/tree?prefix=&{query}"))).send();
+    for refused in ["delimiter=/", "siblings", "reverse", "end=", "after="] {
+        delete(refused).expect(400);
+    }
+    assert!(delete("after=a&end=b/2").expect(200).text().ends_with("{\"end\":true,\"deleted\":4}\n"));
+    assert_eq!(lines("tree"), ["a", "b/2", "c"]);
+}

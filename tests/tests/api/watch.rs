@@ -322,3 +322,37 @@ fn the_command_shows_writes_and_a_node_with_watchers_stops_in_time() {
     assert_eq!(cluster[0].terminate().code(), Some(0));
     holds(began.elapsed() < Duration::from_secs(10), || format!("{:?}", began.elapsed())).unwrap();
 }
+
+#[test]
+fn a_watch_goes_on_from_a_listing_with_values_and_expiries() {
+    let cluster = Cluster::start(3);
+    let put_for = |key, ttl| cluster[0].object("PUT", "b", key).header("Rondo-Ttl", ttl).body("v").send().expect(204);
+    put_all(&cluster[0], names(0..2));
+    let first = cluster[0].get("/v1/kv/b?watch=true&limit=1").expect(200).json();
+    put(&cluster[1], "k0000", "two\nlines");
+    let second = cluster[1].get(&format!("/v1/kv/b?cursor={}", first["next"].as_str().unwrap())).expect(200).json();
+    assert_eq!(first["watch_id"], second["watch_id"]);
+    let path = format!("b?values=true&expiry=true&after={}", first["watch_id"].as_str().unwrap());
+    let (watcher, plain) = (Watcher::start(&cluster[2], &path, None), Watcher::start(&cluster[1], "b", None));
+    // An owner may get the first value after the listing has begun.
+    while watcher.next().data["text"] != "two\nlines" {}
+
+    put_for("kept", "3");
+    put_for("kept", "3600");
+    put_for("session", "3");
+    let expiry = |watcher: &Watcher| std::iter::repeat_with(|| watcher.next()).find(|it| it.kind == "expire").unwrap();
+    let resumed = || Watcher::start(&cluster[0], &path, None);
+    for event in [expiry(&watcher), expiry(&resumed())] {
+        assert_eq!((&event.data["key"], &event.data["etag"]), (&json!("session"), &Value::Null));
+    }
+    (0..30).for_each(|number| put(&cluster[number % 3], "hot", &number.to_string()));
+    let mut last = -1;
+    while last < 29 {
+        let event = watcher.next();
+        assert_eq!((&event.data["key"], event.kind.as_str()), (&json!("hot"), "put"), "{event:?}");
+        let value = event.data["text"].as_str().unwrap().parse().unwrap();
+        assert!(value >= last, "{value} after {last}");
+        last = value;
+    }
+    assert!(plain.until(["hot".into()]).iter().all(|event| event.kind != "expire" && event.data.get("text").is_none()));
+}

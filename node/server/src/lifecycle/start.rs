@@ -250,7 +250,8 @@ impl Server {
         });
         let changes = Arc::<ChangeLog>::default();
         store.observe(changes.clone());
-        let watches = Watches::start(changes.clone(), store.clone(), peers.clone(), membership.clone(), buckets.clone())?;
+        let watches =
+            Watches::start(changes.clone(), store.clone(), peers.clone(), membership.clone(), buckets.clone())?;
         let disk = Disk::start(store.clone(), clock, tokio::runtime::Handle::current())?;
         metrics::register_disk(registry, &disk);
         let access = Access {

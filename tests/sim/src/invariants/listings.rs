@@ -3,8 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use rondo_coordinator::ListAnswer;
+use rondo_coordinator::{Failure, ListAnswer, ListRequest};
+use rondo_ring::{ClusterVersion, Random};
+use rondo_server::Service;
 use rondo_storage::Key;
+use rondo_storage::engine::Order;
+use rondo_storage::store::Selection;
 
 use super::read_your_writes;
 use crate::history::{At, History, ListRecord};
@@ -25,22 +29,61 @@ pub fn must_have(history: &mut History, keys: &[Key], r: u8) -> BTreeSet<String>
     required
 }
 
+/// Draws the options of a listing, with a delimiter or an end from `key`. `must_have` is for a listing without any.
+pub(crate) fn draw(random: &mut Random, key: &Key, mut must_have: BTreeSet<String>) -> ListRecord {
+    let mut sometimes = || random.index(4) == 0;
+    let key = key.key();
+    let selection = Selection {
+        prefix: String::new(),
+        delimiter: match (sometimes(), sometimes()) {
+            (true, _) => key.chars().take(1).collect(),
+            (_, true) => key.chars().rev().take(1).collect(),
+            _ => String::new(),
+        },
+        order: if sometimes() { Order::Descending } else { Order::Ascending },
+        end: sometimes().then(|| key.to_owned()),
+    };
+    let only_siblings = sometimes();
+    must_have.retain(|key| !only_siblings && !selection.ends_before(key));
+    ListRecord { selection, only_siblings, must_have }
+}
+
+/// Lists a bucket. Before the upgrade, the client has to reverse the keys itself.
+pub(crate) async fn list(service: &Service, mut request: ListRequest) -> Result<ListAnswer, Failure> {
+    let is_upgraded = service.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::SELECTIONS);
+    if is_upgraded || request.selection.order == Order::Ascending {
+        return service.list(request, None).await;
+    }
+    (request.selection.order, request.after) = (Order::Ascending, request.selection.end.take());
+    let mut answer = service.list(request, None).await?;
+    answer.items.reverse();
+    answer.folders.reverse();
+    Ok(answer)
+}
+
 /// Checks a successful listing.
 pub fn on_list(history: &mut History, asked: &ListRecord, list: &ListAnswer, at: At) {
     history.count("listings");
-    let mut bad = Vec::new();
-    if !list.items.is_sorted_by(|one, next| one.key < next.key) {
+    let (selection, mut bad) = (&asked.selection, Vec::new());
+    let keys: Vec<_> = list.items.iter().map(|item| item.key.clone()).collect();
+    let is_sorted = |names: &[String]| names.is_sorted_by(|one, next| selection.order.compare(one, next).is_lt());
+    if !is_sorted(&keys) || !is_sorted(&list.folders) {
         bad.push("not in order".to_string());
     }
+    let name_of = |key: &str| selection.folder_of(key).unwrap_or(key).to_owned();
+    let names = [keys, list.folders.clone()].concat();
     for key in &asked.must_have {
-        if list.next.is_none() && !list.items.iter().any(|item| item.key == *key) {
+        if list.next.is_none() && !names.contains(&name_of(key)) {
             bad.push(format!("lacks {key}"));
         }
     }
-    for item in &list.items {
-        if !history.keys.keys().any(|key| key.key() == item.key) {
-            bad.push(format!("has {}, which was never written", item.key));
+    for name in &names {
+        if !history.keys.keys().any(|key| name_of(key.key()) == *name && !selection.ends_before(key.key())) {
+            bad.push(format!("has {name}, which was never written or not asked for"));
         }
+    }
+    if asked.only_siblings && list.items.iter().any(|item| item.siblings < 2) {
+        bad.push("has a key without siblings".to_string());
     }
     bad.into_iter().for_each(|what| history.violated(NAME, at, what));
 }

@@ -183,7 +183,7 @@ impl Client {
         let staying: Vec<Key> = self.stage.keys.iter().filter(|key| stays(key)).cloned().collect();
         let must_have = listings::must_have(&mut self.stage.history(), &staying, r);
         let request = http_history::listing(self.stage.addresses[node], self.stage.keys[0].bucket(), r, timeout);
-        let op = self.stage.open(node, ClientRequest::List(ListRecord { must_have }), timeout);
+        let op = self.stage.open(node, ClientRequest::List(ListRecord { must_have, ..ListRecord::default() }), timeout);
         match request.try_send() {
             Ok(answer) => self.stage.close(op, Ok(&Answer::List(http_history::listed(&answer)))),
             Err(why) => self.stage.close(op, Err(&why)),
