@@ -1,7 +1,7 @@
 # `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
-	bench-backup bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
+	bench-backup bench-folders bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 
 # The suite starts the two programs that are built before it.
@@ -66,6 +66,9 @@ bench-growth: ## compares 10 million keys with 10,000 (BENCH_KEYS_MANY, BENCH_KE
 
 bench-memory: ## measures the memory of an idle node with a million objects, and its start after SIGKILL (BENCH_OBJECTS)
 	$(BENCH_SUITE) memory
+
+bench-folders: ## pages of folders and ranges among a million keys, against a bucket of 100 (BENCH_OBJECTS)
+	$(BENCH_SUITE) folders
 
 bench-listing: ## lists a million keys through one node: time and memory (BENCH_OBJECTS)
 	$(BENCH_SUITE) listing

@@ -217,3 +217,25 @@ def merges(tab, _):
     current = [version("left", "2"), version("right", "3")]
     for held, expected in [(version("old", "1"), "old"), (version("left", "2"), None), (version("new", "4"), None)]:
         assert tab.page.evaluate(find, [current, [{"node": "n3", "copy": {"versions": [held]}}]]) == expected, held
+
+
+def folders(tab, cluster):
+    for name in ["2025/12/a", "2026/01/a", "2026/01/b", "2026/notes", "gone/a", "readme"]:
+        cluster.put(f"archive/{name}", "text")
+    cluster.send("DELETE", "/v1/kv/archive/gone/a")
+    conflict(cluster, "archive/2026/01/b", cluster.put("archive/2026/01/b", "one"), "two", "three")
+    names = tab.page.get_by_role("group", name="Keys").get_by_role("link")
+    tab.visit("data?bucket=archive")
+    expect(names).to_have_text(["2025/", "2026/", "readme"])
+    names.nth(1).click()
+    expect(names).to_have_text(["01/", "notes"])
+    tab.check_access("folders")
+    tab.picture("folders")
+    tab.visit("home")
+    tab.page.locator(".conflicts").get_by_role("link", name="archive").click()
+    expect(names).to_have_text(["2026/01/b"])
+    names.click()
+    tab.shows("A conflict")
+    tab.page.get_by_role("heading", level=1).get_by_role("link", name="01", exact=True).click()
+    expect(names).to_have_text(["a", "b"])
+    cluster.send("DELETE", "/v1/kv/archive?prefix=")

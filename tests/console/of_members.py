@@ -5,7 +5,7 @@ import time
 
 from playwright.sync_api import expect
 
-from cluster import eventually
+from cluster import ADMIN_TOKEN, eventually
 
 SHOWN_AS_DOWN_SECONDS = 5
 
@@ -115,3 +115,15 @@ def failure(tab, cluster):
         cluster.kill("n1")
         expect(tab.page.get_by_role("alert")).to_contain_text("This node does not answer")
         tab.page.goto("about:blank")
+
+
+def lost_quorum(tab, cluster):
+    cluster.kill("n2")
+    cluster.kill("n3")
+    tab.page.add_init_script(f"sessionStorage.setItem('rondo-token', '{ADMIN_TOKEN}')")
+    with tab.refused(503, 504):
+        tab.visit("data?bucket=fruit&key=apple-07")
+        tab.shows("The value cannot be read")
+    tab.shows("Only one owner answers")
+    expect(tab.page.locator(".replica", has_text="n1")).to_contain_text('"ripe": 7')
+    tab.check_access("a key without a quorum")

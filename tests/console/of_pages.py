@@ -142,6 +142,12 @@ def live_numbers(tab, cluster):
         # The chart gets a point each second.
         expect(tile("Requests").locator(".area")).to_have_attribute("d", re.compile(r"(L[^L]+){12}"))
         tab.picture("home")
+        # A page that was just opened has the requests from before.
+        eventually("a step", lambda: any(at["per_second"] for at in cluster.get("/v1/nodes?history")["history"][:-1]))
+        tab.visit("home")
+        first_x = tile("Requests").locator(".area").get_attribute("d").split()[0]
+        assert float(first_x[1:]) < 99, first_x
+        expect(tile("Requests").locator(".x-axis")).to_contain_text(re.compile(r"−\d+ min.*now"))
         tab.visit("nodes")
         for part in ["up for all 4 others", "west", "% CPU", "MiB memory", "p99", cluster.member("n2")["version"]]:
             expect(tab.page.get_by_role("row", name="Drain n2")).to_contain_text(part)

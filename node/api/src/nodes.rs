@@ -16,6 +16,21 @@ pub struct Nodes {
     pub work: Work,
     /// All members, by name.
     pub nodes: Vec<NodeActivity>,
+    /// The last hour in steps of ten seconds, the oldest one first. Only with `history=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<Vec<Point>>,
+}
+
+/// The requests of one step, at the members that answer and have not restarted since.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Point {
+    /// The end of the step, as in RFC 3339.
+    pub at: String,
+    /// Reads and writes.
+    #[serde(flatten)]
+    pub all: Requests,
+    /// Responses with 429, or with 500 or above.
+    pub errors_per_second: f64,
 }
 
 /// Requests on single keys.

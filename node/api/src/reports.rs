@@ -27,6 +27,9 @@ pub enum Question {
     Drain(Drain),
     /// Asks what is wrong with the member. The answer is its [`Findings`]. From cluster version 7 on.
     Checks,
+    /// Asks for its requests of the last hour: the end of each step in seconds since 1970, with its [`RequestCounts`].
+    /// From cluster version 7 on.
+    History,
 }
 
 /// What a member finds wrong with itself.

@@ -34,14 +34,16 @@ fn main() -> ExitCode {
         "growth" => growth::run(&sizes),
         "join" => join::run(&sizes),
         "linearizable" => linearizable::run(&sizes),
+        "folders" => listing::pages(&sizes),
         "listing" => listing::run(&sizes),
         "memory" => memory::run(&sizes),
         "overload" => overload::run(&sizes),
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),
-        _ => {
-            Err("expected backup, compare, growth, join, linearizable, listing, memory, overload, six or steady".into())
-        }
+        _ => Err(
+            "expected backup, compare, folders, growth, join, linearizable, listing, memory, overload, six or steady"
+                .into(),
+        ),
     });
     match result {
         Ok(table) => {

@@ -5,9 +5,11 @@ import { badge, bar, button, el, empty, field, form, patch, table } from "./dom.
 import { createKey } from "./editor.js";
 import { ago, bytes, number } from "./format.js";
 import { keyPage } from "./key.js";
-import { address } from "./page.js";
+import { address, folderLinks } from "./page.js";
 
 const KEYS_PER_PAGE = 25;
+/** A page of the API can be empty although keys follow. The console asks for this many, and then shows what it has. */
+const REQUESTS_MAX = 200;
 /** More buckets than this would make the page slow. The filter finds the others. */
 const BUCKETS_MAX = 200;
 
@@ -48,7 +50,7 @@ function bucketsTable(buckets) {
     number(keys),
     [bytes(size), bar(size / largest)],
     number(tombstones),
-    siblings ? badge(number(siblings), "warn") : "0",
+    siblings ? el("a", { href: address("data", { bucket: name, siblings: true }) }, badge(number(siblings), "warn")) : "0",
     el(
       "a",
       { href: address("admin", { bucket: name }), class: "note" },
@@ -59,25 +61,45 @@ function bucketsTable(buckets) {
   return table("Buckets", columns, buckets.map(row));
 }
 
+/** Returns the keys and the folders for one page, and the cursor of the next one. */
+async function listed(page, bucket, parameters, cursor) {
+  const entries = [];
+  for (let asked = 0; asked < REQUESTS_MAX && page.isOpen && cursor !== null && !entries.length; asked++) {
+    const query = new URLSearchParams({ ...parameters, limit: KEYS_PER_PAGE, cursor });
+    const { items, folders = [], next } = await get(`/v1/kv/${encodeURIComponent(bucket)}?${query}`);
+    entries.push(...folders.map((folder) => ({ folder })), ...items);
+    cursor = next;
+  }
+  return { entries, next: cursor };
+}
+
 async function keysPage(page, bucket) {
   const [prefix, cursor] = [page.query.get("prefix") ?? "", page.query.get("cursor") ?? ""];
-  const query = new URLSearchParams({ limit: KEYS_PER_PAGE, prefix, cursor });
-  const [{ items, next }] = await Promise.all([get(`/v1/kv/${encodeURIComponent(bucket)}?${query}`), page.follow()]);
+  const siblings = page.query.has("siblings");
+  // Keys with siblings are few, so they are shown from all folders.
+  const listing = listed(page, bucket, siblings ? { prefix, siblings } : { prefix, delimiter: "/" }, cursor);
+  const [{ entries, next }] = await Promise.all([listing, page.follow()]);
+  const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
   const typed = el("input", { type: "search", value: prefix });
-  const go = (parameters) => (location.hash = address("data", { bucket, ...parameters }));
-  const row = ({ key, bytes: size, siblings, modified }) => [
-    el("a", { href: address("data", { bucket, key }), title: key }, key),
-    bytes(size),
-    siblings > 1 ? badge(`${siblings} siblings`, "warn") : "1",
-    el("time", { datetime: modified, title: modified }, ago(modified)),
-  ];
-  const keys = table("Keys", { Key: 18, Size: 6, Versions: 7, Changed: 7 }, items.map(row));
+  const go = (parameters) => (location.hash = address("data", { bucket, prefix, siblings, ...parameters }));
+  const link = (name, parameters) =>
+    el("a", { href: address("data", { bucket, ...parameters }), title: name }, name.slice(folder.length) || name);
+  const row = ({ folder: inner, key, bytes: size, siblings: versions, modified }) =>
+    inner
+      ? [link(inner, { prefix: inner }), badge("folder"), "–", "–"]
+      : [
+          link(key, { key }),
+          bytes(size),
+          versions > 1 ? badge(`${versions} siblings`, "warn") : "1",
+          el("time", { datetime: modified, title: modified }, ago(modified)),
+        ];
+  const keys = table("Keys", { Key: 18, Size: 6, Versions: 7, Changed: 7 }, entries.map(row));
   page.place.append(
     el(
       "div",
       { class: "title" },
-      el("h1", {}, el("a", { href: "#data" }, "Data"), " / ", bucket),
-      button("New key", () => createKey(bucket), { class: "primary" }),
+      el("h1", {}, folderLinks(bucket, folder)),
+      button("New key", () => createKey(bucket, folder), { class: "primary" }),
     ),
     el(
       "div",
@@ -87,13 +109,14 @@ async function keysPage(page, bucket) {
         () => go({ prefix: typed.value }),
         field("Keys that begin with", typed),
         el("button", {}, "Show"),
+        button(siblings ? "All keys" : "Only keys with siblings", () => go({ siblings: !siblings })),
       ),
-      items.length ? keys : empty("There are no such keys."),
+      entries.length ? keys : empty(next ? "There are no such keys so far." : "There are no such keys."),
       el(
         "div",
         { class: "buttons" },
-        button("First keys", () => go({ prefix }), { disabled: !cursor }),
-        button("Next keys", () => go({ prefix, cursor: next }), { disabled: !next }),
+        button("First keys", () => go({}), { disabled: !cursor }),
+        button("Next keys", () => go({ cursor: next }), { disabled: !next }),
       ),
     ),
   );

@@ -42,9 +42,9 @@ function valueControls(version, text = version.text) {
   return { value, read, controls: [field("Value", value), el("div", { class: "grid" }, details)] };
 }
 
-export function createKey(bucketName) {
+export function createKey(bucketName, folder = "") {
   const bucket = el("input", { value: bucketName, required: true });
-  const key = el("input", { required: true, autofocus: Boolean(bucketName) });
+  const key = el("input", { value: folder, required: true, autofocus: Boolean(bucketName) });
   const { controls, read } = valueControls(NEW_VERSION);
   const run = async () => {
     await write(bucket.value, key.value, ...read()).catch((error) => {

@@ -1,12 +1,14 @@
 // Is it all right, what goes on, and what has happened?
 
-import { badge, bar, button, card, el, empty, patch, svg, table } from "./dom.js";
-import { ago, bytes, count, latency, number, percent, sum } from "./format.js";
+import { chart } from "./chart.js";
+import { badge, bar, button, card, el, empty, patch, table } from "./dom.js";
+import { ago, bytes, count, latency, number, percent, secondsUntil, sum } from "./format.js";
 import { address } from "./page.js";
 import { workList } from "./work.js";
 
-/** The number of points in a chart. There is one a second while this page is shown. */
-const POINTS_MAX = 120;
+/** For this long, a chart has a point for each answer. The history of the nodes has the older ones. */
+const RECENT_SECONDS = 120;
+const CONFLICT_BUCKETS_MAX = 3;
 const EVENTS_STEP = 10;
 const EVENTS_MAX = 1000;
 const HOT_BUCKETS_MAX = 5;
@@ -26,9 +28,8 @@ const EVENT_TONES = {
   moved: "info",
 };
 
-const history = [];
-
 export async function home(page) {
+  const recent = [];
   let limit = EVENTS_STEP;
   const showOlder = () => {
     limit = Math.min(2 * limit, EVENTS_MAX);
@@ -36,18 +37,21 @@ export async function home(page) {
   };
   const sources = {
     nodes: { path: "/v1/nodes", ms: 1000 },
+    past: { path: "/v1/nodes?history=true", ms: 30_000 },
     transfers: { path: "/v1/transfers", ms: 2000 },
     events: { path: () => `/v1/events?limit=${limit}`, ms: 2000 },
     backup: { path: "/v1/admin/backup", ms: 3000, late: true },
     // The members have to count their keys for this one.
-    buckets: { path: "/v1/buckets", ms: 60_000, late: true },
+    buckets: { path: "/v1/buckets", ms: 20_000, late: true },
   };
   await page.follow(sources, (state) => {
-    remember(state.nodes.traffic);
+    const { traffic } = state.nodes;
+    const points = pointsOf(state.past.history ?? [], recent, traffic);
     patch(
       page.place,
       verdict(state.cluster),
-      el("div", { class: "tiles" }, trafficTiles(state.nodes.traffic), diskTile(state.cluster.members)),
+      conflicts(state.buckets),
+      el("div", { class: "tiles" }, trafficTiles(traffic, points), diskTile(state.cluster.members)),
       el("div", { class: "columns" }, card("In the background", workList(state)), hotBuckets(state.nodes.hot_buckets)),
       events(state.events, limit < EVENTS_MAX && showOlder),
     );
@@ -77,30 +81,48 @@ function verdict({ verdict, advice, health, members, partitions, n }) {
   );
 }
 
-function remember(traffic) {
-  const second = Math.floor(Date.now() / 1000);
-  if (history.at(-1)?.second === second) history.pop();
-  history.push({ second, traffic });
-  while (history[0].second <= second - POINTS_MAX) history.shift();
+/** The line has its room before the counts arrive, so that nothing jumps. */
+function conflicts(counts) {
+  const line = (key, ...content) => el("p", { class: `conflicts line ${key}`, "data-key": key }, content);
+  if (!counts) return line("counting", "Looking for conflicts…");
+  const buckets = counts.buckets.filter(({ siblings }) => siblings).sort((one, other) => other.siblings - one.siblings);
+  if (!buckets.length) return line("none", "No conflicts were counted.");
+  const link = ({ name }, at) => [at > 0 && ", ", el("a", { href: address("data", { bucket: name, siblings: true }) }, name)];
+  const more = buckets.length - CONFLICT_BUCKETS_MAX;
+  const total = count(sum(buckets, ({ siblings }) => siblings), "key has", "keys have");
+  const links = buckets.slice(0, CONFLICT_BUCKETS_MAX).map(link);
+  const others = more > 0 && [" and ", el("a", { href: "#data" }, `${more} more`)];
+  return line("warn", el("span", { "data-key": total + buckets[0].name }, `${total} siblings, in `, links, others));
 }
 
-function trafficTiles({ all, reads, writes, errors_per_second: errors }) {
+/** Adds the present traffic to the `recent` points, and returns all points with their ages. */
+function pointsOf(history, recent, { all, errors_per_second: errors }) {
+  const second = Math.floor(Date.now() / 1000);
+  if (recent.at(-1)?.second === second) recent.pop();
+  recent.push({ second, ...all, errors_per_second: errors });
+  while (recent[0].second <= second - RECENT_SECONDS) recent.shift();
+  const past = history.map((point) => ({ ...point, age: -secondsUntil(point.at) }));
+  const present = recent.map((point) => ({ ...point, age: second - point.second }));
+  return [...past.filter(({ age }) => age > present[0].age), ...present];
+}
+
+function trafficTiles({ all, reads, writes, errors_per_second: errors }, points) {
   const rates = `${number(reads.per_second)} reads, ${number(writes.per_second)} writes`;
-  const hasFailed = history.some(({ traffic }) => traffic.errors_per_second);
+  const hasFailed = points.some((at) => at.errors_per_second);
   const failed = errors ? `${percent(errors / all.per_second)} of the requests` : "no request fails";
   return [
-    tile("Requests per second", number(all.per_second), rates, chart({ first: (at) => at.all.per_second })),
+    tile("Requests per second", number(all.per_second), rates, chart(points, { first: (at) => at.per_second }, number)),
     tile(
       "Latency, p50",
       latency(all.p50_ms),
       `p99: ${latency(all.p99_ms)}`,
-      chart({ second: (at) => at.all.p99_ms, first: (at) => at.all.p50_ms }),
+      chart(points, { second: (at) => at.p99_ms, first: (at) => at.p50_ms }, latency),
     ),
     tile(
       "Errors per second",
       number(errors),
       failed,
-      chart({ [hasFailed ? "failures" : "calm"]: (at) => at.errors_per_second }),
+      chart(points, { [hasFailed ? "failures" : "calm"]: (at) => at.errors_per_second }, number),
     ),
   ];
 }
@@ -123,21 +145,6 @@ const tile = (title, value, detail, picture) =>
     el("p", { class: "note" }, detail),
     picture,
   );
-
-/** Draws the history. `lines` has a function for each line, by its class. */
-function chart(lines) {
-  const values = Object.values(lines).flatMap((value) => history.map(({ traffic }) => value(traffic) ?? 0));
-  const top = 1.15 * Math.max(...values) || 1;
-  const span = Math.max(history.at(-1).second - history[0].second, 1);
-  const line = ([name, value]) => {
-    const y = ({ traffic }) => (39 - (38 * (value(traffic) ?? 0)) / top).toFixed(1);
-    const points = history.map((point) => `${(100 * (point.second - history[0].second)) / span} ${y(point)}`);
-    const path = `M${points.join("L")}H100`;
-    return svg("g", { class: name }, svg("path", { class: "area", d: `${path}V40H0Z` }), svg("path", { d: path }));
-  };
-  const frame = { class: "chart", viewBox: "0 0 100 40", preserveAspectRatio: "none", "aria-hidden": "true" };
-  return svg("svg", frame, Object.entries(lines).map(line));
-}
 
 function hotBuckets(buckets) {
   const row = ({ name, operations_per_second: rate }) =>

@@ -5,7 +5,7 @@ import { attempt, openDialog, tell } from "./dialog.js";
 import { badge, button, card, el, empty, field } from "./dom.js";
 import { editValue, mergeSiblings } from "./editor.js";
 import { ago, bytes, duration, secondsUntil } from "./format.js";
-import { address } from "./page.js";
+import { address, folderLinks } from "./page.js";
 import { replicasCard } from "./replicas.js";
 import { valueView } from "./value.js";
 import { earlierVersion, headersOf, readReplicas, readVersions, write } from "./versions.js";
@@ -14,8 +14,11 @@ export async function keyPage(page, bucket, key) {
   const show = async () => {
     // The copies come first, because a read of the key repairs them.
     const copies = await readReplicas(bucket, key).catch((error) => ({ replicas: [], error }));
-    const { context, versions } = await readVersions(bucket, key);
-    const object = { bucket, key, context, versions, reload: show };
+    const read = await readVersions(bucket, key).catch((error) => {
+      if (!(error.status >= 500)) throw error;
+      return { versions: [], error };
+    });
+    const [object, { versions }] = [{ bucket, key, ...read, reload: show }, read];
     const earlier = versions.length > 1 && earlierVersion(bucket, key, versions, copies.replicas);
     page.place.replaceChildren(title(object), versionsCard(object, earlier), replicasCard(copies));
   };
@@ -24,11 +27,10 @@ export async function keyPage(page, bucket, key) {
 
 function title(object) {
   const { bucket, key, versions, reload } = object;
-  const path = [el("a", { href: "#data" }, "Data"), " / ", el("a", { href: address("data", { bucket }) }, bucket)];
   return el(
     "div",
     { class: "title" },
-    el("h1", {}, path, " / ", key),
+    el("h1", {}, folderLinks(bucket, key)),
     el(
       "div",
       { class: "buttons" },
@@ -40,7 +42,11 @@ function title(object) {
 }
 
 function versionsCard(object, earlier) {
-  const { versions } = object;
+  const { versions, error } = object;
+  if (error) {
+    const warning = "The copies below are what the members that answer hold. They may lack later writes.";
+    return card("The value cannot be read", el("p", { class: "bad" }, error.message), el("p", {}, warning));
+  }
   const edit = (label) => button(label, () => editValue(object), { class: "primary" });
   if (!versions.length) return card("Value", empty("This key has no value."), el("div", {}, edit("Write a value")));
   if (versions.length > 1) return siblingsCard(object, earlier);

@@ -28,6 +28,10 @@ export class Page {
     this.query = query;
   }
 
+  get isOpen() {
+    return this.#isOpen;
+  }
+
   close() {
     this.#isOpen = false;
   }
@@ -108,4 +112,12 @@ function showStanding({ health, insecure, members }) {
 export function address(name, parameters = {}) {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)).toString();
   return query ? `#${name}?${query}` : `#${name}`;
+}
+
+/** Links to the buckets, to this bucket, and to each folder of a name. The rest of the name follows as text. */
+export function folderLinks(bucket, name) {
+  const parts = name.split("/");
+  const link = (text, prefix) => [" / ", el("a", { href: address("data", { bucket, prefix }) }, text)];
+  const folders = parts.slice(0, -1).map((part, at) => link(part || "(empty)", `${parts.slice(0, at + 1).join("/")}/`));
+  return [el("a", { href: "#data" }, "Data"), link(bucket), folders, parts.at(-1) && ` / ${parts.at(-1)}`];
 }

@@ -12,8 +12,9 @@ export function replicasCard({ replicas, error }) {
   if (error) return card("The copy of each replica", empty(error.message));
   const dots = ({ copy }) => copy.versions.map(({ etag }) => etag).join();
   const owners = replicas.filter(({ owner, copy }) => owner && copy);
+  const agreed = ["No owner answers.", "Only one owner answers."][owners.length];
   const verdict = owners.every((owner) => dots(owner) === dots(owners[0]))
-    ? `The ${owners.length} owners that answer agree.`
+    ? (agreed ?? `The ${owners.length} owners that answer agree.`)
     : "The owners differ. Reads and anti-entropy repair that.";
   const clocks = " A clock has the last write that a copy has seen of each disk.";
   return card(

@@ -2,6 +2,7 @@
 //! its counters. The node that a client asks collects a report from every member.
 
 mod checks;
+mod history;
 mod hot_buckets;
 mod round_trips;
 mod samples;
@@ -14,12 +15,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_api::backup::{decode, encode};
-use rondo_api::nodes::Nodes;
+use rondo_api::nodes::{Nodes, Point};
 use rondo_api::reports::{Drain, KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen};
 use rondo_coordinator::Now;
 use rondo_host::spawn_blocking;
 use rondo_ring::topology::Role;
-use rondo_ring::{Epoch, Liveness, NodeId, View};
+use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
 use serde::de::DeserializeOwned;
@@ -82,6 +83,7 @@ pub(crate) struct Reporter {
     /// One tally for each worker.
     tallies: Mutex<Vec<Arc<BucketTally>>>,
     samples: Mutex<Samples>,
+    history: Mutex<history::History>,
     is_drained: AtomicBool,
     /// The last reports of all members, and when they were complete. Locked while new ones are collected.
     collected: tokio::sync::Mutex<Option<(Now, Arc<Reports>)>>,
@@ -99,6 +101,7 @@ impl Reporter {
             parts,
             tallies: Mutex::default(),
             samples: Mutex::default(),
+            history: Mutex::default(),
             is_drained: AtomicBool::new(false),
             collected: tokio::sync::Mutex::default(),
             inspections: Semaphore::new(INSPECTIONS_MAX),
@@ -119,6 +122,7 @@ impl Reporter {
             let reporter = self.clone();
             // The status of the store may wait for a slow disk, which must not block the control thread.
             if let Ok(sample) = spawn_blocking(move || reporter.sample()).await {
+                self.history.lock().push(self.parts.store.clock().now_us() / 1_000_000, &sample.requests);
                 self.samples.lock().push(sample);
             }
             let view = self.view();
@@ -191,6 +195,7 @@ impl Reporter {
     pub(crate) async fn answer(&self, local: &LocalStore, question: &[u8]) -> Vec<u8> {
         match decode(question) {
             Some(Question::Report) => encode(&self.report()),
+            Some(Question::History) => encode(&self.history.lock().steps()),
             Some(Question::Checks) => encode(&self.findings()),
             Some(Question::Copy(row)) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
@@ -241,6 +246,14 @@ impl Overview<'_> {
         let view = self.reporter.view()?;
         let reports = self.reports(&view).await;
         Some(summary::of(&view, &reports, is_shown))
+    }
+
+    /// The requests of the last hour, at the members that answer within a second. During an upgrade, only at this one.
+    pub async fn history(&self, view: &View) -> Vec<Point> {
+        let asked = others(view).filter(|_| view.cluster_version() >= ClusterVersion::UPGRADES);
+        let steps = self.ask::<Vec<history::Step>>(view, asked, &Question::History).await;
+        let own = self.reporter.history.lock().steps();
+        summary::history(steps.into_values().flatten().chain(own))
     }
 
     async fn reports(&self, view: &View) -> Arc<Reports> {

@@ -216,6 +216,11 @@ operations:
   getNodes:
     tags: [Cluster]
     summary: What all members do at the moment
+    parameters:
+      - name: history
+        in: query
+        description: Adds the requests of the last hour.
+        schema: {enum: ['true', 'false']}
     responses:
       200:
         description: Rates and latencies of the last five seconds, of the members that answer within a second.

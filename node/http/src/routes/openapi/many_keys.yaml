@@ -18,12 +18,32 @@ operations:
         schema: {type: integer, minimum: 1, maximum: 10000}
       - name: cursor
         in: query
-        description: The `next` of an earlier page of the same bucket and prefix.
-        schema: {type: string, pattern: '^[A-Za-z0-9_-]+$', maxLength: 1381}
+        description: The `next` of an earlier page of the same bucket, prefix, delimiter and order.
+        schema: {type: string, pattern: '^[A-Za-z0-9_-]+$', maxLength: 1393}
       - name: after
         in: query
         description: Lists only keys after this one, which begins with the prefix. Not together with `cursor`.
         schema: {type: string, minLength: 1, maxLength: 1024}
+      - name: end
+        in: query
+        description: The listing ends before it reaches this key.
+        schema: {type: string, minLength: 1, maxLength: 1024}
+      - name: delimiter
+        in: query
+        description: Keys that have this text after the prefix are shown as one folder.
+        schema: {type: string, minLength: 1, maxLength: 1024}
+      - name: reverse
+        in: query
+        description: Lists the highest key first.
+        schema: {enum: ['true', 'false']}
+      - name: siblings
+        in: query
+        description: Lists only keys with siblings.
+        schema: {enum: ['true', 'false']}
+      - name: watch
+        in: query
+        description: Adds the id from which a watch goes on without a hole.
+        schema: {enum: ['true', 'false']}
       - name: values
         in: query
         description: >-
@@ -38,7 +58,9 @@ operations:
     responses: &listed
       200:
         description: A page of keys, or the stream.
-        headers: {Rondo-Quorum: $Quorum}
+        headers:
+          Rondo-Quorum: $Quorum
+          Rondo-Watch-Id: {description: With `watch=true`; the id from which a watch goes on., schema: {type: string}}
         content: {application/json: {schema: $Listing}, application/x-ndjson: {schema: $ListingStream}}
     errors: [UnavailableRead, TimedOut]
     head:
@@ -58,6 +80,14 @@ operations:
         description: Deletes only keys that begin with this text. An empty one deletes all keys.
         schema: {type: string, maxLength: 1024}
         example: old/
+      - name: after
+        in: query
+        description: Deletes only keys after this one, which begins with the prefix.
+        schema: {type: string, minLength: 1, maxLength: 1024}
+      - name: end
+        in: query
+        description: Deletes only keys before this one.
+        schema: {type: string, minLength: 1, maxLength: 1024}
       - $R
       - $W
       - $Quorum
@@ -79,13 +109,25 @@ operations:
         in: query
         description: Reports only keys that begin with this text.
         schema: {type: string, maxLength: 1024}
+      - name: after
+        in: query
+        description: The `watch_id` of a listing, or the id of an event. `Last-Event-ID` takes precedence.
+        schema: {type: string, pattern: '^[0-9]{1,19}$'}
+      - name: values
+        in: query
+        description: Events have the values of their keys.
+        schema: {enum: ['true', 'false']}
+      - name: expiry
+        in: query
+        description: Adds an event `expire` when a value expires.
+        schema: {enum: ['true', 'false']}
       - name: Last-Event-ID
         in: header
         description: The id of the last event that the client got.
         schema: {type: string, pattern: '^[0-9]{1,19}$'}
     responses:
       200:
-        description: Events of the kinds `put`, `delete`, `conflict` and `gap`, until the client disconnects.
+        description: Events of the kinds `put`, `delete`, `conflict`, `expire` and `gap`, until the client disconnects.
         content: {text/event-stream: {schema: {type: string}}}
     errors: [NotReady]
     head: {operationId: headWatch}
@@ -99,11 +141,17 @@ schemas:
       oneOf:
         - $ListingItem
         - $BatchPut
+        - description: A folder.
+          type: object
+          required: [folder]
+          additionalProperties: false
+          properties: {folder: {type: string}}
         - description: The last line. It has `next` if `limit` ended the stream.
           type: object
           required: [end, count]
           additionalProperties: false
-          properties: {end: {const: true}, count: {type: integer, minimum: 0}, next: {type: string}}
+          properties:
+            {end: {const: true}, count: {type: integer, minimum: 0}, next: {type: string}, watch_id: {type: string}}
         - description: The last line of a stream that failed before its end.
           type: object
           required: [error]

@@ -93,7 +93,7 @@ impl Samples {
     }
 }
 
-fn since(earlier: &Histogram, later: &Histogram) -> Histogram {
+pub(super) fn since(earlier: &Histogram, later: &Histogram) -> Histogram {
     std::array::from_fn(|class| later[class].saturating_sub(earlier[class]))
 }
 

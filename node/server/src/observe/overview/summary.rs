@@ -1,13 +1,15 @@
 //! Adds up the reports of the members. Their numbers come from other nodes, so no sum may overflow.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use rondo_api::nodes::{Activity, HotBucket, Job, NodeActivity, Nodes, Requests, Traffic, Work};
+use rondo_api::nodes::{Activity, HotBucket, Job, NodeActivity, Nodes, Point, Requests, Traffic, Work};
 use rondo_api::reports::{BOUNDS_US, Backlog, Histogram, NodeReport, Seen};
 use rondo_ring::topology::Role;
 use rondo_ring::{TopologyMember, View};
 
 use super::Reports;
+use super::history::{STEP_SECONDS, STEPS_MAX, Step};
 
 /// The number of buckets that are named.
 const HOT_BUCKETS_MAX: usize = 10;
@@ -32,7 +34,22 @@ pub(super) fn of(view: &View, reports: &Reports, is_shown: impl Fn(&str) -> bool
         hot_buckets: hot_buckets(&all, is_shown),
         work: work(&all, view.partitions().get().into()),
         nodes,
+        history: None,
     }
+}
+
+/// Adds up the steps of the members, the oldest one first.
+pub(super) fn history(steps: impl Iterator<Item = Step>) -> Vec<Point> {
+    let mut by_end = BTreeMap::<u64, Vec<NodeReport>>::new();
+    for (end, requests) in steps {
+        let window = Duration::from_secs(STEP_SECONDS);
+        by_end.entry(end).or_default().push(NodeReport { window, requests, ..NodeReport::default() });
+    }
+    let point = |(end, reports): (&u64, &Vec<NodeReport>)| {
+        let Traffic { all, errors_per_second, .. } = traffic(&Vec::from_iter(reports));
+        Point { at: rondo_api::rfc3339(end.saturating_mul(1_000_000)), all, errors_per_second }
+    };
+    by_end.iter().skip(by_end.len().saturating_sub(STEPS_MAX)).map(point).collect()
 }
 
 fn activity(report: &NodeReport, members: usize) -> Activity {
