@@ -60,6 +60,7 @@ def cluster():
     with Cluster(os.environ["RONDO_TEST_BINARY"], "abc", is_secure=True) as cluster:
         for bucket in ("locks", "counters"):
             assert cluster.send("PUT", f"/v1/buckets/{bucket}", b'{"mode":"linearizable"}').status == 200
+        assert cluster.send("PUT", "/v1/buckets/documents", b'{"conflict":"merge"}').status == 200
         yield cluster
 
 

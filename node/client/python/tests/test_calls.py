@@ -38,6 +38,52 @@ def test_a_listing_has_several_pages(cluster, db, name):
     lines = (json.dumps({"op": "put", "bucket": name, "key": key, "text": ""}) for key in keys)
     cluster.send("POST", "/v1/batch", "\n".join(lines).encode())
     assert list(db.keys(name)) == keys
+    assert list(db.keys(name, after="9", reverse=True)) == keys[::-1]
+
+
+def test_a_listing_has_folders_and_ends(db, name):
+    for key in ("a", "b/1", "b/2", "c", "d/1"):
+        db.put(name, key, "")
+    assert list(db.keys(name, delimiter="/", reverse=True)) == ["d/", "c", "b/", "a"]
+    assert [(page.keys, page.folders) for page in db.pages(name, delimiter="/")] == [(["a", "c"], ["b/", "d/"])]
+    assert list(db.keys(name, after="a", end="c")) == ["b/1", "b/2"]
+
+
+def test_a_watch_goes_on_from_a_listing_with_values_and_expiry(db, name):
+    [page] = db.pages(name, watch=True)
+    stored = {
+        "json": Value(b'{"a": 1.10, "value": [1e999]}', "application/json", meta={"by": "Zo\udceb"}),
+        "large": Value(bytes(range(256)) * 8192, content_encoding="br"),
+        "empty": Value(b"", "text/plain"),
+    }
+    for key, value in stored.items():
+        db.put(name, key, value)
+    events, seen = db.watch(name, after=page.watch_id, values=True, expiry=True), {}
+    while not stored.keys() <= seen.keys():
+        event = next(events)
+        seen[event.key] = event.values
+    assert seen == {None: None} | {key: (value,) for key, value in stored.items()}
+    nothing = db.get(name, "two")
+    db.put(name, "two", [1], after=nothing)
+    db.put(name, "two", "2", after=nothing)
+    assert sorted(value.data for value in next(e for e in events if e.kind == "conflict").values) == [b"2", b"[1]"]
+    assert list(db.keys(name, siblings=True)) == ["two"]
+    db.put(name, "short", "", ttl=1)
+    assert ("expire", "short", ()) in ((event.kind, event.key, event.values) for event in events)
+
+
+@pytest.mark.parametrize("bucket", ["documents", "counters"])
+def test_a_document_changes_field_by_field(db, bucket, name):
+    db.put(bucket, name, {"items": {"tea": 1, "jam": 1}}, ttl="1h")
+    expires = db.get(bucket, name).value.expires
+    db.patch(bucket, name, {"items": {"tea": None, "egg": 6}})
+    assert [db.add(bucket, name, amount, field="/views", ttl=5, keep_ttl=True) for amount in (10, 0, -3)] == [10, 10, 7]
+    db.update(bucket, name, lambda old: old.value.json() | {"by": "Zoë"})
+    assert db.get(bucket, name, field="/items/egg").value.json() == 6 and not db.get(bucket, name, field="/items/tea")
+    value = db.get(bucket, name).value
+    assert (value.json(), value.expires) == ({"by": "Zoë", "items": {"egg": 6, "jam": 1}, "views": 7}, expires)
+    with pytest.raises(TypeError, match="dict"):
+        db.patch(bucket, name, '{"items":null}')
 
 
 def test_concurrent_writes_are_kept_until_an_update_merges_them(db, name):

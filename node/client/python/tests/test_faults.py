@@ -64,6 +64,7 @@ def test_calls_locks_and_watches_go_on_at_another_node(cluster, connect, name, f
     with contextlib.ExitStack() as stack, db.lock(name):
         stack.enter_context(fault(cluster))
         assert [db.add("counters", f"{name}/sum", amount) for amount in (10, -3)] == [10, 7]
+        assert [db.add("documents", name, amount, field="/sum") for amount in (10, -3)] == [10, 7]
         db.update(name, "k", lambda _: "v")
         assert ("put", "k") in ((event.kind, event.key) for event in events)
         assert list(db.keys(name)) == ["k"]
@@ -82,8 +83,9 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
 
     with proxy(502, before=forward) as (url, times):
         assert connect([url, cluster.url()]).add("counters", name) == 1
+        assert connect([url, cluster.url()]).add("documents", name, field="/n") == 1
         connect([url, cluster.url()]).put(name, "k", "1", if_absent=True)
-        assert len(times) == 2 and db.get(name, "k").value.text == "1"
+        assert len(times) == 3 and db.get(name, "k").value.text == "1"
     with proxy(502, before=forward_and_replace) as (url, _), pytest.raises(ConditionFailed) as raised:
         connect([url, cluster.url()]).put(name, "later", "1", if_absent=True)
     assert raised.value.maybe_applied

@@ -4,7 +4,7 @@ from ._async import AsyncClient
 from ._errors import ConditionFailed, Conflict, Locked, LockLost, RondoError, Unavailable
 from ._locks import Lock
 from ._sync import Client
-from ._values import Entry, Value, Version
+from ._values import Entry, Page, Value, Version
 from ._watch import Event
 
 __all__ = [
@@ -17,6 +17,7 @@ __all__ = [
     "Lock",
     "LockLost",
     "Locked",
+    "Page",
     "RondoError",
     "Unavailable",
     "Value",

@@ -1,18 +1,18 @@
 """The client for asyncio."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import Self, Unpack, cast
 
 import httpx
 
 from . import _calls as calls
-from ._calls import DeleteOptions, Level, PutOptions
+from ._calls import AddOptions, DeleteOptions, Level, ListOptions, PatchOptions, PutOptions
 from ._locks import Holder, Lock
 from ._nodes import Nodes, Plan, Reply, Result, Settings, T
-from ._values import Entry, Version
-from ._watch import SILENCE_SECONDS, Event, Watch
+from ._values import Entry, Page, Version
+from ._watch import Event, Watch, WatchOptions
 
 
 class AsyncClient:
@@ -31,9 +31,11 @@ class AsyncClient:
     async def close(self) -> None:
         await self._http.aclose()
 
-    async def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None) -> Entry:
-        """Reads a key. With `after`, the result is not older than that version."""
-        return await self._run(calls.get(self._nodes, bucket, key, r, after))
+    async def get(
+        self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, field: str = ""
+    ) -> Entry:
+        """Reads a key, or the `field` of its JSON, such as `/a/b`. With `after`, the result is not older than that version."""
+        return await self._run(calls.get(self._nodes, bucket, key, r, after, field))
 
     async def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
@@ -47,23 +49,34 @@ class AsyncClient:
         """Stores what `change`, which may be async, makes of the key. Calls it again after a concurrent write."""
         return await self._run(calls.update(self._nodes, bucket, key, change))
 
-    async def add(self, bucket: str, key: str, amount: int = 1) -> int:
-        """Adds to a number in a linearizable bucket, and returns the sum."""
-        return await self._run(calls.add(self._nodes, bucket, key, amount))
+    async def patch(
+        self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]
+    ) -> Version:
+        """Sets fields of a JSON document, and removes those that are `None` (RFC 7396)."""
+        return await self._run(calls.patch(self._nodes, bucket, key, changes, options))
 
-    async def keys(self, bucket: str, prefix: str = "", *, r: Level = None) -> AsyncIterator[str]:
-        """Lists keys in byte order, a page at a time."""
+    async def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> int:
+        """Adds to a number, or to one in a `field`, and returns the sum."""
+        return await self._run(calls.add(self._nodes, bucket, key, amount, options))
+
+    async def pages(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[Page]:
+        """Lists keys and folders in byte order. There is at least one page, and any can be empty."""
         cursor: str | None = ""
         while cursor is not None:
-            keys, cursor = await self._run(calls.page(self._nodes, bucket, prefix, r, cursor))
-            for key in keys:
+            page, cursor = await self._run(calls.page(self._nodes, bucket, prefix, options, cursor))
+            yield page
+
+    async def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[str]:
+        """Lists keys in byte order. With a `delimiter`, folders are among them, and end with it."""
+        async for page in self.pages(bucket, prefix, **options):
+            for key in sorted(page.keys + page.folders, reverse=bool(options.get("reverse"))):
                 yield key
 
     async def watch(
-        self, bucket: str, prefix: str = "", *, after: str | None = None, silence: float = SILENCE_SECONDS
+        self, bucket: str, prefix: str = "", **options: Unpack[WatchOptions]
     ) -> AsyncGenerator[Event, None]:
         """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
-        watch = Watch(self._nodes, bucket, prefix, after, silence)
+        watch = Watch(self._nodes, bucket, prefix, options)
         while True:
             result: Result = None
             try:

@@ -1,19 +1,19 @@
 """The calls on keys, as plans."""
 
-import base64
 import inspect
-import json
 import math
+import operator
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import TypedDict
 from urllib.parse import quote
 
-from ._errors import ConditionFailed, RondoError, Unavailable
-from ._nodes import BATCH, Nodes, Plan, Reply, backoff
-from ._values import Entry, Value, Version
+from ._errors import ConditionFailed, Conflict, RondoError, Unavailable
+from ._lines import line_of
+from ._nodes import BATCH, Nodes, Plan, Reply, backoff, check_names
+from ._values import Entry, Page, Value, Version
 
 Level = int | str | None
 Lifetime = int | str | timedelta | None
@@ -30,6 +30,35 @@ class DeleteOptions(TypedDict, total=False):
 class PutOptions(DeleteOptions, total=False):
     if_absent: bool
     ttl: Lifetime
+
+
+class PatchOptions(DeleteOptions, total=False):
+    ttl: Lifetime
+    keep_ttl: bool
+
+
+class AddOptions(TypedDict, total=False):
+    field: str
+    ttl: Lifetime
+    keep_ttl: bool
+    w: Level
+
+
+class ListOptions(TypedDict, total=False):
+    delimiter: str
+    after: str
+    end: str
+    reverse: bool
+    siblings: bool
+    watch: bool
+    r: Level
+
+
+def query_of(parameters: Mapping[str, object]) -> str:
+    """Leaves out what is not set, so that nodes of an earlier release accept the request."""
+    given = {name: value for name, value in parameters.items() if value not in (None, "") and value is not False}
+    words = (f"{name}={'true' if value is True else escaped(str(value))}" for name, value in given.items())
+    return "?" + "&".join(words) if given else ""
 
 
 def escaped(name: str) -> str:
@@ -56,14 +85,18 @@ def value_of(reply: Reply) -> Value:
     return Value(reply.body, exact["content-type"], exact.get("content-encoding"), meta, expires)
 
 
-def get(nodes: Nodes, bucket: str, key: str, r: Level = None, after: Version | None = None) -> Plan[Entry]:
+def get(
+    nodes: Nodes, bucket: str, key: str, r: Level = None, after: Version | None = None, field: str = ""
+) -> Plan[Entry]:
     path, deadline = path_of(bucket, key), time.monotonic() + nodes.timeout
     headers = {"Rondo-R": r, "Rondo-Context": None if after is None else after.context}
     while time.monotonic() < deadline:
         try:
-            reply = yield from nodes.send("GET", path, headers)
+            reply = yield from nodes.send("GET", path + query_of({"field": field}), headers)
         except RondoError as error:
-            if kind_of(error) not in ("no-such-key", "deleted", "siblings"):
+            if field and kind_of(error) == "siblings":
+                raise Conflict("the key has several values, so none of them is read by field", error.problem) from None
+            if kind_of(error) not in ("no-such-key", "no-such-field", "deleted", "siblings"):
                 raise
             problem = error.problem
         else:
@@ -85,46 +118,24 @@ def get(nodes: Nodes, bucket: str, key: str, r: Level = None, after: Version | N
 
 def write(nodes: Nodes, line: dict[str, object], options: DeleteOptions, timeout: float | None = None) -> Plan[Version]:
     """Sends the line of a batch, because no header can say when exactly a value expires."""
-    if unknown := options.keys() - (PutOptions if line["op"] == "put" else DeleteOptions).__optional_keys__:
-        raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
     if (after := options.get("after")) is not None:
         line["context"] = after.context
     if "if_unchanged" in options:
         etag = options["if_unchanged"].etag
         line |= {"if_match": etag} if etag else {"if_none_match": "*"}
-    body = json.dumps(line | {"w": options.get("w")}).encode()
+    body = Value.of(line | {"w": options.get("w")}).data
     written = (yield from nodes.send("POST", BATCH, body=body, timeout=timeout)).json()
     return Version(written.get("etag"), written.get("context"))
-
-
-def in_json(text: str | None) -> object:
-    """The text of a header, which need not be UTF-8."""
-    data = (text or "").encode(errors="surrogateescape")
-    return (
-        text if text is None or data.decode(errors="replace") == text else {"base64": base64.b64encode(data).decode()}
-    )
 
 
 def in_words(ttl: Lifetime) -> int | str | None:
     return math.ceil(ttl.total_seconds()) if isinstance(ttl, timedelta) else ttl
 
 
-def line_of(bucket: str, key: str, value: Value) -> dict[str, object]:
-    return {
-        "op": "put",
-        "bucket": bucket,
-        "key": key,
-        "base64": base64.b64encode(value.data).decode(),
-        "content_type": in_json(value.content_type),
-        "content_encoding": in_json(value.content_encoding),
-        "meta": {name: in_json(text) for name, text in value.meta.items()},
-        "expires": value.expires and value.expires.astimezone(UTC).isoformat(),
-    }
-
-
 def put(
     nodes: Nodes, bucket: str, key: str, value: object, options: PutOptions, timeout: float | None = None
 ) -> Plan[Version]:
+    check_names(options, PutOptions)
     line = line_of(bucket, key, Value.of(value)) | {"ttl": in_words(options.get("ttl"))}
     # `null` would mean never, and not the bucket's lifetime.
     if line["ttl"] is not None or line["expires"] is None:
@@ -135,7 +146,17 @@ def put(
 
 
 def delete(nodes: Nodes, bucket: str, key: str, options: DeleteOptions, timeout: float | None = None) -> Plan[Version]:
+    check_names(options, DeleteOptions)
     return write(nodes, {"op": "delete", "bucket": bucket, "key": key}, options, timeout)
+
+
+def patch(nodes: Nodes, bucket: str, key: str, changes: Mapping[str, object], options: PatchOptions) -> Plan[Version]:
+    check_names(options, PatchOptions)
+    # Any other JSON would replace the whole document.
+    if not isinstance(changes, Mapping):
+        raise TypeError(f"a patch is a dict, not {type(changes).__name__}")
+    line: dict[str, object] = {"op": "patch", "bucket": bucket, "key": key, "value": dict(changes)}
+    return write(nodes, line | {"ttl": in_words(options.get("ttl")), "keep_ttl": options.get("keep_ttl")}, options)
 
 
 def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object]) -> Plan[Entry]:
@@ -168,12 +189,17 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
         failures += 1
 
 
-def add(nodes: Nodes, bucket: str, key: str, amount: int) -> Plan[int]:
-    return int((yield from nodes.send("POST", f"{path_of(bucket, key)}?add={amount:d}")).body)
+def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -> Plan[int]:
+    check_names(options, AddOptions)
+    query = query_of({**options, "add": operator.index(amount), "ttl": in_words(options.get("ttl"))})
+    return int((yield from nodes.send("POST", path_of(bucket, key) + query)).body)
 
 
-def page(nodes: Nodes, bucket: str, prefix: str, r: Level, cursor: str) -> Plan[tuple[list[str], str | None]]:
+def page(nodes: Nodes, bucket: str, prefix: str, options: ListOptions, cursor: str) -> Plan[tuple[Page, str | None]]:
     """Returns some keys, and the cursor of the next ones. The first cursor is empty."""
-    query = f"limit={PAGE_KEYS}&prefix={escaped(prefix)}" + (cursor and f"&cursor={escaped(cursor)}")
-    listed = (yield from nodes.send("GET", f"/v1/kv/{escaped(bucket)}?{query}", {"Rondo-R": r})).json()
-    return [item["key"] for item in listed["items"]], listed["next"]
+    check_names(options, ListOptions)
+    position = {"cursor": cursor, "after": None} if cursor else {}
+    query = query_of({**options, "prefix": prefix, "limit": PAGE_KEYS, **position})
+    listed = (yield from nodes.send("GET", f"/v1/kv/{escaped(bucket)}{query}")).json()
+    keys = [item["key"] for item in listed["items"]]
+    return Page(keys, listed.get("folders", []), listed.get("watch_id")), listed["next"]

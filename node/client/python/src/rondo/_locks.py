@@ -51,7 +51,7 @@ class Holder:
             with contextlib.suppress(ConditionFailed):
                 self.version = Version(None, None)
                 yield from self.write(self.nodes.timeout)
-                self.lock.fence = yield from calls.add(self.nodes, self.bucket, FENCES + self.name, 1)
+                self.lock.fence = yield from calls.add(self.nodes, self.bucket, FENCES + self.name, 1, {})
                 # If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.
                 return (yield from self.write(self.ttl - CLOCK_SECONDS - self.interval))
             if (left := deadline - time.monotonic()) <= 0:

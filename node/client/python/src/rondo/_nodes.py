@@ -63,6 +63,12 @@ def backoff(failures: int) -> float:
     return random.uniform(0.5, 1) * min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN * 2.0 ** min(failures, 16))
 
 
+def check_names(options: Mapping[str, object], allowed: Any) -> None:
+    """Refuses keyword arguments that the `TypedDict` does not have. Python itself does not."""
+    if unknown := options.keys() - allowed.__optional_keys__:
+        raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
+
+
 def url_of(endpoint: str) -> str:
     """Reads an address as the command line does, because both take `RONDO_ENDPOINT`."""
     text = (endpoint if "://" in endpoint else f"http://{endpoint}").rstrip("/")
@@ -82,8 +88,7 @@ class Nodes:
     """The endpoints of a cluster. Requests go to one until it fails."""
 
     def __init__(self, endpoints: str | Sequence[str] | None, settings: Settings) -> None:
-        if unknown := settings.keys() - Settings.__optional_keys__:
-            raise TypeError(f"unknown settings: {', '.join(sorted(unknown))}")
+        check_names(settings, Settings)
         if endpoints is None:
             endpoints = os.environ.get("RONDO_ENDPOINT") or "http://127.0.0.1:7700"
         listed = endpoints.split(",") if isinstance(endpoints, str) else endpoints

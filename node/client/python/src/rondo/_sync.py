@@ -2,18 +2,18 @@
 
 import threading
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from typing import Self, Unpack, cast
 
 import httpx
 
 from . import _calls as calls
-from ._calls import DeleteOptions, Level, PutOptions
+from ._calls import AddOptions, DeleteOptions, Level, ListOptions, PatchOptions, PutOptions
 from ._locks import Holder, Lock
 from ._nodes import Nodes, Plan, Reply, Result, Settings, T
-from ._values import Entry, Version
-from ._watch import SILENCE_SECONDS, Event, Watch
+from ._values import Entry, Page, Version
+from ._watch import Event, Watch, WatchOptions
 
 
 class Client:
@@ -32,9 +32,9 @@ class Client:
     def close(self) -> None:
         self._http.close()
 
-    def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None) -> Entry:
-        """Reads a key. With `after`, the result is not older than that version."""
-        return self._run(calls.get(self._nodes, bucket, key, r, after))
+    def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, field: str = "") -> Entry:
+        """Reads a key, or the `field` of its JSON, such as `/a/b`. With `after`, the result is not older than that version."""
+        return self._run(calls.get(self._nodes, bucket, key, r, after, field))
 
     def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
@@ -48,22 +48,29 @@ class Client:
         """Stores what `change` makes of the key. Calls it again if another client has written meanwhile."""
         return self._run(calls.update(self._nodes, bucket, key, change))
 
-    def add(self, bucket: str, key: str, amount: int = 1) -> int:
-        """Adds to a number in a linearizable bucket, and returns the sum."""
-        return self._run(calls.add(self._nodes, bucket, key, amount))
+    def patch(self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]) -> Version:
+        """Sets fields of a JSON document, and removes those that are `None` (RFC 7396)."""
+        return self._run(calls.patch(self._nodes, bucket, key, changes, options))
 
-    def keys(self, bucket: str, prefix: str = "", *, r: Level = None) -> Iterator[str]:
-        """Lists keys in byte order, a page at a time."""
+    def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> int:
+        """Adds to a number, or to one in a `field`, and returns the sum."""
+        return self._run(calls.add(self._nodes, bucket, key, amount, options))
+
+    def pages(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[Page]:
+        """Lists keys and folders in byte order. There is at least one page, and any can be empty."""
         cursor: str | None = ""
         while cursor is not None:
-            keys, cursor = self._run(calls.page(self._nodes, bucket, prefix, r, cursor))
-            yield from keys
+            page, cursor = self._run(calls.page(self._nodes, bucket, prefix, options, cursor))
+            yield page
 
-    def watch(
-        self, bucket: str, prefix: str = "", *, after: str | None = None, silence: float = SILENCE_SECONDS
-    ) -> Generator[Event, None, None]:
+    def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[str]:
+        """Lists keys in byte order. With a `delimiter`, folders are among them, and end with it."""
+        for page in self.pages(bucket, prefix, **options):
+            yield from sorted(page.keys + page.folders, reverse=bool(options.get("reverse")))
+
+    def watch(self, bucket: str, prefix: str = "", **options: Unpack[WatchOptions]) -> Generator[Event, None, None]:
         """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
-        watch = Watch(self._nodes, bucket, prefix, after, silence)
+        watch = Watch(self._nodes, bucket, prefix, options)
         while True:
             result: Result = None
             try:

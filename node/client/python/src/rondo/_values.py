@@ -63,3 +63,12 @@ class Entry(Version):
         if len(self.values) > 1:
             raise Conflict(f"the key has {len(self.values)} values; merge `values` into one")
         return self.values[0]
+
+
+@dataclass(frozen=True)
+class Page:
+    """A part of a listing. A watch after `watch_id` reports every write that the listing may lack."""
+
+    keys: list[str]
+    folders: list[str]
+    watch_id: str | None

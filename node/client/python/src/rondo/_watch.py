@@ -3,36 +3,53 @@
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import TypedDict
 
 import httpx
 
-from ._calls import escaped
+from ._calls import escaped, query_of
 from ._errors import RondoError
-from ._nodes import Attempts, Nodes, Reply
+from ._lines import members, values_in
+from ._nodes import Attempts, Nodes, Reply, check_names
+from ._values import Value
 
 # Nodes send a heartbeat every 15 s.
 SILENCE_SECONDS = 35.0
-EVENT_BYTES_MAX = 1 << 20
+# An event can have all siblings of a key, with their values.
+EVENT_BYTES_MAX = 1 << 28
+
+
+class WatchOptions(TypedDict, total=False):
+    after: str | None
+    values: bool
+    expiry: bool
+    silence: float
 
 
 @dataclass(frozen=True)
 class Event:
-    """`kind` is `watching` at first, then `put`, `delete`, `conflict` or `gap`. The first and the last have no key."""
+    """`kind` is `watching` at first, then `put`, `delete`, `conflict`, `expire` or `gap`.
+
+    `watching` and `gap` have no key. `values` is `None` unless the watch asks for them and the node could read them.
+    """
 
     kind: str
     key: str | None
     id: str | None
+    values: tuple[Value, ...] | None = None
 
 
 class Watch:
-    def __init__(self, nodes: Nodes, bucket: str, prefix: str, after: str | None, silence: float) -> None:
-        self.nodes, self.path, self.id = nodes, f"/v1/watch/{escaped(bucket)}?prefix={escaped(prefix)}", after
-        self.silence = silence
-        self.attempts = Attempts(nodes, "GET", silence + nodes.timeout)
-        self.has_begun, self.rest = False, b""
+    def __init__(self, nodes: Nodes, bucket: str, prefix: str, options: WatchOptions) -> None:
+        check_names(options, WatchOptions)
+        self.nodes, self.id, self.has_values = nodes, options.get("after"), options.get("values")
+        query = query_of({"prefix": prefix, "values": self.has_values, "expiry": options.get("expiry")})
+        self.path, self.silence = f"/v1/watch/{escaped(bucket)}{query}", options.get("silence", SILENCE_SECONDS)
+        self.attempts = Attempts(nodes, "GET", self.silence + nodes.timeout)
+        self.has_begun, self.rest = False, bytearray()
 
     def request(self) -> httpx.Request:
-        self.rest = b""
+        self.rest.clear()
         return self.attempts.request(self.path, {"Last-Event-ID": self.id}, b"", self.nodes.attempt_timeout)
 
     def begin(self, response: httpx.Response) -> None:
@@ -42,8 +59,12 @@ class Watch:
         response.request.extensions["timeout"]["read"] = self.silence
 
     def read(self, piece: bytes) -> Iterator[Event]:
+        searched = max(0, len(self.rest) - 1)
+        self.rest += piece
+        blocks: list[bytearray] = []
         # Split as bytes, because a key can have characters that Python takes for line ends.
-        *blocks, self.rest = (self.rest + piece).split(b"\n\n")
+        if self.rest.find(b"\n\n", searched) >= 0:
+            *blocks, self.rest = self.rest.split(b"\n\n")
         if len(self.rest) > EVENT_BYTES_MAX:
             raise RondoError("the response is not a stream of events")
         for block in blocks:
@@ -55,4 +76,6 @@ class Watch:
                 self.has_begun = True
                 yield Event("watching", None, self.id)
             if "event" in fields:
-                yield Event(fields["event"], json.loads(fields["data"]).get("key"), self.id)
+                data = members(fields["data"])
+                values = values_in(data) if self.has_values and "key" in data and "error" not in data else None
+                yield Event(fields["event"], json.loads(data.get("key", "null")), self.id, values)
