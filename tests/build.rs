@@ -3,8 +3,23 @@
 
 use std::path::PathBuf;
 
-const PROGRAMS: [&str; 13] =
-    ["bash", "curl", "fish", "gzip", "helm", "jq", "kubectl", "nginx", "openssl", "terraform", "tofu", "weed", "zsh"];
+const PROGRAMS: [&str; 15] = [
+    "bash",
+    "curl",
+    "fish",
+    "flock",
+    "gzip",
+    "helm",
+    "jq",
+    "kubectl",
+    "nginx",
+    "openssl",
+    "script",
+    "terraform",
+    "tofu",
+    "weed",
+    "zsh",
+];
 
 fn main() {
     const SHIMS: [(&str, &str); 3] =

@@ -3,12 +3,17 @@
 /// Prefix of all variables of Rondo.
 const PREFIX: &str = "RONDO_";
 /// Variables with this prefix that are not settings of a node. The command line and the tests use them.
-const OTHERS: [&str; 8] = [
+const OTHERS: [&str; 13] = [
     "RONDO_ENDPOINT",
     "RONDO_CA_FILE",
     "RONDO_TOKEN",
     "RONDO_TOKEN_FILE",
     "RONDO_CONFIG",
+    "RONDO_FENCE",
+    "RONDO_EVENT",
+    "RONDO_EVENT_ID",
+    "RONDO_BUCKET",
+    "RONDO_KEY",
     "RONDO_KILL_ROUNDS",
     "RONDO_LOAD_ALL",
     "RONDO_DATA",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use super::add::AddArgs;
 use super::apply::ApplyArgs;
 use super::backup::arguments::{BackupArgs, RestoreArgs};
 use super::bench::BenchArgs;
@@ -23,8 +24,9 @@ use super::man::ManArgs;
 use super::members::arguments::{ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs};
 use super::members::drain::DrainArgs;
 use super::members::upgrade::UpgradeCommand;
-use super::object::arguments::{DelArgs, GetArgs, PutArgs};
+use super::object::arguments::{DelArgs, GetArgs, PatchArgs, PutArgs};
 use super::output::Output;
+use super::run::{follow::FollowArgs, lock::LockArgs, update::UpdateArgs};
 use super::secret::SecretCommand;
 use super::token::TokenCommand;
 use super::top::TopArgs;
@@ -80,8 +82,21 @@ pub(super) enum Command {
     Get(GetArgs),
     /// Store a value from an argument, a file or stdin
     Put(PutArgs),
+    /// Change fields of a JSON document, by a JSON Merge Patch
+    Patch(PatchArgs),
     /// Delete a key
     Del(DelArgs),
+    /// Add to a number, and print the sum
+    Add(AddArgs),
+    /// Replace a value by what a program makes of it. Type, metadata and lifetime stay
+    Update(UpdateArgs),
+    /// Keep the value of a key in a file
+    Follow(FollowArgs),
+    /// Run a command while this process has a lock
+    Lock(LockArgs),
+    /// The second process of `rondo lock`
+    #[command(hide = true)]
+    Guard { grace_ms: u64 },
     /// List the keys of a bucket: a table on a terminal, otherwise one key per line
     Ls(LsArgs),
     /// Show the writes of a bucket as they happen, on any node

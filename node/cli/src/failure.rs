@@ -25,6 +25,8 @@ pub(super) enum Failure {
     Conflict(String),
     /// 7: the cluster cannot carry out the request now. A later attempt may succeed.
     Unavailable(String),
+    /// The exit code of a program that the command has run, or could not run.
+    OfProgram(u8, String),
     /// 0: the reader of stdout has closed it.
     ClosedPipe,
 }
@@ -57,6 +59,7 @@ impl Failure {
             Self::NotFound(_) => 5,
             Self::Conflict(_) => 6,
             Self::Unavailable(_) => 7,
+            Self::OfProgram(code, _) => *code,
             Self::ClosedPipe => 0,
         }
     }
@@ -69,6 +72,7 @@ impl Failure {
             | Self::Unreachable(message)
             | Self::NotFound(message)
             | Self::Conflict(message)
+            | Self::OfProgram(_, message)
             | Self::Unavailable(message) => message,
             Self::Degraded | Self::ClosedPipe => "",
         }

@@ -2,6 +2,7 @@
 //!
 //! The exit codes are in `failure.rs`. Results go to stdout, everything else to stderr.
 
+mod add;
 mod apply;
 mod arguments;
 mod backup;
@@ -37,6 +38,7 @@ mod problem;
 mod progress;
 mod repair;
 mod restore;
+mod run;
 mod secret;
 mod serve;
 mod staleness;
@@ -74,7 +76,9 @@ pub fn main(version: &'static str, fork: Fork, server: RunServer) -> ExitCode {
 }
 
 fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
-    if !matches!(command, Command::Cert(_) | Command::Man(_)) {
+    let runs_programs =
+        matches!(command, Command::Lock(_) | Command::Update(_) | Command::Follow(_) | Command::Watch(_));
+    if !runs_programs && !matches!(command, Command::Cert(_) | Command::Man(_)) {
         // Files with values are not for other users. The mask also covers those that libraries create.
         umask(umask(Mode::RWXO) | Mode::RWXO);
     }
@@ -108,7 +112,16 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
         Command::Repair(args) => on_one_thread(repair::run(&args)),
         Command::Get(args) => on_one_thread(object::get(&args)),
         Command::Put(args) => on_one_thread(object::put(&args)),
+        Command::Patch(args) => on_one_thread(object::patch(&args)),
         Command::Del(args) => on_one_thread(object::del(&args)),
+        Command::Add(args) => on_one_thread(add::run(&args)),
+        Command::Update(args) => on_one_thread(run::update::run(&args)),
+        Command::Follow(args) => on_one_thread(run::follow::run(&args)),
+        Command::Lock(args) => on_one_thread(run::lock::run(&args)),
+        Command::Guard { grace_ms } => {
+            run::lock::guard::run(std::time::Duration::from_millis(grace_ms));
+            Ok(())
+        }
         Command::Ls(args) => on_one_thread(ls::run(&args)),
         Command::Watch(args) => on_one_thread(watch::run(&args)),
         Command::Load(args) => on_one_thread(load::run(&args)),

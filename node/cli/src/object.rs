@@ -1,4 +1,4 @@
-//! `rondo get | put | del`.
+//! `rondo get | put | patch | del`.
 
 pub(super) mod arguments;
 pub(super) mod name;
@@ -14,7 +14,7 @@ use http::{HeaderName, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use self::arguments::{DelArgs, GetArgs, ObjectArgs, PutArgs};
+use self::arguments::{DelArgs, GetArgs, ObjectArgs, PatchArgs, PutArgs};
 use self::name::ObjectName;
 use super::client::{Answer, Request, call, encoded};
 use super::failure::Failure;
@@ -30,6 +30,7 @@ pub(super) async fn get(args: &GetArgs) -> Result<(), Failure> {
     if let Some(etag) = &args.sibling {
         request.path += &format!("?sibling={}", encoded(etag));
     }
+    request.path.extend(args.field.iter().map(|field| format!("?field={}", encoded(field))));
     let answer = call(&args.object.target.endpoint, request, PATIENCE).await?;
     let json = args.object.target.output == Output::Json;
     match answer.status {
@@ -56,6 +57,22 @@ pub(super) async fn put(args: &PutArgs) -> Result<(), Failure> {
     let with_metadata = |request: Request, (header, value): &(String, String)| request.header(header.clone(), value);
     let request = args.meta.iter().fold(request, with_metadata);
     let request = request.header("Content-Type", content_type).body(value);
+    written(name, &args.object, call(&args.object.target.endpoint, request, PATIENCE).await?)
+}
+
+pub(super) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
+    let (name, patch) = args.object.name_and(args.third.as_deref())?;
+    let (patch, _) = read(name, patch, None)?;
+    // Without a body, the request would only change the lifetime.
+    if patch.is_empty() {
+        return Err(Failure::Usage("the patch is empty".into()));
+    }
+    let mut request = request(Method::PATCH, name, &args.object)
+        .optional("Rondo-W", args.w.as_deref())
+        .optional("Rondo-Ttl", args.ttl.as_deref())
+        .optional("If-Match", args.if_match.as_deref());
+    request.path.extend(args.keep_ttl.then_some("?keep_ttl=true"));
+    let request = request.header("Content-Type", "application/merge-patch+json").body(patch);
     written(name, &args.object, call(&args.object.target.endpoint, request, PATIENCE).await?)
 }
 

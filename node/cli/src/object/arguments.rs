@@ -52,6 +52,9 @@ pub(crate) struct GetArgs {
     /// Return the version with this ETag, if the key has several concurrent versions
     #[arg(long, value_name = "ETAG")]
     pub(crate) sibling: Option<String>,
+    /// Return only this field of a JSON value, such as /items/tea
+    #[arg(long, value_name = "POINTER", conflicts_with = "sibling")]
+    pub(crate) field: Option<String>,
 }
 
 /// `rondo put`.
@@ -85,6 +88,29 @@ pub(crate) struct PutArgs {
     #[arg(long, value_name = "*", num_args = 0..=1, require_equals = true, default_missing_value = "*")]
     #[arg(value_parser = ["*"], hide_possible_values = true, conflicts_with = "if_match")]
     pub(crate) if_none_match: Option<String>,
+}
+
+/// `rondo patch`.
+#[derive(Clone, Debug, Args)]
+#[command(override_usage = "rondo patch [OPTIONS] BUCKET/KEY [JSON]\n       rondo patch [OPTIONS] BUCKET KEY [JSON]")]
+pub(crate) struct PatchArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// The fields to set; null removes one. If it is "-" or missing, it is read from stdin
+    #[arg(value_name = "JSON")]
+    pub(crate) third: Option<String>,
+    /// Replicas that must acknowledge the write, in a bucket with conflict=merge
+    #[arg(long)]
+    pub(crate) w: Option<String>,
+    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d [default: it stays]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) ttl: Option<String>,
+    /// Give --ttl only to a new key
+    #[arg(long)]
+    pub(crate) keep_ttl: bool,
+    /// Write only if the current value has this ETag; "*": only if there is a value
+    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    pub(crate) if_match: Option<String>,
 }
 
 /// `rondo del`.
@@ -126,16 +152,20 @@ impl ObjectArgs {
             (_, Some(extra)) => Err(self.one_too_many(extra)),
         }
     }
+
+    /// Returns the object and the value, which is `None` if it is not an argument.
+    pub(crate) fn name_and<'a>(&'a self, third: Option<&'a str>) -> Result<(ObjectName<'a>, Option<&'a str>), Failure> {
+        let (name, rest) = self.name_and_rest()?;
+        match (rest, third) {
+            (Some(_), Some(extra)) => Err(self.one_too_many(extra)),
+            (value, None) | (None, value) => Ok((name, value)),
+        }
+    }
 }
 
 impl PutArgs {
-    /// Returns the object and the value, which is `None` if it is not an argument.
     pub(crate) fn name_and_value(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
-        let (name, rest) = self.object.name_and_rest()?;
-        match (rest, self.third.as_deref()) {
-            (Some(_), Some(extra)) => Err(self.object.one_too_many(extra)),
-            (value, None) | (None, value) => Ok((name, value)),
-        }
+        self.object.name_and(self.third.as_deref())
     }
 }
 

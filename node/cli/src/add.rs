@@ -1,0 +1,62 @@
+//! `rondo add`: adds to a number.
+
+use clap::Args;
+use http::Method;
+use serde_json::json;
+
+use crate::arguments::Target;
+use crate::client::{Request, encoded};
+use crate::failure::Failure;
+use crate::object::name::{ObjectName, one_too_many};
+use crate::output::{Output, print, print_json};
+use crate::problem::successful;
+use crate::run::keys::{Keys, PATIENCE};
+
+/// `rondo add`.
+#[derive(Clone, Debug, Args)]
+#[command(override_usage = "rondo add [OPTIONS] BUCKET/KEY [AMOUNT]\n       rondo add [OPTIONS] BUCKET KEY [AMOUNT]")]
+pub(crate) struct AddArgs {
+    /// Bucket and key. Without a slash: only the bucket
+    #[arg(value_name = "BUCKET/KEY")]
+    first: String,
+    /// The key, if the first argument is only the bucket
+    #[arg(value_name = "KEY", allow_negative_numbers = true)]
+    second: Option<String>,
+    /// A whole number [default: 1]
+    #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
+    third: Option<String>,
+    /// Lifetime of the number, in seconds or with a unit: 90s, 15m, 1h, 7d [default: the bucket's]
+    #[arg(long, value_name = "DURATION")]
+    ttl: Option<String>,
+    /// Give --ttl only to a new key. An existing one keeps its lifetime
+    #[arg(long)]
+    keep_ttl: bool,
+    /// Add to this field of a JSON document, such as /views
+    #[arg(long, value_name = "POINTER")]
+    field: Option<String>,
+    /// Replicas that must acknowledge the write, in a bucket with conflict=merge
+    #[arg(long)]
+    w: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
+    let (name, rest) = ObjectName::parse(&args.first, args.second.as_deref())?;
+    let amount = match (rest, args.third.as_deref()) {
+        (Some(_), Some(extra)) => return Err(one_too_many(extra, &args.first)),
+        (amount, None) | (None, amount) => amount.unwrap_or("1"),
+    };
+    let invalid = |_| Failure::Usage(format!("the amount {amount:?} is not a whole number of 64 bits"));
+    let amount: i64 = rondo_text::trim(amount).parse().map_err(invalid)?;
+    let mut request = Request::object(Method::POST, name.bucket, name.key).optional("Rondo-Ttl", args.ttl.as_deref());
+    request.path += &format!("?add={amount}");
+    request.path.extend(args.field.iter().map(|field| format!("&field={}", encoded(field))));
+    request.path.extend(args.keep_ttl.then_some("&keep_ttl=true"));
+    let request = request.optional("Rondo-W", args.w.as_deref());
+    let sum: i64 = successful(Keys::new(&args.target.endpoint).send(request, PATIENCE).await?)?.json()?;
+    match args.target.output {
+        Output::Json => print_json(&json!({"bucket": name.bucket, "key": name.key, "value": sum})),
+        Output::Table => print(&sum.to_string()),
+    }
+}

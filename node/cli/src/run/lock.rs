@@ -1,0 +1,104 @@
+//! `rondo lock`: runs a command while it has a lock.
+
+mod group;
+pub(crate) mod guard;
+mod job;
+mod lease;
+mod signals;
+mod terminal;
+
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::process::Command;
+use std::time::Duration;
+
+use clap::Args;
+
+use self::guard::Guard;
+use self::job::{End, Job};
+use self::lease::Lease;
+use super::keys::Keys;
+use crate::arguments::Target;
+use crate::failure::Failure;
+use crate::object::name::{ObjectName, not_empty};
+use crate::typed;
+
+/// The time between SIGTERM and SIGKILL is this part of the lock's lifetime.
+const GRACES_PER_TTL: u32 = 6;
+/// The wait that stands for `forever`.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// `rondo lock`.
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "The exit code is that of the command, 6 if another process has the lock, and 7 if it was lost."
+)]
+pub(crate) struct LockArgs {
+    /// The lock's name
+    name: String,
+    /// The linearizable bucket that has the locks
+    #[arg(long, default_value = "locks")]
+    bucket: String,
+    /// Time after which the lock of a dead holder is free
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = typed::seconds)]
+    ttl: Duration,
+    /// How long to wait for the lock, such as 90s or forever
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = wait)]
+    wait: Duration,
+    #[command(flatten)]
+    target: Target,
+    /// The command and its arguments. RONDO_FENCE has the fencing number
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+fn wait(text: &str) -> Result<Duration, &'static str> {
+    let forever = rondo_text::is_word(text, "forever").then_some(CENTURY);
+    let duration = forever.or_else(|| rondo_text::duration_in(text, Duration::from_secs(1)));
+    duration.map(|duration| duration.min(CENTURY)).ok_or("a duration such as 90s, or forever, is allowed")
+}
+
+pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
+    let (name, grace) = (not_empty("name of the lock", &args.name)?, args.ttl / GRACES_PER_TTL);
+    let guard = Guard::start(grace).map_err(|e| Failure::Failed(format!("the guard cannot be started: {e}")))?;
+    let object = ObjectName { bucket: not_empty("bucket", &args.bucket)?, key: name };
+    let lock = Lease::take(Keys::new(&args.target.endpoint), object, args.ttl, args.wait).await?;
+    let mut command = Command::new(&args.command[0]);
+    command.args(&args.command[1..]).env("RONDO_FENCE", lock.fence.to_string());
+    let end = match Job::start(command, guard, lock.until(), grace) {
+        Ok(job) => Ok(supervise(job, &lock).await),
+        Err(error) => Err(not_started(&args.command[0], &error)),
+    };
+    if !matches!(end, Ok(End::Unkillable | End::LockLost)) {
+        lock.release().await;
+    }
+    match end? {
+        End::Exited(0) => Ok(()),
+        End::Exited(code) => Err(Failure::OfProgram(code, String::new())),
+        End::Interrupted(reach) => {
+            signals::interrupt(reach);
+            Err(Failure::OfProgram(130, String::new()))
+        }
+        End::LockLost => Err(Failure::Unavailable(format!("the lock {name:?} was lost, so the command was ended"))),
+        End::Unkillable => {
+            Err(Failure::Failed(format!("a process of the command cannot be ended, and outlives the lock {name:?}")))
+        }
+    }
+}
+
+/// Renews the lock while the job runs.
+async fn supervise(job: Job, lock: &Lease<'_>) -> End {
+    let (running, ended) = tokio::sync::oneshot::channel::<()>();
+    let job = async {
+        let end = job.supervise(|| lock.until()).await;
+        drop(running);
+        end
+    };
+    tokio::join!(job, lock.keep(ended)).0
+}
+
+/// Has the exit code that a shell would give.
+fn not_started(program: &OsString, error: &io::Error) -> Failure {
+    let code = if error.kind() == ErrorKind::NotFound { 127 } else { 126 };
+    Failure::OfProgram(code, format!("{}: {error}", program.display()))
+}

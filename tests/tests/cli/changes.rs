@@ -1,0 +1,100 @@
+//! `rondo add`, `rondo update`, `rondo follow` and `rondo watch --exec`.
+
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+use super::shell::{Machine, Shell};
+
+#[test]
+fn an_update_keeps_type_metadata_and_lifetime() {
+    let shell = Shell::shared();
+    for bucket in ["settings", "eventual"] {
+        shell.run(&format!("rondo put {bucket}/kept '[1]' --content-type application/json --ttl 1h --meta by=ann"));
+        let stored = || {
+            let answer = shell.cluster[0].object("GET", bucket, "kept").send().expect(200);
+            let headers = ["Content-Type", "Rondo-Meta-By", "Rondo-Expires"];
+            (answer.text(), headers.map(|name| answer.header(name).unwrap().to_owned()))
+        };
+        let (_, headers) = stored();
+        shell.run(&format!("rondo update {bucket} kept -- sed s/1/2/"));
+        for filter in ["sh -c 'echo half; exit 5'", "sh -c 'echo half; kill $$'", "true", "yes", "no-such-program"] {
+            assert!(shell.fails(1, &format!("rondo update {bucket}/kept -- {filter}")).contains("nothing has changed"));
+        }
+        assert_eq!(stored(), ("[2]".into(), headers));
+    }
+    assert_eq!(shell.run("rondo update settings/kept --allow-empty -- true >/dev/null; rondo get settings/kept"), "");
+    shell.fails(5, "rondo update settings/misspelt -- sed s/1/2/");
+    // The value is larger than a pipe, and the second filter does not read it.
+    shell.run("seq 200000 | rondo put settings/large && rondo update settings/large -- cat");
+    assert_eq!(shell.run("rondo update settings/large -- head -1 >/dev/null; rondo get settings/large"), "1\n");
+}
+
+#[test]
+fn no_update_is_lost() {
+    let shell = Shell::shared();
+    let line = "set -eu; for time in 1 2 3 4 5; do rondo update settings/list -- sh -c 'cat; echo $MACHINE'; done";
+    let mut clients: Vec<Machine> = (0..3).map(|machine| shell.start(machine, line)).collect();
+    clients.iter_mut().for_each(|client| client.ends_with(0));
+    assert_eq!(shell.run("rondo get settings/list | sort | tr -d '\\n'"), "000001111122222");
+}
+
+#[test]
+fn an_amount_is_a_whole_number() {
+    let shell = Shell::shared();
+    assert_eq!(shell.run("rondo add counters/n; rondo add counters n -3; rondo add counters/n +10"), "1\n-2\n8\n");
+    for amount in ["1.5", "''", "99999999999999999999", "1 2"] {
+        shell.fails(2, &format!("rondo add counters/n {amount}"));
+    }
+    assert!(shell.fails(1, "rondo add eventual/n").contains("linearizable"));
+}
+
+#[test]
+fn a_file_keeps_the_last_value_and_ignores_other_keys() {
+    let shell = Shell::shared();
+    assert!(shell.fails(1, "rondo follow followed/k missing/file").contains("missing/file"));
+    let _following = shell.start(0, "exec rondo follow followed/k file --exec 'cat file; false'");
+    shell.shows("errors-0", "has no value");
+    assert!(!shell.path("file").exists());
+    shell.run("rondo put followed/k2 other; rondo put followed/k one");
+    shell.shows("errors-0", "exit status: 1");
+    shell.run("rondo put followed/k one; : >errors-0; rondo del followed/k");
+    shell.shows("errors-0", "has no value");
+    shell.run(
+        "context=$(rondo get followed/k 2>&1 | sed -n 's/^context: //p'); rondo put followed/k a --context $context
+        until [ $(cat file) = a ]; do sleep 0.1; done; rondo put followed/k b --context $context",
+    );
+    shell.shows("errors-0", "2 values");
+    shell.fails(6, "rondo update followed/k -- cat");
+    assert_eq!(shell.file("file"), "a");
+    shell.run("rondo put followed/k two");
+    assert_eq!(shell.shows("output-0", "two"), "oneatwo");
+}
+
+#[test]
+fn a_watch_runs_a_command_for_each_event() {
+    let shell = Shell::shared();
+    let line = r#"echo "$RONDO_EVENT $RONDO_BUCKET/$RONDO_KEY=$(cat)"; [ "$RONDO_EVENT" = put ]"#;
+    let _watch = shell.start(0, &format!("exec rondo watch executed --exec '{line}'"));
+    shell.run("until [ -s output-0 ]; do rondo put executed/first 1; done");
+    shell.run("rondo put 'executed/a $(b); c' value");
+    shell.shows("output-0", "put executed/a $(b); c=value\n");
+    shell.run("rondo del executed/first");
+    shell.shows("output-0", "delete executed/first=\n");
+    shell.shows("errors-0", "exit status: 1");
+    shell.run("rondo put executed/last 2");
+    shell.shows("output-0", "put executed/last=2\n");
+}
+
+#[test]
+fn a_document_changes_field_by_field() {
+    let shell = Shell::shared();
+    shell.run("rondo bucket set carts conflict=merge; echo 'buckets: {applied: {conflict: merge}}' | rondo apply -");
+    for key in ["carts/c1", "applied/c1", "settings/c1"] {
+        shell.run(&format!(r#"rondo put {key} '{{"tea":1,"jam":1}}' --content-type application/json"#));
+        shell.run(&format!(r#"rondo patch {key} '{{"tea":null,"egg":6}}' && rondo update {key} -- sed s/6/7/"#));
+        assert_eq!(shell.run(&format!("rondo add {key} -3 --field /views --ttl 1 --keep-ttl")), "-3\n");
+        assert_eq!(shell.run(&format!("rondo get {key} --field /egg")).trim(), "7");
+        shell.fails(5, &format!("rondo get {key} --field /tea"));
+        shell.fails(2, &format!("rondo patch {key} --ttl 1 </dev/null"));
+        assert_eq!(shell.run(&format!("rondo get {key}")).trim(), r#"{"egg":7,"jam":1,"views":-3}"#);
+    }
+}
