@@ -239,3 +239,22 @@ def folders(tab, cluster):
     tab.page.get_by_role("heading", level=1).get_by_role("link", name="01", exact=True).click()
     expect(names).to_have_text(["a", "b"])
     cluster.send("DELETE", "/v1/kv/archive?prefix=")
+
+
+def documents(tab, cluster):
+    tab.visit("admin?bucket=baskets")
+    tab.choose("Conflicts", "merge")
+    tab.click("Save")
+    tab.shows("are saved")
+    seen = cluster.put("baskets/c1", {"tea": 1, "jam": 1, "colour": "white"})
+    conflict(cluster, "baskets/c1", seen, *({"tea": 1, "jam": 1, "colour": colour} for colour in ["red", "blue"]))
+    tab.visit("data?bucket=baskets&key=c1")
+    tab.shows("Values of concurrent writes")
+    expect(tab.page.locator(".value-view").last).to_contain_text("/colour")
+    tab.check_access("a document")
+    tab.click("Edit")
+    assert cluster.send("PATCH", "/v1/kv/baskets/c1", b'{"jam":null,"egg":6}').status == 204
+    tab.field("Value").fill('{"tea": 2, "jam": 1, "colour": "green"}')
+    tab.confirm("Store")
+    assert cluster.get("/v1/kv/baskets/c1") == {"tea": 2, "egg": 6, "colour": "green"}
+    expect(tab.page.locator(".value-view")).to_have_count(1)

@@ -42,7 +42,7 @@ function title(object) {
 }
 
 function versionsCard(object, earlier) {
-  const { versions, error } = object;
+  const { versions, conflicts, error } = object;
   if (error) {
     const warning = "The copies below are what the members that answer hold. They may lack later writes.";
     return card("The value cannot be read", el("p", { class: "bad" }, error.message), el("p", {}, warning));
@@ -54,6 +54,11 @@ function versionsCard(object, earlier) {
     "Value",
     facts(versions[0]),
     valueView(versions[0]),
+    conflicts && [
+      el("h3", {}, "Values of concurrent writes"),
+      el("p", { class: "note" }, "The document does not show these. The next write of their field removes them."),
+      valueView({ content_type: "application/json", text: conflicts }),
+    ],
     el(
       "div",
       { class: "buttons" },

@@ -12,7 +12,7 @@ const PROPERTIES = {
   r: ["R", "A number, one, quorum, all or local-quorum."],
   w: ["W", "As R, or each-quorum."],
   quorum: ["Quorum", "Sloppy: fallbacks count for absent owners.", ["strict", "sloppy"]],
-  conflict: ["Conflicts", "With lww, concurrent writes are lost.", ["siblings", "lww"]],
+  conflict: ["Conflicts", "With lww, concurrent writes are lost. An empty bucket can merge JSON.", ["siblings", "lww", "merge"]],
   blind_put: ["A write without a context", "What it does with earlier versions.", ["overwrite", "sibling"]],
   max_siblings: ["Most siblings", "1 to 1,000 versions of a key."],
   durability: ["Durability", "With fsync, an acknowledged write is on disk.", ["fsync", "interval"]],

@@ -1,6 +1,6 @@
 // Reads and writes the versions of a key. What is not edited is written back byte for byte, with its headers.
 
-import { ask, get, keyPath } from "./api.js";
+import { ask, keyPath } from "./api.js";
 import { secondsUntil } from "./format.js";
 import { parse, print } from "./json.js";
 
@@ -30,14 +30,23 @@ export async function readVersions(bucket, key) {
 }
 
 async function readOnce(path) {
-  const { context, siblings } = await get(`${path}?siblings=json`).catch((error) => {
+  const response = await ask(`${path}?siblings=json`).catch((error) => {
     if (error.status !== 404) throw error;
-    return { context: error.headers.get("Rondo-Context"), siblings: [] };
+    return { headers: error.headers, json: () => ({ siblings: [] }) };
   });
+  // For a document, only the context in the header says which values were seen.
+  const [context, { siblings }] = [response.headers.get("Rondo-Context"), await response.json()];
+  const conflicts = response.headers.has("Rondo-Conflicts") && (await conflictsOf(path));
   const versions = await Promise.all(siblings.map((sibling) => withContent(path, sibling)));
   versions.sort((one, other) => one.modified.localeCompare(other.modified));
   if (versions.length === 1) remember(path, versions[0]);
-  return { context, versions };
+  return { context, versions, conflicts };
+}
+
+/** The values that a document keeps but does not show, as JSON text. */
+async function conflictsOf(path) {
+  const conflicts = parse(await (await ask(`${path}?conflicts=true`)).text())?.get('"conflicts"');
+  return conflicts?.size > 0 && print(conflicts);
 }
 
 /** The list has lost large numbers and white space of a JSON value, and the bytes of metadata that are not UTF-8. */
