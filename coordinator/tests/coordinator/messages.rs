@@ -195,12 +195,12 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
             durability
         }),
         (key(), want).prop_map(|(key, want)| ReplicaRequest::Read { key, want }),
-        query().prop_map(|query| ReplicaRequest::List(Box::new(query))),
+        query().prop_map(|query| ReplicaRequest::List(Box::new(query))).boxed(),
         (any::<u128>(), key(), bytes(300), durability()).prop_map(|(target, key, object, durability)| {
             ReplicaRequest::Hint { target: NodeId(target), key, object, durability }
         }),
         (key(), bytes(300)).prop_map(|(key, object)| ReplicaRequest::Deliver { key, object }),
-        register_message().prop_map(|message| ReplicaRequest::Register(Box::new(message))),
+        register_message().prop_map(|message| ReplicaRequest::Register(Box::new(message))).boxed(),
         forward.prop_map(|(key, change, n, w, (sloppy, is_first), remaining_ms, start_within_ms)| {
             let n = ReplicationFactor::new(n).unwrap();
             let quorum = if sloppy { QuorumKind::Sloppy } else { QuorumKind::Strict };
