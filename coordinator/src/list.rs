@@ -253,11 +253,12 @@ impl List {
             let heads = self.streams.iter().filter_map(ReplicaStream::head);
             let first = heads.min_by(|one, other| order.compare(one, other));
             let Some(key) = first.filter(|key| safe.covers(key)).map(str::to_owned) else {
+                self.pass(safe);
+                // A stream whose hole is passed votes further.
+                safe = self.decidable();
                 if safe <= self.decided {
                     return;
                 }
-                self.pass(safe);
-                safe = self.decidable();
                 continue;
             };
             if self.note_unclear(&key) {
@@ -273,12 +274,8 @@ impl List {
                 }
             }
             let item = merged.and_then(|object| self.request.item(&key, &object));
-            let folders = self.found.folders.len();
             let through = item.map_or(key, |item| self.add(item));
             self.pass(Position::after(through, order));
-            if self.found.folders.len() > folders {
-                safe = self.decidable();
-            }
         }
     }
 
