@@ -93,7 +93,11 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
         DISK_RECORD => _ = (recode::<Token>(question), recode::<DiskRecord>(answer)),
         TRANSFERS => _ = recode::<Progress>(answer),
         USAGE => _ = recode::<NodeUsage>(answer),
-        WATCH => _ = (recode::<WatchQuestion>(question), recode::<Vec<Option<ChangePage>>>(answer)),
+        WATCH => {
+            let asked = WatchQuestion::decode(question).unwrap();
+            assert_eq!(asked.encode(), question);
+            assert_eq!(asked.encode_answer(asked.decode_answer(answer).unwrap()), answer);
+        }
         EVENTS => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
         BACKUP => match recode(question) {
             backup::Question::Page(..) => {
@@ -107,6 +111,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
             reports::Question::Drain(_) => _ = recode::<bool>(answer),
             reports::Question::Checks => _ = recode::<reports::Findings>(answer),
+            reports::Question::History => panic!("the previous release has no history"),
         },
         _ => panic!("this release does not know messages of kind {kind}"),
     }

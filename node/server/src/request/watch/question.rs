@@ -23,12 +23,12 @@ impl WatchQuestion {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let ((questions, waits), rest) = postcard::take_from_bytes(bytes).ok()?;
         Some(Self { questions, waits, with_expiries: rest.first() == Some(&1) })
     }
 
-    pub(super) fn encode_answer(&self, mut pages: Vec<Option<ChangePage>>) -> Vec<u8> {
+    pub(crate) fn encode_answer(&self, mut pages: Vec<Option<ChangePage>>) -> Vec<u8> {
         if !self.with_expiries {
             pages.iter_mut().flatten().for_each(|page| page.changes.retain(|change| change.expired_us.is_none()));
             return encoded(&pages);
