@@ -1,7 +1,7 @@
 # `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
-	bench-backup bench-folders bench-listing bench-overload bench-six bench-steady bench-join kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
+	bench-backup bench-folders bench-listing bench-overload bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 
 # The suite starts the two programs that are built before it.
@@ -78,6 +78,10 @@ bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and mem
 
 bench-linearizable: ## compares linearizable buckets with eventual ones, and with etcd if that is installed
 	$(BENCH_SUITE) linearizable
+
+bench-documents: ## compares a patch of one field with a plain PUT, and measures a document during a million writes
+	$(BENCH_SUITE) documents
+	cargo test --release --quiet -p rondo-storage --test storage manual_a_document -- --ignored --nocapture
 
 bench-six: ## compares six nodes on this machine with three
 	$(BENCH_SUITE) six

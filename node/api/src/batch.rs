@@ -130,6 +130,11 @@ impl Line {
         is_word(&self.op, "get")
     }
 
+    /// Whether the line writes, and its result tells something of the stored value.
+    pub fn reads_as_it_writes(&self) -> bool {
+        is_word(&self.op, "add") || is_word(&self.op, "patch")
+    }
+
     /// Checks that the fields fit the operation, and builds the value of a put.
     pub fn operation(&self, value_bytes_max: usize) -> Result<Operation, LineError> {
         let fields = &self.fields;

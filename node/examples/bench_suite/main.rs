@@ -7,6 +7,7 @@ mod backup;
 mod bench;
 mod compare;
 mod copy;
+mod documents;
 mod etcd;
 mod growth;
 mod join;
@@ -33,6 +34,7 @@ fn main() -> ExitCode {
         "compare" => compare::run(&sizes),
         "growth" => growth::run(&sizes),
         "join" => join::run(&sizes),
+        "documents" => documents::run(&sizes),
         "linearizable" => linearizable::run(&sizes),
         "folders" => listing::pages(&sizes),
         "listing" => listing::run(&sizes),
@@ -41,7 +43,7 @@ fn main() -> ExitCode {
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),
         _ => Err(
-            "expected backup, compare, folders, growth, join, linearizable, listing, memory, overload, six or steady"
+            "expected backup, compare, documents, folders, growth, join, linearizable, listing, memory, overload, six or steady"
                 .into(),
         ),
     });

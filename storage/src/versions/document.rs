@@ -22,6 +22,7 @@ mod shown;
 mod sight;
 
 use bytes::Bytes;
+use rondo_ring::simulation::mutant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use draft::Author;
@@ -85,7 +86,7 @@ impl Document {
     fn merge(&self, context: &CausalContext, other: &Self, other_context: &CausalContext) -> Self {
         let pairs = self.entries.beside(&other.entries);
         let kept = pairs.filter_map(|pair| match pair {
-            (Some(own), None) => (!other_context.contains(own.dot)).then_some(own),
+            (Some(own), None) => (!other_context.contains(own.dot) || mutant("unites documents")).then_some(own),
             (None, Some(theirs)) => (!context.contains(theirs.dot)).then_some(theirs),
             (both, _) => both,
         });

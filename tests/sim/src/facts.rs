@@ -47,6 +47,9 @@ impl World {
     }
 
     fn on_coordinated(&mut self, node: usize, (key, change, updated): &Coordinated, hints: Option<&HeldHints>) {
+        if change.edit.is_some() {
+            return self.history.count("edits of documents");
+        }
         let (label, now) = (&change.metadata.content_type, self.now);
         dots::on_update(&mut self.history, key, (label, change.value.is_none()), replaces(change), updated, now);
         self.trace.event(now, node, "coordinates", updated.dot.counter, || {

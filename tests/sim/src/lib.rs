@@ -14,6 +14,7 @@ mod client;
 mod clock;
 mod coverage;
 mod disk;
+pub mod documents;
 mod facts;
 pub mod fault_plan;
 mod faults;

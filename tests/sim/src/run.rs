@@ -94,6 +94,7 @@ impl World {
         answers::in_the_end(&mut self.history, self.now);
         self.judge_registers();
         self.judge_races().await;
+        self.judge_documents().await;
     }
 
     /// Starts the first nodes, and waits until they are a cluster that has its buckets.
@@ -140,6 +141,9 @@ impl World {
         }
         if let Some(interval) = self.setup.races {
             self.race(interval);
+        }
+        if let Some(interval) = self.setup.edits {
+            self.edit_documents(interval);
         }
         if self.setup.changes_catalogue {
             self.change_catalogue();

@@ -57,6 +57,8 @@ pub struct Setup {
     pub resets: u32,
     /// Mean time between two new buckets whose mode changes while a client writes to them.
     pub races: Option<Duration>,
+    /// Mean time between two edits of documents, which have a bucket of their own.
+    pub edits: Option<Duration>,
     /// The faults.
     pub plan: FaultPlan,
     /// The changes of the members.

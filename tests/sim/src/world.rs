@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::catalogue::CatalogueHistory;
 use crate::client::Client;
+use crate::documents::Edits;
 use crate::fault_plan::Rates;
 use crate::history::{At, History};
 use crate::machine::{Machine, SlowDisks};
@@ -56,6 +57,7 @@ pub(crate) struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) races: Vec<Race>,
+    pub(crate) edits: Edits,
     pub(crate) history: History,
     pub(crate) registers: RegisterHistory,
     pub(crate) catalogue: CatalogueHistory,
@@ -87,6 +89,7 @@ impl World {
             clients: vec![Client::default(); setup.clients],
             watchers: Vec::new(),
             races: Vec::new(),
+            edits: Edits::default(),
             history: History { is_calm: setup.is_calm(), ..History::default() },
             registers: RegisterHistory::default(),
             catalogue: CatalogueHistory::default(),

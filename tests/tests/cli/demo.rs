@@ -39,7 +39,7 @@ fn dev(test: u16, more: &[&str]) -> (u16, Output) {
 fn the_demo_loses_a_node_and_gets_over_it() {
     let (base, output) = dev(0, &["--demo", "--exit"]);
     let shown = output.expect(0).text();
-    for part in ["500 records", "kill -9", "503", "409", "Rondo-Context", "500 of 500 equal"] {
+    for part in ["500 records", "kill -9", "503", "409", "Rondo-Context", "one cart", "500 of 500 equal"] {
         assert!(shown.contains(part), "{part:?} is not in the transcript:\n{shown}");
     }
     // Every process has ended, so its ports are free again.

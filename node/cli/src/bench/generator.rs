@@ -80,7 +80,8 @@ pub(crate) struct Expected {
 impl Expected {
     pub(crate) fn has(self, operation: Operation, status: u16) -> bool {
         match (operation, status) {
-            (Operation::Put, 200 | 201 | 204) | (Operation::Get | Operation::Add | Operation::List, 200) => true,
+            (Operation::Put | Operation::Patch, 200 | 201 | 204)
+            | (Operation::Get | Operation::Add | Operation::List, 200) => true,
             (Operation::Get, 404) => self.missing,
             (Operation::Get, 409) => self.siblings,
             _ => false,

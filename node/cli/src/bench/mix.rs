@@ -6,21 +6,24 @@ use std::str::FromStr;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-const ALLOWED: &str = "get, put, add, list, or shares such as get=80,put=20 (whole numbers, not all 0) is allowed";
+const ALLOWED: &str =
+    "get, put, add, list, patch, or shares such as get=80,put=20 (whole numbers, not all 0) is allowed";
 
 /// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     Get,
     Put,
-    /// Adds 1 to a number in a linearizable bucket.
+    /// Adds 1 to a number in a linearizable bucket, or one of documents.
     Add,
     /// Lists up to 1,000 keys after one.
     List,
+    /// Sets one of 32 fields of a document.
+    Patch,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 4] = [Self::Get, Self::Put, Self::Add, Self::List];
+    pub(crate) const ALL: [Self; 5] = [Self::Get, Self::Put, Self::Add, Self::List, Self::Patch];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -28,6 +31,7 @@ impl Operation {
             Self::Put => "put",
             Self::Add => "add",
             Self::List => "list",
+            Self::Patch => "patch",
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use http::Method;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::keys::Keys;
@@ -26,6 +27,7 @@ pub(crate) struct Recipe {
 #[derive(Debug)]
 pub(crate) struct Requests {
     put: Head,
+    patch: Head,
     get: Head,
     add: Head,
     list: Head,
@@ -61,6 +63,7 @@ impl Requests {
         Self {
             list,
             put: head(Method::PUT, quorum("Rondo-W", &recipe.w) + "Content-Length: "),
+            patch: head(Method::PATCH, quorum("Rondo-W", &recipe.w) + "Content-Length: 33\r\n\r\n"),
             get: get(),
             add: Head {
                 before_key: head(Method::POST, String::new()).before_key,
@@ -76,12 +79,16 @@ impl Requests {
         let head = match operation {
             Operation::Get => &self.get,
             Operation::Put => &self.put,
+            Operation::Patch => &self.patch,
             Operation::Add => &self.add,
             Operation::List => &self.list,
         };
         out.extend_from_slice(&head.before_key);
         recipe.keys.write(recipe.keys.pick(number, random), out);
         out.extend_from_slice(&head.after_key);
+        if operation == Operation::Patch {
+            let _ = write!(out, r#"{{"field-{:02}":"{:018x}"}}"#, random.random_range(0..32), random.random::<u64>());
+        }
         if operation == Operation::Put {
             let value = recipe.values.pick(random);
             // Writing to a vector cannot fail.

@@ -1,5 +1,6 @@
 //! `rondo dev --demo`: kills a node and restarts it. Every request is a real one, and every step is checked.
 
+mod cart;
 mod repair;
 mod steps;
 

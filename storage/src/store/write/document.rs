@@ -1,7 +1,5 @@
 //! A client's write of a [document](crate::versions::document).
 
-use rondo_ring::simulation::mutant;
-
 use crate::Key;
 use crate::store::rows::index::IndexEntries;
 use crate::store::{Change, Inner, Session, StoreError, Updated};
@@ -16,7 +14,7 @@ impl Inner {
             change.context.clone().filter(|_| !matches!(edit.action, Action::Add(..))).unwrap_or_default();
         self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).settle(&mut missing);
         let is_behind = !held.context.covers(&missing) || edit.needs_other_owners(held, now_us);
-        if is_behind && !mutant("edits what it holds") { Err(StoreError::Behind(missing)) } else { Ok(()) }
+        if is_behind { Err(StoreError::Behind(missing)) } else { Ok(()) }
     }
 
     /// Like [`change`](Self::change), for a document.

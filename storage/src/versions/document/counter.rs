@@ -103,7 +103,7 @@ impl<'a> Counter<'a> {
         let mut receipts: Vec<_> = all(Kind::Receipt).map(|entry| counter.receipt(entry)).collect();
         receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
         let removed: Vec<u64> = counter.taken.iter().map(|taken| taken.run.id()).collect();
-        for same in receipts.chunk_by_mut(|one, other| one.id == other.id).filter(|_| !mutant("ignores receipts")) {
+        for same in receipts.chunk_by_mut(|one, other| one.id == other.id) {
             let valid = usize::from(!removed.contains(&same[0].id));
             same[valid..].iter_mut().for_each(|receipt| receipt.is_void = receipt.counted_in.is_some());
             let is_disputed = same.iter().any(|receipt| receipt.is_void);
@@ -202,9 +202,7 @@ impl<'a> Draft<'a> {
             self.discard(&tally.entry);
             self.discard_taken(&counter, tally.run);
             counter.void_in(tally.run).for_each(|receipt| self.discard(&receipt.entry));
-            if !mutant("takes tallies over without a receipt") {
-                self.add_numbers(path, Kind::Receipt, [tally.run.id(), zigzag(left)]);
-            }
+            self.add_numbers(path, Kind::Receipt, [tally.run.id(), zigzag(left)]);
         }
         let total = i64::try_from(total).map_err(|_| DocumentError::NotANumber)?;
         let age = own.map_or(0, |tally| author.dot.counter.saturating_sub(tally.run.origin));

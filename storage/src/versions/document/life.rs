@@ -5,8 +5,6 @@
 
 use std::cmp::Reverse;
 
-use rondo_ring::simulation::mutant;
-
 use super::entries::{Entry, Kind};
 
 /// The time from the creation of a document to its expiry. Times are in µs since 1970.
@@ -48,7 +46,7 @@ impl Life {
         let heads = entries.take_while(|entry| entry.kind == Kind::Head).map(Head::of);
         let last_us = heads.clone().map(|head| head.modified_us).max().unwrap_or(0);
         let lives = heads.map(|head| head.life);
-        let lives = lives.filter(|life| !life.has_ended(last_us) || mutant("counts ended lives"));
+        let lives = lives.filter(|life| !life.has_ended(last_us));
         let since = lives.clone().map(|life| life.since).min().unwrap_or(0);
         Self {
             since,

@@ -53,6 +53,15 @@ pub(crate) fn cut_off(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition], Rates { broken: 100, ..Rates::default() })
 }
 
+pub(crate) fn edits(seed: u64) -> Setup {
+    let setup = Setup { clients: 0, edits: Some(ms(15)), ..quiet(seed, 4, (3, 1), 6) };
+    with_faults(setup, &[Fault::Partition], Rates { broken: 50, ..slow_requests(50) })
+}
+
+pub(crate) fn edits_and_failing_commits(seed: u64) -> Setup {
+    with_faults(edits(seed), &[Fault::Crash], Rates { disk: 100, slow_commits: 300, ..slow_requests(50) })
+}
+
 pub(crate) fn slow_replicas(seed: u64) -> Setup {
     with_faults(
         Setup { clients: 30, think: ms(30), deletes: 0, reads_back: 0, writes: 300, ..quiet(seed, 3, (3, 3), 5) },

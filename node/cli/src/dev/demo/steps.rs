@@ -42,6 +42,7 @@ impl Demo<'_> {
         self.use_while_down(last).await?;
         self.conflict(last).await?;
         self.bring_back(last).await?;
+        self.cart().await?;
         self.verify().await
     }
 

@@ -28,6 +28,7 @@ schemas:
         - $BatchPut
         - $BatchGet
         - $BatchDelete
+        - $BatchEdit
         - description: The last line of a dump. It has no effect.
           type: object
           required: [end]
@@ -69,7 +70,7 @@ schemas:
       context: $Context
       if_match: {oneOf: [$ETag, {const: '*'}]}
       if_none_match: {const: '*', description: Not together with `if_match`.}
-      ttl: {oneOf: [{type: integer, minimum: 1, maximum: 315360000}, {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}]}
+      ttl: &ttl {oneOf: [{type: integer, minimum: 1, maximum: 315360000}, {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}]}
       r: $BatchQuorum
       w: $BatchQuorum
   BatchVersion:
@@ -95,6 +96,7 @@ schemas:
     additionalProperties: false
     properties:
       op: {const: get}
+      field: {type: string, description: A JSON Pointer to a part of the value.}
       bucket: $BucketName
       key: $Key
       context: $Context
@@ -112,6 +114,24 @@ schemas:
       context: $Context
       if_match: {oneOf: [$ETag, {const: '*'}]}
       r: $BatchQuorum
+      w: $BatchQuorum
+  BatchEdit:
+    description: A `patch` with a JSON Merge Patch as its `value`, or an `add`.
+    type: object
+    required: [op, bucket, key]
+    additionalProperties: false
+    properties:
+      op: {enum: [patch, add]}
+      bucket: $BucketName
+      key: $Key
+      value: {}
+      add: {type: integer, format: int64}
+      field: {type: string, description: A JSON Pointer to the number.}
+      context: $Context
+      if_match: {oneOf: [$ETag, {const: '*'}]}
+      if_none_match: {const: '*'}
+      ttl: *ttl
+      keep_ttl: {type: boolean}
       w: $BatchQuorum
   BatchQuorum:
     description: Same as the query parameter with this name.
@@ -134,6 +154,7 @@ schemas:
         etag: {oneOf: [$ETag, {type: 'null'}]}
         context: $Context
         siblings: {type: array, minItems: 2, items: $Sibling}
+        conflicts: {type: integer, description: The concurrent values that a document does not show.}
         content_type: {type: string}
         content_encoding: {type: string}
         expires: {type: string, format: date-time}

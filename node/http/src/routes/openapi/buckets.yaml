@@ -79,8 +79,8 @@ schemas:
       conflict: &conflict
         description: >-
           `siblings`: concurrent versions are kept and returned. `lww`: the last writer wins, and the other concurrent
-          writes are lost.
-        enum: [siblings, lww]
+          writes are lost. `merge`: the values are JSON that merges by itself; changes only while the bucket is empty.
+        enum: [siblings, lww, merge]
       blind_put: &blind_put
         description: >-
           What a write without a context replaces. `overwrite`: everything that was acknowledged before. `sibling`:

@@ -2,7 +2,7 @@
 
 errors:
   BadRequest:
-    problems: [bad-request, bad-parameter, bad-context]
+    problems: [bad-request, bad-parameter, bad-context, bad-json]
     description: >-
       The request is malformed, or part of it is unknown, misspelt, repeated, contradictory, out of range, or only
       available in a later release.
@@ -17,12 +17,12 @@ errors:
       allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum
       retryable: false
   Siblings:
-    problems: [siblings]
+    problems: [siblings, not-json]
     description: The key has several versions. A write with the context of this response resolves them.
     headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Siblings: $Siblings, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum}
     required: [context, siblings]
   NotANumber:
-    problems: [not-a-number]
+    problems: [not-a-number, not-json]
     description: The value is not a whole number, or the sum would be out of range.
   TooManySiblings:
     problems: [too-many-siblings]
@@ -56,7 +56,7 @@ errors:
   NoSuchToken: {problems: [no-such-token], description: There is no access token of this name.}
   TooManyBuckets: {problems: [too-many-buckets, bucket-holds-data], description: Too many buckets have properties.}
   NotFound:
-    problems: [no-such-key, no-such-version, deleted]
+    problems: [no-such-key, no-such-version, no-such-field, deleted]
     description: >-
       There is no value under this key. A write with the context of this response replaces no value. A problem of the
       type `deleted` comes with `Rondo-Deleted`.
@@ -83,7 +83,7 @@ errors:
   BodyStalled:
     problems: [body-stalled]
     description: The upload paused for longer than `limits.body_stall_ms`, or was too slow as a whole.
-  TooLarge: {problems: [too-large], description: The body is larger than its limit (`limits.value_bytes` for a value).}
+  TooLarge: {problems: [too-large, document-too-large], description: A body or a document is beyond its limits.}
   TooLong:
     problems: [key-too-long]
     description: The key is longer than 1,024 bytes, or the request line is longer than `limits.head_bytes`.

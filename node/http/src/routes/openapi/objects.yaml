@@ -29,14 +29,14 @@ operations:
       If the key has several concurrent versions, the response is a 409, so that a script that does not expect them
       stops.
     parameters: [$Siblings, $Sibling, $R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout,
-      $RondoContext, $Range, $IfRange, $IfNoneMatchRead]
+      $RondoContext, $Range, $IfRange, $IfNoneMatchRead, $Field, $Conflicts]
     responses:
       200:
         description: >-
           The value, or the version that `?sibling=` names. With `?siblings=json` or a matching `Accept`, a list of all
           versions: a `SiblingList` or `multipart/mixed`. These two types are not listed below, because a client that
           accepts all listed types wants the value.
-        headers: &read {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum,
+        headers: &read {Rondo-Conflicts: $Conflicts, ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum,
           Rondo-Siblings: $Siblings, Last-Modified: $LastModifiedSometimes, Rondo-Expires: $Expires,
           Content-Encoding: $ContentEncodingOut}
         content: &bytes {application/octet-stream: {schema: {type: string, format: binary}}, '*/*': {schema: {}}}
@@ -88,7 +88,8 @@ operations:
     tags: [Objects]
     summary: Adds to a number
     description: >-
-      Only in linearizable buckets. The value must be a whole number as text. A key without a value counts as 0.
+      In linearizable buckets, and in those with `conflict: merge`. The value, or its `field`, must be a whole number.
+      A missing one counts as 0.
     parameters:
       - name: add
         in: query
@@ -96,6 +97,12 @@ operations:
         description: The number to add. It can be negative.
         schema: {type: integer, format: int64}
         example: 1
+      - $Field
+      - $KeepTtl
+      - $W
+      - $Quorum
+      - $RondoW
+      - $RondoQuorum
       - $Timeout
       - $RondoTimeout
       - $Ttl
@@ -107,30 +114,34 @@ operations:
     responses:
       200:
         description: The new number.
-        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum}
+        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Rondo-Expires: $Expires}
         content: {text/plain: {schema: {type: string}, example: "42\n"}}
-    errors: [NotANumber, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
+    errors: [NotANumber, TooLarge, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
   patchObject:
     tags: [Objects]
-    summary: Changes the lifetime of a value
+    summary: Changes fields of a JSON value, or the lifetime of any value
     description: >-
-      The value, its content type and its metadata stay. `Rondo-Ttl` or `ttl` is required, and there is no body. Only
-      the version that the node has read is replaced, as with `If-Match`.
+      Without a body, the value, its content type and its metadata stay, and `Rondo-Ttl` or `ttl` is required.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $RondoContext, $IfMatch, $Prefer]
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl]
+    requestBody:
+      description: A JSON Merge Patch (RFC 7396), in a linearizable bucket or one with `conflict=merge`.
+      content: {application/merge-patch+json: {schema: {type: object, additionalProperties: true}}}
     responses:
       200:
-        description: 'The value has the new lifetime, and the response contains it (`Prefer: return=representation`).'
-        headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+        description: 'The value was changed, and the response contains it (`Prefer: return=representation`).'
+        headers: {Rondo-Conflicts: $Conflicts,
+          ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
           Last-Modified: $LastModified, Rondo-Expires: $Expires, Content-Encoding: $ContentEncodingOut,
           Preference-Applied: $PreferenceApplied}
         content: *bytes
       204:
-        description: The value has the new lifetime.
+        description: The value was changed.
         headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
           Rondo-Expires: $Expires}
         links: {read: $Read, local: $Local}
-    errors: [NotFound, BodyStalled, Siblings, ConditionFailed, UnavailableWrite, TimedOut, LowDisk]
+    errors: [NotFound, BodyStalled, Siblings, MediaType, NameReused, ConditionFailed, UnavailableWrite, TimedOut, LowDisk]
   deleteObject:
     tags: [Objects]
     summary: Deletes a value
@@ -170,3 +181,15 @@ operations:
     parameters: [$LockId]
     responses: {200: {description: 'The state was deleted, or there was none.'}}
     errors: [Locked, UnavailableWrite, TimedOut, LowDisk]
+
+parameters:
+  Field: {name: field, in: query, description: A JSON Pointer to a part of the value., schema: {type: string, pattern: ^/}}
+  Conflicts:
+    name: conflicts
+    in: query
+    description: Returns a document as `value`, and as `conflicts` the concurrent values that it does not show.
+    schema: {type: boolean}
+  KeepTtl: {name: keep_ttl, in: query, description: The lifetime counts only if the key is created., schema: {type: boolean}}
+
+headers:
+  Conflicts: {description: The number of concurrent values that a document does not show., schema: {type: integer}}

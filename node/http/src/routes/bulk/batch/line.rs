@@ -109,6 +109,9 @@ fn check_access(state: &HttpState, line: &Line, client: &Client) -> Result<(), P
     client.confirm(state)?;
     let scope = if line.is_read() { Scope::Read } else { Scope::Write };
     access::require(sender, scope, &line.bucket)?;
+    if line.reads_as_it_writes() {
+        access::require(sender, Scope::Read, &line.bucket)?;
+    }
     state.admit(Class::TokenRate, client).map(drop)
 }
 

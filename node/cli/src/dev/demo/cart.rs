@@ -1,0 +1,62 @@
+//! The demo's cart: two nodes change one document, and neither can reach the other.
+
+use http::Method;
+
+use super::steps::{Demo, same, step};
+use crate::client::Request;
+use crate::failure::Failure;
+
+const CARTS: &str = "carts";
+
+impl Demo<'_> {
+    pub(super) async fn cart(&mut self) -> Result<(), Failure> {
+        step("In a bucket of documents, JSON merges by itself")?;
+        let bucket = Request::new(Method::PUT, "/v1/buckets/carts");
+        self.curl.show(0, &json(bucket, r#"{"conflict":"merge"}"#), 200).await?;
+        self.curl
+            .show(0, &json(cart(Method::PUT), r#"{"items":{"tea":1,"jam":1}}"#).header("Rondo-W", "all"), 204)
+            .await?;
+
+        let owners = self.owners_of_cart().await?;
+        for (&node, patch) in owners.iter().zip([r#"{"items":{"tea":null}}"#, r#"{"items":{"egg":6}}"#]) {
+            step(&format!("Only {} runs, and changes the cart", self.cluster.nodes[node].name))?;
+            for other in (0..self.cluster.nodes.len()).filter(|other| *other != node) {
+                if self.cluster.nodes[other].pid().is_some() {
+                    self.cluster.nodes[other].kill().await?;
+                }
+            }
+            if self.cluster.nodes[node].pid().is_none() {
+                self.cluster.restart(node).await?;
+            }
+            self.curl.show(node, &json(cart(Method::PATCH), patch).header("Rondo-W", "1"), 204).await?;
+            self.curl.show(node, &cart(Method::GET).header("Rondo-R", "1"), 200).await?;
+        }
+
+        step("All nodes run again. There is one cart, with both changes")?;
+        for node in 0..self.cluster.nodes.len() {
+            if self.cluster.nodes[node].pid().is_none() {
+                self.cluster.restart(node).await?;
+            }
+        }
+        self.settled("healthy").await?;
+        let merged = self.curl.show(0, &cart(Method::GET).header("Rondo-R", "all"), 200).await?;
+        same(&merged, br#"{"items":{"egg":6,"jam":1}}"#, "c1")
+    }
+
+    async fn owners_of_cart(&mut self) -> Result<Vec<usize>, Failure> {
+        let mut owners = Vec::new();
+        for node in 0..self.cluster.nodes.len() {
+            let copy = self.curl.check(node, &Request::get("/v1/local/carts/c1"), 200).await?.answer;
+            owners.extend((copy.json::<serde_json::Value>()?["owner"] == true).then_some(node));
+        }
+        Ok(owners)
+    }
+}
+
+fn cart(method: Method) -> Request {
+    Request::object(method, CARTS, "c1")
+}
+
+fn json(request: Request, body: &'static str) -> Request {
+    request.header("Content-Type", "application/json").body(body)
+}
