@@ -123,8 +123,8 @@ fn errors_say_what_is_wrong() {
     assert_eq!(Object::decode(&Bytes::new()), Err(EnvelopeError::Short));
     assert_eq!(Object::decode(&envelope.slice(..10)), Err(EnvelopeError::Short));
     let mut newer = envelope.to_vec();
-    newer[0] = 3;
-    assert_eq!(Object::decode(&newer.into()), Err(EnvelopeError::Version(3, 2)));
+    newer[0] = 4;
+    assert_eq!(Object::decode(&newer.into()), Err(EnvelopeError::Version(4, 3)));
     let mut damaged = envelope.to_vec();
     damaged[20] ^= 1;
     assert_eq!(Object::decode(&damaged.into()), Err(EnvelopeError::Checksum));

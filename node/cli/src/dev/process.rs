@@ -169,8 +169,14 @@ impl LocalNode {
 
     /// Sends SIGTERM. Does not wait.
     pub(super) fn terminate(&self) {
+        self.signal(Signal::TERM);
+        // A frozen process would not handle it.
+        self.signal(Signal::CONT);
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
         // A process that has exited needs no signal.
-        let _ = self.pid().and_then(|pid| Pid::from_raw(pid as i32)).map(|pid| kill_process(pid, Signal::TERM));
+        let _ = self.pid().and_then(|pid| Pid::from_raw(pid as i32)).map(|pid| kill_process(pid, signal));
     }
 
     /// Waits for the end of a process that got a SIGTERM, and sends SIGKILL if it takes too long.

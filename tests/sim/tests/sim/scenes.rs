@@ -54,7 +54,7 @@ pub(crate) fn cut_off(seed: u64) -> Setup {
 }
 
 pub(crate) fn edits(seed: u64) -> Setup {
-    let setup = Setup { clients: 0, edits: Some(ms(15)), ..quiet(seed, 4, (3, 1), 6) };
+    let setup = Setup { clients: 2, edits: Some(ms(15)), ..quiet(seed, 4, (3, 1), 5) };
     with_faults(setup, &[Fault::Partition], Rates { broken: 50, ..slow_requests(50) })
 }
 
