@@ -258,7 +258,10 @@ impl Write {
     /// it is only slow, it needs no repair later.
     fn on_updated(&mut self, updated: Updated, now: Now, actions: &mut Actions) {
         self.send_to_others(&updated.object, now, actions);
+        let is_edit = self.request.change.edit.is_some();
         let coordination = self.coordination();
+        // The next write of a document builds on this one, and takes it to the other owners even if it fails here.
+        coordination.may_be_elsewhere |= is_edit;
         coordination.local = LocalState::Committing;
         coordination.updated = Some(updated);
         if self.request.quorum == QuorumKind::Sloppy {

@@ -113,14 +113,14 @@ mutants! {
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 1, planned::NAME;
     yields_to_rival_leaders: "yields to rival leaders", links 10, registers::SERVED;
     unites_documents: "unites documents", edits 0, documents::NAME;
-    keeps_values_above_a_field: "keeps values above a field", edits 0, documents::NAME;
+    keeps_values_above_a_field: "keeps values above a field", edits 3, documents::NAME;
     replaces_unseen_fields: "replaces unseen fields", edits 0, documents::NAME;
     writes_unchanged_fields: "writes unchanged fields", edits 0, documents::NAME;
-    edits_only_once: "edits only once", edits 0, documents::NAME;
+    edits_only_once: "edits only once", edits 4, documents::NAME;
     continues_the_tallies_of_others: "continues the tallies of others", edits 0, documents::NAME;
     notes_nothing_taken: "notes nothing taken", edits 0, documents::NAME;
     forgets_receipts_at_once: "forgets receipts at once", edits 0, documents::NAME;
-    repeats_increments: "repeats increments", edits 0, documents::NAME;
+    repeats_increments: "repeats increments", edits 1, documents::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 0, documents::NAME;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 1, registers::SERVED;
 }
