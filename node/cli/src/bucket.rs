@@ -6,10 +6,11 @@ use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
 use http::Method;
+use rondo_api::buckets::ListedBucket;
 use serde_json::{Map, Value, json};
 
 use super::arguments::{BucketCommand, Target};
-use super::buckets::{Bucket, Buckets};
+use super::buckets::Buckets;
 use super::client::{Request, call, encoded};
 use super::failure::Failure;
 use super::output::{Output, bytes, print, print_bytes, print_json, say, table};
@@ -82,7 +83,7 @@ fn properties(properties: &Map<String, Value>) -> String {
 impl Buckets {
     /// A table for people.
     fn table(&self) -> String {
-        let row = |bucket: &Bucket| {
+        let row = |bucket: &ListedBucket| {
             vec![
                 bucket.name.clone(),
                 bucket.keys.to_string(),
@@ -98,14 +99,14 @@ impl Buckets {
 
     /// A line for each bucket, for scripts: the columns of the table, separated by tabs, with sizes in bytes.
     fn lines(&self) -> String {
-        let line = |bucket: &Bucket| {
-            let Bucket { name, keys, bytes, tombstones, siblings, .. } = bucket;
+        let line = |bucket: &ListedBucket| {
+            let ListedBucket { name, keys, bytes, tombstones, siblings, .. } = bucket;
             format!("{name}\t{keys}\t{bytes}\t{tombstones}\t{siblings}\t{}\n", self.changed_properties(bucket))
         };
         self.buckets.iter().map(line).collect()
     }
 
-    fn changed_properties(&self, bucket: &Bucket) -> String {
+    fn changed_properties(&self, bucket: &ListedBucket) -> String {
         let changed: Vec<_> = self.changed(bucket).map(|(name, value)| format!("{name}={}", shown(value))).collect();
         if changed.is_empty() { "-".into() } else { changed.join(" ") }
     }

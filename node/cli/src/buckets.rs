@@ -1,8 +1,10 @@
 //! What the cluster knows of its buckets: what they hold, and their properties.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use rondo_api::backup::LiveCount;
+use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_backup::BackupBucket;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -12,28 +14,16 @@ use super::cluster::PATIENCE;
 use super::failure::Failure;
 use super::problem::successful;
 
-/// `GET /v1/buckets`, as far as the command line reads it. Nodes of older releases send only names and properties.
+/// The response to `GET /v1/buckets`.
 #[derive(Debug, Deserialize)]
-pub(super) struct Buckets {
-    pub(super) buckets: Vec<Bucket>,
-    #[serde(default)]
-    pub(super) defaults: Map<String, Value>,
-    #[serde(default)]
-    pub(super) incomplete: bool,
-}
+pub(super) struct Buckets(BucketList);
 
-#[derive(Debug, Deserialize)]
-pub(super) struct Bucket {
-    pub(super) name: String,
-    properties: Map<String, Value>,
-    #[serde(default)]
-    pub(super) keys: u64,
-    #[serde(default)]
-    pub(super) bytes: u64,
-    #[serde(default)]
-    pub(super) tombstones: u64,
-    #[serde(default)]
-    pub(super) siblings: u64,
+impl Deref for Buckets {
+    type Target = BucketList;
+
+    fn deref(&self) -> &BucketList {
+        &self.0
+    }
 }
 
 impl Buckets {
@@ -44,7 +34,7 @@ impl Buckets {
     /// What all buckets hold.
     pub(super) fn live(&self) -> LiveCount {
         let mut all = LiveCount::default();
-        self.buckets.iter().for_each(|&Bucket { keys, bytes, .. }| all.add(LiveCount { keys, bytes }));
+        self.buckets.iter().for_each(|&ListedBucket { keys, bytes, .. }| all.add(LiveCount { keys, bytes }));
         all
     }
 
@@ -54,15 +44,16 @@ impl Buckets {
     }
 
     /// The properties of a bucket that differ from the cluster's defaults.
-    pub(super) fn changed<'a>(&'a self, bucket: &'a Bucket) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    pub(super) fn changed<'a>(&'a self, bucket: &'a ListedBucket) -> impl Iterator<Item = (&'a String, &'a Value)> {
         bucket.properties.iter().filter(|(name, value)| self.defaults.get(*name) != Some(*value))
     }
 
     /// The properties that differ from the cluster's defaults, of each bucket that has some. R and W come with their N,
     /// without which another cluster may refuse them.
     pub(super) fn own_properties(&self) -> BTreeMap<String, Map<String, Value>> {
-        let own =
-            |bucket: &Bucket| (bucket.name.clone(), BackupBucket::own_properties(&bucket.properties, &self.defaults));
+        let own = |bucket: &ListedBucket| {
+            (bucket.name.clone(), BackupBucket::own_properties(&bucket.properties, &self.defaults))
+        };
         self.buckets.iter().map(own).filter(|(_, properties)| !properties.is_empty()).collect()
     }
 }

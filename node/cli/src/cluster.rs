@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::members::upgrade;
 use super::output::{Output, bytes, print, print_json, say, table};
 use super::problem::{describe, successful};
-use super::transfers::Transfers;
+use super::transfers;
 
 /// Time limit for a response. Nodes answer these requests without a quorum.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
@@ -57,7 +57,7 @@ async fn moves(target: &Target, members: &[Member]) -> Option<String> {
         return None;
     }
     let answer = call(&target.endpoint, Request::get("/v1/transfers"), PATIENCE).await.and_then(successful).ok()?;
-    answer.json::<Transfers>().ok()?.text(members)
+    transfers::text(&answer.json().ok()?, members)
 }
 
 /// Shows whether one node accepts requests. Container health checks use it.

@@ -1,6 +1,6 @@
 //! `rondo events`: what happened to the members.
 
-use serde::Deserialize;
+use rondo_api::admin::{Event, Events};
 
 use super::client::{Request, call};
 use super::cluster::{PATIENCE, show};
@@ -8,23 +8,6 @@ use super::failure::Failure;
 use super::members::arguments::EventsArgs;
 use super::output::table;
 use super::problem::successful;
-
-#[derive(Debug, Deserialize)]
-struct Events {
-    /// Newest first.
-    events: Vec<Event>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Event {
-    at: String,
-    kind: String,
-    /// Name of the member. `None`: the whole cluster.
-    subject: Option<String>,
-    detail: String,
-    /// The user who requested it.
-    by: Option<String>,
-}
 
 pub(super) async fn run(args: &EventsArgs) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/events?limit={}", args.limit));
@@ -51,6 +34,8 @@ mod tests {
     #[test]
     fn the_newest_event_is_the_last_line() {
         let event = |at: &str, kind: &str, subject: Option<&str>, by: Option<&str>| Event {
+            number: 1,
+            node: "n1".into(),
             at: at.into(),
             kind: kind.into(),
             subject: subject.map(Into::into),
@@ -59,7 +44,7 @@ mod tests {
         };
         let moved = event("2026-12-22T08:00:09Z", "moved", None, None);
         let joined = event("2026-12-22T08:00:00Z", "joined", Some("n4"), Some("ada"));
-        let text = text(&Events { events: vec![moved, joined] });
+        let text = text(&Events { events: vec![moved, joined], next: None });
         let expected = "TIME                  MEMBER  EVENT   BY   DETAIL\n\
                         2026-12-22T08:00:00Z  n4      joined  ada  d\n\
                         2026-12-22T08:00:09Z  -       moved   -    d";

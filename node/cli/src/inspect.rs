@@ -1,7 +1,7 @@
 //! `rondo inspect`: what each node holds of a key, side by side.
 
 use clap::Args;
-use serde::Deserialize;
+use rondo_api::versions::{Dot, Local, LocalVersion, Replica, Replicas};
 use serde_json::Value;
 
 use super::arguments::Target;
@@ -31,46 +31,6 @@ fn name(text: &str) -> Result<(String, String), String> {
     Ok((bucket.into(), key.into()))
 }
 
-/// `GET /v1/replicas/{bucket}/{key}`, as far as this command reads it.
-#[derive(Debug, Deserialize)]
-struct Replicas {
-    replicas: Vec<Replica>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Replica {
-    node: String,
-    owner: bool,
-    /// `None` if the node did not answer.
-    copy: Option<Copy>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Copy {
-    hint_for: Option<String>,
-    damaged: bool,
-    clock: Vec<Dot>,
-    versions: Vec<Version>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Version {
-    dot: Dot,
-    deleted: bool,
-    modified: String,
-    expires: Option<String>,
-    bytes: Option<u64>,
-    value: Option<Value>,
-    text: Option<String>,
-}
-
-/// The write that made a version: the n-th write of an instance of a node's disk.
-#[derive(Debug, PartialEq, Eq, Deserialize)]
-struct Dot {
-    actor: String,
-    counter: u64,
-}
-
 pub(super) async fn run(args: &InspectArgs) -> Result<(), Failure> {
     let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
     let answer = successful(call(&args.target.endpoint, Request::get(path), PATIENCE).await?)?;
@@ -86,11 +46,12 @@ fn side_by_side(replicas: &[Replica]) -> String {
         let cells = replicas.iter().map(|replica| cell(replica).unwrap_or_else(|| "-".into()));
         [title.to_owned()].into_iter().chain(cells).collect()
     };
-    let clock = |copy: &Copy| copy.clock.iter().map(Dot::text).reduce(|all, dot| format!("{all}\n{dot}"));
-    let mut rows = vec![row("role", &|one| Some(one.role())), row("clock", &|one| clock(one.copy.as_ref()?))];
+    let clock =
+        |copy: &Local| copy.clock.iter().map(|entry| dot_text(&entry.0)).reduce(|all, dot| format!("{all}\n{dot}"));
+    let mut rows = vec![row("role", &|one| Some(role(one))), row("clock", &|one| clock(one.copy.as_ref()?))];
     for dot in dots(replicas) {
-        let held = |replica: &Replica| replica.versions().find(|version| version.dot == *dot).map(Version::text);
-        rows.push(row(&format!("version\n{}", dot.text()), &held));
+        let held = |replica: &Replica| versions(replica).find(|version| version.dot == *dot).map(text);
+        rows.push(row(&format!("version\n{}", dot_text(dot)), &held));
     }
     let header = row("node", &|replica| Some(replica.node.clone()));
     format!("{}\n\n{}", table_as_named(header, &rows), verdict(replicas))
@@ -98,7 +59,7 @@ fn side_by_side(replicas: &[Replica]) -> String {
 
 /// The dots of all versions, each of them once.
 fn dots(replicas: &[Replica]) -> Vec<&Dot> {
-    let mut dots: Vec<&Dot> = replicas.iter().flat_map(Replica::versions).map(|version| &version.dot).collect();
+    let mut dots: Vec<&Dot> = replicas.iter().flat_map(versions).map(|version| &version.dot).collect();
     dots.sort_by_key(|dot| (dot.counter, &dot.actor));
     dots.dedup();
     dots
@@ -107,7 +68,7 @@ fn dots(replicas: &[Replica]) -> Vec<&Dot> {
 fn verdict(replicas: &[Replica]) -> &'static str {
     let owners = || replicas.iter().filter(|replica| replica.owner);
     let answered = owners().filter(|owner| owner.copy.is_some());
-    let held: Vec<Vec<&Dot>> = answered.map(|owner| owner.versions().map(|version| &version.dot).collect()).collect();
+    let held: Vec<Vec<&Dot>> = answered.map(|owner| versions(owner).map(|version| &version.dot).collect()).collect();
     match held.len() {
         0 => "no owner answers",
         _ if held.iter().any(|dots| *dots != held[0]) => "the owners differ: a read or anti-entropy repairs that",
@@ -116,46 +77,41 @@ fn verdict(replicas: &[Replica]) -> &'static str {
     }
 }
 
-impl Replica {
-    fn role(&self) -> String {
-        let role = if self.owner { "owner" } else { "no owner" };
-        match &self.copy {
-            None => format!("{role}, does not answer"),
-            Some(Copy { damaged: true, .. }) => format!("{role}, damaged"),
-            Some(Copy { hint_for: Some(target), .. }) => format!("{role}, hint for {target}"),
-            Some(_) => role.into(),
-        }
-    }
-
-    fn versions(&self) -> impl Iterator<Item = &Version> {
-        self.copy.iter().flat_map(|copy| &copy.versions)
+fn role(replica: &Replica) -> String {
+    let role = if replica.owner { "owner" } else { "no owner" };
+    match &replica.copy {
+        None => format!("{role}, does not answer"),
+        Some(Local { damaged: true, .. }) => format!("{role}, damaged"),
+        Some(Local { hint_for: Some(target), .. }) => format!("{role}, hint for {target}"),
+        Some(_) => role.into(),
     }
 }
 
-impl Dot {
-    fn text(&self) -> String {
-        format!("{}:{}", self.actor.get(..ACTOR_DIGITS).unwrap_or(&self.actor), self.counter)
-    }
+fn versions(replica: &Replica) -> impl Iterator<Item = &LocalVersion> {
+    replica.copy.iter().flat_map(|copy| &copy.versions)
 }
 
-impl Version {
-    fn text(&self) -> String {
-        let value = match (self.deleted, &self.value, &self.text) {
-            (true, ..) => "(deleted)".into(),
-            (_, Some(json), _) => json.to_string(),
-            (_, _, Some(text)) => text.escape_debug().to_string(),
-            _ => "(binary)".into(),
-        };
-        let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
-        let dots = if shown.len() < value.len() { "…" } else { "" };
-        let size = self.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
-        let expires = self.expires.as_ref().map(|time| format!("\nexpires {time}")).unwrap_or_default();
-        format!("{shown}{dots}\n{}{size}{expires}", self.modified)
-    }
+fn dot_text(dot: &Dot) -> String {
+    format!("{}:{}", dot.actor.get(..ACTOR_DIGITS).unwrap_or(&dot.actor), dot.counter)
+}
+
+fn text(version: &LocalVersion) -> String {
+    let value = match (version.deleted, &version.content.value, &version.content.text) {
+        (true, ..) => "(deleted)".into(),
+        (_, Some(json), _) => json.to_string(),
+        (_, _, Some(text)) => text.escape_debug().to_string(),
+        _ => "(binary)".into(),
+    };
+    let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
+    let dots = if shown.len() < value.len() { "…" } else { "" };
+    let size = version.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
+    let expires = version.expires.as_ref().map(|time| format!("\nexpires {time}")).unwrap_or_default();
+    format!("{shown}{dots}\n{}{size}{expires}", version.content.modified)
 }
 
 #[cfg(test)]
 mod tests {
+    use rondo_api::versions::ClockEntry;
     use serde_json::json;
 
     use super::*;
@@ -164,10 +120,19 @@ mod tests {
         let dot = |counter| Dot { actor: "0011223344556677".into(), counter };
         let version = |&(counter, text): &(u64, &str)| {
             let dot = json!({"actor": "0011223344556677", "counter": counter});
-            serde_json::from_value(json!({"dot": dot, "deleted": false, "modified": "noon", "text": text})).unwrap()
+            serde_json::from_value(json!({"dot": dot, "etag": "e", "deleted": false, "content_type": "", "modified": "noon", "text": text})).unwrap()
         };
-        let clock = versions.last().map(|(counter, _)| dot(*counter)).into_iter().collect();
-        let copy = Copy { hint_for: None, damaged: false, clock, versions: versions.iter().map(version).collect() };
+        let clock = versions.last().map(|(counter, _)| ClockEntry(dot(*counter))).into_iter().collect();
+        let copy = Local {
+            found: true,
+            owner: true,
+            hint_for: None,
+            damaged: false,
+            etag: None,
+            context: None,
+            clock,
+            versions: versions.iter().map(version).collect(),
+        };
         Replica { node: node.into(), owner: true, copy: Some(copy) }
     }
 
@@ -196,6 +161,6 @@ mod tests {
     #[test]
     fn a_long_value_is_cut() {
         let replica = holding("n1", &[(1, &"x".repeat(50))]);
-        assert_eq!(replica.versions().next().unwrap().text(), "x".repeat(VALUE_CHARS_MAX) + "…\nnoon");
+        assert_eq!(text(versions(&replica).next().unwrap()), "x".repeat(VALUE_CHARS_MAX) + "…\nnoon");
     }
 }

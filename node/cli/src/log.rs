@@ -2,7 +2,7 @@
 
 use clap::Args;
 use http::Method;
-use serde::Deserialize;
+use rondo_api::admin::Log;
 use serde_json::json;
 
 use super::arguments::Target;
@@ -21,13 +21,6 @@ pub(super) struct LogArgs {
     level: Option<String>,
 }
 
-#[derive(Deserialize)]
-struct Shown {
-    #[serde(default)]
-    lines: Vec<String>,
-    level: String,
-}
-
 pub(super) async fn run(args: &LogArgs) -> Result<(), Failure> {
     let request = match &args.level {
         None => Request::get("/v1/admin/log"),
@@ -37,7 +30,7 @@ pub(super) async fn run(args: &LogArgs) -> Result<(), Failure> {
         }
     };
     let answer = successful(call(&args.target.endpoint, request, PATIENCE).await?)?;
-    let shown: Shown = answer.json()?;
+    let shown: Log = answer.json()?;
     let text = || if args.level.is_some() { format!("the level is {}", shown.level) } else { shown.lines.join("\n") };
     show(&args.target, &answer, text)
 }

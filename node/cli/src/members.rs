@@ -11,7 +11,7 @@ use clap::Args;
 use http::Method;
 use indicatif::HumanDuration;
 use rondo_api::Member;
-use serde::Deserialize;
+use rondo_api::admin::{AcceptedChange, PlannedChange, PlannedMember};
 use serde_json::{Value, json};
 
 use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
@@ -25,36 +25,6 @@ use super::transfers::wait::{Goal, until};
 
 /// Longest name that a node notes for the sender of a request, in characters.
 const SENDER_CHARS_MAX: usize = 100;
-
-/// A change that the cluster has accepted.
-#[derive(Debug, Deserialize)]
-struct AcceptedChange {
-    change: String,
-    /// Name of the member that changes.
-    node: String,
-    id: String,
-}
-
-/// What a change would move.
-#[derive(Debug, Deserialize)]
-struct PlannedChange {
-    change: String,
-    node: String,
-    partitions: u64,
-    bytes: u64,
-    eta_seconds: u64,
-    members: Vec<PlannedMember>,
-}
-
-#[derive(Debug, Deserialize)]
-struct PlannedMember {
-    name: String,
-    receives: u64,
-    gives: u64,
-    owns: u64,
-    bytes_received: u64,
-    bytes_given: u64,
-}
 
 /// Requests a change. With `--wait`, returns when it is complete.
 pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(), Failure> {
@@ -144,7 +114,7 @@ fn in_words(planned: &PlannedChange) -> String {
         "{change} {node}: {partitions} partition replicas would move, about {size}, in about {time} without load. \
          Nothing has changed"
     );
-    let with_size = |count: u64, size| if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) };
+    let with_size = |count: usize, size| if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) };
     let row = |member: &PlannedMember| {
         vec![
             member.name.clone(),

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use serde::Deserialize;
+use rondo_api::versions::{Sibling, SiblingList};
 use serde_json::{Map, Value, json};
 
 use self::arguments::{DelArgs, GetArgs, ObjectArgs, PatchArgs, PutArgs};
@@ -202,28 +202,13 @@ fn is_json_type(kind: &str) -> bool {
     kind == "application/json" || kind.ends_with("+json")
 }
 
-#[derive(Debug, Deserialize)]
-struct Siblings {
-    context: String,
-    siblings: Vec<Sibling>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Sibling {
-    etag: String,
-    modified: String,
-    bytes: u64,
-    value: Option<Value>,
-    text: Option<String>,
-}
-
 /// Returns an error that lists the concurrent versions of a key, and the context that resolves them.
 fn siblings(answer: &Answer) -> Failure {
-    let Ok(found) = serde_json::from_slice::<Siblings>(&answer.body) else { return refusal(answer) };
+    let Ok(found) = serde_json::from_slice::<SiblingList>(&answer.body) else { return refusal(answer) };
     let row = |sibling: &Sibling| {
-        let value = sibling.value.as_ref().map(ToString::to_string).or_else(|| sibling.text.clone());
+        let value = sibling.content.value.as_ref().map(ToString::to_string).or_else(|| sibling.content.text.clone());
         let start: String = value.unwrap_or_else(|| "(binary)".into()).chars().take(40).collect();
-        vec![sibling.etag.clone(), sibling.modified.clone(), sibling.bytes.to_string(), start]
+        vec![sibling.etag.clone(), sibling.content.modified.clone(), sibling.bytes.to_string(), start]
     };
     let rows: Vec<_> = found.siblings.iter().map(row).collect();
     let versions = table(&["etag", "modified", "bytes", "value"], &rows);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use rondo_api::admin::{LostPartitions, RecoveryLosses};
 use serde_json::json;
 
 use super::admin;
@@ -19,27 +19,10 @@ const QUESTION: &str = "This cannot be undone. Type \"yes\" to continue without 
 /// Time limit for the recovery. The survivors have 60 s to agree.
 const PATIENCE: Duration = Duration::from_secs(70);
 
-/// What a recovery loses.
-#[derive(Debug, Deserialize)]
-struct Losses {
-    lost: Vec<String>,
-    survivors: Vec<String>,
-    partitions: LostPartitions,
-}
-
-#[derive(Debug, Deserialize)]
-struct LostPartitions {
-    total: u64,
-    /// Partitions whose data is lost.
-    without_survivor: u64,
-    /// Partitions that have lost a majority of their owners.
-    without_quorum: u64,
-}
-
 /// Shows what would be lost. Recovers the cluster after `--yes`, or if the user agrees.
 pub(crate) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let answer = send(args, false).await?;
-    let losses: Losses = answer.json()?;
+    let losses: RecoveryLosses = answer.json()?;
     let is_text = args.target.output == Output::Table;
     if is_text || !args.yes {
         show(&args.target, &answer, || in_words(&losses))?;
@@ -57,7 +40,7 @@ async fn send(args: &RecoverArgs, confirm: bool) -> Result<Answer, Failure> {
     successful(call(&args.target.endpoint, request, PATIENCE).await?)
 }
 
-fn in_words(losses: &Losses) -> String {
+fn in_words(losses: &RecoveryLosses) -> String {
     let LostPartitions { total, without_survivor, without_quorum } = losses.partitions;
     format!(
         "lost for good: {}\ncontinuing:    {}\n\

@@ -48,11 +48,11 @@ impl Progress {
             moves
         });
         for moves in moves {
-            let line = moves.line(&now.cluster.members);
+            let line = super::line(moves, &now.cluster.members);
             let shown = self.shown.entry(moves.name.clone()).or_insert_with(|| Shown::new(&self.bars));
             if self.is_terminal {
                 shown.bar.set_message(line);
-                shown.bar.set_position((moves.share() * STEPS as f64) as u64);
+                shown.bar.set_position((super::share(moves) * STEPS as f64) as u64);
             } else if let Some(line) = shown.due(line, Instant::now()) {
                 say(&line);
             }

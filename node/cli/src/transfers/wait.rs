@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use rondo_api::transfers::Transfers;
 use rondo_api::{Cluster, Member};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
-use super::Transfers;
 use super::progress::Progress;
 use crate::client::{Endpoint, Request, call};
 use crate::cluster::PATIENCE;
