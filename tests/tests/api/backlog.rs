@@ -1,5 +1,5 @@
 //! While every request of a kind is slow, a node refuses further ones instead of letting them wait (decision 0050). Neither
-//! large values nor the refusals themselves use it up (decision 0052).
+//! large values nor the refusals themselves use it up.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Refuses a request that would have to wait for more than a second (`docs/decisions/0050-a-second-of-work.md`).
+//! Refuses a request that would have to wait for more than a second (`docs/decisions/0050-overload.md`).
 //!
 //! The fixed limits of [`in_flight`](super::in_flight) protect the memory. With a slow disk, large values or long listings, a node
 //! needs many seconds for that much. Each request then ends after its deadline, and the node works in vain. So the limit here is

@@ -1,4 +1,4 @@
-//! Which client gives up a busy connection when all places are taken (`docs/decisions/0051-shares-of-connections.md`).
+//! Which client gives up a busy connection when all places are taken (`docs/decisions/0050-overload.md`).
 //!
 //! It is the one that has most. So no address keeps the others out, and one address can have every place while no other wants
 //! one, as a proxy does.

@@ -1,4 +1,4 @@
-//! Keeps refusals from taking the processor (`docs/decisions/0052-work-in-vain.md`).
+//! Keeps refusals from taking the processor (`docs/decisions/0050-overload.md`).
 //!
 //! A 429 costs a good part of a small request. Clients that ask again at once would leave no time for the requests that were
 //! admitted. So a busy worker sends them only so many refusals a second. A client that waits for one sends nothing new.

@@ -43,7 +43,7 @@ impl Pages {
     }
 
     /// Waits until a listing may ask for a page: one at a time, each after the pages that are queued. So in an overload, listings
-    /// wait here, where no owner seems late, and not for their pages (`docs/decisions/0052-work-in-vain.md`).
+    /// wait here, where no owner seems late, and not for their pages (`docs/decisions/0050-overload.md`).
     ///
     /// No listing waits for a disk that hangs or is far behind, because other owners can answer.
     pub(crate) async fn wait_for_turn(&self) {
