@@ -267,6 +267,24 @@ pub(super) struct LsArgs {
     pub(super) bucket: String,
     /// List only keys with this prefix
     pub(super) prefix: Option<String>,
+    /// Show keys that have this text after the prefix as one folder, such as /
+    #[arg(long, value_name = "TEXT")]
+    pub(super) delimiter: Option<String>,
+    /// Begin after this key
+    #[arg(long, value_name = "KEY")]
+    pub(super) after: Option<String>,
+    /// End before this key
+    #[arg(long, value_name = "KEY")]
+    pub(super) end: Option<String>,
+    /// List the last key first
+    #[arg(long)]
+    pub(super) reverse: bool,
+    /// List only keys with several concurrent versions
+    #[arg(long)]
+    pub(super) siblings: bool,
+    /// Print on stderr the id from which `rondo watch --after` goes on without a hole
+    #[arg(long, conflicts_with = "limit")]
+    pub(super) watch_id: bool,
     /// Maximum number of keys to list
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) limit: Option<u64>,

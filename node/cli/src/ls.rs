@@ -1,6 +1,7 @@
 //! `rondo ls`: prints the keys of a bucket as they arrive.
 
 use std::io::{IsTerminal, stdout};
+use std::iter::{once, repeat};
 
 use rondo_text::{printable, printable_lines};
 use serde::Deserialize;
@@ -9,7 +10,7 @@ use super::arguments::LsArgs;
 use super::client::{Lines, Request, encoded, open};
 use super::failure::Failure;
 use super::object::name::{not_empty, one_too_many};
-use super::output::{Output, print_bytes};
+use super::output::{Output, print_bytes, say};
 use super::problem::Problem;
 
 /// Size in bytes at which the output is written. It is also written before waiting for more lines.
@@ -33,6 +34,8 @@ enum Format {
 #[serde(default)]
 struct Line {
     key: String,
+    folder: Option<String>,
+    watch_id: Option<String>,
     siblings: u64,
     bytes: u64,
     modified: String,
@@ -73,12 +76,13 @@ async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut S
             return Err(Failure::of_status(problem.status, why));
         }
         if line.end {
+            line.watch_id.inspect(|id| say(&format!("watch-id: {id}")));
             return Ok(());
         }
         match format {
             Format::Json => out.extend([&*printable_lines(&String::from_utf8_lossy(&text)), "\n"]),
             Format::Table => out.push_str(&line.row()),
-            Format::Keys => out.extend([&*printable(&line.key), "\n"]),
+            Format::Keys => out.extend([&*printable(line.folder.as_ref().unwrap_or(&line.key)), "\n"]),
         }
         count += 1;
     }
@@ -89,9 +93,18 @@ fn request(args: &LsArgs) -> Result<Request, Failure> {
     let (bucket, prefix) = scope(args)?;
     let mut path = format!("/v1/kv/{}", encoded(bucket));
     let limit = args.limit.filter(|limit| *limit <= LIMIT_MAX).map(|limit| limit.to_string());
-    let parameters = [("prefix", prefix.filter(|prefix| !prefix.is_empty())), ("limit", limit.as_deref())];
+    let parameters = [
+        ("prefix", prefix.filter(|prefix| !prefix.is_empty())),
+        ("limit", limit.as_deref()),
+        ("delimiter", args.delimiter.as_deref()),
+        ("after", args.after.as_deref()),
+        ("end", args.end.as_deref()),
+        ("reverse", args.reverse.then_some("true")),
+        ("siblings", args.siblings.then_some("true")),
+        ("watch", args.watch_id.then_some("true")),
+    ];
     let given = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", encoded(value?))));
-    for (mark, parameter) in ["?", "&"].into_iter().zip(given) {
+    for (mark, parameter) in once("?").chain(repeat("&")).zip(given) {
         path.extend([mark, &parameter]);
     }
     Ok(Request::get(path)
@@ -113,6 +126,9 @@ fn scope(args: &LsArgs) -> Result<(&str, Option<&str>), Failure> {
 
 impl Line {
     fn row(&self) -> String {
+        if let Some(folder) = &self.folder {
+            return row("-", "-", "-", &printable(folder));
+        }
         row(&self.bytes.to_string(), &self.siblings.to_string(), &self.modified, &printable(&self.key))
     }
 }

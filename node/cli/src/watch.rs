@@ -1,10 +1,12 @@
 //! `rondo watch`: shows the writes of a bucket as they happen.
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -18,6 +20,8 @@ use crate::run::{follow, hook};
 
 /// Pause before the next attempt to reach a node.
 const PAUSE: Duration = Duration::from_secs(1);
+/// An event can have all siblings of a key, with their values.
+const EVENT_BYTES_MAX: usize = 256 << 20;
 /// Time for a node to begin its response, even if it is busy.
 const OPEN_WITHIN: Duration = Duration::from_secs(8);
 /// A node sends a comment every 15 s. It is left after two missing ones.
@@ -37,6 +41,12 @@ pub(super) struct WatchArgs {
     /// End after this number of events
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
+    /// Show the values too, with --output json
+    #[arg(long, conflicts_with = "exec")]
+    values: bool,
+    /// Show an event when a value expires
+    #[arg(long)]
+    expiry: bool,
     /// Run this line in the shell for each event, with RONDO_EVENT and RONDO_KEY, and the value on its stdin
     #[arg(long, value_name = "LINE")]
     exec: Option<String>,
@@ -50,6 +60,8 @@ pub(crate) struct Event {
     id: Option<String>,
     kind: String,
     data: Value,
+    /// The same as it has arrived, with every digit of its numbers.
+    text: String,
 }
 
 impl Event {
@@ -79,7 +91,7 @@ impl Events {
     pub(crate) async fn next(&mut self) -> Result<Event, Failure> {
         loop {
             let Some(lines) = &mut self.lines else {
-                self.lines = Some(self.open().await?);
+                self.lines = Some(self.open().await?.with_limit(EVENT_BYTES_MAX));
                 continue;
             };
             // An error means that the connection broke.
@@ -119,6 +131,12 @@ impl Events {
 /// Shows events, or runs the command for them, until the limit.
 pub(super) async fn run(args: &WatchArgs) -> Result<(), Failure> {
     let mut events = Events::new(&args.target.endpoint, &args.bucket, &args.prefix);
+    if args.values && args.target.output != Output::Json {
+        return Err(Failure::Usage("--values needs --output json".into()));
+    }
+    for (flag, _) in [("values", args.values), ("expiry", args.expiry)].into_iter().filter(|(_, is_set)| *is_set) {
+        events.path += &format!("{}{flag}=true", if events.path.contains('?') { '&' } else { '?' });
+    }
     events.after = args.after.map(|id| id.to_string());
     let (keys, mut left, mut failed) = (Keys::new(&args.target.endpoint), args.limit.unwrap_or(u64::MAX), 0_u64);
     while left > 0 {
@@ -156,7 +174,13 @@ async fn next(lines: &mut Lines) -> Result<Option<Event>, Failure> {
         match line.split_once(": ") {
             Some(("id", id)) => event.id = Some(id.into()),
             Some(("event", kind)) => event.kind = kind.into(),
-            Some(("data", data)) => event.data = serde_json::from_str(data).unwrap_or_default(),
+            Some(("data", data)) => {
+                let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(data).ok();
+                let is_small = |(name, _): &(String, _)| !["value", "siblings"].contains(&name.as_str());
+                let parsed = |(name, raw): (String, &RawValue)| (name, raw.get().parse::<Value>().unwrap_or_default());
+                event.data = members.map_or(Value::Null, |all| all.into_iter().filter(is_small).map(parsed).collect());
+                event.text = data.into();
+            }
             _ if line.is_empty() => return Ok(Some(event)),
             _ => {}
         }
@@ -165,13 +189,10 @@ async fn next(lines: &mut Lines) -> Result<Option<Event>, Failure> {
 }
 
 fn show(event: &Event, output: Output) -> Result<(), Failure> {
-    let Event { id, kind, data } = event;
+    let Event { id, kind, data, text } = event;
     if output == Output::Json {
-        let mut shown = json!({"id": id, "event": kind});
-        if let (Some(shown), Some(data)) = (shown.as_object_mut(), data.as_object()) {
-            shown.extend(data.clone());
-        }
-        return print(&shown.to_string());
+        let members = text.strip_prefix('{').filter(|rest| *rest != "}").map_or("}".into(), |rest| format!(",{rest}"));
+        return print(&format!(r#"{{"id":{},"event":{}{members}"#, json!(id), json!(kind)));
     }
     if kind == "gap" {
         say("gap: earlier writes may be missing");

@@ -98,3 +98,17 @@ fn a_document_changes_field_by_field() {
         assert_eq!(shell.run(&format!("rondo get {key}")).trim(), r#"{"egg":7,"jam":1,"views":-3}"#);
     }
 }
+
+#[test]
+fn a_listing_has_folders_and_a_watch_goes_on_from_it() {
+    let shell = Shell::shared();
+    shell.run("for key in a b/1 b/2 c; do rondo put listed/$key 1; done");
+    assert_eq!(shell.run("rondo ls listed --delimiter / --reverse"), "c\nb/\na\n");
+    assert_eq!(shell.run("rondo ls listed --after a --end c; rondo ls listed --siblings"), "b/1\nb/2\n");
+    shell.run(
+        "rondo ls listed/new --watch-id 2>id; rondo put listed/new '[1.10]' --ttl 5 --content-type application/json",
+    );
+    let flags = "--prefix new --values --expiry --output json";
+    let _watch = shell.start(0, &format!("exec rondo watch listed --after $(cut -d' ' -f2 id) {flags}"));
+    assert!(shell.shows("output-0", r#""event":"expire""#).contains(r#""value":[1.10]"#));
+}
