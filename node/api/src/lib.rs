@@ -19,6 +19,7 @@ pub mod reports;
 pub mod schema;
 pub mod transfers;
 pub mod versions;
+pub mod workers;
 
 use std::collections::BTreeMap;
 
@@ -71,6 +72,9 @@ pub struct Cluster {
     #[serde(default)]
     #[schemars(length(max = 10))]
     pub reaping_delays: Vec<String>,
+    /// The background workers of the node that answers.
+    #[serde(default)]
+    pub workers: Vec<workers::WorkerStatus>,
     /// The cluster version, and how far an upgrade has come. Absent from release 0.1.0.
     #[serde(default)]
     #[schemars(with = "Upgrade")]

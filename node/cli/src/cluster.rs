@@ -35,7 +35,9 @@ pub(super) async fn status(target: &Target) -> Result<(), Failure> {
             let version =
                 cluster.upgrade.as_ref().map(|one| format!("\n{}", upgrade::in_words(one))).unwrap_or_default();
             let (verdict, summary) = (verdict(&cluster), summary(&cluster));
-            print(&format!("{verdict}\n\n{summary}{backup}{version}\n\n{}{moves}", short(&cluster.members)))?;
+            let workers = Vec::from_iter(cluster.workers.iter().map(ToString::to_string)).join(", ");
+            let workers = if workers.is_empty() { workers } else { format!("\nworkers of this node: {workers}") };
+            print(&format!("{verdict}\n\n{summary}{backup}{version}{workers}\n\n{}{moves}", short(&cluster.members)))?;
         }
         Output::Json => {
             let mut shown: Value = answer.json()?;

@@ -10,3 +10,4 @@ pub(crate) mod refill;
 pub(crate) mod scrub;
 pub(crate) mod stability;
 pub(crate) mod transfers;
+pub(crate) mod workers;

@@ -19,6 +19,7 @@ pub use background::anti_entropy::{AntiEntropy, ClientLatencies, RepairStatus};
 pub use background::backup::{BackupError, BackupJobError, Backups};
 pub use background::scrub::{ScrubStatus, Scrubber};
 pub use background::stability::{ReapingStatus, StabilityDriver};
+pub use background::workers::Workers;
 pub use catalogue::access::{Grant, InFlight, Scope, Sender, TokenRefused};
 pub use catalogue::bucket_change::BucketError;
 pub use catalogue::buckets::Buckets;

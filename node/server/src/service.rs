@@ -19,6 +19,7 @@ use crate::background::anti_entropy::AntiEntropy;
 use crate::background::backup::Backups;
 use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
+use crate::background::workers::Workers;
 use crate::catalogue::buckets::Buckets;
 use crate::membership::Membership;
 use crate::membership::admin::Admin;
@@ -61,6 +62,7 @@ pub(crate) struct SharedServices {
     pub(crate) history: EventLog,
     pub(crate) watches: Arc<Watches>,
     pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) workers: Workers,
     /// Makes and checks causal contexts. Set when the cluster is formed, and again when its secret changes.
     pub(crate) tokens: ArcSwapOption<ContextTokens>,
     /// Readiness, as `/readyz` reports it.
@@ -228,6 +230,11 @@ impl Service {
     /// The watched buckets.
     pub fn watches(&self) -> &Arc<Watches> {
         &self.shared.watches
+    }
+
+    /// The tasks in the background.
+    pub fn workers(&self) -> &Workers {
+        &self.shared.workers
     }
 
     /// What all members do.

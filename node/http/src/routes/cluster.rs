@@ -97,6 +97,7 @@ pub(crate) fn checked(
         insecure: service.access().given_up().iter().map(ToString::to_string).collect(),
         moving: view.topology().next().is_some() || view.topology().is_resizing(),
         reaping_delays: reaping_delays(&service.reaping().status(), &view),
+        workers: service.workers().status(),
         upgrade: Some(upgrade::status(service, &view)),
         partitions,
         members: members(&service.members(), &view, is_failing),

@@ -25,6 +25,7 @@ use tokio::sync::Notify;
 
 use crate::background::merge::{self, Sender};
 use crate::background::pace::Pace;
+use crate::background::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::Membership;
@@ -159,7 +160,7 @@ impl AntiEntropy {
     }
 
     /// Runs for as long as the process lives.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         let mut window = Duration::ZERO;
         loop {
             let now = self.clock.now();
@@ -169,7 +170,7 @@ impl AntiEntropy {
                 self.pace.observe(&bounds, &counts);
             }
             if let Some(view) = self.membership.now().view.clone() {
-                self.begin_due(&view, now);
+                self.begin_due(&view, now, &worker);
             }
             let due =
                 self.schedule.lock().wake_at().map_or(CHECK_INTERVAL, |at| at.saturating_sub(now).min(CHECK_INTERVAL));
@@ -177,16 +178,16 @@ impl AntiEntropy {
         }
     }
 
-    fn begin_due(self: &Arc<Self>, view: &Arc<View>, now: Duration) {
+    fn begin_due(self: &Arc<Self>, view: &Arc<View>, now: Duration, worker: &Worker) {
         self.update_peers(view, now);
         let mut schedule = self.schedule.lock();
         while let Some((peer, memory)) = schedule.next(now) {
             let (exchange, view) = (self.clone(), view.clone());
-            rondo_host::spawn(async move {
+            rondo_host::spawn(worker.work(async move {
                 let options = exchange.options.clone();
                 let outcome = exchange.round(&view, peer, move |pair| Round::new(pair, memory, &options)).await;
                 exchange.on_round_ended(peer, outcome);
-            });
+            }));
         }
     }
 

@@ -20,6 +20,7 @@ use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{Hint, IoMode, Store};
 use tokio::sync::mpsc;
 
+use crate::background::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::membership::Membership;
 use crate::time::Clock;
@@ -48,30 +49,35 @@ pub(crate) struct HintDelivery {
 }
 
 /// Delivers hints for as long as the process lives.
-pub(crate) async fn deliver(delivery: HintDelivery, network: Arc<Network>) {
+pub(crate) async fn deliver(delivery: HintDelivery, network: Arc<Network>, worker: Worker) {
     let replicas = Peers::new(&network);
     let (events, mut received) = mpsc::unbounded_channel();
     let mut changes = delivery.membership.changes();
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut handoff = Handoff::default();
+    let mut job = None;
     loop {
         let mut actions = tokio::select! {
             biased;
-            Some(event) = received.recv() => delivery.on_event(&mut handoff, event),
+            Some(event) = received.recv() => delivery.on_event(&mut handoff, event, &worker),
             // An error means that the membership task has ended, and the process with it.
             _ = changes.changed() => delivery.check_targets(&mut handoff),
             _ = ticks.tick() => delivery.check_targets(&mut handoff),
         };
         while let Ok(event) = received.try_recv() {
-            actions.extend(delivery.on_event(&mut handoff, event));
+            actions.extend(delivery.on_event(&mut handoff, event, &worker));
         }
         delivery.carry_out(actions, &replicas, &events);
+        job = (handoff.active() > 0).then(|| job.take().unwrap_or_else(|| worker.job()));
     }
 }
 
 impl HintDelivery {
-    fn on_event(&self, handoff: &mut Handoff, event: HandoffEvent) -> Vec<Action> {
+    fn on_event(&self, handoff: &mut Handoff, event: HandoffEvent, worker: &Worker) -> Vec<Action> {
+        if matches!(event, HandoffEvent::Page(_, None) | HandoffEvent::Sent(_, _, SendResult::Failed)) {
+            worker.failed("a hint could not be delivered");
+        }
         let now = self.clock.now();
         match event {
             HandoffEvent::Page(target, page) => handoff.on_page(target, page, now),

@@ -7,6 +7,7 @@ use rondo_host::spawn_blocking;
 use rondo_storage::store::{Rebuild, Store};
 use tokio::time::Instant;
 
+use crate::background::workers::Worker;
 use crate::membership::Membership;
 
 /// Pause while a page that was read waits for earlier writes: a few milliseconds, at most hundreds of times a turn.
@@ -16,11 +17,12 @@ const REBUILD_TURN: Duration = Duration::from_millis(500);
 
 /// Once a second: advances the high-water mark, checks the disk space, builds Merkle trees, and announces the disk
 /// usage.
-pub(crate) async fn run(store: Arc<Store>, membership: Membership) {
+pub(crate) async fn run(store: Arc<Store>, membership: Membership, worker: Worker) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        let _job = worker.job();
         // A slow disk must not block the control thread.
         let (ticking, checking) = (store.clone(), store.clone());
         let _ = spawn_blocking(move || ticking.tick()).await;

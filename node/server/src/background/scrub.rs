@@ -13,6 +13,7 @@ use rondo_storage::store::{Store, WallClock};
 use tokio::sync::Notify;
 
 use crate::background::pace::Pace;
+use crate::background::workers::Worker;
 use crate::time::{Clock, SystemClock};
 
 /// Name of the record that holds the time of the last complete pass.
@@ -66,7 +67,7 @@ impl Scrubber {
     }
 
     /// Runs for as long as the process lives.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         loop {
             let wake_at = self.machine.lock().wake_at();
             let due = async {
@@ -80,13 +81,13 @@ impl Scrubber {
                 () = self.requested.notified() => {}
                 () = due => {
                     self.pace.before_page(Duration::ZERO).await;
-                    self.step().await;
+                    worker.work(self.step(&worker)).await;
                 }
             }
         }
     }
 
-    async fn step(&self) {
+    async fn step(&self, worker: &Worker) {
         let store = self.store.clone();
         let read = spawn_blocking(move || store.recovery().scrub(STEP_BYTES))
             .await
@@ -100,6 +101,7 @@ impl Scrubber {
             }
             Err(error) => {
                 tracing::warn!(%error, "the scrub could not read the disk");
+                worker.failed("the disk could not be read");
                 self.machine.lock().on_failure(now);
             }
         }

@@ -17,6 +17,7 @@ use rondo_storage::versions::CausalContext;
 use tokio::sync::oneshot;
 
 use crate::background::anti_entropy::AntiEntropy;
+use crate::background::workers::Worker;
 use crate::time::{Clock, SystemClock};
 
 /// Pause while a member waits for the writes that had begun.
@@ -94,12 +95,12 @@ impl StabilityDriver {
     }
 
     /// Makes attempts for as long as the process lives.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         loop {
             let began = self.clock.now();
             *self.began.lock() = began;
             // A node that leads no partition has nothing to wait for.
-            let outcome = self.attempt(began).await.unwrap_or_default();
+            let outcome = worker.work(self.attempt(began)).await.unwrap_or_default();
             if !outcome.delays.is_empty() {
                 tracing::debug!(delays = ?outcome.delays, settled = outcome.settled, "dead rows have to wait");
             }

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::background::anti_entropy::AntiEntropy;
 use crate::background::merge::{self, Sender};
+use crate::background::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::membership::Membership;
 use crate::time::Clock;
@@ -102,6 +103,7 @@ pub(crate) struct TransferDriver {
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     pub(crate) membership: Membership,
     pub(crate) buckets: Arc<Buckets>,
+    pub(crate) worker: Worker,
 }
 
 impl TransferDriver {
@@ -121,11 +123,15 @@ impl TransferDriver {
             loop {
                 let step = self.table.machine.lock().next(now);
                 match step {
-                    Some(Step::Remove(partition)) => drop(rondo_host::spawn(self.clone().remove(partition, None))),
-                    Some(Step::Shed(partition, buckets)) => {
-                        drop(rondo_host::spawn(self.clone().remove(partition, Some(buckets))))
+                    Some(Step::Remove(partition)) => {
+                        drop(rondo_host::spawn(self.worker.work(self.clone().remove(partition, None))))
                     }
-                    Some(Step::Run(exchange)) => drop(rondo_host::spawn(self.clone().exchange(exchange))),
+                    Some(Step::Shed(partition, buckets)) => {
+                        drop(rondo_host::spawn(self.worker.work(self.clone().remove(partition, Some(buckets)))))
+                    }
+                    Some(Step::Run(exchange)) => {
+                        drop(rondo_host::spawn(self.worker.work(self.clone().exchange(exchange))))
+                    }
                     None => break,
                 }
             }
@@ -147,6 +153,7 @@ impl TransferDriver {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(%error, partition = partition.0, "a partition could not be removed"),
             }
+            self.worker.failed("a partition could not be removed");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         self.table.machine.lock().on_removed(partition);

@@ -16,6 +16,7 @@ use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, View};
 use serde_json::{Map, Value};
 
+use crate::background::workers::Worker;
 use crate::membership::Membership;
 use crate::request::drive::Driver;
 use crate::service::{Service, SharedServices};
@@ -155,7 +156,7 @@ async fn first_key<F: Future<Output = Option<ListAnswer>>>(page_after: impl Fn(O
 }
 
 /// Lifts the fences that no change follows, for as long as the process lives.
-pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>) {
+pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>, worker: Worker) {
     let mut seen = BTreeMap::new();
     while !mutant("keeps abandoned fences") {
         tokio::time::sleep(FENCE_INTERVAL).await;
@@ -164,12 +165,14 @@ pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>) {
         seen = shared.buckets.fences().into_iter().map(since).collect();
         for ((name, id), _) in seen.iter().filter(|(_, since)| now >= **since + FENCE_MAX) {
             reached("abandoned fences");
+            let _job = worker.job();
             let change =
                 Change { name: name.clone(), fields: None, defaults: shared.buckets.defaults(), resized: None };
             let id = Some(*id);
             if let Err(error) =
                 shared.membership.edit(move |entries, writes| Ok(change.lift(id, entries, writes))).await
             {
+                worker.failed("the fence of a bucket could not be lifted");
                 tracing::warn!(bucket = name, %error, "a change of the bucket was interrupted, so it takes no writes yet");
             }
         }

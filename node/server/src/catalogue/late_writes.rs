@@ -14,6 +14,7 @@ use rondo_storage::store::{BlindPut, Change, LateWrite};
 use rondo_storage::versions::{Conflict, Metadata, Sibling};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::background::workers::Worker;
 use crate::observe::events::{EventKind, EventLog};
 use crate::request::drive::Driver;
 
@@ -28,10 +29,10 @@ const WRITE_MAX: Duration = Duration::from_secs(5);
 const PAGE_OBJECTS: usize = 4;
 
 /// Runs for as long as the process lives.
-pub(crate) async fn run(driver: Arc<Driver>, history: EventLog) {
+pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (moved, failed) = move_all(&driver).await;
+        let (moved, failed) = worker.work(move_all(&driver)).await;
         for (bucket, keys) in moved {
             let detail =
                 format!("{keys} keys of {bucket} from before its mode changed are now in {LATE_WRITES_BUCKET}");
@@ -39,6 +40,7 @@ pub(crate) async fn run(driver: Arc<Driver>, history: EventLog) {
             history.note_own(EventKind::Refused, &detail);
         }
         if failed > 0 {
+            worker.failed("late writes could not be moved");
             tracing::warn!("{failed} late writes wait on this node until {LATE_WRITES_BUCKET} can be written");
             tokio::time::sleep(RETRY_PAUSE).await;
         }

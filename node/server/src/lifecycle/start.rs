@@ -24,8 +24,10 @@ use crate::background::maintenance;
 use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
 use crate::background::transfers::{TransferDriver, TransferTable};
+use crate::background::workers::Workers;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
+use crate::catalogue::{bucket_change, late_writes};
 use crate::control::PeerControl;
 use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
@@ -270,7 +272,10 @@ impl Server {
             transfers,
             peers: peers.clone(),
         };
+        let workers = Workers::default();
+        registry.register(workers.clone());
         let shared = Arc::new(SharedServices {
+            workers,
             node: directory.node(),
             clock,
             membership,
@@ -356,29 +361,28 @@ impl Server {
     /// ever has to.
     pub fn join(&self) -> impl Future<Output = Result<MembershipEnd, ServerError>> + use<> {
         let (store, membership) = (self.local.store().clone(), self.shared.membership.clone());
-        rondo_host::spawn(maintenance::run(store.clone(), membership.clone()));
+        let SharedServices { workers, buckets, anti_entropy, admin, .. } = &*self.shared;
+        workers.spawn("maintenance", |worker| maintenance::run(store.clone(), membership.clone(), worker));
         let delivering = HintDelivery {
             store: store.clone(),
             membership: membership.clone(),
-            buckets: self.shared.buckets.clone(),
+            buckets: buckets.clone(),
             clock: self.clock,
             age_max: Duration::from_secs(self.settings.store.hint_age_s.into()),
         };
-        rondo_host::spawn(handoff::deliver(delivering, self.network.clone()));
-        rondo_host::spawn(self.shared.anti_entropy.clone().run());
-        rondo_host::spawn(self.shared.stability.clone().run());
-        rondo_host::spawn(self.shared.scrubber.clone().run());
-        rondo_host::spawn(self.shared.reporter.clone().run());
-        rondo_host::spawn(self.shared.backups.clone().learn_missed());
-        rondo_host::spawn(crate::catalogue::bucket_change::lift_abandoned_fences(self.shared.clone()));
-        rondo_host::spawn(crate::catalogue::late_writes::run(self.drivers()(), self.shared.history.clone()));
-        let moving = TransferDriver {
-            table: self.shared.admin.transfers.clone(),
-            anti_entropy: self.shared.anti_entropy.clone(),
-            membership: membership.clone(),
-            buckets: self.shared.buckets.clone(),
-        };
-        rondo_host::spawn(moving.run());
+        workers.spawn("hints", |worker| handoff::deliver(delivering, self.network.clone(), worker));
+        workers.spawn("anti-entropy", |worker| anti_entropy.clone().run(worker));
+        workers.spawn("reaping", |worker| self.shared.stability.clone().run(worker));
+        workers.spawn("scrub", |worker| self.shared.scrubber.clone().run(worker));
+        workers.spawn("samples", |worker| self.shared.reporter.clone().run(worker));
+        workers.spawn("last-backup", |worker| self.shared.backups.clone().learn_missed(worker));
+        workers.spawn("fences", |worker| bucket_change::lift_abandoned_fences(self.shared.clone(), worker));
+        workers.spawn("late-writes", |worker| late_writes::run(self.drivers()(), self.shared.history.clone(), worker));
+        workers.spawn("transfers", |worker| {
+            let (table, anti_entropy) = (admin.transfers.clone(), anti_entropy.clone());
+            TransferDriver { table, anti_entropy, membership: membership.clone(), buckets: buckets.clone(), worker }
+                .run()
+        });
         self.credentials.follow(self.network.identity(), &self.shared);
         let joining = Joining {
             credentials: self.credentials.clone(),

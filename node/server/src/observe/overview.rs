@@ -30,6 +30,7 @@ use crate::background::anti_entropy::AntiEntropy;
 use crate::background::backup::Backups;
 use crate::background::stability::StabilityDriver;
 use crate::background::transfers::TransferTable;
+use crate::background::workers::Worker;
 use crate::control::PeerControl;
 use crate::lifecycle::panics::vital;
 use crate::membership::Membership;
@@ -117,11 +118,11 @@ impl Reporter {
     }
 
     /// Takes samples for as long as the process lives.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         loop {
             let reporter = self.clone();
             // The status of the store may wait for a slow disk, which must not block the control thread.
-            if let Ok(sample) = spawn_blocking(move || reporter.sample()).await {
+            if let Ok(sample) = worker.work(spawn_blocking(move || reporter.sample())).await {
                 self.history.lock().push(self.parts.store.clock().now_us() / 1_000_000, &sample.requests);
                 self.samples.lock().push(sample);
             }

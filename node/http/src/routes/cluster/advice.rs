@@ -109,6 +109,7 @@ mod tests {
             recoveries: 0,
             n: 3,
             insecure: Vec::new(),
+            workers: Vec::new(),
             moving: false,
             reaping_delays: Vec::new(),
             upgrade: None,

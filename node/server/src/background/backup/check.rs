@@ -6,6 +6,7 @@ use std::time::Duration;
 use rondo_api::{Advice, Check};
 
 use super::{Backups, JobState};
+use crate::background::workers::Worker;
 
 /// How often a node that misses a backup asks the others.
 const ASK_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,11 +41,11 @@ impl Backups {
     }
 
     /// Learns of backups that were made while this node was away, for as long as the process lives.
-    pub(crate) async fn learn_missed(self: Arc<Self>) {
+    pub(crate) async fn learn_missed(self: Arc<Self>, worker: Worker) {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
             if self.view().is_ok() && self.missing().is_some() {
-                self.clone().exchange_last().await;
+                worker.work(self.clone().exchange_last()).await;
                 tokio::time::sleep(ASK_INTERVAL).await;
             }
         }
