@@ -243,6 +243,8 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
     copy_directory(cluster[0].data_dir(), twin.data_dir());
     cluster[0].start();
     ready(&mut cluster[0]);
+    // This tells the others of the original's start. Otherwise both starts have one number, and the address decides.
+    put(&cluster[0], "through the original", "kept", &mut written);
     // The original does not answer, so the copy cannot know of it.
     cluster[0].pause();
     twin.start();
