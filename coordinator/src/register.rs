@@ -88,6 +88,7 @@ pub struct StepNumber(u32);
 /// A task for the driver. It answers each `ReadHere`, `ProposeHere`, `Elect` and `Send` with one event of its kind and with
 /// the number of the step.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each request on a register an allocation")]
 pub enum RegisterAction {
     /// Read the key from this node's store.
     ReadHere(StepNumber),
@@ -140,6 +141,7 @@ pub enum RegisterAction {
 
 /// The result of a [`RegisterAction`].
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each request on a register an allocation")]
 pub enum RegisterEvent {
     /// `ReadHere` finished. `None`: the disk is slow, or the partition has moved.
     ReadHere(Option<Stored>),
