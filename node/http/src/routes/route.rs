@@ -90,14 +90,10 @@ impl Found {
         self.path.and_then(|known| path.get(known.fixed.len()..)).unwrap_or_default()
     }
 
-    /// Only a client with a token learns that there is no such route, unless the path is open to all.
+    /// Only a client with a token learns that there is no such path. An unknown method needs what the last route of its path
+    /// needs, which is one that changes something, if the path has any.
     pub(crate) fn need(self) -> Need {
-        let is_open = |path: &Path| path.routes.iter().all(|route| route.need == Need::Nothing);
-        match self.route {
-            Some(route) => route.need,
-            None if self.path.is_some_and(is_open) => Need::Nothing,
-            None => Need::Token,
-        }
+        self.route.or_else(|| self.path?.routes.last()).map_or(Need::Token, |route| route.need)
     }
 
     pub(crate) fn audit(self) -> Audit {
@@ -154,7 +150,9 @@ mod tests {
             (Need::Bucket(&[Admin]), "HEAD /v1/local/b/k, GET /v1/replicas/b/k, PUT /v1/buckets/b"),
             (Need::Cluster, "GET /v1/tokens, DELETE /v1/tokens/a, POST /v1/admin/leave, GET /v1/admin/log"),
             (Need::Backups, "POST /v1/admin/backup/7, GET /v1/admin/backups, GET /v1/admin/backup/definitions"),
-            (Need::Token, "GET /v1/nodes, GET /v1/admin/backup, GET /v1/cluster, GET /v1/later, PUT /v1/kv/b"),
+            (Need::Token, "GET /v1/nodes, GET /v1/admin/backup, GET /v1/cluster, GET /v1/later"),
+            (Need::Bucket(&[Write]), "PUT /v1/kv/b"),
+            (Need::Bucket(&[Admin]), "POST /v1/buckets/b"),
             (Need::Nothing, "GET /readyz, POST /readyz, GET /ui/app.js"),
         ] {
             requests.split(", ").for_each(|request| assert_eq!(found(request).need(), need, "{request}"));
