@@ -67,12 +67,12 @@ impl Network {
         let _ = self.store.set(store);
     }
 
-    /// Calls [`DiskRecords::report_for`]. Default before there is a store.
+    /// Calls `report_for`. Default before there is a store.
     pub fn disk_report_for(&self, node: NodeId) -> DiskReport {
         self.store.get().map(|store| store.peer_disks().report_for(node)).unwrap_or_default()
     }
 
-    /// Calls [`DiskRecords::on_report`]. `true` before there is a store.
+    /// Calls `on_report`. `true` before there is a store.
     pub fn on_disk_report(&self, from: NodeId, report: &DiskReport) -> bool {
         self.store.get().is_none_or(|store| store.peer_disks().on_report(from, report))
     }
