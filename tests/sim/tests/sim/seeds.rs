@@ -153,7 +153,7 @@ fn every_history_is_linearizable() {
 
 #[test]
 fn every_invariant_holds_during_an_upgrade() {
-    run_these([first(kinds::upgrading, 0), first(dense::upgrade, 20)]).check(&[
+    run_these([first(kinds::upgrading, 0), first(dense::upgrade, 26)]).check(&[
         "upgrades finished",
         "upgrades held",
         "ways back",
