@@ -36,7 +36,7 @@ fn every_invariant_holds_in_mixed_runs() {
 
 #[test]
 fn every_invariant_holds_while_the_members_stay() {
-    run_these([again(kinds::fixed, regressions::FIXED), first(dense::restarts, 5), first(dense::lost_disks, 4)]).check(
+    run_these([again(kinds::fixed, regressions::FIXED), first(dense::restarts, 5), first(dense::lost_disks, 6)]).check(
         &[
             "blocked files",
             "clock jumps",
@@ -92,7 +92,7 @@ fn every_invariant_holds_while_members_change() {
         first(kinds::losing, 0),
         first(dense::losses, 4),
         first(dense::joins_and_leaves, 2),
-        first(dense::naps, 4),
+        first(dense::naps, 6),
     ])
     .check(&["joins", "leaves", "members removed", "members replaced", "naps of five decisions"]);
 }
@@ -133,7 +133,7 @@ fn nothing_comes_back_after_its_row_is_gone() {
 fn every_history_is_linearizable() {
     run_these([
         again(dense::short_registers, regressions::REGISTERS),
-        first(dense::missed_versions, 1),
+        first(dense::missed_versions, 3),
         first(kinds::links, 0),
     ])
     .check(&[
