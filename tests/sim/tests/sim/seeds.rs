@@ -70,7 +70,7 @@ fn every_invariant_holds_while_the_members_stay() {
 
 #[test]
 fn older_copies_of_disks_hide_nothing() {
-    run_these([first(kinds::disks, 0), first(dense::old_disks, 7)]).check(&[
+    run_these([first(kinds::disks, 0), first(dense::old_disks, 10)]).check(&[
         "old disks",
         "old disks detected",
         "last writes fetched again",
