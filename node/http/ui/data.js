@@ -50,7 +50,8 @@ function bucketsTable(buckets) {
     number(keys),
     [bytes(size), bar(size / largest)],
     number(tombstones),
-    siblings ? el("a", { href: address("data", { bucket: name, siblings: true }) }, badge(number(siblings), "warn")) : "0",
+    siblings ? el("a", { href: address("data", { bucket: name, siblings: true }) }, badge(number(siblings), "warn"))
+      : "0",
     el(
       "a",
       { href: address("admin", { bucket: name }), class: "note" },

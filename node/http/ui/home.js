@@ -87,7 +87,8 @@ function conflicts(counts) {
   if (!counts) return line("counting", "Looking for conflicts…");
   const buckets = counts.buckets.filter(({ siblings }) => siblings).sort((one, other) => other.siblings - one.siblings);
   if (!buckets.length) return line("none", "No conflicts were counted.");
-  const link = ({ name }, at) => [at > 0 && ", ", el("a", { href: address("data", { bucket: name, siblings: true }) }, name)];
+  const link = ({ name }, at) =>
+    [at > 0 && ", ", el("a", { href: address("data", { bucket: name, siblings: true }) }, name)];
   const more = buckets.length - CONFLICT_BUCKETS_MAX;
   const total = count(sum(buckets, ({ siblings }) => siblings), "key has", "keys have");
   const links = buckets.slice(0, CONFLICT_BUCKETS_MAX).map(link);
