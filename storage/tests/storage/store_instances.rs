@@ -1,5 +1,5 @@
 //! Contexts after hundreds of unclean stops. Each stop adds an instance to the context of every key that is written
-//! again, and a client's token cannot hold them all (`docs/decisions/0030-contexts-after-many-unclean-ends.md`).
+//! again, and a client's token cannot hold them all (`docs/decisions/0003-dotted-version-vectors.md`).
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
