@@ -3,6 +3,7 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-folders bench-listing bench-overload bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
+.PHONY: book package
 
 # The suite starts the two programs that are built before it.
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node -p rondo-tests --bin rondo --example bare_axum && \
@@ -28,6 +29,14 @@ lint-python: ## lints the Python code (needs ruff)
 
 doc:
 	RUSTDOCFLAGS="-D warnings" cargo doc --profile test --workspace --no-deps --quiet
+
+book: ## builds the manual in target/book, and checks its links (needs mdbook and lychee)
+	mdbook build docs
+	lychee --offline --include-fragments --no-progress --exclude-path 404.html 'target/book/**/*.html'
+
+package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
+	$(if $(BINARY),,cargo build --profile dist --locked -p rondo-node --bin rondo)
+	config/package/build.sh '$(or $(BINARY),$(or $(CARGO_TARGET_DIR),target)/dist/rondo)' target/package
 
 deny: ## checks dependencies: licences, sources, banned crates (needs cargo-deny)
 	cargo deny --log-level error check bans licenses sources
