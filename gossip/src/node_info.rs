@@ -5,6 +5,10 @@ use std::net::SocketAddr;
 use rondo_ring::topology::Role;
 use rondo_ring::{Member, NodeId, TopologyMember};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The greatest step of a heartbeat.
+const STEP_MAX: u64 = 1 << 16;
 
 /// The version of a record. A record with a higher stamp replaces the other as a whole (G4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -60,9 +64,13 @@ impl NodeInfo {
 
     /// Raises the stamp above this one, and above its present value. A damaged message may have named the highest heartbeat.
     /// After that comes the next incarnation, so that the node can still refute accusations.
+    ///
+    /// The step depends on the address. Tables are compared by their stamps alone, so with equal steps nobody would notice
+    /// that two processes from copies of one directory have different records (G11).
     pub(crate) fn raise_stamp(&mut self, above: Stamp) {
+        let step = 1 + xxh3_64(format!("{} {:?}", self.peer_addr, self.peer_socket).as_bytes()) % STEP_MAX;
         self.incarnation = self.incarnation.max(above.incarnation);
-        match self.heartbeat.max(above.heartbeat).checked_add(1) {
+        match self.heartbeat.max(above.heartbeat).checked_add(step) {
             Some(next) => self.heartbeat = next,
             None => (self.incarnation, self.heartbeat) = (self.incarnation.saturating_add(1), 0),
         }
@@ -77,7 +85,7 @@ impl NodeInfo {
     /// Two processes that started at the same time from copies of one directory differ only in their address. Then the
     /// address decides which is newer.
     pub fn is_newer_start(&self, than: &Self) -> bool {
-        let order = |info: &Self| (info.start, info.instance, info.peer_addr.clone());
+        let order = |info: &Self| (info.start, info.instance, info.peer_addr.clone(), info.peer_socket);
         self.serves() && order(self) > order(than)
     }
 

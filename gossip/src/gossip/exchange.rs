@@ -19,8 +19,8 @@ pub(super) const RECORDS_MAX: usize = 128;
 impl Gossip {
     pub(super) fn answer_exchange(&mut self, from: NodeId, exchange: Exchange) -> Message {
         let mut asked = exchange.wants.clone();
-        // If this node knows a newer start of the sender, it sends that record: the sender must exit (G11).
-        let outdated = |held: &crate::NodeInfo| held.incarnation > exchange.stamp.incarnation;
+        // A later record of the sender may be that of another process. Then one of the two must exit (G11).
+        let outdated = |held: &crate::NodeInfo| held.stamp() > exchange.stamp;
         asked.extend(self.members.info(from).filter(|held| outdated(held)).map(|held| held.id));
         let wants = self.apply_exchange(from, exchange);
         if !self.members.this().serves() {

@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod catalogue;
+mod copies;
 mod decisions;
 mod join;
 mod simulation;

@@ -84,7 +84,13 @@ impl World {
         let mut world = Self::empty(seed);
         let infos: Vec<_> = (0..nodes).map(|node| world.info(node, 1, &format!("z{}", node % zones))).collect();
         // The records that all nodes have once every node serves.
-        let infos: Vec<_> = infos.into_iter().map(|i| NodeInfo { instance: 1, start: 1, heartbeat: 1, ..i }).collect();
+        let serving = |info| {
+            let options = world.options.clone();
+            let mut alone = Gossip::new(info, Vec::new(), Registry::default(), Vec::new(), options, world.now, 0);
+            alone.begin(1, 1);
+            alone.members().this().clone()
+        };
+        let infos: Vec<_> = infos.into_iter().map(serving).collect();
         for node in 0..nodes {
             world.boot(node, infos.clone(), vec![infos[0].peer_addr.clone()], infos[node].zone.clone());
             world.nodes[node].gossip.begin(1, 1);
