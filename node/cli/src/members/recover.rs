@@ -46,7 +46,8 @@ fn in_words(losses: &RecoveryLosses) -> String {
         "lost for good: {}\ncontinuing:    {}\n\
          {without_survivor} of {total} partitions have no copy left: their data is lost\n\
          {without_quorum} of {total} partitions have lost most of their copies: writes that only the lost members \
-         acknowledged are lost",
+         acknowledged are lost\n\
+         changes of buckets and tokens that only the lost members knew are lost: revoke recently revoked tokens again",
         losses.lost.join(", "),
         losses.survivors.join(", "),
     )
