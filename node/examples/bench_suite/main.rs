@@ -5,6 +5,7 @@
 
 mod backup;
 mod bench;
+mod catalogue;
 mod compare;
 mod copy;
 mod documents;
@@ -31,6 +32,7 @@ fn main() -> ExitCode {
     let name = std::env::args().nth(1).unwrap_or_default();
     let result = Sizes::from_environment().and_then(|sizes| match name.as_str() {
         "backup" => backup::run(&sizes),
+        "catalogue" => catalogue::run(&sizes),
         "compare" => compare::run(&sizes),
         "growth" => growth::run(&sizes),
         "join" => join::run(&sizes),
@@ -42,10 +44,7 @@ fn main() -> ExitCode {
         "overload" => overload::run(&sizes),
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),
-        _ => Err(
-            "expected backup, compare, documents, folders, growth, join, linearizable, listing, memory, overload, six or steady"
-                .into(),
-        ),
+        _ => Err(format!("there is no benchmark {name:?}: `make` lists them as bench-NAME").into()),
     });
     match result {
         Ok(table) => {

@@ -156,9 +156,15 @@ pub(crate) fn json(client: SocketAddr, path: &str) -> Result<Value> {
 
 /// Returns the whole response as text, or `None` if there is none.
 pub(crate) fn get(address: SocketAddr, path: &str) -> Option<String> {
+    request(address, "GET", path, "")
+}
+
+/// Like [`get`], with any method and a body.
+pub(crate) fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(READY_WITHIN)).ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes()).ok()?;
+    let headers = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
+    stream.write_all(format!("{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     Some(answer)
