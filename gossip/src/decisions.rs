@@ -49,7 +49,7 @@ pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
     /// The number of the value. Each value has a higher one than its predecessor.
     fn epoch(&self) -> Epoch;
 
-    /// The recovery that the value belongs to. Only an operator changes it.
+    /// The recovery that the value belongs to.
     fn recovery_id(&self) -> RecoveryId;
 
     /// The distinct nodes that decide the successor.

@@ -45,8 +45,9 @@ impl Takeover {
             return None;
         }
         self.progress.insert(from, page.entries.last().filter(|_| !page.is_last).map(|last| last.name.clone()));
-        let rank = |entry: &Entry| ((self.prevails)(entry), entry.version, entry.value.clone());
-        for entry in page.entries {
+        let prevails = |entry: &Entry| (self.prevails)(entry) && !mutant("takes over the latest mode");
+        let rank = |entry: &Entry| (prevails(entry), entry.version, entry.value.clone());
+        for entry in page.entries.into_iter().filter(|it| it.value.is_some() || !mutant("takes over no revocation")) {
             if self.merged.get(&entry.name).is_none_or(|held| *held != entry && rank(held) < rank(&entry)) {
                 self.merged.insert(entry.name.clone(), entry);
             }

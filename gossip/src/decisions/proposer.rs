@@ -86,6 +86,11 @@ impl<T: Decided> Proposer<T> {
         self.known.position()
     }
 
+    /// Whether this proposes a recovery.
+    pub(super) fn is_recovery(&self) -> bool {
+        matches!(self.phase, Phase::Recover { .. })
+    }
+
     /// The highest round that this proposal has used or seen.
     pub(super) fn round(&self) -> u64 {
         self.round

@@ -1,4 +1,4 @@
-//! Recovery of a cluster that has lost a majority of its voters for good, by an operator (G16).
+//! Recovery of a cluster that has lost a majority of its voters for good, or of their votes (G16).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
 use rondo_ring::{NodeId, Topology};
 
+use super::proposer::Proposer;
 use super::{Decisions, Outcome};
 
 /// Why a recovery has failed.
@@ -40,8 +41,12 @@ pub fn survivors(
     if let Some(alive) = lost.iter().find(|id| !is_down(**id)) {
         return Err(RecoverRefused::Alive(*alive));
     }
+    Ok(remaining(topology, lost))
+}
+
+fn remaining(topology: &Topology, lost: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let remaining = topology.members().iter().filter(|m| m.role != Role::Lost && !lost.contains(&m.id));
-    Ok(remaining.map(|member| member.id).collect())
+    remaining.map(|member| member.id).collect()
 }
 
 impl Decisions<Topology> {
@@ -58,10 +63,26 @@ impl Decisions<Topology> {
         now: Duration,
     ) -> Result<Recovery, RecoverRefused> {
         let survivors = survivors(self.known(), lost, |node| down.contains(&node))?;
-        let agreed = u16::try_from(self.state().recovery.count).unwrap_or(u16::MAX);
-        let recovery = self.known().recover_again(agreed, &survivors, random, by)?;
+        let recovery = self.known().recover_again(self.agreed(), &survivors, random, by)?;
         self.recover(recovery.topology.clone(), survivors, now);
         Ok(recovery)
+    }
+
+    /// Proposes a recovery that changes nothing, for a cluster in which most voters lack votes (G14). Every member must
+    /// agree, so it continues the latest topology that any of them knows.
+    pub fn recover_votes(&mut self, down: &BTreeSet<NodeId>, now: Duration) {
+        let members = remaining(self.known(), &BTreeSet::new());
+        if members.is_disjoint(down) && !self.proposer.as_ref().is_some_and(Proposer::is_recovery) {
+            let random = self.random.bits();
+            if let Some(topology) = self.known().recovered_as_it_is(self.agreed(), random) {
+                self.recover(topology, members, now);
+            }
+        }
+    }
+
+    /// The number of the last recovery that this node has agreed to.
+    fn agreed(&self) -> u16 {
+        u16::try_from(self.state().recovery.count).unwrap_or(u16::MAX)
     }
 }
 

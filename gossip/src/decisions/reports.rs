@@ -10,11 +10,15 @@ use rondo_ring::topology::{Change, ChangeRefused, Copied, Facts, TopologyMember}
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
+use super::is_majority;
+
 /// How often a member repeats an unchanged report. The driver may be another one, or may have restarted.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that requests a change or does not vote repeats its report. After this time without one, neither is true any
 /// more.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+/// Voters that abstain for this long are taken to lack votes. By then every ballot that could count those votes has ended.
+const LOST_VOTES_AFTER: Duration = Duration::from_secs(10);
 /// A request that the voters have not carried out after this time is dropped.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(60);
 /// An empty node repeats its request to join every 500 ms. The request is dropped this long after the last time: the node
@@ -70,6 +74,8 @@ pub struct Reports {
     sent: Option<(NodeId, Report, Duration)>,
     /// The last report of each member, and when it arrived.
     received: BTreeMap<NodeId, (Report, Duration)>,
+    /// Since when each member's reports have shown the same topology, and that it abstains.
+    abstains_since: BTreeMap<NodeId, Duration>,
     collected: CollectedChanges,
     /// The members and the cluster version when they last changed, and the topology that changed them.
     members: Vec<TopologyMember>,
@@ -177,7 +183,24 @@ impl Reports {
 
     /// Takes the report of a member.
     pub fn take(&mut self, from: NodeId, report: Report, now: Duration) {
+        if report.abstains && self.abstention(from, report.installed, now).is_none() {
+            self.abstains_since.insert(from, now);
+        }
         self.received.insert(from, (report, now));
+    }
+
+    /// Whether old disks have left too few voters for a decision. Without one, the others never vote again (G14).
+    pub fn have_most_lost_votes(&self, topology: &Topology, now: Duration) -> bool {
+        let is_able =
+            |voter: &NodeId| self.abstention(*voter, topology.epoch(), now).is_none_or(|time| time < LOST_VOTES_AFTER);
+        !is_majority(&topology.voters().iter().copied().filter(is_able).collect(), topology.voters())
+    }
+
+    /// For how long a member has abstained under this topology, if it still does.
+    fn abstention(&self, node: NodeId, epoch: Epoch, now: Duration) -> Option<Duration> {
+        let (report, at) = self.received.get(&node)?;
+        let goes_on = report.abstains && report.installed == epoch && now < *at + REPORT_AGE_MAX;
+        self.abstains_since.get(&node).filter(|_| goes_on).map(|since| at.saturating_sub(*since))
     }
 
     /// Returns the facts from which this node, as the driver, computes the next topology.
@@ -186,6 +209,7 @@ impl Reports {
     /// majority of them that does not vote, the cluster could never decide again.
     pub fn facts(&mut self, topology: &Topology, down: BTreeSet<NodeId>, now: Duration) -> Facts {
         self.received.retain(|node, _| topology.member(*node).is_some());
+        self.abstains_since.retain(|node, _| topology.member(*node).is_some());
         let due = self.changes_due(topology, now);
         let mut fresh = self.received.iter().filter(|(_, (_, at))| now < *at + REPORT_AGE_MAX);
         let does_one_abstain = fresh.any(|(node, (report, _))| report.abstains && !down.contains(node));

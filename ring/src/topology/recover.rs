@@ -1,4 +1,4 @@
-//! Recovery of a cluster whose voters are lost, by an operator.
+//! Recovery of a cluster whose voters are lost, or have lost their votes.
 
 use std::collections::BTreeSet;
 
@@ -38,9 +38,7 @@ impl Topology {
         for survivor in survivors {
             present(&mut new.members, *survivor)?;
         }
-        let last = Epoch::new(agreed.max(self.epoch.recovery()), self.epoch.version());
-        let epoch = last.and_then(Epoch::next_recovery).filter(|_| !survivors.is_empty());
-        let epoch = epoch.ok_or(ChangeRefused::NoSurvivor)?;
+        let epoch = self.recovery_epoch(agreed).filter(|_| !survivors.is_empty()).ok_or(ChangeRefused::NoSurvivor)?;
         for member in &mut new.members {
             member.role = if survivors.contains(&member.id) { Role::Normal } else { Role::Lost };
         }
@@ -53,6 +51,19 @@ impl Topology {
         new.release_members(|_| true);
         new.since.fill(epoch);
         Ok(Recovery { topology: Self { epoch, ..new }, lost })
+    }
+
+    /// The same members, owners and moves, as a recovery with a number above `agreed`. All fences rise, because old
+    /// requests may follow a topology that nobody remembers.
+    pub fn recovered_as_it_is(&self, agreed: u16, recovery_id: u64) -> Option<Self> {
+        let epoch = self.recovery_epoch(agreed)?;
+        let mut new = Self { epoch, recovery_id, requested_by: "the voters, after old disks".into(), ..self.clone() };
+        new.since.fill(epoch);
+        Some(new)
+    }
+
+    fn recovery_epoch(&self, agreed: u16) -> Option<Epoch> {
+        Epoch::new(agreed.max(self.epoch.recovery()), self.epoch.version())?.next_recovery()
     }
 
     /// Lets partitions in `Filled` go back to their old owners if more of those survived. Both have all acknowledged

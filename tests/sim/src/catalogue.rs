@@ -139,6 +139,35 @@ impl World {
         );
     }
 
+    /// Leaves the members of the previous release with different registries. They refuse each other's changes if these come
+    /// from a clock that is days ahead. Here those are a revocation, and properties of a bucket that the others know as
+    /// linearizable.
+    pub(crate) async fn split_registries(&mut self) {
+        const AHEAD_US: i64 = 3 * 86_400_000_000;
+        let (token, bucket) = (Subject::Token(9), |field| Subject::Field("split", field));
+        let steps = [
+            (0, token, json!(true)),
+            (1, token, json!(false)),
+            (1, bucket("ttl"), json!(500)),
+            (0, bucket("mode"), json!("linearizable")),
+        ];
+        for (node, subject, value) in steps {
+            let ahead_us = AHEAD_US * node as i64;
+            self.nodes[node].wall.jump(ahead_us);
+            let assignment = Assignment { value: value.clone(), began: At::ZERO, acknowledged: Some(At::ZERO) };
+            self.ask(
+                node,
+                move |service| async move { subject.set(&service, value).await },
+                move |_, is_set| assert!(is_set, "{subject:?} is not set"),
+            );
+            self.run_until(Duration::from_millis(500), |_| false).await;
+            self.nodes[node].wall.jump(-ahead_us);
+            if subject != bucket("ttl") {
+                self.catalogue.0.insert(subject, vec![assignment]);
+            }
+        }
+    }
+
     /// Gives this many new buckets a property, and resets each before the next.
     pub(crate) fn reset_buckets(&mut self, left: u32) {
         if left == 0 || self.is_healed() {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rondo_ring::TopologyMember;
+use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, Keyspace};
 
@@ -102,12 +104,21 @@ impl World {
         if fault.loses_a_disk() && !self.all_disks_are_whole() {
             return false;
         }
-        let keeps_majority = !fault.loses_a_disk() || self.may_lose_votes_of(node);
+        if (fault.takes_a_node_away() || fault == Fault::Partition) && self.an_old_disk_needs_witnesses() {
+            return false;
+        }
+        let keeps_majority = match fault {
+            Fault::OldDisk => self.are_all_members_here(),
+            _ => !fault.loses_a_disk() || self.may_lose_votes_of(node),
+        };
         let away_is_allowed = self.may_go_away(node) && keeps_majority;
         match fault {
             Fault::Partition | Fault::BrokenLink => self.partition(fault),
             Fault::ClockJump => self.clock_jumps(node),
-            Fault::Damage => self.damage(node),
+            Fault::Damage => {
+                let key = self.any_key();
+                self.damage(node, &key)
+            }
             Fault::BlockedFile => self.block_file(node),
             _ if !away_is_allowed => false,
             Fault::Restart => {
@@ -146,12 +157,23 @@ impl World {
 
     /// Whether a node has heard what all members remember of its disk, and trusts all of it.
     fn is_refilled(&self, node: usize) -> bool {
-        let Node { id, disk, process: Some(process), .. } = &self.nodes[node] else { return false };
+        self.has_heard_all(node)
+            && self.nodes[node].disk.engine.damage().is_empty()
+            && self.process(node).store.recovery().untrusted().is_empty()
+    }
+
+    fn has_heard_all(&self, node: usize) -> bool {
+        let Node { id, process: Some(process), .. } = &self.nodes[node] else { return false };
         let mut others = self.topology().members().iter().filter(|member| Some(member.id) != *id);
-        process.service.view().is_some()
-            && others.all(|member| process.store.peer_disks().has_reported_all(member.id))
-            && disk.engine.damage().is_empty()
-            && process.store.recovery().untrusted().is_empty()
+        process.service.view().is_some() && others.all(|member| process.store.peer_disks().has_reported_all(member.id))
+    }
+
+    /// Whether an old disk with registers has yet to hear from a member. Only the others can tell it from a restart, so the
+    /// operator keeps them within reach (docs/linearizable.md).
+    fn an_old_disk_needs_witnesses(&mut self) -> bool {
+        let waits = |&node: &usize| self.nodes[node].presence == Presence::Here && !self.has_heard_all(node);
+        self.restored = self.restored.filter(waits);
+        self.restored.is_some()
     }
 
     fn kill(&mut self, node: usize, loss: CrashLoss) -> bool {
@@ -179,7 +201,13 @@ impl World {
 
     /// Puts the disk back to an earlier state. The older copy looks healthy to the node.
     fn restore_disk(&mut self, node: usize) -> bool {
+        let has_registers = self.setup.races.is_some() || !self.setup.registers().is_empty();
+        let is_answering = |member: &TopologyMember| self.nodes[self.index_of(member.id)].is_answering(self.now);
+        if has_registers && !(self.cuts.is_empty() && self.topology().members().iter().all(is_answering)) {
+            return false;
+        }
         let Some(old) = self.nodes[node].old_disk.take() else { return false };
+        self.restored = has_registers.then_some(node);
         self.history.losses += 1;
         self.crash(node, CrashLoss::Process);
         (self.nodes[node].disk, self.nodes[node].has_loss) = (old, true);
@@ -204,8 +232,7 @@ impl World {
         true
     }
 
-    fn damage(&mut self, node: usize) -> bool {
-        let key = &self.any_key();
+    pub(crate) fn damage(&mut self, node: usize, key: &Key) -> bool {
         let engine = &self.nodes[node].disk.engine;
         if !matches!(engine.get(Keyspace::Objects, key.row()), Ok(Some(_))) {
             return false;

@@ -53,6 +53,7 @@ pub fn fixed(seed: u64) -> Setup {
         writes_until: None,
         reads_back: 0,
         changes_catalogue: false,
+        splits_registries: false,
         resets: 0,
         races: None,
         edits: None,

@@ -28,7 +28,7 @@ mod members;
 pub mod modes;
 mod network;
 mod process;
-mod recovery;
+pub mod recovery;
 pub mod registers;
 mod run;
 mod setup;

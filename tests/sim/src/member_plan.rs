@@ -38,6 +38,9 @@ pub enum MemberChange {
     Recover,
     /// All disks go back to snapshots of the same moment.
     Restore,
+    /// A member stops for a while. Another one finds a damaged row of which that member has a copy, and later one of which
+    /// it has none.
+    TwoDamages,
 }
 
 impl MemberChange {
@@ -74,6 +77,7 @@ impl MemberChange {
             Self::Absence => "members that stay away",
             Self::Recover => "losses before a recovery",
             Self::Restore => "restores",
+            Self::TwoDamages => "damages beside an absent member",
         }
     }
 }

@@ -63,6 +63,7 @@ impl World {
                 may_go && self.stop_for_good(node, Presence::Away)
             }
             MemberChange::Restore => self.restore_all(),
+            MemberChange::TwoDamages => self.damage_twice_without(node),
             _ if !self.may_lose_a_member(node) => false,
             MemberChange::Recover => self.lose_and_recover(member),
             // The cluster must refuse to give up the only owner of a key. So nothing is lost.
@@ -144,8 +145,12 @@ impl World {
         may_go && self.all_disks_are_whole() && self.topology().next().is_none()
     }
 
-    /// Whether there is another voter, and all other members can vote. If two could not, the next decision might make them two of three voters. Then only
-    /// an operator could continue the cluster.
+    pub(crate) fn are_all_members_here(&self) -> bool {
+        self.topology().members().iter().all(|member| self.nodes[self.index_of(member.id)].presence == Presence::Here)
+    }
+
+    /// Whether there is another voter, and all other members can vote. If two could not, the next decision might make them
+    /// two of three voters. With one of them lost, only an operator could continue the cluster.
     pub(crate) fn may_lose_votes_of(&self, node: usize) -> bool {
         let can_vote = |other: usize| {
             let voter = &self.nodes[other];

@@ -5,12 +5,19 @@ use std::time::Duration;
 
 use rondo_ring::NodeId;
 use rondo_ring::topology::{Change, Role};
+use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
+use rondo_storage::store::Stored;
 
 use crate::process::Presence;
 use crate::setup::BucketPlan;
 use crate::world::World;
 
+/// Name of the invariant that a refill waits only for its own sources.
+pub const INDEPENDENT: &str = "recoveries never wait for each other";
+
+/// Time in which damage is found and refilled, if the other owners answer.
+const REFILL_MAX: Duration = Duration::from_secs(6);
 /// Pause between two attempts at a recovery.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 /// Age of the snapshots that are restored.
@@ -84,6 +91,26 @@ impl World {
                 world.nodes[node].disk = snapshot;
                 world.start_later(node, Duration::from_millis(100));
             }
+        });
+        true
+    }
+
+    /// Damages two rows of one node. The refill of the first must wait for the member `absent`, that of the second must not.
+    pub(crate) fn damage_twice_without(&mut self, absent: usize) -> bool {
+        let Some(node) = self.any_answering().filter(|&node| node != absent) else { return false };
+        let is_held = |key: &Key| matches!(self.process(node).store.stored(key), Stored::Found(_));
+        let held = self.setup.keys().into_iter().filter(is_held);
+        let (shared, other): (Vec<_>, Vec<_>) = held.partition(|key| self.owners(key).contains(&absent));
+        let (Some(first), Some(second)) = (shared.first(), other.first().cloned()) else { return false };
+        self.crash(absent, CrashLoss::Process);
+        self.damage(node, first);
+        self.after(REFILL_MAX, move |world| {
+            world.damage(node, &second);
+            world.after(REFILL_MAX, move |world| {
+                let partition = world.topology().current().partition_of(second.token());
+                let waits = world.process(node).store.recovery().untrusted().contains(&partition);
+                world.violated(INDEPENDENT, waits.then(|| format!("node {node} has not refilled {partition:?}")));
+            });
         });
         true
     }

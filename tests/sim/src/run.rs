@@ -118,6 +118,9 @@ impl World {
                 assert!(self.run_until(3 * SETTLING, exists).await, "{plan:?} is not created");
             }
         }
+        if self.setup.splits_registries {
+            self.split_registries().await;
+        }
         self.reset_time();
     }
 

@@ -53,6 +53,8 @@ pub struct Setup {
     pub reads_back: u64,
     /// Whether an operator changes properties and access tokens.
     pub changes_catalogue: bool,
+    /// Whether the members disagree about a bucket and a token before their upgrade.
+    pub splits_registries: bool,
     /// Number of further buckets that get a property and are reset, one after the other.
     pub resets: u32,
     /// Mean time between two new buckets whose mode changes while a client writes to them.

@@ -28,7 +28,11 @@ impl World {
             self.trace.event(self.now, node, "decided", topology.epoch().0, || describe(topology));
         }
         successors::on_decision(&mut self.history, &mut self.decided, topology, self.now);
-        if self.has_faults && self.random.chance(self.setup.members.naps) && self.may_go_away(node) {
+        if self.has_faults
+            && self.random.chance(self.setup.members.naps)
+            && self.may_go_away(node)
+            && self.restored.is_none()
+        {
             self.history.count("naps during an installation");
             self.pause(node, Duration::from_secs(15));
             let since = topology.epoch().version();

@@ -48,6 +48,8 @@ pub(crate) struct World {
     pub(crate) waiting_faults: BTreeSet<usize>,
     /// The directions that are cut at the moment: sender and receiver.
     pub(crate) cuts: BTreeSet<(usize, usize)>,
+    /// The node that has got an old disk with registers, until all members have told it so.
+    pub(crate) restored: Option<usize>,
     /// All nodes that there have been.
     pub(crate) nodes: Vec<Node>,
     /// All decided topologies that a node has had on disk.
@@ -83,6 +85,7 @@ impl World {
             slow_disks: Arc::default(),
             waiting_faults: BTreeSet::new(),
             cuts: BTreeSet::new(),
+            restored: None,
             nodes: Vec::new(),
             decided: BTreeMap::new(),
             requested_until: At::ZERO,

@@ -45,7 +45,9 @@ async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock)
     let (mut rounds, mut known) = (JoinSet::new(), Epoch(0));
     let mut taken_up = clock.now();
     loop {
-        if let Some(view) = anti_entropy.view().filter(|_| clock.now() >= taken_up + RETRY_AFTER) {
+        if let Some(view) = anti_entropy.view().filter(|_| clock.now() >= taken_up + RETRY_AFTER)
+            && !mutant("awaits earlier refills")
+        {
             taken_up = clock.now();
             refill.take_up(store.recovery().untrusted(), &view, anti_entropy.n_max());
         }

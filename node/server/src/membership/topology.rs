@@ -14,6 +14,7 @@ use rondo_gossip::decisions::{
     AcceptorState, Conflict, Decisions, Outcome, Position, RecoverRefused, Reports, Request, RequestedChange,
 };
 use rondo_gossip::{Founding, Message};
+use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, Facts, Recovery};
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Topology};
 use rondo_storage::store::{DirectoryError, StartHistory};
@@ -193,6 +194,9 @@ impl TopologyChain {
         if now < self.next_proposal {
             return;
         }
+        if self.reports.have_most_lost_votes(self.decisions.known(), now) && !mutant("waits for lost votes") {
+            return self.decisions.recover_votes(&facts.down, now);
+        }
         if now >= self.next_renewal {
             self.next_renewal = now + RENEWAL_INTERVAL;
             self.decisions.renew();
@@ -221,12 +225,11 @@ impl TopologyChain {
     /// Waits longer after each proposal without a majority.
     fn on_outcome(&mut self, outcome: &Outcome<Topology>, now: Duration) {
         match outcome {
-            Outcome::NoMajority => {
+            Outcome::NoMajority | Outcome::Unconfirmed(_) => {
                 self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
                 self.next_proposal = now + self.pause;
             }
             Outcome::Chosen(_) => (self.pause, self.next_proposal) = (Duration::ZERO, now),
-            Outcome::Unconfirmed(_) => {}
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
-use rondo_sim::{Setup, catalogue, documents, modes, registers, run, upgrades};
+use rondo_sim::{Setup, catalogue, documents, modes, recovery, registers, run, upgrades};
 
 use crate::scenes;
 
@@ -108,6 +108,10 @@ mutants! {
     keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 1, hints::NAME;
     keeps_reset_buckets: "keeps the entries of reset buckets", resets 0, catalogue::HAS_ROOM;
     takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
+    takes_over_the_latest_mode: "takes over the latest mode", split_registries 0, catalogue::NAME;
+    takes_over_no_revocation: "takes over no revocation", split_registries 0, catalogue::NAME;
+    awaits_earlier_refills: "awaits earlier refills", two_damages 0, recovery::INDEPENDENT;
+    waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 0, moves::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 1, planned::NAME;

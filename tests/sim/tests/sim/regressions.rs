@@ -33,5 +33,6 @@ pub(crate) const MIXED: &[u64] = &[
     // After two old disks no bucket could change: `the_members_go_on_after_most_voters_had_old_disks`.
     372, 734,
     // The only owner of a register took a request for late after a pause, and the coordinator did not ask it again.
-    2471, 2489,
+    2471, 2489, // After two old disks the members could not change: the mutant "waits for lost votes".
+    582,
 ];

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use rondo_sim::fault_plan::{Fault, FaultPlan, Rates};
 pub(crate) use rondo_sim::kinds::links;
-use rondo_sim::member_plan::MemberChange::{self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, Weight};
+use rondo_sim::member_plan::MemberChange::{
+    self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
+};
 use rondo_sim::{BucketPlan, Setup, kinds};
 
 pub(crate) fn ms(millis: u64) -> Duration {
@@ -250,6 +252,21 @@ pub(crate) fn resets(seed: u64) -> Setup {
 pub(crate) fn upgraded_registers(seed: u64) -> Setup {
     let mut setup = Setup { clients: 2, upgrade: kinds::upgrading(0).upgrade, ..quiet(seed, 3, (3, 3), 4) };
     setup.buckets[0].is_linearizable = true;
+    setup
+}
+
+pub(crate) fn split_registries(seed: u64) -> Setup {
+    Setup { clients: 1, splits_registries: true, upgrade: kinds::upgrading(0).upgrade, ..quiet(seed, 3, (3, 3), 4) }
+}
+
+pub(crate) fn two_damages(seed: u64) -> Setup {
+    with_changes(Setup { think: ms(100), deletes: 0, ..quiet(seed, 5, (3, 12), 15) }, &[TwoDamages], 0)
+}
+
+pub(crate) fn old_disks_before_a_join(seed: u64) -> Setup {
+    let mut setup =
+        with_faults(Setup { clients: 3, ..quiet(seed, 3, (3, 6), 16) }, &[Fault::OldDisk], Rates::default());
+    setup.members.changes = vec![(ms(15_000), Join)];
     setup
 }
 
