@@ -31,6 +31,11 @@ pub trait Entries {
     /// All names that have a value, with their values.
     fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_>;
 
+    /// The [`values`](Self::values) whose names begin like this.
+    fn starting_with(&self, prefix: &'static str) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        Box::new(self.values().filter(move |(name, _)| name.starts_with(prefix)))
+    }
+
     /// The number of names that have a value.
     fn count(&self) -> usize {
         self.values().count()
@@ -101,6 +106,13 @@ impl Edition {
         Table { edition: self, base }
     }
 
+    /// The names whose values may differ from those of an earlier edition. `None` if this one does not reach back so far.
+    pub fn changed_since(&self, earlier: &Self) -> Option<Vec<&str>> {
+        let follows =
+            earlier.recovery_id() == self.recovery_id() && (self.base.epoch..=self.epoch).contains(&earlier.epoch);
+        follows.then(|| self.recent.keys().map(String::as_str).collect())
+    }
+
     /// Whether the proposal with this id became the successor of the edition `after`. `None` if that is too long ago.
     pub(super) fn has_chosen(&self, proposal: u64, after: Epoch) -> Option<bool> {
         let is_chosen = self.proposals.contains(&proposal);
@@ -160,6 +172,13 @@ impl Entries for Table<'_> {
 
     fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
         changed(self.base.entries.iter().map(|(name, value)| (name.as_str(), value.as_str())), &self.edition.recent)
+    }
+
+    fn starting_with(&self, prefix: &'static str) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        let rest = self.base.entries.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let base = rest.map(|(name, value)| (name.as_str(), value.as_str()));
+        let has_prefix = move |(name, _): &(&str, &str)| name.starts_with(prefix);
+        Box::new(changed(base.take_while(has_prefix), &self.edition.recent).filter(has_prefix))
     }
 
     fn count(&self) -> usize {

@@ -221,8 +221,7 @@ impl AntiEntropy {
     /// A fingerprint that changes when pairs may share other keys.
     fn configuration(&self, view: &View) -> u64 {
         let mut hasher = DefaultHasher::new();
-        view.topology().epoch().hash(&mut hasher);
-        self.buckets.all().iter().for_each(|(name, bucket)| (name, bucket.n.get()).hash(&mut hasher));
+        (view.topology().epoch(), self.buckets.replication()).hash(&mut hasher);
         hasher.finish()
     }
 

@@ -361,7 +361,7 @@ pub(crate) fn is_token(entry: &str) -> bool {
 }
 
 fn tokens_in(entries: &dyn Entries) -> impl Iterator<Item = (&str, &str)> {
-    entries.values().filter(|(name, _)| name.starts_with(ENTRY))
+    entries.starting_with(ENTRY)
 }
 
 fn key(hash: &[u8; 32]) -> u64 {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use parking_lot::Mutex;
 use rondo_coordinator::{Bucket, BucketState, TrafficLimits};
 use rondo_gossip::Entry;
 use rondo_gossip::catalogue::Entries;
@@ -21,16 +20,18 @@ use crate::request::rate_limit::RateLimits;
 /// The properties of all buckets. Shared by all workers; a lookup takes no lock.
 pub struct Buckets {
     defaults: ArcSwap<Bucket>,
-    set: ArcSwap<HashMap<String, Arc<Bucket>>>,
+    set: ArcSwap<BucketMap>,
+    /// The part of `set` that matters to more than the bucket's own requests. Searches look only at these few.
+    unusual: ArcSwap<BucketMap>,
     /// The buckets with limits on their traffic.
     limited: ArcSwap<HashMap<String, LimitedBucket>>,
     /// The topology in force. It has the N of the buckets that were resized.
     topology: ArcSwapOption<Topology>,
     /// See [`replication`](Self::replication).
     replication: AtomicU64,
-    /// The entries in force by their text, so that a change parses only its own.
-    parsed: Mutex<HashMap<String, Arc<Bucket>>>,
 }
+
+type BucketMap = HashMap<Arc<str>, Arc<Bucket>>;
 
 /// The limits of a bucket, with what was used.
 type LimitedBucket = (TrafficLimits, Arc<RateLimits>);
@@ -41,10 +42,10 @@ impl Buckets {
         let buckets = Self {
             defaults: ArcSwap::from_pointee(defaults),
             set: ArcSwap::default(),
+            unusual: ArcSwap::default(),
             limited: ArcSwap::default(),
             topology: ArcSwapOption::empty(),
             replication: AtomicU64::default(),
-            parsed: Mutex::default(),
         };
         buckets.note_replication();
         buckets
@@ -60,7 +61,6 @@ impl Buckets {
                 "the setting n differs from the cluster's n, which is used instead"
             );
             self.defaults.store(Arc::new(Bucket { n, ..Bucket::default() }));
-            self.parsed.lock().clear();
             self.note_replication();
         }
     }
@@ -73,13 +73,13 @@ impl Buckets {
         follow_replication(store, &factors);
     }
 
-    /// The N of each bucket with properties of its own, and under the empty name that of all others.
+    /// The N of each bucket that may have one of its own, and under the empty name that of all others.
     pub(crate) fn factors(&self) -> BTreeMap<String, u8> {
-        self.factors_with(&self.set.load())
+        self.factors_with(&self.unusual.load())
     }
 
-    fn factors_with(&self, set: &HashMap<String, Arc<Bucket>>) -> BTreeMap<String, u8> {
-        let own = set.iter().map(|(name, bucket)| (name.clone(), bucket.first_n()));
+    fn factors_with(&self, unusual: &BucketMap) -> BTreeMap<String, u8> {
+        let own = unusual.iter().map(|(name, bucket)| (name.to_string(), bucket.first_n()));
         let topology = self.topology.load();
         let resized = topology.iter().flat_map(|topology| topology.filled_factors()).map(|(name, n)| (name.into(), n));
         own.chain(resized).chain([(String::new(), self.defaults.load().n)]).map(|(name, n)| (name, n.get())).collect()
@@ -121,13 +121,13 @@ impl Buckets {
 
     /// The buckets that are fenced, each with its fence.
     pub(crate) fn fences(&self) -> BTreeSet<(String, u64)> {
-        let set = self.set.load();
-        set.iter().filter_map(|(name, bucket)| bucket.state.fence.map(|fence| (name.clone(), fence))).collect()
+        let unusual = self.unusual.load();
+        unusual.iter().filter_map(|(name, bucket)| bucket.state.fence.map(|fence| (name.to_string(), fence))).collect()
     }
 
     /// The values of N that linearizable buckets have.
     pub(crate) fn register_factors(&self) -> BTreeSet<ReplicationFactor> {
-        self.set.load().values().filter(|bucket| bucket.is_linearizable()).map(|bucket| bucket.n).collect()
+        self.unusual.load().values().filter(|bucket| bucket.is_linearizable()).map(|bucket| bucket.n).collect()
     }
 
     /// Properties of a bucket that has none of its own.
@@ -137,7 +137,7 @@ impl Buckets {
 
     /// All buckets with their own properties, in order of names.
     pub fn all(&self) -> Vec<(String, Arc<Bucket>)> {
-        let mut all: Vec<_> = self.set.load().iter().map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
+        let mut all: Vec<_> = self.set.load().iter().map(|(name, bucket)| (name.to_string(), bucket.clone())).collect();
         all.retain(|(_, bucket)| bucket.state.has_properties);
         all.sort_by(|a, b| a.0.cmp(&b.0));
         all
@@ -152,8 +152,8 @@ impl Buckets {
 
     /// Every N of the buckets that were never resized. The default is among them.
     pub(crate) fn never_resized(&self) -> BTreeSet<ReplicationFactor> {
-        let (set, topology) = (self.set.load(), self.topology.load());
-        let own = set.iter().filter(|(name, _)| topology.as_ref().is_none_or(|t| t.resized(name).is_none()));
+        let (unusual, topology) = (self.unusual.load(), self.topology.load());
+        let own = unusual.iter().filter(|(name, _)| topology.as_ref().is_none_or(|t| t.resized(name).is_none()));
         own.map(|(_, bucket)| bucket.first_n()).chain([self.defaults.load().n]).collect()
     }
 
@@ -170,9 +170,8 @@ impl Buckets {
     /// The buckets whose owners only a resize can change, each with its first N and the N that it is to have. A bucket that
     /// this node has not heard of is left as it is.
     pub(crate) fn wanted(&self, topology: &Topology) -> BTreeMap<String, Replication> {
-        let set = self.set.load();
-        let marked =
-            set.iter().filter(|(_, bucket)| bucket.state.resized_from.is_some()).map(|(name, _)| name.as_str());
+        let (set, unusual) = (self.set.load(), self.unusual.load());
+        let marked = unusual.iter().filter(|(_, bucket)| bucket.state.resized_from.is_some()).map(|(name, _)| &**name);
         let is_known = |name: &&str| set.contains_key(*name);
         let resized = topology.resized_buckets().map(|(name, _)| name).filter(is_known);
         let wanted = |name: &str| {
@@ -186,51 +185,67 @@ impl Buckets {
     /// Only the membership task may call this: of two concurrent calls, the older could win. The store learns
     /// of the new N of buckets before they take effect.
     pub(crate) fn take(&self, entries: &dyn Entries, store: &Store) {
-        let set = self.parse(entries);
-        let factors = self.factors_with(&set);
-        // First, so that what the owners agreed on before is refused from here on.
-        self.set_replication(&factors);
-        follow_replication(store, &factors);
-        let leased = set.values().filter(|bucket| bucket.lease_reads);
-        store.registers().follow_leases(leased.map(|bucket| bucket.n));
-        self.follow_limits(&set);
-        store.buckets().follow(BucketRules { by_bucket: rules_of(&set), are_decided: entries.are_decided() });
-        self.set.store(Arc::new(set));
+        let mut set = BucketMap::with_capacity(entries.count());
+        self.parse(entries.values(), &mut set);
+        self.put_in_force(set, entries.are_decided(), store);
     }
 
-    fn parse(&self, entries: &dyn Entries) -> HashMap<String, Arc<Bucket>> {
-        let (mut parsed, defaults) = (self.parsed.lock(), self.defaults());
-        // No table has these any more.
-        parsed.retain(|_, bucket| Arc::strong_count(bucket) > 1);
-        let mut set = HashMap::with_capacity(entries.count());
-        for (name, text) in entries.values().filter(|(name, _)| !access::is_token(name)) {
-            let known = parsed.get(text).cloned();
-            let read =
-                || read_entry(text, &defaults).map(|new| parsed.entry(text.into()).or_insert(Arc::new(new)).clone());
-            match known.or_else(read) {
-                Some(bucket) => drop(set.insert(name.to_owned(), bucket)),
+    /// Like [`take`](Self::take), if only the entries with these names may differ from those in force.
+    pub(crate) fn change(&self, entries: &dyn Entries, names: &[&str], store: &Store) {
+        let mut set = BucketMap::clone(&self.set.load());
+        names.iter().for_each(|name| drop(set.remove(*name)));
+        self.parse(names.iter().filter_map(|&name| Some((name, entries.value(name)?))), &mut set);
+        self.put_in_force(set, entries.are_decided(), store);
+    }
+
+    fn parse<'a>(&self, entries: impl Iterator<Item = (&'a str, &'a str)>, set: &mut BucketMap) {
+        let (mut by_text, defaults) = (HashMap::new(), self.defaults());
+        for (name, text) in entries.filter(|(name, _)| !access::is_token(name)) {
+            match by_text.entry(text).or_insert_with(|| read_entry(text, &defaults).map(Arc::new)) {
+                Some(bucket) => drop(set.insert(name.into(), bucket.clone())),
                 None => tracing::warn!(
                     bucket = name,
                     "cannot read bucket properties written by another release, using the defaults"
                 ),
             }
         }
-        set
+    }
+
+    fn put_in_force(&self, set: BucketMap, are_decided: bool, store: &Store) {
+        let n = self.defaults.load().n;
+        // The previous release has every bucket in its number for the replication, so that is needed to agree with it.
+        let unusual = set.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket, n));
+        let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
+        let factors = self.factors_with(&unusual);
+        // First, so that what the owners agreed on before is refused from here on.
+        self.set_replication(&factors);
+        follow_replication(store, &factors);
+        let leased = unusual.values().filter(|bucket| bucket.lease_reads);
+        store.registers().follow_leases(leased.map(|bucket| bucket.n));
+        self.follow_limits(&set);
+        store.buckets().follow(BucketRules { by_bucket: rules_of(&set), are_decided });
+        self.unusual.store(Arc::new(unusual));
+        self.set.store(Arc::new(set));
     }
 
     /// A bucket whose limits stay as they were keeps what was used of them.
-    fn follow_limits(&self, set: &HashMap<String, Arc<Bucket>>) {
+    fn follow_limits(&self, set: &BucketMap) {
         let before = self.limited.load();
         let limited = set.iter().filter(|(_, bucket)| bucket.limits.are_set()).map(|(name, bucket)| {
-            let kept = before.get(name).filter(|(limits, _)| *limits == bucket.limits);
+            let kept = before.get(&**name).filter(|(limits, _)| *limits == bucket.limits);
             let new = || (bucket.limits, Arc::new(RateLimits::new(&bucket.limits)));
-            (name.clone(), kept.cloned().unwrap_or_else(new))
+            (name.to_string(), kept.cloned().unwrap_or_else(new))
         });
         self.limited.store(Arc::new(limited.collect()));
     }
 }
 
-fn rules_of(set: &HashMap<String, Arc<Bucket>>) -> HashMap<String, BucketRule> {
+fn is_unusual(bucket: &Bucket, default_n: ReplicationFactor) -> bool {
+    let BucketState { fence, resized_from, .. } = bucket.state;
+    bucket.n != default_n || bucket.is_linearizable() || bucket.lease_reads || fence.is_some() || resized_from.is_some()
+}
+
+fn rules_of(set: &BucketMap) -> HashMap<String, BucketRule> {
     let special = set.iter().filter_map(|(name, bucket)| {
         let BucketState { generation, fence, .. } = bucket.state;
         let rule = BucketRule {
@@ -239,7 +254,7 @@ fn rules_of(set: &HashMap<String, Arc<Bucket>>) -> HashMap<String, BucketRule> {
             holds_documents: bucket.holds_documents(),
             is_fenced: fence.is_some(),
         };
-        (rule != BucketRule::default()).then(|| (name.clone(), rule))
+        (rule != BucketRule::default()).then(|| (name.to_string(), rule))
     });
     special.collect()
 }

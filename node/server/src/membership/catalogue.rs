@@ -129,7 +129,7 @@ impl Task {
             revoked: Epoch(0),
             before_fences: None,
         });
-        self.put_catalogue_in_force();
+        self.put_catalogue_in_force(None);
         self.store_catalogue();
     }
 
@@ -248,19 +248,22 @@ impl Task {
             tracing::error!(error, "bucket properties, tokens and this node's votes on them could not be stored");
             catalogue.next_attempt = self.clock.now() + RETRY_PAUSE;
         })?;
-        let is_new = catalogue.in_force() != Some(&state.votes.known);
-        catalogue.durable = Some(state);
-        if is_new {
-            self.put_catalogue_in_force();
+        let before = catalogue.durable.replace(state).map(|before| before.votes.known);
+        if catalogue.in_force() != before.as_ref() {
+            self.put_catalogue_in_force(before.filter(Edition::is_complete));
         }
         Ok(())
     }
 
-    fn put_catalogue_in_force(&mut self) {
+    /// `before`: the edition that is in force until now.
+    fn put_catalogue_in_force(&mut self, before: Option<Edition>) {
         let Some(catalogue) = self.catalogue.as_mut().filter(|catalogue| catalogue.is_complete()) else { return };
         let (Some(durable), Some(gossip)) = (&catalogue.durable, &mut self.gossip) else { return };
         let table = durable.votes.known.table(&durable.base);
-        self.buckets.take(&table, &self.store);
+        match before.and_then(|before| durable.votes.known.changed_since(&before)) {
+            Some(names) => self.buckets.change(&table, &names, &self.store),
+            None => self.buckets.take(&table, &self.store),
+        }
         self.access.take(&table);
         gossip.set_catalogue(durable.votes.known.epoch());
         catalogue.before_fences = (!self.buckets.fences().is_empty()).then(|| self.store.earlier_writes());
