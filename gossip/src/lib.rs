@@ -29,7 +29,7 @@
 //! - **G12** A decided value has at most one successor. A majority of the voters named in the value decides it.
 //! - **G13** A decided value is never lost. Every later one follows it.
 //! - **G14** A node whose disk may lack votes does not vote until it has learnt a value that was decided since it started.
-//!   If most voters are in that state, all members together decide one, as a recovery that gives up nobody.
+//!   If most voters are in that state, all members together decide one, as a recovery that gives up no member.
 //! - **G15** If a majority of the voters is alive and the network is calm, a proposal ends after a bounded number of round
 //!   trips.
 //! - **G16** An operator's recovery takes effect only after all named survivors have agreed. Of two recoveries with the

@@ -65,7 +65,7 @@ impl NodeInfo {
     /// Raises the stamp above this one, and above its present value. A damaged message may have named the highest heartbeat.
     /// After that comes the next incarnation, so that the node can still refute accusations.
     ///
-    /// The step depends on the address. Tables are compared by their stamps alone, so with equal steps nobody would notice
+    /// The step depends on the address. Tables are compared by their stamps alone, so with equal steps no member would notice
     /// that two processes from copies of one directory have different records (G11).
     pub(crate) fn raise_stamp(&mut self, above: Stamp) {
         let step = 1 + xxh3_64(format!("{} {:?}", self.peer_addr, self.peer_socket).as_bytes()) % STEP_MAX;

@@ -54,7 +54,7 @@ impl Topology {
     }
 
     /// The same members, owners and moves, as a recovery with a number above `agreed`. All fences rise, because old
-    /// requests may follow a topology that nobody remembers.
+    /// requests may follow a topology that all members forgot.
     pub fn recovered_as_it_is(&self, agreed: u16, recovery_id: u64) -> Option<Self> {
         let epoch = self.recovery_epoch(agreed)?;
         let mut new = Self { epoch, recovery_id, requested_by: "the voters, after old disks".into(), ..self.clone() };
