@@ -3,7 +3,7 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
-.PHONY: book package
+.PHONY: book package portable macos
 
 # The suite starts the two programs that are built before it.
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node -p rondo-tests --bin rondo --example bare_axum && \
@@ -60,6 +60,14 @@ dev: ## runs a local cluster of three nodes
 
 demo: ## runs a local cluster, kills a node and restarts it
 	cargo run -- dev --demo --exit
+
+portable: ## runs the demo with the fallback for systems other than Linux
+	cargo run --features portable -- dev --demo --exit
+
+# A check links nothing, so `true` can stand for the C compiler and the archiver.
+macos: ## checks that the Rust code compiles for macOS (needs `rustup target add aarch64-apple-darwin`)
+	CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true SDKROOT=/ \
+		cargo check --locked --target aarch64-apple-darwin -p rondo-node
 
 figure-8: ## compares load balancing as in the Dynamo paper (SOSP 2007, figure 8)
 	cargo run --release --quiet -p rondo-ring --example figure_8

@@ -1,6 +1,6 @@
 //! The memory that a node may use, and defaults that fit into it.
 
-use std::path::{Path, PathBuf};
+use rondo_platform::MemoryLimits;
 
 use crate::settings::Settings;
 
@@ -14,32 +14,12 @@ const WORKER_BYTES: u64 = 32 * MIB;
 
 /// Returns the memory limit of this process's container or service, or the machine's memory if that is less.
 pub fn memory_bytes() -> u64 {
-    let machine = rustix::system::sysinfo();
-    let machine = machine.totalram as u64 * u64::from(machine.mem_unit.max(1));
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    groups
-        .lines()
-        .filter_map(|group| group_limit(group, Path::new("/sys/fs/cgroup")))
-        .chain([machine])
-        .min()
-        .unwrap_or(machine)
+    usable(rondo_platform::memory_limits())
 }
 
-/// Returns the lowest limit of a control group and its parents. In a container, only the outermost group may be
-/// visible.
-fn group_limit(group: &str, root: &Path) -> Option<u64> {
-    let (controllers, path) = group.split_once(':')?.1.split_once(':')?;
-    let (root, file) = match controllers {
-        "" => (root.to_path_buf(), "memory.max"),
-        "memory" => (root.join("memory"), "memory.limit_in_bytes"),
-        _ => return None,
-    };
-    let own: PathBuf = root.join(path.trim_start_matches('/'));
-    let around = own.ancestors().take_while(|directory| directory.starts_with(&root));
-    let read = |file: PathBuf| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
-    // Above `memory.high` the system only slows a process down, so a low one is no reason to refuse the start.
-    let high = |group: &Path| read(group.join("memory.high")).map(|bytes| bytes.max(MEMORY_MIN));
-    around.flat_map(|group| [read(group.join(file)), high(group)]).flatten().min()
+/// Above a soft limit the system only slows a process down, so a low one is no reason to refuse the start.
+fn usable(MemoryLimits { hard, soft }: MemoryLimits) -> u64 {
+    soft.map_or(hard, |soft| soft.max(MEMORY_MIN).min(hard))
 }
 
 /// A node cannot work with this much memory. Says what is needed, or which settings are too high.
@@ -107,27 +87,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_limit_around_a_process_counts() {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        };
-        write("memory.max", "max\n");
-        write("a.slice/memory.max", "300\n");
-        write("a.slice/b.service/memory.max", "500\n");
-        write("memory/memory.limit_in_bytes", "700\n");
-        let limit = |group: &str| group_limit(group, root.path());
-        assert_eq!(limit("0::/a.slice/b.service"), Some(300));
-        assert_eq!(limit("0::/"), None, "no limit");
-        assert_eq!(limit("4:memory:/docker/0123"), Some(700), "the inner groups are not visible in a container");
-        assert_eq!(limit("3:cpu,cpuacct:/"), None);
-        assert_eq!(limit("nonsense"), None);
-        write("c.slice/memory.high", "400000000\n");
-        write("c.slice/d/memory.max", "500000000\n");
-        write("e/memory.high", "1000\n");
-        assert_eq!((limit("0::/c.slice/d"), limit("0::/e")), (Some(400_000_000), Some(MEMORY_MIN)));
+    fn a_soft_limit_counts_but_prevents_no_start() {
+        let of = |hard, soft| usable(MemoryLimits { hard, soft });
+        assert_eq!((of(300, None), of(300, Some(FULL))), (300, 300));
+        assert_eq!((of(FULL, Some(400 * MIB)), of(FULL, Some(1_000))), (400 * MIB, MEMORY_MIN));
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! Copies a file on the disk of the nodes. This shows how fast data can move without a database.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{Read, Seek, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Instant;
 
 use rondo_metrics::cpu_time;
-use rustix::thread::{CpuSet, sched_setaffinity};
+use rondo_platform::use_first_core;
 use tempfile::tempfile_in;
 
 use crate::{Result, Sizes};
@@ -49,24 +49,18 @@ pub(crate) fn stream_file(sizes: &Sizes) -> Result<Copied> {
         let mut to = TcpStream::connect(port.local_addr()?)?;
         let received = port.accept()?.0;
         let sending = move || {
-            on_one_core()?;
+            use_first_core()?;
             let mut block = vec![0; BLOCK_BYTES];
             (0..blocks).try_for_each(|_| from.read_exact(&mut block).and_then(|()| to.write_all(&block)))
         };
         thread::scope(|scope| {
             let sent = scope.spawn(sending);
-            let taken = scope.spawn(|| on_one_core().map_err(Into::into).and_then(|()| take(sizes, received, blocks)));
+            let taken =
+                scope.spawn(|| use_first_core().map_err(Into::into).and_then(|()| take(sizes, received, blocks)));
             sent.join().map_err(|_| "the thread that sends has panicked")??;
             taken.join().map_err(|_| "the thread that receives has panicked")?
         })
     })
-}
-
-/// Binds this thread to the first core.
-fn on_one_core() -> io::Result<()> {
-    let mut first = CpuSet::new();
-    first.set(0);
-    Ok(sched_setaffinity(None, &first)?)
 }
 
 /// Makes a file, and measures what copies it.

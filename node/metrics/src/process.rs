@@ -1,6 +1,5 @@
 //! Metrics of this process, under the names that are standard for Prometheus.
 
-use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
@@ -8,9 +7,10 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
+use rondo_platform::open_descriptors;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Reads the values from the system at each scrape. Memory and file descriptors are left out where there is no `/proc`.
+/// Reads the values from the system at each scrape. Memory and file descriptors are left out if it does not say.
 #[derive(Debug)]
 pub(crate) struct Process {
     started: SystemTime,
@@ -28,16 +28,9 @@ pub fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// Resident memory of this process. `None` where there is no `/proc`.
+/// Resident memory of this process. `None` if the system does not say.
 pub fn resident_bytes() -> Option<u64> {
-    let statm = fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
-}
-
-/// Number of open file descriptors, without the one that this function uses.
-fn open_descriptors() -> Option<usize> {
-    Some(fs::read_dir("/proc/self/fd").ok()?.count().saturating_sub(1))
+    rondo_platform::resident().map(|resident| resident.total)
 }
 
 impl Collector for Process {

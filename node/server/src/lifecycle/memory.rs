@@ -42,24 +42,12 @@ pub fn fit_pages_to_workers(workers: u16) {
 /// connection touches only the beginning of its buffers, and in a huge page the rest takes memory too.
 pub fn fit_pages_to(connections: usize) {
     let are_small = connections > HUGE_PAGES_CONNECTIONS_MAX || HAS_MANY_WORKERS.load(Ordering::Relaxed);
-    if HAS_SMALL_PAGES.swap(are_small, Ordering::Relaxed) != are_small {
-        use_small_pages(are_small);
-    }
-}
-
-#[cfg(target_os = "linux")]
-fn use_small_pages(are_small: bool) {
-    use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
-    /// An operator may have turned huge pages off. They stay off then.
-    static WERE_SMALL: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
-    let were_small = *WERE_SMALL.get_or_init(|| transparent_huge_pages_are_disabled().unwrap_or(true));
-    if !were_small && let Err(error) = disable_transparent_huge_pages(are_small) {
+    if HAS_SMALL_PAGES.swap(are_small, Ordering::Relaxed) != are_small
+        && let Err(error) = rondo_platform::use_small_pages(are_small)
+    {
         tracing::debug!(%error, "the size of pages stays as it is");
     }
 }
-
-#[cfg(not(target_os = "linux"))]
-fn use_small_pages(_: bool) {}
 
 /// Watches the memory of this process on the calling thread. `give_back` returns freed memory to the operating system.
 pub fn watch(give_back: impl Fn()) -> ! {
@@ -90,8 +78,5 @@ pub fn watch(give_back: impl Fn()) -> ! {
 
 /// Memory of this process without files. 0 if the system does not say.
 fn resident_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let mut pages = text.split(' ').skip(1).map(|pages| pages.parse::<u64>().unwrap_or_default());
-    let (resident, shared) = (pages.next().unwrap_or_default(), pages.next().unwrap_or_default());
-    resident.saturating_sub(shared) * rustix::param::page_size() as u64
+    rondo_platform::resident().map_or(0, |resident| resident.anonymous)
 }

@@ -15,13 +15,13 @@ pub(crate) fn reexec(client: SocketAddr, peer: SocketAddr) -> std::io::Error {
     let arguments = arguments(std::env::args_os().skip(1), client, peer);
     let name = std::env::args_os().next().unwrap_or_default();
     let exec = |program: &OsStr| Command::new(program).arg0(&name).args(&arguments).exec();
-    if let Ok(path) = std::env::current_exe() {
+    let failure = std::env::current_exe().map(|path| {
         // Linux marks the path of a binary that an upgrade has replaced.
         let path = path.as_os_str().as_bytes();
-        drop(exec(OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path))));
-    }
-    // The running binary, even if no folder has it any more.
-    exec("/proc/self/exe".as_ref())
+        exec(OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)))
+    });
+    let (Ok(failure) | Err(failure)) = failure;
+    rondo_platform::RUNNING_BINARY.map_or(failure, |path| exec(path.as_ref()))
 }
 
 /// Replaces the addresses by those that are bound. With port 0 the system would choose another port.

@@ -8,8 +8,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, fallocate};
-
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -50,7 +48,7 @@ fn keep_reserve(reserve: &Path) {
         let mut kept = fs::metadata(reserve).map_or(0, |metadata| metadata.len());
         while kept < RESERVE_BYTES {
             let file = OpenOptions::new().create(true).append(true).open(reserve)?;
-            fallocate(file, FallocateFlags::empty(), kept, RESERVE_STEP_BYTES)?;
+            rondo_platform::extend(&file, kept, RESERVE_STEP_BYTES)?;
             kept += RESERVE_STEP_BYTES;
         }
         Ok(())

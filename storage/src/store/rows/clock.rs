@@ -12,8 +12,7 @@ pub trait WallClock: Send + Sync + 'static {
 
     /// The time since some moment. It never jumps, and goes on while the machine sleeps.
     fn steady(&self) -> Duration {
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+        rondo_platform::steady_time()
     }
 }
 

@@ -47,8 +47,7 @@ impl Job {
     /// Starts the command, for a lock that is held until `deadline`.
     pub(super) fn start(mut command: Command, guard: Guard, deadline: Instant, grace: Duration) -> io::Result<Self> {
         // In a container, no other process may collect the command's orphans. They would stay in the group for ever.
-        #[cfg(target_os = "linux")]
-        let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+        rondo_platform::adopt_orphans();
         let signals = Signals::catch()?;
         guard.cover(&mut command, deadline)?;
         let group = Group(Pid::from_child(&command.spawn()?));

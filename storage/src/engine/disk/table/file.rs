@@ -15,6 +15,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
+use rondo_platform::read_without_waiting;
 use rustix::buffer::spare_capacity;
 
 use super::super::row::{IoMode, ReadError};
@@ -23,10 +24,7 @@ use super::super::row::{IoMode, ReadError};
 const PAGES_MAX: usize = 65;
 /// Prevents updates of the file's access time, which are writes that can wait for the file system's journal. Only the
 /// owner of a file may use this flag. For other users, mincore(2) reports every page as cached.
-#[cfg(target_os = "linux")]
-const FLAGS: i32 = libc::O_NOATIME;
-#[cfg(not(target_os = "linux"))]
-const FLAGS: i32 = 0;
+const FLAGS: i32 = rondo_platform::NO_ACCESS_TIME;
 
 pub(super) struct TableFile {
     file: File,
@@ -113,19 +111,6 @@ fn refusal(error: &io::Error) -> ReadError {
         io::ErrorKind::UnexpectedEof => ReadError::Damaged("the file of a table is cut off".to_owned()),
         _ => ReadError::Disk(error.to_string()),
     }
-}
-
-#[cfg(target_os = "linux")]
-fn read_without_waiting(file: &File, into: &mut [u8], offset: u64) -> io::Result<()> {
-    let wanted = into.len();
-    let mut into = [io::IoSliceMut::new(into)];
-    let read = rustix::io::preadv2(file, &mut into, offset, rustix::io::ReadWriteFlags::NOWAIT)?;
-    if read == wanted { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn read_without_waiting(_: &File, _: &mut [u8], _: u64) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
 }
 
 #[cfg(test)]

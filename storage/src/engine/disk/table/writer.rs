@@ -160,23 +160,13 @@ impl TableWriter {
         if self.written - self.synced >= SYNC_BYTES {
             match self.write_back {
                 WriteBack::Gently => self.file.sync_data()?,
-                WriteBack::AtFullSpeed => begin_write_back(&self.file, self.synced),
+                WriteBack::AtFullSpeed => rondo_platform::begin_write_back(&self.file, self.synced),
             }
             self.synced = self.written;
         }
         Ok(())
     }
 }
-
-/// Lets the kernel begin to write the file from `offset` on. Pages that are being written stay in the page cache in spite of
-/// this advice. The sync at the end of the table reports any error.
-#[cfg(target_os = "linux")]
-fn begin_write_back(file: &File, offset: u64) {
-    let _ = rustix::fs::fadvise(file, offset, None, rustix::fs::Advice::DontNeed);
-}
-
-#[cfg(not(target_os = "linux"))]
-fn begin_write_back(_: &File, _: u64) {}
 
 /// Returns the shortest key that is greater than `last` and not greater than `next`.
 fn separator<'a>(last: &[u8], next: &'a [u8]) -> &'a [u8] {
