@@ -1,5 +1,5 @@
 # Three nodes on one machine, each with its own volume: docs/docker.md.
-#   docker compose up --detach --wait     then: curl -i http://127.0.0.1:7700/readyz
+#   docker compose up --detach --wait     then: docker compose exec n1 rondo status
 #   docker compose down                   keeps the data; with --volumes it deletes it
 x-node: &node
   image: ${RONDO_IMAGE:-rondo}
@@ -11,30 +11,46 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   depends_on:
-    secret:
+    certificates:
       condition: service_completed_successfully
 
 x-settings: &settings
   RONDO_SEEDS: n1:7701,n2:7701,n3:7701
   RONDO_BOOTSTRAP_EXPECT: "3"
   RONDO_CLUSTER_SECRET_FILE: /etc/rondo/secret
-  # No TLS and no access tokens: the client ports are only open on this machine's loopback.
-  RONDO_INSECURE: "true"
+  # With TLS beyond loopback, clients need access tokens.
+  RONDO_TLS_CA_FILE: /etc/rondo/ca.pem
+  RONDO_TLS_CERT_FILE: /etc/rondo/localhost.pem
+  RONDO_TLS_KEY_FILE: /etc/rondo/localhost-key.pem
+  # For the health check, and for commands in the container.
+  RONDO_ENDPOINT: https://localhost:7700
+  RONDO_CA_FILE: /etc/rondo/ca.pem
+
+x-job: &job
+  image: ${RONDO_IMAGE:-rondo}
+  build: .
+  read_only: true
+  network_mode: none
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  healthcheck: {disable: true}
+  volumes: ["secret:/etc/rondo"]
+  # Replaces the image's volume, which `docker compose down` would not remove.
+  tmpfs: [/var/lib/rondo]
 
 services:
   # Creates the secret that the nodes share. Later runs keep it.
   secret:
-    image: ${RONDO_IMAGE:-rondo}
-    build: .
+    <<: *job
     command: [config, secret, /etc/rondo/secret]
-    read_only: true
-    network_mode: none
-    cap_drop: [ALL]
-    security_opt: ["no-new-privileges:true"]
-    healthcheck: {disable: true}
-    volumes: ["secret:/etc/rondo"]
-    # Replaces the image's volume, which `docker compose down` would not remove.
-    tmpfs: [/var/lib/rondo]
+
+  # Creates an authority, and one certificate for all nodes. Later runs keep the authority, and renew the certificate.
+  certificates:
+    <<: *job
+    command: [cert, --dir, /etc/rondo, "localhost,127.0.0.1,n1,n2,n3"]
+    depends_on:
+      secret:
+        condition: service_completed_successfully
 
   n1:
     <<: *node

@@ -243,12 +243,16 @@ fn a_node_takes_the_settings_of_every_service_of_compose() {
     let directory = tempfile::tempdir().unwrap();
     let secret = secret(directory.path());
     let compose = yaml("compose.yaml").remove(0);
+    let folder = directory.path().to_str().unwrap();
+    let certificates = texts(&compose["services"]["certificates"]["command"]);
+    rondo(certificates.iter().map(|word| word.replace("/etc/rondo", folder))).run().expect(0);
     let volumes: BTreeSet<_> = compose["volumes"].as_mapping().unwrap().keys().map(|v| v.as_str().unwrap()).collect();
     for name in ["n1", "n2", "n3"] {
         let service = &compose["services"][name];
         let pair =
             |(key, value): (&Value, &Value)| (key.as_str().unwrap().to_string(), value.as_str().unwrap().to_string());
-        let environment: Vec<_> = service["environment"].as_mapping().unwrap().iter().map(pair).collect();
+        let mounted = |(name, value): (String, String)| (name, value.replace("/etc/rondo", folder));
+        let environment: Vec<_> = service["environment"].as_mapping().unwrap().iter().map(pair).map(mounted).collect();
         let shown = would_start(&environment, &secret);
         assert_eq!(setting(&shown, "name"), name);
         assert_eq!(setting(&shown, "bootstrap_expect"), 3);
@@ -262,7 +266,8 @@ fn a_node_takes_the_settings_of_every_service_of_compose() {
             "a port is open to other machines"
         );
         assert_eq!(service["read_only"], true);
-        assert_eq!(service["depends_on"]["secret"]["condition"], "service_completed_successfully");
+        assert_eq!(service["depends_on"]["certificates"]["condition"], "service_completed_successfully");
+        assert_eq!(setting(&shown, "insecure"), false);
     }
     assert_eq!(texts(&compose["services"]["secret"]["command"]), ["config", "secret", "/etc/rondo/secret"]);
 }

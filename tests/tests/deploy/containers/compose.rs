@@ -3,8 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use rondo_tests::{eventually, holds, request, workspace};
-use serde_json::Value;
+use rondo_tests::{TlsClient, eventually, holds, workspace};
 
 use super::engine::{docker, fresh_name, inspect, output_of};
 use super::image::image;
@@ -54,16 +53,20 @@ impl Project {
         self.run(&["ps", "--quiet", service]).unwrap()
     }
 
+    /// Returns a client of this service that trusts the authority.
     #[track_caller]
-    fn url(&self, service: &str, path: &str) -> String {
+    fn client(&self, service: &str, authority: &[u8]) -> TlsClient {
         let published = docker(&["port", &self.container(service), "7700/tcp"]);
         assert!(published.starts_with("127.0.0.1:"), "other machines can reach it: {published}");
-        format!("http://{published}{path}")
+        TlsClient::new("localhost", published.parse().unwrap(), authority)
     }
 
     #[track_caller]
-    fn cluster(&self) -> Value {
-        request("GET", &self.url("n1", "/v1/cluster")).send().expect(200).json()
+    fn authority(&self) -> Vec<u8> {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("ca.pem");
+        docker(&["cp", &format!("{}:/etc/rondo/ca.pem", self.container("n1")), file.to_str().unwrap()]);
+        std::fs::read(file).unwrap()
     }
 }
 
@@ -84,13 +87,17 @@ fn three_nodes_come_up_and_their_data_survives_down_and_up() {
     let program = program().expect("docker compose or docker-compose is installed");
     let project = Project { program, name: fresh_name() };
     project.up();
-    let before = project.cluster();
+    let authority = project.authority();
+    let token = project.run(&["exec", "-T", "n1", "rondo", "token", "create", "me"]).unwrap();
+    let ask = |service, method, path| project.client(service, &authority).request(method, path).token(&token);
+    let cluster = || ask("n1", "GET", "/v1/cluster").send().expect(200).json();
+    let before = cluster();
     assert_eq!(before["members"].as_array().map(Vec::len), Some(3), "{before}");
-    request("PUT", &project.url("n1", "/v1/kv/fruit/apple")).w(3).body("red").send().expect(204);
-    assert_eq!(request("GET", &project.url("n3", "/v1/kv/fruit/apple")).r(2).send().expect(200).text(), "red");
+    project.client("n1", &authority).request("GET", "/v1/kv/fruit/apple").send().expect(401);
+    ask("n1", "PUT", "/v1/kv/fruit/apple").w(3).body("red").send().expect(204);
 
     project.run(&["down", "--timeout", "40"]).unwrap();
     project.up();
-    assert_eq!(project.cluster()["cluster_id"], before["cluster_id"]);
-    assert_eq!(request("GET", &project.url("n2", "/v1/kv/fruit/apple")).r(3).send().expect(200).text(), "red");
+    assert_eq!(cluster()["cluster_id"], before["cluster_id"]);
+    assert_eq!(ask("n2", "GET", "/v1/kv/fruit/apple").r(3).send().expect(200).text(), "red");
 }
