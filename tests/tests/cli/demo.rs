@@ -15,6 +15,12 @@ fn bases(test: u16) -> impl Iterator<Item = u16> {
     (0..70).map(move |step| first + 40 * step).filter(|&base| ports(base).all(is_free))
 }
 
+/// The same for the tutorial, below the ranges of these tests.
+pub(super) fn bases_of_the_tutorial() -> impl Iterator<Item = u16> {
+    let first = 2_000 + (std::process::id() % 60) as u16 * 40;
+    (0..70).map(move |step| first + 40 * step).filter(|&base| ports(base).all(is_free))
+}
+
 /// The ports of four nodes.
 fn ports(base: u16) -> impl Iterator<Item = u16> {
     (0..4).flat_map(move |node| [base + 10 * node, base + 10 * node + 1])

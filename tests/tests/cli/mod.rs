@@ -15,6 +15,7 @@ mod dump;
 mod imports;
 mod load;
 mod lock;
+mod manual;
 mod recipes;
 mod saved_files;
 mod shell;

@@ -1,4 +1,4 @@
-//! Containers, Kubernetes and monitoring.
+//! Packages, containers, Kubernetes and monitoring.
 
 mod containers;
 mod helm;
@@ -7,3 +7,4 @@ mod kubernetes;
 mod kubernetes_runbook;
 mod manifests;
 mod monitoring;
+mod package;

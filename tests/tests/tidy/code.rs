@@ -36,6 +36,38 @@ pub(crate) fn machine_paths(text: &str) -> Vec<String> {
     found(text, MACHINES.map(|(one, other)| [one, other].concat()))
 }
 
+/// Files and calls that macOS lacks, or that do something else there.
+const LINUX: [&str; 20] = [
+    "\"/proc",
+    "\"/sys/",
+    "target_os",
+    "os::linux",
+    "rustix::thread",
+    "Boottime",
+    "sysinfo",
+    "subreaper",
+    "prctl",
+    "preadv2",
+    "pwritev2",
+    "fallocate",
+    "fadvise",
+    "sync_file_range",
+    "O_NOATIME",
+    "O_DIRECT",
+    "OFlags::DIRECT)",
+    "gettid",
+    "ioprio",
+    "epoll",
+];
+
+/// Finds code outside of tests that belongs into the crate `platform`.
+pub(crate) fn only_on_linux(text: &str) -> Vec<String> {
+    let product = &text[..text.len() - tests_of(text).len()];
+    let code: Vec<&str> = product.lines().map(|line| line.split("//").next().unwrap()).collect();
+    let complaints = found(&code.join("\n"), LINUX.map(String::from));
+    complaints.into_iter().map(|complaint| format!("{complaint} (move it to the crate platform)")).collect()
+}
+
 const SLEEP: &str = "sleep";
 
 /// Finds sleeps in tests. A test that sleeps is always slow, and still fails on a busy machine. It must wait for a
@@ -99,6 +131,9 @@ fn bad_samples_are_found() {
         assert_eq!(riddles(&format!("//! It is {one}{other}.\n")).len(), 1, "{one}{other}");
     }
     assert!(riddles("//! A type.\n").is_empty());
+
+    assert_eq!(only_on_linux("read(\"/proc/self\");\nclock_gettime(ClockId::Boottime);\n").len(), 2);
+    assert!(only_on_linux("// preadv2\n#[cfg(test)]\nfadvise();\n").is_empty());
 
     let asleep = format!("std::thread::{SLEEP}(d);\n");
     assert_eq!(sleeps(&asleep).len(), 1);

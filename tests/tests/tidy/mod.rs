@@ -7,6 +7,7 @@ mod arrows;
 mod code;
 mod documents;
 mod files;
+mod manual;
 
 use files::{Files, Kind};
 
@@ -55,6 +56,25 @@ fn decisions_are_complete() {
     let records: Vec<_> = all.of(Kind::Document).filter(|(path, _)| path.starts_with("docs/decisions/")).collect();
     assert!(records.len() >= 4, "{}", records.len());
     is_tidy(&documents::incomplete_decisions(&records));
+}
+
+#[test]
+fn the_manual_is_a_book() {
+    let all = Files::of_repository();
+    is_tidy(&each(Kind::Document, |path, text| match path.strip_prefix("docs/") {
+        Some(page) => [manual::unlisted(page, all.text("docs/SUMMARY.md")), manual::links_outside(page, text)].concat(),
+        None => Vec::new(),
+    }));
+    let records: Vec<_> = all.of(Kind::Document).filter_map(|(path, _)| path.strip_prefix("docs/decisions/")).collect();
+    is_tidy(&each(Kind::AnyText, |_, text| manual::missing_decisions(text, &records)));
+}
+
+#[test]
+fn only_one_crate_knows_linux() {
+    let is_exempt = |path: &str| ["platform/", "tests/"].iter().any(|start| path.starts_with(start));
+    is_tidy(&each(Kind::Source, |path, text| {
+        if is_exempt(path) || path.ends_with("/tests.rs") { Vec::new() } else { code::only_on_linux(text) }
+    }));
 }
 
 #[test]
