@@ -19,7 +19,7 @@ pub(crate) fn links_outside(page: &str, text: &str) -> Vec<String> {
     leaving.map(|target| format!("{target} is not in the manual: name its path without a link")).collect()
 }
 
-/// Finds `decisions/0001` and `decisions/0001-name.md` that name none of these files.
+/// Finds references to decisions, by number or by file name, that name none of these files.
 pub(crate) fn missing_decisions(text: &str, records: &[&str]) -> Vec<String> {
     let names = text.split("decisions/").skip(1).filter(|rest| rest.starts_with('0'));
     let names = names.filter_map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next());
