@@ -25,7 +25,8 @@ COPY --from=build --chown=65532:65532 /image/empty /var/lib/rondo
 COPY --from=build --chown=65532:65532 /image/empty /etc/rondo
 # The user is a number, because Kubernetes cannot check that a name does not stand for root.
 USER 65532:65532
-ENV RONDO_DATA_DIR=/var/lib/rondo \
+ENV PATH=/usr/local/bin:$PATH \
+    RONDO_DATA_DIR=/var/lib/rondo \
     RONDO_CLIENT_ADDR=0.0.0.0:7700 \
     RONDO_PEER_ADDR=0.0.0.0:7701
 VOLUME /var/lib/rondo
