@@ -61,6 +61,8 @@ impl<T: Send + Sync + 'static> Followed<T> {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if self.look() {
                 on_change();
+                // Only now, because an operator takes the next step of a rotation at this line.
+                tracing::info!(file = %self.files[0].display(), "new {}", self.what);
             }
         }
     }
@@ -79,7 +81,6 @@ impl<T: Send + Sync + 'static> Followed<T> {
         match (self.read)() {
             Ok(value) => {
                 self.current.store(Arc::new(value));
-                tracing::info!(file = %self.files[0].display(), "new {}", self.what);
                 true
             }
             Err(error) => {
