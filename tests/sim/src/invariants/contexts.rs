@@ -12,8 +12,10 @@ pub fn on_read(history: &mut History, asked: &ReadRecord, object: &Object, at: A
     let Some(context) = &asked.at_least else { return };
     history.count("reads with a context");
     let Some(of_key) = history.keys.get(&asked.key) else { return };
-    let seen = of_key.dots.keys().filter(|dot| context.contains(**dot));
-    if let Some(dot) = seen.copied().find(|dot| !of_key.is_known(object, *dot)) {
+    // Once the owners agree on a stable context without a lost write, they cannot tell it from a deleted one.
+    let is_kept = |label| !of_key.writes.get(label).is_some_and(|write| history.may_be_lost(write));
+    let seen = of_key.dots.iter().filter(|(dot, label)| context.contains(**dot) && is_kept(*label));
+    if let Some(dot) = seen.map(|(dot, _)| *dot).find(|dot| !of_key.is_known(object, *dot)) {
         history.violated(NAME, at, format!("{:?}: {:?} does not cover {dot:?}", asked.key, object.context));
     }
 }
