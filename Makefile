@@ -81,6 +81,9 @@ bench: ## compares three nodes with bare axum (sizes: node/examples/bench_suite/
 bench-growth: ## compares 10 million keys with 10,000 (BENCH_KEYS_MANY, BENCH_KEYS)
 	$(BENCH_SUITE) growth
 
+bench-large: ## one node with 20 GiB, or 30 million keys, in 1 GiB of memory; needs root (BENCH_LARGE_GIB, BENCH_LARGE_KEYS)
+	$(BENCH_SUITE) large
+
 bench-memory: ## measures the memory of an idle node with a million objects, and its start after SIGKILL (BENCH_OBJECTS)
 	$(BENCH_SUITE) memory
 

@@ -25,6 +25,8 @@ impl ClusterVersion {
     pub const SELECTIONS: Self = Self(7);
     /// Release 0.2.0: tokens can have the scope `backup`.
     pub const BACKUP_SCOPE: Self = Self(7);
+    /// Release 0.2.0: the storage engine keeps large values apart from their keys.
+    pub const VALUE_TABLES: Self = Self(7);
 
     /// The lowest version in which this release works: that of the previous release.
     pub const LOWEST: Self = Self::FIRST;

@@ -170,6 +170,18 @@ pub struct ScrubProgress {
 /// Keys and values of one page of a scan, in byte order of the keys.
 pub type Rows = Vec<(Bytes, Bytes)>;
 
+/// What [`Engine::scan_summaries`] has read of a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scanned {
+    /// The value.
+    Value(Bytes),
+    /// What [`Summarize`] returned for the value.
+    Summary(Bytes),
+}
+
+/// Returns a few bytes that stand for a large value in [`Engine::scan_summaries`], or `None` if it has to be read.
+pub type Summarize = fn(&Bytes) -> Option<Vec<u8>>;
+
 /// The order in which keys are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Order {
@@ -262,6 +274,32 @@ pub trait Engine: Send + Sync + 'static {
             }
         };
         Ok(ScanPart { examined: rows.len(), rows, stopped_at: None })
+    }
+
+    /// Like [`scan`](Self::scan) of [`Keyspace::Objects`], but does not read the values that have a summary. So it does not
+    /// find their damage.
+    fn scan_summaries(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
+        let rows = self.scan(Keyspace::Objects, from, to, limit)?;
+        Ok(rows.into_iter().map(|(key, value)| (key, Scanned::Value(value))).collect())
+    }
+
+    /// Lets the engine keep large values apart from their keys, also after a restart. Release f0c303f cannot read such files.
+    fn keep_values_apart(&self) {}
+
+    /// Sets the free bytes of the file system below which the caller refuses writes. Near them, the engine tolerates less
+    /// garbage.
+    fn set_reserve(&self, bytes: u64) {
+        let _ = bytes;
+    }
+
+    /// True if the writes that were accepted reach well into the reserve. Cheap, and current within a few writes.
+    fn is_short_of_space(&self) -> bool {
+        false
     }
 
     /// Returns the current generation. Every write failure increments it (E6).

@@ -188,7 +188,9 @@ impl Store {
     ) -> Result<Self, DirectoryError> {
         directory.migrate(engine, &|_| ())?;
         let engine = engine.clone();
-        Self::open_with(directory, options, clock, move |path| Ok(Arc::new(DiskEngine::open(path, &engine)?)))
+        Self::open_with(directory, options, clock, move |path| {
+            Ok(Arc::new(DiskEngine::open_with_summaries(path, &engine, partitions::summary::summarize)?))
+        })
     }
 
     /// Like [`open`](Self::open), with the engine that `open_engine` returns. If a damaged engine was moved aside,
@@ -202,6 +204,7 @@ impl Store {
         let guard = disk_space::DiskGuard::new(Some(directory.path().into()), options.reserve_bytes);
         let actor = directory.start().instance;
         let (lifecycle, engine) = Lifecycle::open(directory, &*clock, Arc::new(open_engine))?;
+        engine.set_reserve(guard.reserve_bytes());
         let (peer_disks, value_cache) =
             (peer_disks::PeerDisks::open(&*engine)?, value_cache::ValueCache::new(options.recent_bytes));
         let hints = hints::HintAccount::open(&*engine, options.hint_bytes.unwrap_or(guard.share_bytes()));

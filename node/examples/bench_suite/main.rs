@@ -12,6 +12,7 @@ mod documents;
 mod etcd;
 mod growth;
 mod join;
+mod large;
 mod linearizable;
 mod listing;
 mod memory;
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
         "compare" => compare::run(&sizes),
         "growth" => growth::run(&sizes),
         "join" => join::run(&sizes),
+        "large" => large::run(&sizes),
         "documents" => documents::run(&sizes),
         "linearizable" => linearizable::run(&sizes),
         "folders" => listing::pages(&sizes),

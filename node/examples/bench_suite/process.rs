@@ -35,6 +35,15 @@ impl Running {
         Ok(Self(command.spawn()?))
     }
 
+    pub(crate) fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// Ends the process with SIGKILL.
+    pub(crate) fn kill(mut self) -> Result<()> {
+        Ok(self.0.kill()?)
+    }
+
     /// Returns the most memory that the process has had so far, in MiB. `None` once it has ended.
     pub(crate) fn peak_mib(&self) -> Option<f64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).ok()?;

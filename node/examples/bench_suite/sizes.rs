@@ -32,6 +32,13 @@ pub(crate) struct Sizes {
     pub(crate) backup_nodes: u16,
     /// `BENCH_JOIN_GIB`: size of the data on each node in `join`, in GiB. Fractions are allowed.
     pub(crate) join_gib: f64,
+    /// `BENCH_LARGE_GIB`: size of the large values in `large`, in GiB. Fractions are allowed. 0 leaves them out.
+    pub(crate) large_gib: f64,
+    /// `BENCH_LARGE_KEYS`: number of the small values in `large`. 0 leaves them out.
+    pub(crate) large_keys: u64,
+    /// `BENCH_LARGE_MEMORY_MIB`: memory of the node in `large`, with its page cache. 0: no limit of its own,
+    /// as in a container that has one.
+    pub(crate) large_memory_mib: u64,
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
     pub(crate) parts: usize,
     /// `BENCH_PORT`: the first port. Ports up to 500 above it are used.
@@ -56,6 +63,9 @@ impl Sizes {
             backup_keys: read("BENCH_BACKUP_KEYS", "2000000")?,
             backup_nodes: read("BENCH_BACKUP_NODES", "3")?,
             join_gib: read("BENCH_JOIN_GIB", "2")?,
+            large_gib: read("BENCH_LARGE_GIB", "20")?,
+            large_keys: read("BENCH_LARGE_KEYS", "30000000")?,
+            large_memory_mib: read("BENCH_LARGE_MEMORY_MIB", "1024")?,
             parts: read("BENCH_PARTS", "60")?,
             port: read("BENCH_PORT", "17700")?,
             directory: env::var_os("BENCH_DIR").map(PathBuf::from).or(beside).ok_or("BENCH_DIR is needed")?,

@@ -4,8 +4,8 @@
 //! writes the group as one `record` and syncs it. The writer then inserts the batches into the `memtable`s, publishes
 //! them and calls `done`. The flush thread writes full memtables as `table`s, and the compaction threads merge tables
 //! (`background`). A new `manifest` names the tables (`catalogue`), and the log segments that are no longer needed are
-//! removed. `recovery` reads the log back. Long runs of `copies` bypass the log. Design:
-//! `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats: `docs/formats.md`.
+//! removed. Large `values` get tables of their own, which merges do not copy. `recovery` reads the log back. Long runs of
+//! `copies` bypass the log. Design: `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats: `docs/formats.md`.
 //!
 //! These rules protect acknowledged data when any file call fails:
 //! - A file is created under a unique name, written once, and never renamed or reused.
@@ -38,9 +38,11 @@ mod row;
 mod scrub;
 mod segment;
 mod signal;
+mod space;
 mod table;
 #[cfg(test)]
 mod tests;
+mod values;
 mod writer;
 
 use std::path::Path;
@@ -61,7 +63,7 @@ use self::scrub::Scrub;
 use self::writer::{Command, QueuedBatch, Writer};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, KEY_BYTES_MAX,
-    Keyspace, Order, Rows, SCAN_BYTES_MAX, ScanPart, ScrubProgress,
+    Keyspace, Order, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress, Summarize,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
@@ -86,8 +88,14 @@ impl DiskEngine {
     /// [`EngineError::Unopenable`]: an option is out of range, or the disk returned an error. [`EngineError::Damaged`]:
     /// no manifest is intact, so it is unknown which tables exist.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
+        Self::open_with_summaries(dir, options, |_| None)
+    }
+
+    /// Like [`open`](Self::open). A value that is [kept apart](Engine::keep_values_apart) leaves its summary with its key.
+    pub fn open_with_summaries(dir: &Path, options: &EngineOptions, summarize: Summarize) -> Result<Self, EngineError> {
         options.validate()?;
         std::fs::create_dir_all(dir).map_err(|error| unopenable(dir, &error))?;
+        let options = &options.fitted_to(space::of(dir).map_or(u64::MAX, |(_, total)| total));
         check_format(dir)?;
         let (catalogue, flushed) = Catalogue::open(dir, options.cache_bytes)?;
         let replayed = Arc::clone(catalogue.now().active());
@@ -99,7 +107,7 @@ impl DiskEngine {
         let published = recovered.end.last;
         let (wake_syncer, woken) = bounded(1);
         let log = Log::new(&log_dir(dir), options.log_segment_bytes, recovered.end, wake_syncer);
-        let core = Arc::new(Core::new(options.clone(), catalogue, log.shared(), published));
+        let core = Arc::new(Core::new(options.clone(), catalogue, log.shared(), published, summarize));
         Self::start(core, log, woken).map_err(|error| unopenable(dir, &error))
     }
 
@@ -241,6 +249,28 @@ impl Engine for DiskEngine {
         self.check_open()?;
         let limits = ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: examined_max };
         self.core.scan(keyspace, from, Some(to), order, limits)
+    }
+
+    fn scan_summaries(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
+        self.check_open()?;
+        self.core.scan_summaries(from, to, ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: usize::MAX })
+    }
+
+    fn keep_values_apart(&self) {
+        self.core.keeps_values_apart.store(true, Ordering::SeqCst);
+    }
+
+    fn set_reserve(&self, bytes: u64) {
+        self.core.space.reserve_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        self.core.space.is_short(self.core.queued_bytes.load(Ordering::Relaxed))
     }
 
     fn generation(&self) -> u64 {

@@ -7,6 +7,8 @@ use super::EngineError;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
+/// A file system has room for at least this many full tables or memtables.
+const TABLES_PER_VOLUME: u64 = 256;
 
 /// Options of the disk engine. Sizes are in bytes, times in milliseconds. The defaults suit a node with 1 GiB of
 /// memory. [`EngineOptions::validate`] checks the ranges.
@@ -38,6 +40,9 @@ pub struct EngineOptions {
     /// is running. After that the process ends: the cluster recovers from a node that is down, but not from one that
     /// hangs. 100 to 600,000 ms.
     pub stall_limit_ms: u64,
+    /// Time without a flush after which the engine looks for space that deletes and overwrites have freed. Tables of large
+    /// values do not wait for it, and no table does on a disk that is nearly full. 0 to 3,600,000 ms.
+    pub reclaim_after_ms: u64,
 }
 
 impl Default for EngineOptions {
@@ -52,6 +57,7 @@ impl Default for EngineOptions {
             queue_len: 4_096,
             queue_bytes: 64 * MIB,
             stall_limit_ms: 10_000,
+            reclaim_after_ms: 5_000,
         }
     }
 }
@@ -70,7 +76,21 @@ impl EngineOptions {
         between("sync_interval_ms", self.sync_interval_ms, 1, 60_000)?;
         between("queue_len", self.queue_len as u64, 1, 65_536)?;
         between("queue_bytes", self.queue_bytes, 64 * KIB, 4 * GIB)?;
-        between("stall_limit_ms", self.stall_limit_ms, 100, 600_000)
+        between("stall_limit_ms", self.stall_limit_ms, 100, 600_000)?;
+        between("reclaim_after_ms", self.reclaim_after_ms, 0, 3_600_000)
+    }
+
+    /// Lowers the sizes of memtables, tables and the log for a small file system. A flush and a step of a merge then fit
+    /// into a quarter of the default reserve. The defaults fit from 16 GiB on.
+    pub(super) fn fitted_to(&self, volume_bytes: u64) -> Self {
+        let unit = (volume_bytes / TABLES_PER_VOLUME).max(MIB);
+        Self {
+            memtable_bytes: self.memtable_bytes.min(unit),
+            table_bytes: self.table_bytes.min(unit),
+            log_segment_bytes: self.log_segment_bytes.min(unit / 4),
+            log_bytes_max: self.log_bytes_max.min(3 * unit),
+            ..self.clone()
+        }
     }
 }
 

@@ -5,3 +5,4 @@ pub(super) mod fence;
 pub(super) mod merkle;
 pub(super) mod removal;
 pub(super) mod stable;
+pub(super) mod summary;

@@ -257,7 +257,9 @@ impl Inner {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        if self.guard.allowed() < needed { Err(StoreError::LowDisk) } else { Ok(()) }
+        // The guard looks once a second, in which clients can write more than the reserve.
+        let is_short = needed == AllowedWrites::Everything && self.engine.is_short_of_space();
+        if is_short || self.guard.allowed() < needed { Err(StoreError::LowDisk) } else { Ok(()) }
     }
 
     /// Locks the key for a write that was planned with this epoch.

@@ -16,19 +16,27 @@ use rondo_storage::engine::{Batch, DiskEngine, Durability, Engine, EngineOptions
 const DIR: &str = "RONDO_KILL_DIR";
 const THREADS: u64 = 4;
 const KEYS: u64 = 12;
+const MARKED: [Keyspace; 2] = [Keyspace::Hints, Keyspace::Objects];
 
 /// Memtables of 64 KiB: a few hundred batches cause flushes and compactions, and reuse the log's files.
 fn options() -> EngineOptions {
-    EngineOptions { memtable_bytes: 64 << 10, log_segment_bytes: 64 << 10, log_bytes_max: 1 << 20, ..tiny() }
+    EngineOptions {
+        memtable_bytes: 64 << 10,
+        log_segment_bytes: 64 << 10,
+        log_bytes_max: 1 << 20,
+        reclaim_after_ms: 0,
+        ..tiny()
+    }
 }
 
 fn name(thread: u64, key: u64) -> String {
     format!("thread {thread} key {key:02}")
 }
 
-/// Writes all keys of a thread, in three keyspaces, with the same generation in each value.
+/// Writes all keys of a thread, in three keyspaces, with the same generation in each value. Some values are large.
 fn generation(thread: u64, generation: u64) -> Batch {
-    let value = format!("{generation} {}", "x".repeat(usize::try_from(generation % 400).unwrap()));
+    let large = if generation.is_multiple_of(3) { 2_048 } else { 0 };
+    let value = format!("{generation} {}", "x".repeat(usize::try_from(large + generation % 400).unwrap()));
     let keyspaces = [Keyspace::Objects, Keyspace::Names, Keyspace::Meta];
     (0..KEYS).map(|key| put(keyspaces[usize::try_from(key % 3).unwrap()], &name(thread, key), &value)).collect()
 }
@@ -53,6 +61,7 @@ fn agreed(engine: &DiskEngine, thread: u64) -> u64 {
 fn child_writes_generations() {
     let dir = std::env::var(DIR).expect("started by the kill test");
     let engine = DiskEngine::open(Path::new(&dir), &options()).unwrap();
+    engine.keep_values_apart();
     std::thread::scope(|scope| {
         for thread in 0..THREADS {
             let engine = &engine;
@@ -112,12 +121,12 @@ fn e1_kill_9_under_load_loses_no_acknowledged_batch_and_halves_none() {
             *known = found;
         }
         // Later rounds must still find this row, although nothing writes it again.
-        let mark = put(Keyspace::Hints, &format!("round {round}"), "here");
-        commit(&engine, Batch::from_vec(vec![mark])).unwrap();
+        let mark = |keyspace| put(keyspace, &format!("round {round}"), &"here".repeat(600));
+        commit(&engine, MARKED.map(mark).into_iter().collect()).unwrap();
         for earlier in 0..=round {
             let key = format!("round {earlier}");
             assert!(
-                engine.get(Keyspace::Hints, key.as_bytes()).unwrap().is_some(),
+                MARKED.iter().all(|&keyspace| engine.get(keyspace, key.as_bytes()).unwrap().is_some()),
                 "{key} is missing in round {round}"
             );
         }

@@ -9,6 +9,7 @@ mod engine_files;
 mod engine_generations;
 mod engine_kill;
 mod engine_support;
+mod engine_values;
 mod small_disk;
 mod store_aside;
 mod store_buckets;

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::{Arc, mpsc};
 
 use crate::store_support::*;
-use rondo_ring::PartitionId;
+use rondo_ring::{ClusterVersion, PartitionId};
 use rondo_storage::engine::{DiskEngine, EngineError, EngineOptions};
 use rondo_storage::store::{
     DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Rebuild, StartVerdict, Store, StoreOptions, Stored,
@@ -121,6 +121,24 @@ fn a_clean_end_keeps_everything_and_the_trees() {
         fs::remove_dir_all(&path).unwrap();
         copy(&image, &path);
         before = Some((scanned, digests));
+    }
+}
+
+#[test]
+fn large_values_are_kept_apart_from_version_7_on_and_give_the_same_trees() {
+    for (version, format) in [(ClusterVersion::FIRST, 2), (ClusterVersion::VALUE_TABLES, 3)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = start(dir.path());
+        store.follow_cluster_version(version);
+        // More than may wait for a flush.
+        (0..150).for_each(|n| put_durably(&store, &(n % 100).to_string(), &format!("{n:4}").repeat(1_000)));
+        let digests = rebuild(&store);
+        store.close().unwrap();
+        drop(store);
+        fs::remove_file(dir.path().join("digests")).unwrap();
+        let mut files = fs::read_dir(dir.path().join("engine")).unwrap().map(|entry| entry.unwrap().path());
+        assert_eq!(fs::read(files.find(|path| path.is_file()).unwrap()).unwrap()[8], format);
+        assert_eq!(rebuild(&start(dir.path())), digests);
     }
 }
 

@@ -12,6 +12,8 @@ use crate::history::Content;
 
 /// Size of the large values. Few values are large.
 const LARGE_BYTES: usize = 70_000;
+/// Size from which the engine keeps a value apart from its key.
+const APART_BYTES: usize = 2_048;
 /// Most bytes that a value copies from the node's own files.
 const COPY_BYTES_MAX: usize = 24_000;
 
@@ -36,6 +38,7 @@ pub(crate) fn content(random: &mut Random, files: &Path, tag: &str) -> Content {
         10 => vec![0xff; length],
         11..15 => copy(random, files).unwrap_or_default(),
         15 => vec![b'x'; LARGE_BYTES],
+        16..32 => (0..APART_BYTES + length).map(|_| random.below(256) as u8).collect(),
         letter => vec![b'a' + (letter % 26) as u8; length],
     };
     Some(Bytes::from([body, tag.into()].concat()))

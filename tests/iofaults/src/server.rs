@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use crate::clock::{looks, now};
 use crate::history::ReadResult;
 
-/// Small sizes, so that a few hundred writes rotate the log, flush memtables and compact tables.
-const SETTINGS: [(&str, &str); 13] = [
+/// Small sizes, so that a few hundred writes rotate the log, flush memtables, compact tables and reclaim space.
+const SETTINGS: [(&str, &str); 14] = [
     ("PARTITIONS", "1"),
     ("WORKER_THREADS", "1"),
     ("LOG__FORMAT", "text"),
@@ -28,6 +28,7 @@ const SETTINGS: [(&str, &str); 13] = [
     ("STORAGE__LOG_SEGMENT_BYTES", "32768"),
     ("STORAGE__LOG_BYTES_MAX", "524288"),
     ("STORAGE__SYNC_INTERVAL_MS", "5"),
+    ("STORAGE__RECLAIM_AFTER_MS", "0"),
     ("GOSSIP__PROBE_TIMEOUT_MS", "500"),
     ("ANTI_ENTROPY__CONFIRM_AFTER_MS", "500"),
 ];

@@ -28,8 +28,11 @@ fn recent(number: usize) -> String {
     format!("recent-{number}")
 }
 
+/// Returns a value that does not compress, so that it keeps its size in a table.
 fn value(key: &str) -> Vec<u8> {
-    key.bytes().cycle().take(VALUE_BYTES).collect()
+    let mut random =
+        rondo_ring::Random::new(key.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into())));
+    (0..VALUE_BYTES).map(|_| random.below(256) as u8).collect()
 }
 
 /// Sends a request. It must take less than [`AT_MOST`].

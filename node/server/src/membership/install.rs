@@ -94,6 +94,7 @@ impl Task {
     fn put_topology_in_force(&mut self, topology: Arc<Topology>) {
         let Some(chain) = &mut self.chain else { return };
         self.buckets.follow_topology(&topology, &self.store);
+        self.store.follow_cluster_version(topology.cluster_version());
         let before = std::mem::replace(&mut chain.in_force, topology);
         self.announce_topology();
         self.note_changes(&before);

@@ -18,7 +18,8 @@ use super::files::{sync_dir, unopenable};
 use super::levels::{LEVELS, Levels, Merge};
 use super::manifest::{self, Manifest};
 use super::memtable::Memtables;
-use super::table::{self, Table, TablesShared};
+use super::table::{self, Table, TableKind, TablesShared};
+use super::values::{ValueChange, ValueList, ValueTable, Values};
 use crate::engine::{Damage, EngineError, Keyspace};
 
 const TABLES_DIR: &str = "tables";
@@ -57,7 +58,7 @@ impl Catalogue {
     /// [`EngineError::Damaged`]: no manifest is intact. [`EngineError::Unopenable`]: the disk returned an error.
     pub(super) fn open(dir: &Path, cache_bytes: u64) -> Result<(Self, u64), EngineError> {
         let shared = Arc::new(TablesShared::new(cache_bytes));
-        let (number, manifest) = match Manifest::read(dir) {
+        let (number, mut manifest) = match Manifest::read(dir) {
             Ok(Some(found)) => found,
             Ok(None) => begin(dir, 0)?,
             // Without data, the creation of the directory was interrupted, and it starts over.
@@ -73,8 +74,9 @@ impl Catalogue {
         if log_is_damaged {
             shared.damages.note_log();
         }
+        let values = manifest.values.take().map_or(Ok(Values::default()), |list| open_values(dir, list, &shared))?;
         let tables = open_tables(dir, manifest, &shared)?;
-        let contents = ArcSwap::from_pointee(Contents::new(Arc::new(Memtables::new()), tables));
+        let contents = ArcSwap::from_pointee(Contents::new(Arc::new(Memtables::new()), tables, values));
         let committed =
             Mutex::new(ManifestState { number, next_number: number + 1, flushed, log_is_damaged, obsolete });
         let released = AtomicU64::new(0);
@@ -97,7 +99,7 @@ impl Catalogue {
         let damages = &self.shared.damages;
         if damages.any() {
             let now = self.now();
-            damages.retain(|id| now.tables.iter().flat_map(|it| it.tables()).any(|table| table.info.id == id));
+            damages.retain(|id| now.all_tables().any(|table| table.info.id == id));
         }
         damages.list()
     }
@@ -112,7 +114,12 @@ impl Catalogue {
 
     /// Returns an unused table number.
     pub(super) fn take_id(&self) -> u64 {
-        self.next_id.fetch_add(1, Ordering::Relaxed)
+        self.next_id.fetch_add(1, Ordering::SeqCst)
+    }
+
+    /// All tables so far have lower numbers.
+    pub(super) fn next_id(&self) -> u64 {
+        self.next_id.load(Ordering::SeqCst)
     }
 
     /// Starts new memtables. The previous ones wait for the flush. Only the writer calls this. The new contents include
@@ -131,10 +138,15 @@ impl Catalogue {
     ///
     /// # Errors
     /// The disk returned an error. Nothing has changed, and the files of the new tables may be removed.
-    pub(super) fn flushed(&self, waiting: Vec<Arc<Memtables>>, tables: [Option<Arc<Table>>; 4]) -> io::Result<()> {
+    pub(super) fn flushed(
+        &self,
+        waiting: Vec<Arc<Memtables>>,
+        tables: [Option<Arc<Table>>; 4],
+        values: ValueChange,
+    ) -> io::Result<()> {
         let last = waiting.iter().map(|memtables| memtables.highest_sequence()).max().unwrap_or(0);
         self.change(Some(last), move |now| {
-            let mut next = Contents::clone(now);
+            let mut next = with_values(now, &values);
             next.memtables.retain(|it| !waiting.iter().any(|flushed| Arc::ptr_eq(flushed, it)));
             for (levels, table) in next.tables.iter_mut().zip(&tables) {
                 if let Some(table) = table {
@@ -149,13 +161,27 @@ impl Catalogue {
     ///
     /// # Errors
     /// The same as for [`flushed`](Self::flushed).
-    pub(super) fn merged(&self, keyspace: Keyspace, merge: Merge, made: Vec<Arc<Table>>) -> io::Result<()> {
+    pub(super) fn merged(
+        &self,
+        keyspace: Keyspace,
+        merge: Merge,
+        made: Vec<Arc<Table>>,
+        values: ValueChange,
+    ) -> io::Result<()> {
         self.change(None, move |now| {
-            let mut next = Contents::clone(now);
+            let mut next = with_values(now, &values);
             let levels = &mut next.tables[keyspace as usize];
             *levels = Arc::new(levels.merged(&merge, made.clone()));
             next
         })
+    }
+
+    /// Replaces value tables.
+    ///
+    /// # Errors
+    /// The same as for [`flushed`](Self::flushed).
+    pub(super) fn rewrote(&self, values: ValueChange) -> io::Result<()> {
+        self.change(None, move |now| with_values(now, &values))
     }
 
     /// If the store has given up the damage of the commit log, records this in the manifest.
@@ -222,10 +248,11 @@ impl Catalogue {
         let log_is_damaged = self.shared.damages.has_log();
         let infos = |tables: &Vec<Arc<Table>>| tables.iter().map(|table| table.info.clone()).collect();
         let mut manifest = Manifest {
-            next_id: self.next_id.load(Ordering::Relaxed),
+            next_id: self.next_id(),
             flushed,
             log_is_damaged,
             tables: Default::default(),
+            values: contents.values.list(),
         };
         for (into, levels) in manifest.tables.iter_mut().zip(&contents.tables) {
             into.iter_mut().zip(levels.iter()).for_each(|(into, tables)| *into = infos(tables));
@@ -269,16 +296,10 @@ struct Replaced {
 impl Replaced {
     fn between(before: &Contents, after: &Contents) -> Self {
         let has_memtables = |it: &&Arc<Memtables>| after.memtables.iter().any(|other| Arc::ptr_eq(other, it));
-        let left: HashSet<u64> = after.tables.iter().flat_map(|it| it.tables()).map(|table| table.info.id).collect();
+        let left: HashSet<u64> = after.all_tables().map(|table| table.info.id).collect();
         Self {
             memtables: before.memtables.iter().filter(|it| !has_memtables(it)).cloned().collect(),
-            tables: before
-                .tables
-                .iter()
-                .flat_map(|it| it.tables())
-                .filter(|it| !left.contains(&it.info.id))
-                .cloned()
-                .collect(),
+            tables: before.all_tables().filter(|it| !left.contains(&it.info.id)).cloned().collect(),
         }
     }
 
@@ -334,12 +355,27 @@ fn table_files(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(ids)
 }
 
+fn with_values(now: &Contents, change: &ValueChange) -> Contents {
+    Contents { values: now.values.changed(change), ..now.clone() }
+}
+
+fn open_values(dir: &Path, list: ValueList, shared: &Arc<TablesShared>) -> Result<Values, EngineError> {
+    let dir = dir.join(TABLES_DIR);
+    let open = |(origins, info)| {
+        let opened = Table::open(&dir, info, Keyspace::Objects, TableKind::Values, shared);
+        let table = opened.map_err(|error| unopenable(&dir, &format!("{error:?}")))?;
+        Ok(ValueTable { origins, table: Arc::new(table) })
+    };
+    let tables = list.tables.into_iter().map(open).collect::<Result<_, EngineError>>()?;
+    Ok(Values { tables, gap: list.gap, is_used: true })
+}
+
 fn open_tables(dir: &Path, manifest: Manifest, shared: &Arc<TablesShared>) -> Result<[Arc<Levels>; 4], EngineError> {
     let dir = dir.join(TABLES_DIR);
     let mut all = [const { Vec::new() }; 4];
     for ((keyspace, levels), into) in Keyspace::ALL.into_iter().zip(manifest.tables).zip(&mut all) {
         for infos in levels {
-            let open = |info| Table::open(&dir, info, keyspace, shared).map(Arc::new);
+            let open = |info| Table::open(&dir, info, keyspace, TableKind::of(keyspace), shared).map(Arc::new);
             let tables: Result<Vec<_>, _> = infos.into_iter().map(open).collect();
             into.push(tables.map_err(|error| unopenable(&dir, &format!("{error:?}")))?);
         }

@@ -10,6 +10,8 @@ use super::levels::Levels;
 use super::memtable::{Memtables, RowVersion};
 use super::merge_iterator::MergeIterator;
 use super::row::{IoMode, ReadError, Row};
+use super::table::Table;
+use super::values::Values;
 use crate::engine::{Keyspace, Order};
 
 /// Only the active memtables change.
@@ -18,6 +20,7 @@ pub(super) struct Contents {
     /// Newest first. The first set is active and takes new rows. The others wait for the flush.
     pub(super) memtables: SmallVec<[Arc<Memtables>; 2]>,
     pub(super) tables: [Arc<Levels>; 4],
+    pub(super) values: Arc<Values>,
 }
 
 /// Where the newest row of a key was found.
@@ -29,8 +32,8 @@ pub(super) enum RowLookup {
 }
 
 impl Contents {
-    pub(super) fn new(active: Arc<Memtables>, tables: [Arc<Levels>; 4]) -> Self {
-        Self { memtables: smallvec![active], tables }
+    pub(super) fn new(active: Arc<Memtables>, tables: [Arc<Levels>; 4], values: Values) -> Self {
+        Self { memtables: smallvec![active], tables, values: Arc::new(values) }
     }
 
     /// Returns the memtables that take new rows.
@@ -49,11 +52,11 @@ impl Contents {
             return Ok(RowLookup::InMemtable(version));
         }
         let row = self.tables[keyspace as usize].get(key, mode)?;
-        Ok(RowLookup::InTables(row.flatten()))
+        Ok(RowLookup::InTables(row.map(|row| self.values.read(row, mode)).transpose()?.flatten()))
     }
 
-    /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`, removed ones included. This
-    /// `Contents` must have been taken together with the snapshot number. Waits for the disk.
+    /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`, removed ones included. Large
+    /// values are references. This `Contents` must have been taken together with the snapshot number. Waits for the disk.
     pub(super) fn scan<'a>(
         &'a self,
         keyspace: Keyspace,
@@ -72,6 +75,11 @@ impl Contents {
     }
 
     pub(super) fn table_bytes(&self) -> u64 {
-        self.tables.iter().map(|levels| levels.bytes()).sum()
+        self.all_tables().map(|table| table.info.bytes).sum()
+    }
+
+    /// Returns the tables of all levels, and the value tables.
+    pub(super) fn all_tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+        self.tables.iter().flat_map(|levels| levels.tables()).chain(self.values.tables.iter().map(|it| &it.table))
     }
 }

@@ -12,7 +12,8 @@ use super::log::LogShared;
 use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
-use crate::engine::{EngineError, EngineOptions, Keyspace, Order, ScanPart};
+use super::space::{Room, Space};
+use crate::engine::{EngineError, EngineOptions, Keyspace, Order, ScanPart, Scanned, Summarize};
 
 /// Number of spins before a waiting reader yields its core to the writer.
 const SPINS: u32 = 64;
@@ -53,11 +54,26 @@ pub(super) struct Core {
     /// True if the log syncer knows of writes that are not on disk yet.
     pub(super) syncer_has_work: AtomicBool,
     pub(super) snapshots: Snapshots,
+    pub(super) space: Space,
+    /// True if a flush would free space. The log syncer tells the writer.
+    pub(super) wants_flush: AtomicBool,
+    /// The tables of the running flush have at least this number. `u64::MAX` if none runs.
+    pub(super) flushing_from: AtomicU64,
+    pub(super) keeps_values_apart: AtomicBool,
+    pub(super) summarize: Summarize,
 }
 
 impl Core {
-    pub(super) fn new(options: EngineOptions, catalogue: Catalogue, log: Arc<LogShared>, published: u64) -> Self {
+    pub(super) fn new(
+        options: EngineOptions,
+        catalogue: Catalogue,
+        log: Arc<LogShared>,
+        published: u64,
+        summarize: Summarize,
+    ) -> Self {
+        let keeps_values_apart = AtomicBool::new(catalogue.now().values.is_used);
         Self {
+            space: Space::new(log.dir()),
             options,
             catalogue,
             log,
@@ -71,7 +87,16 @@ impl Core {
             failing: AtomicBool::new(false),
             syncer_has_work: AtomicBool::new(false),
             snapshots: Snapshots::default(),
+            wants_flush: AtomicBool::new(false),
+            flushing_from: AtomicU64::new(u64::MAX),
+            keeps_values_apart,
+            summarize,
         }
+    }
+
+    pub(super) fn measure_space(&self) -> Room {
+        let memtable_bytes = self.catalogue.now().memtable_bytes();
+        self.space.measure(memtable_bytes)
     }
 
     /// Returns the work that must be done before another set of memtables may wait for the flush.
@@ -137,19 +162,46 @@ impl Core {
         for row in contents.scan(keyspace, from, to, order, snapshot.number) {
             let row = row?;
             part.examined += 1;
-            match row.value {
+            let key = row.key.clone();
+            match contents.values.read(row, IoMode::Blocking)? {
                 Some(value) => {
                     bytes += value.len();
-                    part.rows.push((row.key, value));
+                    part.rows.push((key, value));
                     if part.rows.len() == limits.rows || bytes >= limits.bytes {
                         break;
                     }
                 }
-                None if part.examined >= limits.examined => return Ok(ScanPart { stopped_at: Some(row.key), ..part }),
+                None if part.examined >= limits.examined => return Ok(ScanPart { stopped_at: Some(key), ..part }),
                 None => {}
             }
         }
         Ok(part)
+    }
+
+    /// See [`crate::engine::Engine::scan_summaries`].
+    pub(super) fn scan_summaries(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limits: ScanLimits,
+    ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        if limits.rows == 0 || to.is_some_and(|to| to <= from) {
+            return Ok(found);
+        }
+        let (snapshot, contents) = Snapshot::take(self, Keyspace::Objects);
+        for row in contents.scan(Keyspace::Objects, from, to, Order::Ascending, snapshot.number) {
+            let row = row?;
+            let key = row.key.clone();
+            let Some(scanned) = contents.values.summary(row)? else { continue };
+            let (Scanned::Value(read) | Scanned::Summary(read)) = &scanned;
+            bytes += read.len();
+            found.push((key, scanned));
+            if found.len() == limits.rows || bytes >= limits.bytes {
+                break;
+            }
+        }
+        Ok(found)
     }
 }
 

@@ -73,13 +73,18 @@ impl Damages {
         if tables.get(&log).is_some_and(|found| found.damage == *damage) {
             return tables.remove(&log).is_some();
         }
-        let given_up = tables.values_mut().find(|found| found.damage == *damage);
-        given_up.map(|found| found.is_given_up = true).is_some()
+        let given_up = tables.values_mut().filter(|found| found.damage == *damage);
+        given_up.map(|found| found.is_given_up = true).count() > 0
     }
 
     /// True if the table may be rewritten without the damaged rows.
     pub(super) fn is_given_up(&self, table: u64) -> bool {
-        self.0.lock().get(&table).is_some_and(|found| found.is_given_up)
+        self.given_up(table).is_some()
+    }
+
+    /// Returns the damage of a table if it was given up.
+    pub(super) fn given_up(&self, table: u64) -> Option<Damage> {
+        self.0.lock().get(&table).filter(|found| found.is_given_up).map(|found| found.damage.clone())
     }
 
     /// True if there is any damage.

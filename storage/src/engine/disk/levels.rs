@@ -4,10 +4,8 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::damage::Damages;
-use super::row::{IoMode, ReadError, Source};
+use super::row::{IoMode, ReadError, Row, Source};
 use super::table::{KeyHash, Table};
 use crate::engine::Order;
 
@@ -22,12 +20,23 @@ const REMOVALS: u64 = 4;
 const SMALL_PER_TABLE: u64 = 4;
 /// Size limit of a level, as a multiple of the limit of the level above it.
 const GROWTH: u64 = 10;
+/// Level 0 is merged into one table of its own while the tables below it are this many times as large.
+const LOPSIDED: u64 = 8;
 /// A scan reads the file in steps of this size. They are small because a scan may end soon.
 const SCAN_READ_BYTES: usize = 32 << 10;
 
 /// The tables of each level. A change creates a new value, and readers keep the one that they have.
 #[derive(Clone, Default)]
 pub(super) struct Levels([Vec<Arc<Table>>; LEVELS]);
+
+/// The sizes by which merges are chosen, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// The size limit of level 1.
+    pub(super) level_bytes: u64,
+    /// How much of level 0 one merge takes, unless its oldest table is larger.
+    pub(super) fresh_bytes: u64,
+}
 
 /// Tables that are to be merged into one sorted run.
 pub(super) struct Merge {
@@ -37,11 +46,30 @@ pub(super) struct Merge {
     pub(super) to: usize,
     /// True if no deeper table can have any of the keys. Removals then hide nothing and are dropped.
     pub(super) is_deepest: bool,
+    /// Newer tables that stay. The rows that they hide are dropped.
+    pub(super) newer: Levels,
 }
 
 impl Merge {
     pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
         self.sources.iter().flatten()
+    }
+
+    /// Returns about how much the disk fills during the merge, if it takes steps of this size.
+    pub(super) fn room_needed(&self, step_bytes: u64) -> u64 {
+        let lower = self.sources.last().filter(|_| self.to > self.from).map_or(&[][..], Vec::as_slice);
+        let step_bytes = lower.iter().map(|table| table.info.bytes).fold(step_bytes, u64::max);
+        bytes(self.tables()) - bytes(lower).saturating_sub(step_bytes)
+    }
+
+    /// Takes the first tables of the deeper level, up to `step_bytes` or one, unless these are its last ones. Returns them
+    /// as a merge within that level, and the first key of the next table.
+    pub(super) fn take_step(&mut self, step_bytes: u64) -> Option<(Self, Vec<u8>)> {
+        let lower = self.sources.last_mut().filter(|_| self.to > self.from)?;
+        let count = (1..lower.len()).find(|&count| bytes(&lower[..=count]) > step_bytes)?;
+        let (sources, level) = (vec![lower.drain(..count).collect()], self.to);
+        let step = Self { sources, from: level, to: level, is_deepest: self.is_deepest, newer: Levels::default() };
+        Some((step, lower[0].info.first.clone()))
     }
 
     /// Returns the tables in the order of their keys, unless their ranges overlap.
@@ -76,17 +104,13 @@ impl Levels {
         self.0.iter().flatten()
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        bytes(self.tables())
-    }
-
     /// The number of tables in level 0. A read of one key may search all of them, and one table in each deeper level.
     pub(super) fn fresh(&self) -> usize {
         self.0[0].len()
     }
 
-    /// Returns the newest row of the key: `None` if there is none, `Some(None)` for a removal.
-    pub(super) fn get(&self, key: &[u8], mode: IoMode) -> Result<Option<Option<Bytes>>, ReadError> {
+    /// Returns the newest row of the key.
+    pub(super) fn get(&self, key: &[u8], mode: IoMode) -> Result<Option<Row>, ReadError> {
         let hash = KeyHash::of(key);
         let deeper = self.0[1..].iter().filter_map(|level| {
             let at = level.partition_point(|table| *table.info.last < *key);
@@ -120,6 +144,28 @@ impl Levels {
         fresh.chain(self.0[1..].iter().filter(|level| !level.is_empty()).map(Vec::as_slice)).map(run)
     }
 
+    /// Returns the tables that may hide rows of this one.
+    pub(super) fn newer_than(&self, table: &Arc<Table>) -> Self {
+        let mut newer = Self::default();
+        let before = self.with_levels().take_while(|(_, other)| !Arc::ptr_eq(other, table));
+        for (level, other) in before.filter(|(_, other)| other.overlaps(&table.info.first, &table.info.last)) {
+            newer.0[level].push(Arc::clone(other));
+        }
+        newer
+    }
+
+    /// Returns the merge that rewrites one of the tables in its place, without the rows that are hidden.
+    pub(super) fn rewrite_of(&self, table: &Arc<Table>) -> Merge {
+        let found = self.with_levels().find(|(_, other)| Arc::ptr_eq(other, table));
+        let (level, _) = found.expect("invariant: the table is in these levels");
+        Merge { newer: self.newer_than(table), ..self.merge(vec![vec![Arc::clone(table)]], level, level) }
+    }
+
+    /// Returns the tables with their levels. A table that may hide rows of another comes first.
+    fn with_levels(&self) -> impl Iterator<Item = (usize, &Arc<Table>)> {
+        self.0.iter().enumerate().flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)))
+    }
+
     /// Returns new levels with a newer table in level 0.
     pub(super) fn with(&self, flushed: Arc<Table>) -> Self {
         let mut levels = self.clone();
@@ -139,17 +185,16 @@ impl Levels {
         levels
     }
 
-    /// Chooses the next merge. `level_bytes` is the size limit of level 1. The level that exceeds its limit the most
-    /// comes first. If level 0 always came first, level 1 would keep growing, and each merge of level 0 would rewrite
-    /// all of it.
-    pub(super) fn next_merge(&self, level_bytes: u64, damages: &Damages) -> Option<Merge> {
+    /// Chooses the next merge. The level that exceeds its limit the most comes first. If level 0 always came first, level 1
+    /// would keep growing, and each merge of level 0 would rewrite all of it.
+    pub(super) fn next_merge(&self, limits: Limits, damages: &Damages) -> Option<Merge> {
         self.damaged(damages).or_else(|| {
-            let weights = (0..LEVELS - 1).map(|level| (self.weight(level, level_bytes), level));
+            let weights = (0..LEVELS - 1).map(|level| (self.weight(level, limits.level_bytes), level));
             let (weight, level) = weights.max_by_key(|&(weight, level)| (weight, LEVELS - level))?;
             if weight < 1_000 {
                 return None;
             }
-            if level == 0 { Some(self.fresh_merge()) } else { self.cheapest(level) }
+            if level == 0 { Some(self.fresh_merge(limits.fresh_bytes)) } else { self.cheapest(level) }
         })
     }
 
@@ -170,14 +215,19 @@ impl Levels {
         if !damages.any() {
             return None;
         }
-        let tables =
-            self.0.iter().enumerate().flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)));
-        let (level, table) = tables.into_iter().find(|(_, table)| damages.is_given_up(table.info.id))?;
+        let (level, table) = self.with_levels().find(|(_, table)| damages.is_given_up(table.info.id))?;
         Some(self.merge(vec![vec![Arc::clone(table)]], level, level))
     }
 
-    fn fresh_merge(&self) -> Merge {
-        self.merge(self.0[0].iter().map(|table| vec![Arc::clone(table)]).collect(), 0, 1)
+    /// Merges the oldest tables of level 0. Flushes of references or of a few deletes are small, and rewriting level 1 for
+    /// every four of them would cost many times their size.
+    fn fresh_merge(&self, bytes_max: u64) -> Merge {
+        let fresh = &self.0[0];
+        let newer = (0..fresh.len()).find(|&newer| bytes(&fresh[newer..]) <= bytes_max).unwrap_or(fresh.len() - 1);
+        let sources: Vec<_> = fresh[newer..].iter().map(|table| vec![Arc::clone(table)]).collect();
+        let down = self.merge(sources.clone(), 0, 1);
+        let is_lopsided = bytes(&down.sources[sources.len()]) >= LOPSIDED * bytes(fresh);
+        if is_lopsided && sources.len() >= FRESH_TABLES { self.merge(sources, 0, 0) } else { down }
     }
 
     /// Chooses the table of a level that is cheapest to merge for its size, or one with many removals.
@@ -205,7 +255,7 @@ impl Levels {
         });
         let is_deepest =
             to > 0 && (to + 1..LEVELS).all(|level| self.overlapping(level, &first, &last).next().is_none());
-        Merge { sources, from, to, is_deepest }
+        Merge { sources, from, to, is_deepest, newer: Self::default() }
     }
 
     fn overlapping<'a>(

@@ -23,6 +23,10 @@ use crate::engine::Durability;
 
 /// Zeros in a segment make each sync cheaper, by about the time that the disk needs for this many of them.
 const ZEROS_PER_SYNC: u64 = 256 << 10;
+/// The same for batches of [`LARGE_BATCH_BYTES`] and more. Their values are written only once more, so zeros would add half
+/// to all that the disk writes.
+const ZEROS_PER_LARGE_SYNC: u64 = 32 << 10;
+const LARGE_BATCH_BYTES: u64 = 4 << 10;
 
 /// A segment that takes no more records.
 #[derive(Debug)]
@@ -94,7 +98,12 @@ impl LogShared {
 
     /// Returns the size of the log in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.closed.lock().iter().map(|segment| segment.bytes).sum::<u64>() + self.progress.lock().bytes
+        self.closed_bytes() + self.progress.lock().bytes
+    }
+
+    /// Returns the size of the segments that a flush would remove.
+    pub(super) fn closed_bytes(&self) -> u64 {
+        self.closed.lock().iter().map(|segment| segment.bytes).sum()
     }
 
     /// Returns the number of the last batch that was written or skipped.
@@ -184,6 +193,8 @@ pub(super) struct Log {
     last: u64,
     /// The number of syncs before the current segment.
     syncs_before: u64,
+    /// Number of the last batch before the current segment.
+    last_before: u64,
     syncer: Sender<()>,
 }
 
@@ -201,7 +212,15 @@ impl Log {
             fsyncs_total: AtomicU64::new(0),
             bytes_total: AtomicU64::new(0),
         };
-        Self { shared: Arc::new(shared), current: None, offset: 0, last: end.last, syncs_before: 0, syncer }
+        Self {
+            shared: Arc::new(shared),
+            current: None,
+            offset: 0,
+            last: end.last,
+            syncs_before: 0,
+            last_before: end.last,
+            syncer,
+        }
     }
 
     /// Wakes the log syncer. If the channel is full, an earlier wake-up is still pending, which is enough.
@@ -283,7 +302,10 @@ impl Log {
             self.shared.closed.lock().push_back(closed);
             let syncs_total = self.shared.fsyncs_total.load(Ordering::Relaxed);
             let syncs = syncs_total - std::mem::replace(&mut self.syncs_before, syncs_total);
-            self.shared.needs_zeros.store(syncs * ZEROS_PER_SYNC >= self.offset, Ordering::Relaxed);
+            let batches = self.last - std::mem::replace(&mut self.last_before, self.last);
+            let per_sync =
+                if batches * LARGE_BATCH_BYTES <= self.offset { ZEROS_PER_LARGE_SYNC } else { ZEROS_PER_SYNC };
+            self.shared.needs_zeros.store(syncs * per_sync >= self.offset, Ordering::Relaxed);
         }
         self.offset = RECORDS_START;
         let mut progress = self.shared.progress.lock();
@@ -327,17 +349,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let end = LogEnd { next_id: 1, last: 0, closed: VecDeque::new() };
         let mut log = Log::new(dir.path(), SEGMENT_BYTES, end, bounded(1).0);
-        let mut next_after = |durability| {
+        let mut next_after = |durability, batches| {
             for _ in 0..7 {
-                log.append(&mut vec![0; 128 << 10], 1, durability).unwrap();
+                log.append(&mut vec![0; 128 << 10], batches, durability).unwrap();
             }
             log.rotate().unwrap();
             while log.shared.prepare_next().unwrap() {}
             let next = segment::list(dir.path()).unwrap().pop().unwrap();
             fs::metadata(segment::path(dir.path(), next)).unwrap().len()
         };
-        assert_eq!(next_after(Durability::Interval), RECORDS_START);
-        assert_eq!(next_after(Durability::Fsync), SEGMENT_BYTES);
-        assert_eq!(next_after(Durability::Interval), RECORDS_START);
+        assert_eq!(next_after(Durability::Interval, 128), RECORDS_START);
+        assert_eq!(next_after(Durability::Fsync, 128), SEGMENT_BYTES);
+        assert_eq!(next_after(Durability::Interval, 128), RECORDS_START);
+        assert_eq!(next_after(Durability::Fsync, 12), RECORDS_START, "the batches are large");
     }
 }

@@ -36,6 +36,10 @@ pub(super) fn run(core: &Core, woken: &Receiver<()>, writer: &Sender<Command>) {
         }
         syncer.prepare_next();
         syncer.check_idle(writer);
+        if core.wants_flush.swap(false, Ordering::Relaxed) {
+            // If the queue is full, the reclaimer asks again later.
+            let _ = writer.try_send(Command::Flush);
+        }
     }
 }
 

@@ -15,10 +15,14 @@ use super::files::{end_process, retry_or_end, sync_dir, unopenable};
 use super::levels::LEVELS;
 use super::record::{u32_at, u64_at};
 use super::table::TableInfo;
+use super::values::ValueList;
 use crate::engine::EngineError;
 
 const MAGIC: [u8; 8] = *b"RONDOMAN";
-const VERSION: u32 = 2;
+/// The format in which the value tables follow the list.
+const VERSION: u32 = 3;
+/// The format of an engine that has never kept a value apart. Release f0c303f reads it.
+const VERSION_WITHOUT_VALUES: u32 = 2;
 /// Length of the header: magic, version, padding, length of the list, checksum.
 const HEADER_BYTES: usize = 32;
 const SECTOR_BYTES: usize = 4_096;
@@ -35,19 +39,26 @@ pub(super) struct Manifest {
     pub(super) log_is_damaged: bool,
     /// The tables by keyspace and level, in the order of [`Levels`](super::levels::Levels).
     pub(super) tables: [[Vec<TableInfo>; LEVELS]; 4],
+    #[serde(skip)]
+    pub(super) values: Option<ValueList>,
 }
 
 impl Manifest {
     pub(super) fn table_ids(&self) -> impl Iterator<Item = u64> {
-        self.tables.iter().flatten().flatten().map(|table| table.id)
+        let values = self.values.iter().flat_map(|values| &values.tables).map(|(_, table)| table);
+        self.tables.iter().flatten().flatten().chain(values).map(|table| table.id)
     }
 
     /// Encodes the list twice, each copy with its own checksum, so that damage to one copy does no harm.
     fn encode(&self) -> Vec<u8> {
-        let list = postcard::to_stdvec(self).expect("invariant: writing to a vector cannot fail");
+        let (version, list) = match &self.values {
+            Some(values) => (VERSION, postcard::to_stdvec(&(self, values))),
+            None => (VERSION_WITHOUT_VALUES, postcard::to_stdvec(self)),
+        };
+        let list = list.expect("invariant: writing to a vector cannot fail");
         let mut copy = vec![0; HEADER_BYTES];
         copy[..8].copy_from_slice(&MAGIC);
-        copy[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        copy[8..12].copy_from_slice(&version.to_le_bytes());
         copy[16..24].copy_from_slice(&(list.len() as u64).to_le_bytes());
         copy[24..32].copy_from_slice(&xxh3_64(&list).to_le_bytes());
         copy.extend_from_slice(&list);
@@ -65,9 +76,14 @@ impl Manifest {
     fn decode_copy(copy: &[u8]) -> Option<Self> {
         let (header, list) = copy.split_at_checked(HEADER_BYTES)?;
         let list = list.get(..usize::try_from(u64_at(header, 16)).ok()?)?;
-        let is_whole = u64_at(header, 24) == xxh3_64(list);
-        let is_known = is_whole && header[..8] == MAGIC && u32_at(header, 8) == VERSION;
-        is_known.then(|| postcard::from_bytes(list).ok()).flatten()
+        let is_whole = u64_at(header, 24) == xxh3_64(list) && header[..8] == MAGIC;
+        let (manifest, rest) = is_whole.then(|| postcard::take_from_bytes(list).ok()).flatten()?;
+        // The checksum does not cover the version, so the rest must agree with it.
+        match u32_at(header, 8) {
+            VERSION => Some(Self { values: Some(postcard::from_bytes(rest).ok()?), ..manifest }),
+            VERSION_WITHOUT_VALUES if rest.is_empty() => Some(manifest),
+            _ => None,
+        }
     }
 
     /// Writes the manifest durably as number `number`.
@@ -190,10 +206,20 @@ mod tests {
     fn a_later_format_is_not_damage() {
         let dir = tempfile::tempdir().unwrap();
         let mut bytes = manifest(1).encode();
-        bytes[8] += 1;
+        bytes[8] = VERSION as u8 + 1;
         fs::write(path(dir.path(), 1), bytes).unwrap();
         let refused = Manifest::read(dir.path()).unwrap_err();
         assert!(matches!(&refused, EngineError::Unopenable(text) if text.contains("use a later release")), "{refused}");
+    }
+
+    #[test]
+    fn a_flipped_version_does_not_lose_the_value_tables() {
+        assert_eq!(u32_at(&manifest(1).encode(), 8), 2, "earlier releases read it");
+        let values = ValueList { tables: vec![(1..=2, TableInfo::default())], gap: None };
+        let manifest = Manifest { values: Some(values), ..manifest(1) };
+        let mut bytes = manifest.encode();
+        bytes[8] ^= 1;
+        assert_eq!(Manifest::decode(&bytes), Some(manifest));
     }
 
     #[test]

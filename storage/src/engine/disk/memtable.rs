@@ -122,6 +122,19 @@ impl Memtable {
         Box::new(walk.map(Ok))
     }
 
+    /// Returns about `count` keys at equal distances, and the number of rows that each stands for.
+    pub(super) fn sample(&self, count: usize) -> (Vec<Bytes>, usize) {
+        let rows: usize = self.parts.iter().map(|part| part.read().len()).sum();
+        let (step, mut keys, mut passed) = (rows.div_ceil(count).max(1), Vec::new(), 0_usize);
+        for part in &self.parts {
+            let part = part.read();
+            let first = passed.next_multiple_of(step) - passed;
+            keys.extend(part.keys().skip(first).step_by(step).map(|name| name.key.clone()));
+            passed += part.len();
+        }
+        (keys, step)
+    }
+
     /// Returns the size of keys, values and their bookkeeping in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
@@ -302,7 +315,7 @@ impl MemtableIter<'_> {
         let rows = std::iter::from_fn(|| if is_ascending { rows.next() } else { rows.next_back() });
         for (name, row) in rows.take(CHUNK_ROWS) {
             seen += 1;
-            chunk.extend(row.at(self.snapshot).map(|it| Row { key: name.key.clone(), value: it.value.clone() }));
+            chunk.extend(row.at(self.snapshot).map(|it| Row::new(name.key.clone(), it.value.clone())));
             last = Some(&name.key);
         }
         if seen < CHUNK_ROWS {

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     fn row(key: &'static str, value: &'static str) -> Result<Row, ReadError> {
-        Ok(Row { key: Bytes::from(key), value: Some(Bytes::from(value)) })
+        Ok(Row::new(Bytes::from(key), Some(Bytes::from(value))))
     }
 
     fn source(rows: &[(&'static str, &'static str)]) -> Source<'static> {

@@ -10,6 +10,14 @@ pub(super) struct Row {
     pub(super) key: Bytes,
     /// `None`: the row was removed. A removal hides the rows of the key in deeper tables.
     pub(super) value: Option<Bytes>,
+    /// True if `value` is a [`Reference`](super::values::Reference) to the value.
+    pub(super) is_reference: bool,
+}
+
+impl Row {
+    pub(super) fn new(key: Bytes, value: Option<Bytes>) -> Self {
+        Self { key, value, is_reference: false }
+    }
 }
 
 /// Why a row could not be read.

@@ -1,7 +1,7 @@
 //! Verifies tables in the background, so that damage is found while the other replicas still have the rows.
 
 use super::core::Core;
-use crate::engine::{EngineError, Keyspace, ScrubProgress};
+use crate::engine::{EngineError, ScrubProgress};
 
 /// The position of the current pass. Tables are read in the order of their numbers.
 #[derive(Debug, Default)]
@@ -17,8 +17,7 @@ impl Scrub {
     /// See [`Engine::scrub`](crate::engine::Engine::scrub).
     pub(super) fn step(&mut self, core: &Core, bytes_max: u64) -> Result<ScrubProgress, EngineError> {
         let contents = core.catalogue.now();
-        let mut tables: Vec<_> =
-            Keyspace::ALL.iter().flat_map(|&keyspace| contents.tables[keyspace as usize].tables()).collect();
+        let mut tables: Vec<_> = contents.all_tables().collect();
         tables.sort_unstable_by_key(|table| table.info.id);
         let until = *self.until.get_or_insert_with(|| tables.last().map_or(0, |newest| newest.info.id + 1));
         tables.retain(|table| (self.table..until).contains(&table.info.id));

@@ -14,15 +14,17 @@ use crate::engine::{EngineError, Keyspace};
 pub(super) enum BackgroundWork {
     Flush,
     Merge(Keyspace),
+    Reclaim(Keyspace),
 }
 
 impl BackgroundWork {
-    const KINDS: usize = 1 + Keyspace::ALL.len();
+    const KINDS: usize = 1 + 2 * Keyspace::ALL.len();
 
     fn index(self) -> usize {
         match self {
             Self::Flush => 0,
             Self::Merge(keyspace) => 1 + keyspace as usize,
+            Self::Reclaim(keyspace) => 1 + Keyspace::ALL.len() + keyspace as usize,
         }
     }
 }
@@ -95,6 +97,11 @@ impl Signal {
         state.failures[work.index()] = failure;
         drop(state);
         self.changed.notify_all();
+    }
+
+    /// Forgets the failure of work that is no longer due.
+    pub(super) fn forget_failure(&self, work: BackgroundWork) {
+        self.state.lock().failures[work.index()] = None;
     }
 
     /// Returns a current failure of the background work, if any.

@@ -8,22 +8,24 @@ mod file;
 mod filter;
 pub(super) mod fuzzing;
 mod rows;
+mod sample;
 #[cfg(test)]
 pub(super) mod tests;
+mod values;
 mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(super) use block::Codec;
-use block::{Block, BlockHandle, unseal};
+use block::{Block, unseal};
+pub(super) use block::{BlockHandle, Codec};
 use file::TableFile;
 use filter::Filter;
 pub(super) use filter::KeyHash;
@@ -31,7 +33,7 @@ pub(super) use writer::{TableWriter, WriteBack};
 
 use super::damage::{Damages, FailedReads};
 use super::record::{u32_at, u64_at};
-use super::row::{IoMode, ReadError};
+use super::row::{IoMode, ReadError, Row};
 use crate::engine::Keyspace;
 
 const MAGIC: [u8; 8] = *b"RONDOTAB";
@@ -60,6 +62,8 @@ pub(super) enum TableKind {
     OneByOne,
     /// In ranges, for which a filter is useless.
     InRanges,
+    /// By references, which lead only to keys that the table has.
+    Values,
 }
 
 impl TableKind {
@@ -135,7 +139,9 @@ impl TablesShared {
 pub(super) struct Table {
     pub(super) info: TableInfo,
     keyspace: Keyspace,
+    kind: TableKind,
     shared: Arc<TablesShared>,
+    has_damage: AtomicBool,
     /// `None`: the file is missing, or its footer, filter or top of the index is damaged.
     content: Option<TableContent>,
 }
@@ -155,14 +161,16 @@ impl Table {
         dir: &Path,
         info: TableInfo,
         keyspace: Keyspace,
+        kind: TableKind,
         shared: &Arc<TablesShared>,
     ) -> Result<Self, ReadError> {
-        let content = match TableContent::open(&path(dir, info.id), &info, TableKind::of(keyspace)) {
+        let content = match TableContent::open(&path(dir, info.id), &info, kind) {
             Ok(content) => Some(content),
             Err(ReadError::Damaged(_)) => None,
             Err(error) => return Err(error),
         };
-        let table = Self { info, keyspace, shared: Arc::clone(shared), content };
+        let table =
+            Self { info, keyspace, kind, shared: Arc::clone(shared), has_damage: AtomicBool::new(false), content };
         if table.content.is_none() {
             table.damaged(&table.info.first, &table.info.last);
         }
@@ -172,6 +180,11 @@ impl Table {
     /// True if the footer, the filter and the top of the index are intact.
     pub(super) fn is_whole(&self) -> bool {
         self.content.is_some()
+    }
+
+    /// True if a read has found damage. This stays so after the table was replaced.
+    pub(super) fn has_damage(&self) -> bool {
+        self.has_damage.load(Ordering::SeqCst)
     }
 
     /// True if the key is between the first and the last key of the table.
@@ -184,8 +197,8 @@ impl Table {
         *self.info.first <= *last && *first <= *self.info.last
     }
 
-    /// Returns the row of the key in this table: `None` if there is none, `Some(None)` for a removal.
-    pub(super) fn get(&self, key: &[u8], hash: KeyHash, mode: IoMode) -> Result<Option<Option<Bytes>>, ReadError> {
+    /// Returns the row of the key in this table.
+    pub(super) fn get(&self, key: &[u8], hash: KeyHash, mode: IoMode) -> Result<Option<Row>, ReadError> {
         if !self.spans(key) {
             return Ok(None);
         }
@@ -200,7 +213,12 @@ impl Table {
         let block_at = part.upper_bound(key);
         let block = self.block(part.place(block_at), mode, || self.key_bounds(top, part_at, &part, block_at))?;
         let row = block.lower_bound(key);
-        Ok((row < block.rows() && block.key(row) == key).then(|| block.value(row)))
+        Ok((row < block.rows() && block.key(row) == key).then(|| block.row(row)))
+    }
+
+    fn top(&self) -> Result<&Block, ReadError> {
+        let top = self.content.as_ref().map(|content| &content.top);
+        top.ok_or_else(|| self.damaged(&self.info.first, &self.info.last))
     }
 
     /// Returns a part of the index, from the cache if possible.
@@ -252,6 +270,7 @@ impl Table {
     }
 
     fn damaged(&self, first: &[u8], last: &[u8]) -> ReadError {
+        self.has_damage.store(true, Ordering::SeqCst);
         self.shared.damages.note(self.info.id, self.keyspace, first, last);
         ReadError::Damaged(format!("checksum mismatch in table {:x}", self.info.id))
     }

@@ -18,6 +18,7 @@ use super::log::Log;
 use super::memtable::Memtables;
 use super::record;
 use super::signal::BackgroundWork;
+use super::space::MEASUREMENTS_PER_MEMTABLE;
 use crate::engine::{Batch, BatchCallback, Durability, EngineError, stale};
 
 /// Maximum number of batches in a group.
@@ -38,6 +39,8 @@ pub(super) enum Command {
     Batch(QueuedBatch),
     /// Nothing was written for a while. Memtables above a minimum size are flushed to free their memory.
     Idle,
+    /// A flush would free space on the disk.
+    Flush,
     Checkpoint(PathBuf, Sender<Result<(), EngineError>>),
     Close,
 }
@@ -61,6 +64,8 @@ pub(super) struct Writer {
     active: Arc<Memtables>,
     /// Bytes written to the log before the active memtables were started.
     log_before: u64,
+    /// Bytes of keys and values since the writer last measured the free space.
+    unmeasured_bytes: u64,
     copies: CopyRun,
     group: Vec<QueuedBatch>,
     buffer: Vec<u8>,
@@ -78,6 +83,7 @@ impl Writer {
             receiver,
             next: None,
             log_before: 0,
+            unmeasured_bytes: 0,
             group: Vec::with_capacity(GROUP_BATCHES_MAX),
             // Unused room takes no memory, but each buffer that is outgrown stays resident for a while.
             buffer: Vec::with_capacity(BUFFER_BYTES_KEPT),
@@ -97,7 +103,8 @@ impl Writer {
                     self.gather(first);
                     self.commit();
                 }
-                Command::Idle => self.flush_idle(),
+                Command::Idle => self.flush_above(IDLE_FLUSH_BYTES_MIN),
+                Command::Flush => self.flush_above(0),
                 Command::Checkpoint(dir, reply) => {
                     // The caller may no longer be waiting.
                     let _ = reply.send(self.checkpoint(&dir));
@@ -140,6 +147,7 @@ impl Writer {
             }
         }
         self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.unmeasured_bytes += bytes;
     }
 
     fn commit(&mut self) {
@@ -157,6 +165,10 @@ impl Writer {
             Ok(first) => self.apply(first),
         }
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);
+        if self.unmeasured_bytes >= self.core.options.memtable_bytes / MEASUREMENTS_PER_MEMTABLE {
+            self.unmeasured_bytes = 0;
+            self.core.measure_space();
+        }
     }
 
     /// Fails the batches that were built before a write failure, because they may depend on the failed write.
@@ -278,8 +290,8 @@ impl Writer {
         }
     }
 
-    fn flush_idle(&mut self) {
-        if self.active.bytes() >= IDLE_FLUSH_BYTES_MIN && self.core.blocked_by().is_none() {
+    fn flush_above(&mut self, bytes_min: u64) {
+        if self.active.bytes() >= bytes_min && self.core.blocked_by().is_none() {
             self.rotate();
         }
     }

@@ -60,6 +60,11 @@ impl DiskGuard {
         self.space().map_or(RESERVE_BYTES_MAX, |(_, total)| share_of(total))
     }
 
+    /// The free bytes below which writes are refused. 0 if the file system does not tell its size.
+    pub(in crate::store) fn reserve_bytes(&self) -> u64 {
+        self.reserve_bytes.unwrap_or_else(|| self.space().map_or(0, |(_, total)| share_of(total)))
+    }
+
     /// The available and the total number of bytes.
     fn space(&self) -> Option<(u64, u64)> {
         // A simulation must not depend on the machine that runs it.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_ring::PartitionCount;
+use rondo_ring::{ClusterVersion, PartitionCount};
 use smallvec::smallvec;
 
 use super::high_water_mark::{HighWaterMark, HighWaterMarkFile, SyncMode};
@@ -163,6 +163,7 @@ impl Store {
             let (low, available_bytes) = (inner.guard.is_low(), inner.guard.available_bytes());
             tracing::warn!(low, available_bytes, "the disk guard now accepts other kinds of writes than before");
         }
+        inner.engine.set_reserve(inner.guard.reserve_bytes());
         if !inner.is_only_copying() {
             inner.save_peer_disks();
         }
@@ -174,6 +175,14 @@ impl Store {
         if let Some(lifecycle) = &inner.lifecycle {
             lifecycle.directory.reserve();
             inner.update_mark(lifecycle);
+        }
+    }
+
+    /// Lets the engine use the formats of a cluster version. Call it only when that version is decided and on this disk,
+    /// because there is no way back.
+    pub fn follow_cluster_version(&self, version: ClusterVersion) {
+        if version >= ClusterVersion::VALUE_TABLES {
+            self.inner.engine.keep_values_apart();
         }
     }
 

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::engine::Keyspace;
 use crate::store::partitions::merkle::ScannedPage;
+use crate::store::partitions::summary::Summary;
 use crate::store::rows::in_flight::EarlierWrites;
-use crate::store::rows::index::counters_of;
 use crate::store::{Inner, Recovery, scan};
-use crate::versions::{ActorId, Object};
+use crate::versions::ActorId;
 
 /// The maximum number of rows per page. The engine may end a page earlier because of its size.
 const PAGE_ROWS: usize = 1_024;
@@ -91,7 +90,7 @@ impl Inner {
     ) -> Option<ScannedPage> {
         let (first, last) = partitions.tokens(partition);
         let (from, to) = scan::bounds(first, last, Some(after).filter(|after| !after.is_empty()));
-        let rows = match self.engine.scan(Keyspace::Objects, &from, to.as_deref(), PAGE_ROWS) {
+        let rows = match self.engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS) {
             Ok(rows) => rows,
             Err(error) => {
                 tracing::warn!(partition = partition.0, %error, "this partition has no digest until a scan succeeds");
@@ -100,18 +99,18 @@ impl Inner {
         };
         let upto = rows.last().map(|(row, _)| row.clone());
         let mut counters: BTreeMap<ActorId, u64> = BTreeMap::new();
-        let digest = |(row, envelope): (_, _)| match Object::decode(&envelope) {
-            Ok(object) => {
-                for (actor, counter) in counters_of(&object) {
+        let digest = |(row, scanned): (_, _)| match Summary::of(&scanned) {
+            Some(summary) => {
+                for (actor, counter) in summary.counters {
                     let highest = counters.entry(actor).or_default();
                     *highest = counter.max(*highest);
                 }
-                if !object.has_value() {
+                if !summary.has_value {
                     self.add_dead_row(&row);
                 }
-                Object::digest(&envelope).map(|digest| (row, digest))
+                Some((row, summary.digest))
             }
-            Err(_) => {
+            None => {
                 self.counters.note_damage();
                 None
             }

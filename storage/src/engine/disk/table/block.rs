@@ -1,9 +1,11 @@
 //! Blocks: rows in key order under one checksum. A table is read block by block. `docs/formats.md` describes the bytes.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::super::record::{u32_at, u64_at};
+use super::super::row::Row;
 
 /// Header of a block: checksum, length of the content, codec, padding.
 pub(super) const HEADER_BYTES: usize = 16;
@@ -11,6 +13,8 @@ pub(super) const HEADER_BYTES: usize = 16;
 const COVERED_FROM: usize = 8;
 /// Header of a row: length of the key, length of the value plus one.
 const ROW_HEADER_BYTES: usize = 6;
+/// This bit of the length of a value is set if the value is a reference.
+const REFERENCE: u32 = 1 << 31;
 /// How many bytes each byte of LZ4 stands for at most.
 const LZ4_RATIO_MAX: usize = 255;
 
@@ -22,11 +26,11 @@ pub(in crate::engine::disk) enum Codec {
 }
 
 /// The position of a block in its table.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct BlockHandle {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::engine::disk) struct BlockHandle {
     pub(super) offset: u64,
     /// Length on disk, including the header.
-    pub(super) len: u32,
+    pub(in crate::engine::disk) len: u32,
 }
 
 impl BlockHandle {
@@ -59,12 +63,20 @@ pub(super) struct BlockBuilder {
 impl BlockBuilder {
     /// Adds a row. Rows must be added in key order. `None`: the row was removed.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.push(key, value, 0);
+    }
+
+    pub(super) fn add_row(&mut self, row: &Row) {
+        self.push(&row.key, row.value.as_deref(), if row.is_reference { REFERENCE } else { 0 });
+    }
+
+    fn push(&mut self, key: &[u8], value: Option<&[u8]>, flags: u32) {
         self.offsets.push(u32::try_from(self.rows.len()).expect("invariant: a block is far below 4 GiB"));
         let key_len = u16::try_from(key.len()).expect("invariant: the engine checked the key's length");
         let value_len = value.map_or(0, |value| value.len() + 1);
         let value_len = u32::try_from(value_len).expect("invariant: the engine checked the value's length");
         self.rows.extend_from_slice(&key_len.to_le_bytes());
-        self.rows.extend_from_slice(&value_len.to_le_bytes());
+        self.rows.extend_from_slice(&(value_len | flags).to_le_bytes());
         self.rows.extend_from_slice(key);
         self.rows.extend_from_slice(value.unwrap_or_default());
     }
@@ -154,7 +166,7 @@ impl Block {
             return false;
         };
         let [low, high, value_len @ ..] = *header;
-        let value_len = (u32::from_le_bytes(value_len) as usize).saturating_sub(1);
+        let value_len = ((u32::from_le_bytes(value_len) & !REFERENCE) as usize).saturating_sub(1);
         start + ROW_HEADER_BYTES + usize::from(u16::from_le_bytes([low, high])) + value_len <= rows_end
     }
 
@@ -189,8 +201,19 @@ impl Block {
     /// Shares the memory of the block. `None`: the row was removed.
     pub(super) fn value(&self, row: usize) -> Option<Bytes> {
         let (header, key) = (self.start(row), self.key_range(row));
-        let len = (u32_at(&self.content, header + 2) as usize).checked_sub(1)?;
+        let len = ((u32_at(&self.content, header + 2) & !REFERENCE) as usize).checked_sub(1)?;
         Some(self.content.slice(key.end..key.end + len))
+    }
+
+    /// Shares the memory of the block.
+    pub(super) fn row(&self, row: usize) -> Row {
+        let is_reference = u32_at(&self.content, self.start(row) + 2) & REFERENCE != 0;
+        Row { key: self.key_bytes(row), value: self.value(row), is_reference }
+    }
+
+    /// Returns the last row that begins at or before this byte of the content.
+    pub(super) fn row_at(&self, byte: u64) -> usize {
+        self.first_row(|row| self.start(row) as u64 > byte).saturating_sub(1)
     }
 
     /// Returns the block that a row of an index refers to.
@@ -200,19 +223,20 @@ impl Block {
 
     /// Returns the first row whose key is not less than `key`.
     pub(super) fn lower_bound(&self, key: &[u8]) -> usize {
-        self.first_where(|found| found >= key)
+        self.first_row(|row| self.key(row) >= key)
     }
 
     /// Returns the first row whose key is greater than `key`.
     pub(super) fn upper_bound(&self, key: &[u8]) -> usize {
-        self.first_where(|found| found > key)
+        self.first_row(|row| self.key(row) > key)
     }
 
-    fn first_where(&self, holds: impl Fn(&[u8]) -> bool) -> usize {
+    /// Returns the first row for which `holds`. It must hold for all later rows too.
+    pub(super) fn first_row(&self, holds: impl Fn(usize) -> bool) -> usize {
         let (mut low, mut high) = (0, self.rows);
         while low < high {
             let middle = low.midpoint(high);
-            if holds(self.key(middle)) { high = middle } else { low = middle + 1 }
+            if holds(middle) { high = middle } else { low = middle + 1 }
         }
         low
     }

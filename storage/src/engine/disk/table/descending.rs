@@ -2,7 +2,7 @@
 
 use super::block::Block;
 use super::{Table, TableContent};
-use crate::engine::disk::row::{IoMode, ReadError, Row, Source};
+use crate::engine::disk::row::{IoMode, ReadError, Source};
 
 impl Table {
     /// Returns the rows with `from <= key < to`, the highest key first. Waits for the disk. After an error it continues
@@ -29,7 +29,7 @@ impl Table {
 
 fn rows_of_block(block: Block, to: Option<&[u8]>) -> Source<'static> {
     let end = to.map_or(block.rows(), |to| block.lower_bound(to));
-    Box::new((0..end).rev().map(move |at| Ok(Row { key: block.key_bytes(at), value: block.value(at) })))
+    Box::new((0..end).rev().map(move |at| Ok(block.row(at))))
 }
 
 /// The rows of an index that can lead to keys below `to`, the last one first.

@@ -72,7 +72,7 @@ impl Iterator for Rows<'_> {
                     return None;
                 }
                 *next += 1;
-                return Some(Ok(Row { key: block.key_bytes(at), value: block.value(at) }));
+                return Some(Ok(block.row(at)));
             }
             match self.next_block()? {
                 Ok(block) => self.block = Some(block),

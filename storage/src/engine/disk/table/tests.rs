@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
@@ -17,18 +18,18 @@ fn write(dir: &Path, keyspace: Keyspace, codec: Codec, model: &Model) -> TableIn
     let mut writer = TableWriter::create(dir, ID, TableKind::of(keyspace), codec).unwrap();
     for (key, value) in model {
         let value = value.as_deref().map(Bytes::copy_from_slice);
-        writer.add(&Row { key: Bytes::copy_from_slice(key), value }).unwrap();
+        writer.add(&Row::new(Bytes::copy_from_slice(key), value)).unwrap();
     }
     writer.finish().unwrap()
 }
 
 fn open(dir: &Path, keyspace: Keyspace, info: &TableInfo) -> Table {
-    Table::open(dir, info.clone(), keyspace, &Arc::new(TablesShared::new(1 << 20))).unwrap()
+    Table::open(dir, info.clone(), keyspace, TableKind::of(keyspace), &Arc::new(TablesShared::new(1 << 20))).unwrap()
 }
 
 fn get(table: &Table, key: &[u8], mode: IoMode) -> Result<Option<Option<Vec<u8>>>, ReadError> {
     let row = table.get(key, KeyHash::of(key), mode)?;
-    Ok(row.map(|value| value.map(|value| value.to_vec())))
+    Ok(row.map(|row| row.value.map(|value| value.to_vec())))
 }
 
 fn shown(row: Row) -> (Vec<u8>, Option<Vec<u8>>) {

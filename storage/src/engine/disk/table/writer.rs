@@ -88,22 +88,35 @@ impl TableWriter {
     /// # Errors
     /// The disk returned an error. The caller must remove the file.
     pub(in crate::engine::disk) fn add(&mut self, row: &Row) -> io::Result<()> {
-        let value = row.value.as_deref();
-        if self.info.rows == 0 {
-            self.info.first = row.key.to_vec();
-        }
-        let row_bytes = row.key.len() + value.map_or(0, <[u8]>::len);
+        let row_bytes = row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
         if !self.block.is_empty() && self.block.len() + row_bytes > BLOCK_BYTES {
             self.end_block(separator(&self.last, &row.key))?;
         }
-        self.block.add(&row.key, value);
+        if self.info.rows == 0 {
+            self.info.first = row.key.to_vec();
+        }
+        self.block.add_row(row);
         if self.kind.has_filter() {
             self.hashes.push(KeyHash::of(&row.key));
         }
         self.info.rows += 1;
-        self.info.removals += u64::from(value.is_none());
+        self.info.removals += u64::from(row.value.is_none());
         self.last = row.key.clone();
         Ok(())
+    }
+
+    /// Like [`add`](Self::add), for a value table. Returns the block of the row.
+    pub(in crate::engine::disk) fn add_alone(&mut self, row: &Row) -> io::Result<BlockHandle> {
+        self.add(row)?;
+        self.end_last_block()
+    }
+
+    pub(in crate::engine::disk) fn id(&self) -> u64 {
+        self.info.id
+    }
+
+    pub(in crate::engine::disk) fn kind(&self) -> TableKind {
+        self.kind
     }
 
     /// Returns the length of the file so far, including the unfinished block.
@@ -116,8 +129,9 @@ impl TableWriter {
     /// # Errors
     /// The disk returned an error. The caller must remove the file.
     pub(in crate::engine::disk) fn finish(mut self) -> io::Result<TableInfo> {
-        let behind_all = [&self.last[..], &[0]].concat();
-        self.end_block(&behind_all)?;
+        if self.kind != TableKind::Values {
+            self.end_last_block()?;
+        }
         self.end_part();
         let (table, start) = (self.info.id, self.written);
         let filter = if self.kind.has_filter() { Filter::build(&self.hashes) } else { Vec::new() };
@@ -131,8 +145,13 @@ impl TableWriter {
         Ok(self.info)
     }
 
+    /// Ends the current block right behind its last key.
+    fn end_last_block(&mut self) -> io::Result<BlockHandle> {
+        self.end_block(&[&self.last[..], &[0]].concat())
+    }
+
     /// Ends the current block. `until` is greater than every key of the block, and not greater than the next key.
-    fn end_block(&mut self, until: &[u8]) -> io::Result<()> {
+    fn end_block(&mut self, until: &[u8]) -> io::Result<BlockHandle> {
         let is_attempted = self.incompressible < ATTEMPTS || self.incompressible.is_multiple_of(ATTEMPTS);
         let (codec, plain_bytes) = (if is_attempted { self.codec } else { Codec::Plain }, self.block.len());
         let place = self.block.finish(codec, self.info.id, self.written, &mut self.buffer);
@@ -142,7 +161,10 @@ impl TableWriter {
         if self.part.builder.len() >= BLOCK_BYTES {
             self.end_part();
         }
-        if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
+        if self.buffer.len() >= WRITE_BYTES {
+            self.write()?;
+        }
+        Ok(place)
     }
 
     fn end_part(&mut self) {
