@@ -1,6 +1,5 @@
-//! The responses that nodes write and the command line reads. `docs/api.md` describes them. They are JSON, except for
-//! the pages of a backup and the [`reports`] from which a node computes some of them. Both sides also read
-//! the lines of a [`batch`].
+//! The responses that nodes write and clients read. `docs/api.md` describes them. They are JSON, except for
+//! the pages of a backup and the [`reports`] from which a node computes some of them.
 //!
 //! The schemas of `/openapi.json` are derived from these types, and have their comments as descriptions.
 //!
@@ -8,10 +7,9 @@
 
 pub mod admin;
 pub mod backup;
-pub mod batch;
 pub mod buckets;
 mod checks;
-mod dump_line;
+mod fields;
 pub mod json;
 pub mod metadata;
 pub mod nodes;
@@ -27,9 +25,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Advice, Check};
-pub use dump_line::{
-    DEFAULT_TYPE, content_type, dump_line, is_json, push, push_siblings, push_version, rfc3339, timestamp,
-};
+pub use fields::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
 
 /// `GET /v1/cluster`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

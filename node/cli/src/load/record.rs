@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
-use rondo_api::batch::check_put;
+use rondo_lines::batch::check_put;
 use rondo_storage::Key;
 
 use super::arguments::ReadOptions;

@@ -1,7 +1,8 @@
 //! Writes versions with `POST /v1/batch`, and repeats the lines that may pass later.
 
 use http::{HeaderMap, Method, StatusCode};
-use rondo_api::{push, push_version};
+use rondo_api::push;
+use rondo_lines::push_version;
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Sibling;
 use serde::Deserialize;

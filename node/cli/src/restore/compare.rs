@@ -6,7 +6,7 @@ use std::pin::pin;
 use futures_util::{TryStreamExt, stream};
 use http::{Method, StatusCode};
 use jiff::Timestamp;
-use rondo_api::content_type;
+use rondo_lines::content_type;
 use rondo_storage::versions::Sibling;
 use serde::Serialize;
 

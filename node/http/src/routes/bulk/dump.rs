@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rondo_api::dump_line;
 use rondo_coordinator::{ListItem, Trace};
+use rondo_lines::dump_line;
 use rondo_server::panics::contained;
 use rondo_storage::Key;
 use rondo_storage::versions::Object;

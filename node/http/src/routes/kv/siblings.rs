@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-pub(crate) use rondo_api::{DEFAULT_TYPE, content_type, is_json, push, rfc3339, timestamp};
+pub(crate) use rondo_api::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
+pub(crate) use rondo_lines::content_type;
 use rondo_storage::versions::{ETag, Metadata, Sibling};
 use serde::de::IgnoredAny;
 

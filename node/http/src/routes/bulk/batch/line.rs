@@ -4,10 +4,10 @@ use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderName};
 use http::{HeaderValue, Response};
 use http_body_util::{BodyExt, Full};
-use rondo_api::batch::{Content, Line, LineError, Operation, Options};
 use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX};
 use rondo_config::HttpLimits;
 use rondo_coordinator::Bucket;
+use rondo_lines::batch::{Content, Line, LineError, Operation, Options};
 use rondo_server::Scope;
 use rondo_storage::Key;
 

@@ -1,8 +1,8 @@
 //! A line with `siblings`: all versions of a key, which replace everything that the key had.
 
 use http::HeaderValue;
-use rondo_api::batch::{Content, SIBLINGS_MAX, Version};
 use rondo_coordinator::{Bucket, Outcome};
+use rondo_lines::batch::{Content, SIBLINGS_MAX, Version};
 use rondo_storage::versions::{Conflict, ETag};
 
 use crate::problem::Problem;

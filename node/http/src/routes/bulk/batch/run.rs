@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use rondo_api::batch::Line;
+use rondo_lines::batch::Line;
 use rondo_server::panics::contained;
 use tokio::task::JoinHandle;
 

@@ -1,7 +1,7 @@
 //! Events as a client gets them.
 
 use bytes::Bytes;
-use rondo_api::{push_siblings, push_version};
+use rondo_lines::{push_siblings, push_version};
 use rondo_server::WatchEvent;
 use rondo_storage::Key;
 use rondo_storage::versions::{Object, Sibling};

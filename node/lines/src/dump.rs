@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jiff::Timestamp;
+use rondo_api::{DEFAULT_TYPE, is_json, push, rfc3339};
 use rondo_storage::Key;
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::{Conflict, Metadata, Object, Sibling};
 use serde::Serialize;
 use serde::de::IgnoredAny;
-
-/// Content type of a value that was stored without one.
-pub const DEFAULT_TYPE: &str = "application/octet-stream";
 
 /// Writes the line that stores the versions of a key again. Empty if there is none. `conflict` and `blind_put` are
 /// properties of the key's bucket.
@@ -119,35 +116,12 @@ fn is_one_line_of_json(text: &str) -> bool {
     !text.contains(['\n', '\r']) && text.trim_ascii() == text && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
-/// `"name":value`.
-pub fn push(out: &mut Vec<u8>, name: &str, value: &impl Serialize) {
-    serde_json::to_writer(&mut *out, name).expect("writing to a vector cannot fail");
-    out.push(b':');
-    serde_json::to_writer(out, value).expect("texts and numbers are always JSON");
-}
-
 /// The content type as it was sent, or the default.
 pub fn content_type(metadata: &Metadata) -> String {
     match metadata.content_type.as_ref() {
         b"" => DEFAULT_TYPE.to_owned(),
         sent => String::from_utf8_lossy(sent).into_owned(),
     }
-}
-
-/// Whether a value of this type is JSON.
-pub fn is_json(content_type: &str) -> bool {
-    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    essence == "application/json" || essence.ends_with("+json")
-}
-
-/// Formats µs since 1970 as RFC 3339.
-pub fn rfc3339(us: u64) -> String {
-    timestamp(us).to_string()
-}
-
-/// Converts µs since 1970. Times after the end of the calendar become its end.
-pub fn timestamp(us: u64) -> Timestamp {
-    i64::try_from(us).ok().and_then(|us| Timestamp::from_microsecond(us).ok()).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use rondo_storage::Key;
 use rondo_storage::key::KeyError;
 use rondo_text::is_word;
 
-use crate::json::{Json, JsonError, TEXT_BYTES_MAX};
-use crate::metadata::{META_BYTES_MAX, META_FIELDS_MAX};
 use fields::Fields;
+use rondo_api::json::{Json, JsonError, TEXT_BYTES_MAX};
+use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX};
 pub use version::{Content, Expiry, Version};
 
 /// Maximum number of `siblings` in a line. No bucket allows more.

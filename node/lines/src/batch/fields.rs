@@ -1,7 +1,7 @@
 //! The fields of a line or of a version, before their values are read.
 
 use super::LineError;
-use crate::json::{Json, TEXT_BYTES_MAX};
+use rondo_api::json::{Json, TEXT_BYTES_MAX};
 
 /// The fields in which `null` has a meaning. In all others it counts as absent.
 const NULLABLE: [&str; 2] = ["value", "expires"];

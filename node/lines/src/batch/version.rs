@@ -12,9 +12,9 @@ use rondo_storage::versions::Metadata;
 
 use super::LineError;
 use super::fields::Fields;
-use crate::json::{Json, JsonError};
-use crate::metadata::{META_BYTES_MAX, META_FIELDS_MAX, TYPE_BYTES_MAX, is_form};
-use crate::{DEFAULT_TYPE, rfc3339};
+use rondo_api::json::{Json, JsonError};
+use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX, TYPE_BYTES_MAX, is_form};
+use rondo_api::{DEFAULT_TYPE, rfc3339};
 
 pub(super) const FIELDS: &[&str] = &["value", "text", "base64", "content_type", "content_encoding", "meta", "expires"];
 
