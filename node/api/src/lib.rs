@@ -11,9 +11,12 @@ pub mod buckets;
 mod checks;
 mod fields;
 pub mod json;
+pub mod listing;
 pub mod metadata;
 pub mod nodes;
+mod problem;
 pub mod reports;
+mod ring;
 pub mod schema;
 pub mod transfers;
 pub mod versions;
@@ -26,6 +29,8 @@ use serde::{Deserialize, Serialize};
 
 pub use checks::{Advice, Check};
 pub use fields::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
+pub use problem::Problem;
+pub use ring::Ring;
 
 /// `GET /v1/cluster`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod audit;
+pub(crate) mod cluster;
 pub(crate) mod cross_origin;
 pub(crate) mod hosts;
 pub(crate) mod proxies;

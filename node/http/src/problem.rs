@@ -7,10 +7,9 @@ use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
-use rondo_api::schema;
+use rondo_api::Problem as Members;
 use rondo_coordinator::Outcome;
 use rondo_server::panics::Panicked;
-use schemars::JsonSchema;
 use serde::Serialize;
 use smallvec::SmallVec;
 
@@ -78,6 +77,7 @@ kinds! {
     MediaType = 415, "media-type", "The body has an unsupported media type";
     NoSuchRange = 416, "no-such-range", "The range is outside of the value";
     ExpectationFailed = 417, "expectation-failed", "The expectation cannot be met";
+    OtherCluster = 421, "other-cluster", "The node is no member of this cluster";
     IdempotencyKeyReused = 422, "idempotency-key-reused", "The Idempotency-Key names another write";
     Locked = 423, "locked", "The client does not have the lock of the state";
     HeadTooLarge = 431, "head-too-large", "The head of the request is too large";
@@ -85,6 +85,7 @@ kinds! {
     Internal = 500, "internal", "The node has failed at this request";
     Unavailable = 503, "quorum-unavailable", "Not enough of the key's owners can be reached";
     ContextNotReached = 503, "context-not-reached", "No reachable owner has the write in the context";
+    OutcomeForgotten = 503, "outcome-forgotten", "The key has had too many writes since the first attempt";
     NotReady = 503, "not-ready", "The node is not ready";
     NotStored = 503, "not-stored", "The change could not be stored";
     TimedOut = 504, "timed-out", "The deadline passed";
@@ -124,51 +125,6 @@ struct Inner {
     tail: Vec<u8>,
 }
 
-/// An error (RFC 9457).
-#[derive(Clone, Default, Serialize, JsonSchema)]
-#[schemars(rename = "Problem")]
-pub(crate) struct Members {
-    #[serde(rename = "type")]
-    #[schemars(with = "schema::ProblemType")]
-    kind: String,
-    title: &'static str,
-    #[schemars(range(min = 400, max = 599))]
-    status: u16,
-    detail: String,
-    /// The value of `X-Request-Id`.
-    request_id: String,
-    /// Number of owners that had to answer.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "u8", range(min = 1, max = 7))]
-    required: Option<u8>,
-    /// Number of owners that had answered.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "u8", range(max = 7))]
-    acked: Option<u8>,
-    /// Number of owners of the key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "u8", range(min = 1, max = 7))]
-    n: Option<u8>,
-    /// The invalid header, parameter or field, as it was sent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "String")]
-    parameter: Option<String>,
-    /// Its value, cut to 100 characters.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "String")]
-    value: Option<String>,
-    /// The values that are allowed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "String")]
-    allowed: Option<String>,
-    /// Whether the same request may succeed later or at another node.
-    retryable: bool,
-    /// What happened to a failed write. `not-applied`: no replica has it. `unknown`: a replica may have it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "String", extend("enum" = ["not-applied", "unknown"]))]
-    outcome: Option<&'static str>,
-}
-
 impl Problem {
     /// Also counts the reason of a 429.
     pub(crate) fn new(kind: Kind, detail: impl Into<String>) -> Self {
@@ -178,7 +134,7 @@ impl Problem {
         let (status, _, title) = kind.parts();
         let members = Members {
             kind: kind.urn(),
-            title,
+            title: title.into(),
             status,
             detail: detail.into(),
             retryable: kind.is_retryable(),
@@ -219,8 +175,8 @@ impl Problem {
     /// Adds whether a failed write may have been applied.
     pub(crate) fn outcome(mut self, outcome: Outcome) -> Self {
         self.0.members.outcome = Some(match outcome {
-            Outcome::NotApplied => "not-applied",
-            Outcome::Unknown => "unknown",
+            Outcome::NotApplied => "not-applied".into(),
+            Outcome::Unknown => "unknown".into(),
         });
         self
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tower::BoxError;
 
 use crate::auth::audit::{AuditNote, AuditedRequest};
-use crate::auth::{access, cross_origin, hosts, proxies};
+use crate::auth::{access, cluster, cross_origin, hosts, proxies};
 use crate::connection::unread_body::{self, RequestBody};
 use crate::problem::{Kind, Problem};
 use crate::request::{path, write_headers};
@@ -100,8 +100,10 @@ impl Http {
         let mut audited = audited.map(|request| AuditNote { request, service, request_id: &id, status: None });
         let (is_read, is_head) = (request.method().is_safe(), request.method() == Method::HEAD);
         let is_http_1 = request.version() < Version::HTTP_2;
-        let (request, unread) = unread_body::wrap_body(request);
-        let routed = contained(&id, self.route(request, found, &id, &mut timing)).await;
+        let (mut request, unread) = unread_body::wrap_body(request);
+        let confirmed = cluster::confirm(request.headers_mut(), || service.cluster_id());
+        let echo = confirmed.as_ref().ok().cloned().flatten();
+        let routed = contained(&id, self.route(confirmed.map(|_| request), found, &id, &mut timing)).await;
         let routed = routed.unwrap_or_else(|panicked| Err(panicked.into()));
         let mut response = routed.unwrap_or_else(|problem| problem.respond(&id).map(Either::Left));
         if is_head {
@@ -150,6 +152,7 @@ impl Http {
         if is_read {
             proxies::forbid_caching(response.headers_mut());
         }
+        response.headers_mut().extend(echo.map(|id| (cluster::CLUSTER, id)));
         response.headers_mut().insert(X_REQUEST_ID, objects::header_text(id));
         self.shard.record(operation, response.status().as_u16(), took);
         response
@@ -157,11 +160,12 @@ impl Http {
 
     async fn route(
         &self,
-        mut request: Request<RequestBody>,
+        request: Result<Request<RequestBody>, Problem>,
         found: Found,
         id: &str,
         timing: &mut RequestTiming,
     ) -> Result<Response<Body>, Problem> {
+        let mut request = request?;
         tracing::trace!(target: "rondo::step", "route {} {}", request.method(), request.uri());
         let state = &self.state;
         check_host(request.headers(), request.version())?;

@@ -15,7 +15,7 @@ use super::DocumentError;
 use super::draft::{Author, Draft};
 use super::entries::{self, Entry, Kind};
 use crate::versions::wire::{from_zigzag, zigzag};
-use crate::versions::{ActorId, Metadata};
+use crate::versions::{ActorId, CausalContext, Metadata, Object};
 
 /// A receipt stays for this time in µs, and until every owner has seen it.
 const RECEIPT_US: u64 = 300_000_000;
@@ -25,6 +25,14 @@ const RECEIPTS_MAX: usize = 256;
 const RECEIPTS_APART_MAX: usize = 4_096;
 /// The most notes of removed tallies in a document.
 const TAKEN_MAX: usize = 1_024;
+
+impl Object {
+    /// Whether the receipt of an increment that came after `seen` may be gone, or may go before the next write is done.
+    pub fn may_forget_increments_after(&self, seen: &CausalContext) -> bool {
+        let is_later = |entry: &Entry<'_>| entry.kind == Kind::Receipt && !seen.contains(entry.dot);
+        self.entries().into_iter().filter(is_later).count() >= RECEIPTS_MAX / 2
+    }
+}
 
 /// The increments of an instance from the one with the counter `origin` on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,10 +9,9 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
-use rondo_api::schema;
+use rondo_api::listing::{Item, Page};
 use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
 use rondo_server::Subscription;
-use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::admission::{Class, Permit, Reason};
@@ -58,35 +57,6 @@ pub(crate) struct ListingRequest {
     pub(crate) client: Client,
 }
 
-/// What a client sees of a key.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "ListingItem")]
-struct Item<'a> {
-    #[schemars(with = "schema::Key")]
-    key: &'a str,
-    #[schemars(with = "schema::ETag")]
-    etag: &'a str,
-    #[schemars(range(min = 1))]
-    siblings: usize,
-    bytes: u64,
-    #[schemars(extend("format" = "date-time"))]
-    modified: String,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Listing")]
-pub(crate) struct Page<'a> {
-    items: Vec<Item<'a>>,
-    /// The folders. Only with a delimiter.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    folders: Option<&'a [String]>,
-    /// The `cursor` of the next page; null if there are no more keys.
-    next: Option<String>,
-    /// The id from which a watch goes on. Only with `watch=true`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    watch_id: Option<String>,
-}
-
 /// A folder in a stream.
 #[derive(Serialize)]
 struct Folder<'a> {
@@ -106,11 +76,10 @@ struct StreamEnd {
     watch_id: Option<String>,
 }
 
-impl<'a> Item<'a> {
-    fn of(item: &'a ListItem) -> Self {
-        let ListItem { key, etag, siblings, bytes, modified_us } = item;
-        Self { key, etag: etag.as_str(), siblings: *siblings, bytes: *bytes, modified: rfc3339(*modified_us) }
-    }
+fn shown(item: &ListItem) -> Item<'_> {
+    let ListItem { key, etag, siblings, bytes, modified_us } = item;
+    let (key, etag) = (key[..].into(), etag.as_str().into());
+    Item { key, etag, siblings: *siblings, bytes: *bytes, modified: rfc3339(*modified_us) }
 }
 
 /// The first page decides the status. A stream continues with further pages.
@@ -251,8 +220,8 @@ impl ListingRequest {
     fn json(&self, page: &ListAnswer) -> Response<Body> {
         let next = page.next.as_ref().map(|key| self.cursor(key));
         let mut body = Vec::with_capacity(ITEM_BYTES * page.items.len());
-        let folders = (!self.scope.selection.delimiter.is_empty()).then_some(&page.folders[..]);
-        let items = page.items.iter().map(Item::of).collect();
+        let folders = (!self.scope.selection.delimiter.is_empty()).then_some(page.folders[..].into());
+        let items = page.items.iter().map(shown).collect();
         push_line(&mut body, &Page { items, folders, next, watch_id: self.watch_id() });
         let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -321,7 +290,7 @@ impl ListingRequest {
             while let Some(folder) = folders.next_if(is_earlier) {
                 push_line(&mut lines, &Folder { folder });
             }
-            push_line(&mut lines, &Item::of(item));
+            push_line(&mut lines, &shown(item));
         }
         folders.for_each(|folder| push_line(&mut lines, &Folder { folder }));
         lines

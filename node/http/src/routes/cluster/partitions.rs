@@ -1,37 +1,27 @@
-//! `/v1/partitions`: the owners of every partition, as the console draws them.
+//! `/v1/partitions`: the owners of every partition, which the console draws and clients route by.
 
 use std::collections::BTreeMap;
 
-use rondo_ring::{NodeId, PartitionId, ReplicationFactor, View};
-use schemars::JsonSchema;
-use serde::Serialize;
+use rondo_api::Ring;
+use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, View};
 
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 
-#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
-#[schemars(rename = "Ring", extend("additionalProperties" = true))]
-pub(crate) struct Partitions {
-    epoch: u64,
-    #[schemars(range(min = 1, max = 7))]
-    n: u8,
-    /// Names of members. The other fields refer to them by their place in this list.
-    members: Vec<String>,
-    /// The owners of each partition, the first one first.
-    owners: Vec<Vec<usize>>,
-    /// The later owners of the partitions that move.
-    #[schemars(with = "BTreeMap<String, Vec<usize>>")]
-    moving: BTreeMap<u16, Vec<usize>>,
-}
-
 /// `GET /v1/partitions`
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    Ok(json(&partitions(&*state.view()?, state.service().buckets().defaults().n)))
+    let (service, view) = (state.service(), state.view()?);
+    let cluster_id = format!("{:032x}", service.cluster_id().ok_or_else(|| state.not_ready())?);
+    let known: BTreeMap<_, _> = service.members().iter().map(|info| (info.id, info.client_addr.clone())).collect();
+    let is_up = |node| view.liveness(node) == Liveness::Up && !service.is_failing(node);
+    let address = |node| known.get(&node).filter(|_| is_up(node)).cloned();
+    let addresses = view.topology().members().iter().map(|member| address(member.id)).collect();
+    Ok(json(&Ring { cluster_id, addresses, ..partitions(&view, service.buckets().defaults().n) }))
 }
 
-fn partitions(view: &View, n: ReplicationFactor) -> Partitions {
+fn partitions(view: &View, n: ReplicationFactor) -> Ring {
     let topology = view.topology();
     let places = |nodes: &[NodeId]| {
         let place = |node: &NodeId| topology.members().iter().position(|member| member.id == *node);
@@ -42,7 +32,8 @@ fn partitions(view: &View, n: ReplicationFactor) -> Partitions {
     let later = topology.next().into_iter().flat_map(|next| all().map(|partition| places(next.owners(partition))));
     let moving = (0..).zip(later).filter(|(partition, later)| owners[usize::from(*partition)] != *later).collect();
     let members = topology.members().iter().map(|member| member.name.clone()).collect();
-    Partitions { epoch: topology.epoch().0, n: n.get(), members, owners, moving }
+    let (cluster_id, addresses) = Default::default();
+    Ring { cluster_id, addresses, epoch: topology.epoch().0, n: n.get(), members, owners, moving }
 }
 
 #[cfg(test)]

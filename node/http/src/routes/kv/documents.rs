@@ -8,7 +8,7 @@ use rondo_coordinator::{Outcome, ReadAnswer, WriteAnswer};
 use rondo_ring::ClusterVersion;
 use rondo_storage::store::Condition;
 use rondo_storage::versions::document::{self, Action, DocumentError, Edit, Fields, Path};
-use rondo_storage::versions::{ETag, Metadata, Object};
+use rondo_storage::versions::{CausalContext, ETag, Metadata, Object};
 
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::{PREFERENCE_APPLIED, Preconditions, PreferredReturn, REPRESENTATION};
@@ -18,7 +18,7 @@ use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::request::unmodified_since;
 use crate::routes::kv::get::{self, Unchanged};
-use crate::routes::kv::objects::{CONTEXT, EXPIRES, ObjectRequest, header_text, quoted};
+use crate::routes::kv::objects::{CONTEXT, EXPIRES, ObjectRequest, RequestKind, failed, header_text, quoted};
 use crate::routes::kv::put::{self, CompletedWrite, WriteContent};
 use crate::routes::kv::siblings::{push, rfc3339};
 use crate::routes::{Call, HandlerResult};
@@ -28,7 +28,7 @@ use crate::telemetry::request_timing::RequestTiming;
 pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflicts");
 
 const ADD_PARAMS: SupportedParams =
-    SupportedParams { values: &["add", "field", "w", "quorum", "timeout", "ttl"], flags: &["keep_ttl"] };
+    SupportedParams { values: &["add", "field", "w", "quorum", "timeout", "ttl", "repeats"], flags: &["keep_ttl"] };
 
 const JSON: &str = "application/json";
 
@@ -46,6 +46,8 @@ pub(crate) struct DocumentOptions {
     wants_conflicts: bool,
     /// What a write does, unless it replaces or deletes the value.
     action: Option<Action>,
+    /// For an addition that may have been carried out before: what its client had seen before the first attempt.
+    pub(crate) repeats: Option<CausalContext>,
 }
 
 impl DocumentOptions {
@@ -178,7 +180,34 @@ pub(crate) async fn post(Call { state, parts, rest, timing, .. }: Call<'_>) -> H
     refuse_metadata(&parts.headers)?;
     let mut asked = ObjectRequest::new(state, key, parts, &query)?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    if let Some(context) = query.get("repeats") {
+        // Boxed, so that the future of every other request stays small.
+        Box::pin(note_repetition(state, &mut asked, context, timing)).await?;
+    }
     add(state, asked, text, condition, "text/plain", timing).await
+}
+
+/// Refuses to repeat an addition that a document may have forgotten. For a register, its leader checks that.
+async fn note_repetition(
+    state: &HttpState,
+    asked: &mut ObjectRequest,
+    context: &str,
+    timing: &mut RequestTiming,
+) -> Result<(), Problem> {
+    let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
+    let (seen, _) = asked.tokens.open_with_sight(&asked.key, context).map_err(refused)?;
+    if asked.bucket.holds_documents() {
+        asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+        let read = get::fetch(state, asked, timing).await;
+        let read =
+            read.map_err(|failure| failed(state, failure, asked, RequestKind::Read).outcome(Outcome::Unknown))?;
+        if read.object.may_forget_increments_after(&seen) {
+            let detail = "it is unknown whether the first attempt has counted, so the addition is not repeated";
+            return Err(Problem::new(Kind::OutcomeForgotten, detail).outcome(Outcome::Unknown));
+        }
+    }
+    asked.document.repeats = Some(seen);
+    Ok(())
 }
 
 /// Adds the number in `text`, for a plain request or for a line of a batch. Returns the total with this content type.

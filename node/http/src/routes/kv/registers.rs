@@ -6,7 +6,7 @@ use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, Wr
 use rondo_server::Answered;
 use rondo_storage::store::{BlindPut, Change, Operation};
 use rondo_storage::versions::register::NO_VALUE;
-use rondo_storage::versions::{CausalContext, Conflict, Metadata};
+use rondo_storage::versions::{ActorId, CausalContext, Conflict, Metadata};
 
 use crate::admission::Class;
 use crate::problem::Problem;
@@ -104,13 +104,17 @@ async fn carry_out(
     operation: Operation,
     timing: &mut RequestTiming,
 ) -> Result<RegisterAnswer, Failure> {
-    let reached = if operation.writes() { state.service().counter_reached(&asked.key) } else { 0 };
+    let reached = match &asked.document.repeats {
+        Some(seen) => seen.highest(ActorId::REGISTER),
+        None if operation.writes() => state.service().counter_reached(&asked.key),
+        None => 0,
+    };
     let request = RegisterRequest {
         key: asked.key.clone(),
         n: asked.bucket.n,
         operation,
         reached,
-        was_attempted: false,
+        was_attempted: asked.document.repeats.is_some(),
         is_leased: asked.bucket.lease_reads,
         deadline: asked.deadline,
         origin: Origin::Client { write_id: state.ids().write_id() },

@@ -10,8 +10,9 @@ info:
     response has an `X-Request-Id`. Every error is `application/problem+json` (RFC 9457). An unknown path is a 404
     (`no-such-route`). A method that a path does not support is a 405 (`method-not-allowed`) with `Allow`. An unknown
     parameter or `Rondo-…` header is a 400 and never ignored. The schemas have the plain spelling of words, numbers and
-    durations; a node also reads others, such as `ALL` or `1h30m`. Any request can get a 403 (`unknown-host`) or a 500
-    (`internal`). A write obeys or refuses `If-Unmodified-Since`, `Content-Range` and the digests of its body.
+    durations; a node also reads others, such as `ALL` or `1h30m`. Any request can get a 403 (`unknown-host`), a 500
+    (`internal`), or a 421 (`other-cluster`) if its header `Rondo-Cluster` has the id of another cluster.
+    A write obeys or refuses `If-Unmodified-Since`, `Content-Range` and the digests of its body.
   license: {name: Apache License 2.0, identifier: Apache-2.0}
 
 servers:

@@ -102,7 +102,7 @@ errors:
       Not enough of the key's owners can be reached, or no reachable owner has the write in the context, or this node is
       not ready.
   UnavailableWrite:
-    problems: [quorum-unavailable, not-ready, context-not-reached]
+    problems: [quorum-unavailable, not-ready, context-not-reached, outcome-forgotten]
     description: >-
       Not enough of the key's owners can be reached, or this node is not ready. `outcome` says whether the write may
       have been applied.

@@ -97,6 +97,12 @@ operations:
         description: The number to add. It can be negative.
         schema: {type: integer, format: int64}
         example: 1
+      - name: repeats
+        in: query
+        description: >-
+          For a repetition with the same `Idempotency-Key`: the context of a read before the first attempt. If the key
+          may have forgotten that attempt, the response is a 503 and nothing is added.
+        schema: $Context
       - $Field
       - $KeepTtl
       - $W

@@ -1,15 +1,12 @@
 //! The schemas that are derived from types.
 
-use rondo_api::{admin, backup, buckets, nodes, transfers, versions};
+use rondo_api::{admin, backup, buckets, listing, nodes, transfers, versions};
 use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
-use crate::problem;
 use crate::routes::admin::{changes, drain, log, recover, repair, tokens, upgrade};
-use crate::routes::bulk::listing;
-use crate::routes::cluster::partitions;
 
 /// The schemas of these types, and of all that they contain.
 macro_rules! derive {
@@ -33,7 +30,7 @@ pub(super) fn derived() -> Map<String, Value> {
         rondo_api::NewAccessToken, rondo_api::Readiness, rondo_api::Repair, rondo_api::Staleness,
         admin::AcceptedChange, admin::Events, admin::Log, admin::PlannedChange, admin::RecoveryLosses,
         backup::BackupList, backup::Definitions, backup::LastBackup, buckets::BucketList, listing::Page, nodes::Nodes,
-        partitions::Partitions, problem::Members, repair::StartedRepair, transfers::Transfers,
+        rondo_api::Problem, rondo_api::Ring, repair::StartedRepair, transfers::Transfers,
         versions::Replicas, versions::SiblingList,
     });
     schemas

@@ -1,0 +1,44 @@
+//! `GET /v1/kv/{bucket}`.
+
+use std::borrow::Cow;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::schema;
+
+/// What a client sees of a key.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ListingItem")]
+pub struct Item<'a> {
+    /// The key.
+    #[schemars(with = "schema::Key")]
+    pub key: Cow<'a, str>,
+    /// The ETag of its version, or of the set of them.
+    #[schemars(with = "schema::ETag")]
+    pub etag: Cow<'a, str>,
+    /// Number of its versions.
+    #[schemars(range(min = 1))]
+    pub siblings: usize,
+    /// Size of all its values.
+    pub bytes: u64,
+    /// When it was last written.
+    #[schemars(extend("format" = "date-time"))]
+    pub modified: String,
+}
+
+/// A part of a listing.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Listing")]
+pub struct Page<'a> {
+    /// The keys.
+    pub items: Vec<Item<'a>>,
+    /// The folders. Only with a delimiter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub folders: Option<Cow<'a, [String]>>,
+    /// The `cursor` of the next page; null if there are no more keys.
+    pub next: Option<String>,
+    /// The id from which a watch goes on. Only with `watch=true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watch_id: Option<String>,
+}

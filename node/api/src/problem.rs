@@ -1,0 +1,99 @@
+//! The body of an error response.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::schema;
+
+/// An error (RFC 9457).
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Problem {
+    /// The kind of the error.
+    #[serde(rename = "type")]
+    #[schemars(with = "schema::ProblemType")]
+    pub kind: String,
+    /// The same in words.
+    pub title: Cow<'static, str>,
+    /// The HTTP status that it has, or would have.
+    #[schemars(range(min = 400, max = 599))]
+    pub status: u16,
+    /// What went wrong in this request.
+    pub detail: String,
+    /// The value of `X-Request-Id`.
+    pub request_id: String,
+    /// Number of owners that had to answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u8", range(min = 1, max = 7))]
+    pub required: Option<u8>,
+    /// Number of owners that had answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u8", range(max = 7))]
+    pub acked: Option<u8>,
+    /// Number of owners of the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u8", range(min = 1, max = 7))]
+    pub n: Option<u8>,
+    /// The invalid header, parameter or field, as it was sent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub parameter: Option<String>,
+    /// Its value, cut to 100 characters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub value: Option<String>,
+    /// The values that are allowed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub allowed: Option<String>,
+    /// Whether the same request may succeed later or at another node.
+    pub retryable: bool,
+    /// What happened to a failed write. `not-applied`: no replica has it. `unknown`: a replica may have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String", extend("enum" = ["not-applied", "unknown"]))]
+    pub outcome: Option<Cow<'static, str>>,
+}
+
+impl Problem {
+    /// The end of the `type`, such as `no-such-key`. `None` if the response is not from Rondo.
+    pub fn name(&self) -> Option<&str> {
+        self.kind.strip_prefix("urn:rondo:problem:")
+    }
+}
+
+impl fmt::Display for Problem {
+    /// Writes one line with all that a script may want to know.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.status, self.title)?;
+        if !self.detail.is_empty() {
+            write!(f, ": {}", self.detail)?;
+        }
+        let mut facts = Vec::from_iter(self.parameter.iter().map(|name| format!("parameter {name}")));
+        if let (Some(required), Some(acked)) = (self.required, self.acked) {
+            let n = self.n.map(|n| format!(", n {n}")).unwrap_or_default();
+            facts.push(format!("required {required}, acknowledged {acked}{n}"));
+        }
+        facts.extend(self.outcome.iter().map(|outcome| format!("outcome: {outcome}")));
+        if facts.is_empty() { Ok(()) } else { write!(f, " ({})", facts.join("; ")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_says_what_a_script_would_want_to_know() {
+        let shown = |body: &str| serde_json::from_str::<Problem>(body).unwrap().to_string();
+        let body = r#"{"title":"Quorum not reached","detail":"2 of 3 owners answered","status":503,
+            "required":3,"acked":2,"n":3,"outcome":"unknown","later":{}}"#;
+        let expected =
+            "503 Quorum not reached: 2 of 3 owners answered (required 3, acknowledged 2, n 3; outcome: unknown)";
+        assert_eq!(shown(body), expected);
+        let body = r#"{"status":400,"title":"Bad Request","detail":"9 is not allowed","parameter":"Rondo-W"}"#;
+        assert_eq!(shown(body), "400 Bad Request: 9 is not allowed (parameter Rondo-W)");
+    }
+}

@@ -1,0 +1,30 @@
+//! `GET /v1/partitions`.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The owners of every partition.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
+pub struct Ring {
+    /// Id of the cluster, for the header `Rondo-Cluster`.
+    #[serde(default)]
+    pub cluster_id: String,
+    /// Epoch of the topology.
+    pub epoch: u64,
+    /// N of a bucket whose properties were never set.
+    #[schemars(range(min = 1, max = 7))]
+    pub n: u8,
+    /// Names of members. The other fields refer to them by their place in this list.
+    pub members: Vec<String>,
+    /// The client address of each member, host:port. `null` unless the node that answers sees it up.
+    #[serde(default)]
+    pub addresses: Vec<Option<String>>,
+    /// The owners of each partition, the first one first.
+    pub owners: Vec<Vec<usize>>,
+    /// The later owners of the partitions that move.
+    #[schemars(with = "BTreeMap<String, Vec<usize>>")]
+    pub moving: BTreeMap<u16, Vec<usize>>,
+}

@@ -1,0 +1,23 @@
+//! The header `Rondo-Cluster`, with which a client makes sure that an address still belongs to its cluster.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::problem::{Kind, Problem};
+
+/// Earlier releases refuse a request for a key that has this header, so none of them can ignore it.
+pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("rondo-cluster");
+
+/// Takes the header out of a request. Returns it for the response if it names this node's cluster.
+pub(crate) fn confirm(
+    headers: &mut HeaderMap,
+    own: impl FnOnce() -> Option<u128>,
+) -> Result<Option<HeaderValue>, Problem> {
+    let Some(named) = headers.remove(CLUSTER).filter(|named| !named.is_empty()) else { return Ok(None) };
+    let text = String::from_utf8_lossy(named.as_bytes());
+    if own().is_some_and(|own| u128::from_str_radix(&text, 16) == Ok(own)) {
+        return Ok(Some(named));
+    }
+    let shown: String = text.chars().take(100).collect();
+    Err(Problem::new(Kind::OtherCluster, "this node is not in the cluster that the request names")
+        .naming("Rondo-Cluster", &shown))
+}
