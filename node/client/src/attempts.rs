@@ -1,0 +1,272 @@
+//! Failover and retries: which node gets the next attempt of a request, and when (K1).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use backon::{BackoffBuilder, ExponentialBuilder};
+use tokio::time::{sleep, timeout};
+
+use crate::error::Reach;
+use crate::http::transport::{Reading, silent};
+use crate::routing::Member;
+use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result};
+
+/// A timeout leaves time for this many nodes, even if all but the last one hang.
+const NODES_PER_TIMEOUT: usize = 3;
+
+/// How long a request is tried.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience {
+    pub(crate) limit: Limit,
+    /// The time after which a silent node is left.
+    pub(crate) silence: Duration,
+    /// Whether it is final that no endpoint accepts a connection.
+    pub(crate) fails_fast: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Limit {
+    /// The request ends after this time.
+    Within(Duration),
+    /// No node gets a second attempt after this time without progress.
+    RetryFor(Duration),
+}
+
+/// Random pauses that double from about 15 ms to about 750 ms.
+pub(crate) struct Pauses(backon::ExponentialBackoff);
+
+impl Default for Pauses {
+    fn default() -> Self {
+        let delays = ExponentialBuilder::new().with_min_delay(Duration::from_millis(10)).with_max_delay(Self::MAX);
+        Self(delays.with_jitter().without_max_times().build())
+    }
+}
+
+impl Pauses {
+    const MAX: Duration = Duration::from_millis(500);
+
+    pub(crate) fn next(&mut self) -> Duration {
+        self.0.next().unwrap_or(Self::MAX)
+    }
+}
+
+/// The attempts of one request. Only a caller that changes its request between them needs this type: it calls
+/// [`attempt`](Self::attempt) and [`failed`](Self::failed) in turn. [`Client::send`] does that for all others.
+pub struct Attempts {
+    client: Client,
+    pub(crate) patience: Patience,
+    nodes: Vec<Candidate>,
+    current: usize,
+    began: Instant,
+    /// When the limit began to count, since `began`.
+    counted_from: Duration,
+    idempotency_key: Option<String>,
+    maybe_applied: bool,
+    /// How far the best attempt has come.
+    reach: Reach,
+    /// The last failure that a node has described. It says more about the cluster than the silence of another.
+    described: Option<Error>,
+}
+
+struct Candidate {
+    way: Way,
+    /// From when on it may be asked again, since `began`. `None` until it fails.
+    ready_at: Option<Duration>,
+    pauses: Pauses,
+}
+
+enum Way {
+    Endpoint(usize),
+    Owner(Arc<Member>),
+}
+
+impl Attempts {
+    /// Begins the attempts of a request. They go to the first owner of its key, the endpoints, and the other owners.
+    pub fn new(client: &Client, request: &Request) -> Self {
+        let router = client.shared.router.as_ref().zip(request.token);
+        let owners = router.map(|(router, token)| router.owners(client, token)).unwrap_or_default();
+        let mut owners = owners.into_iter().map(Way::Owner);
+        let ways = owners.next().into_iter().chain(client.ranking().into_iter().map(Way::Endpoint)).chain(owners);
+        Self {
+            client: client.clone(),
+            patience: client.patience,
+            nodes: ways.map(|way| Candidate { way, ready_at: None, pauses: Pauses::default() }).collect(),
+            current: 0,
+            began: Instant::now(),
+            counted_from: Duration::ZERO,
+            idempotency_key: None,
+            maybe_applied: false,
+            reach: Reach::Distrusted,
+            described: None,
+        }
+    }
+
+    /// Sends a request to the present node. A status after which another attempt may succeed is an error.
+    pub async fn attempt(&mut self, request: &Request) -> Result<Answer> {
+        Ok(self.exchange(request, Reading::Whole).await?.0)
+    }
+
+    /// Turns to the next node after a failed attempt, and waits until that may be asked. Returns the error of the whole
+    /// request if there is no next attempt.
+    pub async fn failed(&mut self, mut error: Error) -> Result<()> {
+        self.maybe_applied |= error.maybe_applied();
+        if !error.may_pass() {
+            return Err(error.after(self.maybe_applied));
+        }
+        self.reach = self.reach.max(error.0.reach);
+        error = error.at(self.endpoint(self.current));
+        self.postpone(&error);
+        if error.name().is_some() {
+            self.described = Some(error.clone());
+        }
+        let in_turn = (1..=self.nodes.len()).map(|step| (self.current + step) % self.nodes.len());
+        self.current = in_turn.min_by_key(|&node| self.nodes[node].ready_at).unwrap_or(0);
+        let ready_at = self.nodes[self.current].ready_at;
+        let pause = ready_at.unwrap_or_default().saturating_sub(self.began.elapsed());
+        if self.is_over(ready_at.is_some(), pause) {
+            let kind = if self.reach < Reach::Silent { ErrorKind::Unreachable } else { ErrorKind::Unavailable };
+            return Err(self.described.take().unwrap_or(error).with_kind(kind).after(self.maybe_applied));
+        }
+        self.client.shared.retries.fetch_add(1, Ordering::Relaxed);
+        sleep(pause).await;
+        Ok(())
+    }
+
+    /// Sets the time of silence after which the following attempts fail.
+    pub fn set_attempt_timeout(&mut self, silence: Duration) {
+        self.patience.silence = silence;
+    }
+
+    pub(crate) async fn send(&mut self, request: &Request) -> Result<Answer> {
+        Ok(self.until_decided(request, Reading::Whole).await?.0)
+    }
+
+    /// Like [`send`](Self::send), and fails for all but a success.
+    pub(crate) async fn succeed(&mut self, request: &Request) -> Result<Answer> {
+        self.send(request).await?.successful().map_err(|error| self.last(error, request))
+    }
+
+    /// Like [`succeed`](Self::succeed), for a stream.
+    pub(crate) async fn open(&mut self, request: &Request) -> Result<Lines> {
+        let (answer, lines) = self.until_decided(request, Reading::Lines).await?;
+        answer.successful().map(|_| lines).map_err(|error| self.last(error, request))
+    }
+
+    /// Completes an error that ends the request.
+    pub(crate) fn last(&self, error: Error, request: &Request) -> Error {
+        error.of_request(request.is_write).after(self.maybe_applied).at(self.endpoint(self.current))
+    }
+
+    /// Whether an attempt so far may have been carried out.
+    pub(crate) fn maybe_applied(&self) -> bool {
+        self.maybe_applied
+    }
+
+    /// Lets the time of [`Client::retrying_for`] begin again.
+    pub(crate) fn extend(&mut self) {
+        if let Limit::RetryFor(_) = self.patience.limit {
+            self.counted_from = self.began.elapsed();
+        }
+    }
+
+    /// Notes that a stream has gone on, so that the failures before it do not count.
+    pub(crate) fn progress(&mut self) {
+        self.extend();
+        self.described = None;
+        let failed = self.nodes.iter_mut().filter(|node| node.ready_at.is_some());
+        failed.for_each(|node| (node.ready_at, node.pauses) = Default::default());
+    }
+
+    async fn until_decided(&mut self, request: &Request, reading: Reading) -> Result<(Answer, Lines)> {
+        loop {
+            match self.exchange(request, reading).await {
+                Ok(decided) => return Ok(decided),
+                Err(error) => self.failed(error).await?,
+            }
+        }
+    }
+
+    async fn exchange(&mut self, request: &Request, reading: Reading) -> Result<(Answer, Lines)> {
+        if request.is_write && self.idempotency_key.is_none() {
+            self.idempotency_key = Some(random_name()?);
+        }
+        let (silence, left) = match self.patience.limit {
+            Limit::Within(all) => {
+                let share = all / self.nodes.len().min(NODES_PER_TIMEOUT) as u32;
+                (self.patience.silence.min(share), all.saturating_sub(self.began.elapsed()))
+            }
+            Limit::RetryFor(_) => (self.patience.silence, Duration::MAX),
+        };
+        let result = timeout(left, self.ask(request, silence, reading)).await.unwrap_or_else(|_| Err(silent(left)));
+        let result = result.and_then(|(answer, lines)| {
+            answer.refuse_web_page()?;
+            let passing = (!answer.status.is_success()).then(|| answer.error()).filter(Error::may_pass);
+            passing.map_or(Ok((answer, lines)), Err)
+        });
+        if result.is_ok() {
+            self.reach = Reach::Sent;
+        }
+        result.map_err(|error| error.of_request(request.is_write).at(self.endpoint(self.current)))
+    }
+
+    async fn ask(&self, request: &Request, silence: Duration, reading: Reading) -> Result<(Answer, Lines)> {
+        let endpoint = self.endpoint(self.current);
+        let authorization = self.client.authorization(endpoint)?;
+        let key = self.idempotency_key.as_deref().filter(|_| request.is_write);
+        let headers = [("Authorization", authorization.as_deref()), ("Idempotency-Key", key)];
+        match &self.nodes[self.current].way {
+            Way::Endpoint(_) => {
+                self.client.shared.transport.exchange(endpoint, request, &headers, silence, reading).await
+            }
+            Way::Owner(member) => member.exchange(request, headers, silence, reading).await,
+        }
+    }
+
+    /// Puts the present node behind the others, in this request and in later ones. An owner can be an endpoint too.
+    fn postpone(&mut self, error: &Error) {
+        // A node that hangs must not get the time that others need.
+        let has_hung = error.0.reach == Reach::Silent && self.nodes.len() > 1;
+        let wait = if has_hung { self.patience.silence } else { error.0.retry_after };
+        let ready_at = (self.began.elapsed() + self.nodes[self.current].pauses.next()).saturating_add(wait);
+        let (endpoint, is_busy) =
+            (self.endpoint(self.current).clone(), error.problem().is_some_and(|p| p.status == 429));
+        let is_endpoint = matches!(self.nodes[self.current].way, Way::Endpoint(_));
+        for node in 0..self.nodes.len() {
+            // A member can fail for reasons of routing alone, and then still serve as an endpoint.
+            let is_same = (is_endpoint || has_hung || error.problem().is_some()) && *self.endpoint(node) == endpoint;
+            if node != self.current && !is_same {
+                continue;
+            }
+            self.nodes[node].ready_at = Some(ready_at);
+            match &self.nodes[node].way {
+                Way::Endpoint(index) if !is_busy => self.client.shared.failed.lock()[*index] = Some(Instant::now()),
+                Way::Owner(member) if error.name().is_none_or(|name| name == "not-ready") => member.avoid(),
+                Way::Endpoint(_) | Way::Owner(_) => {}
+            }
+        }
+    }
+
+    fn is_over(&self, have_all_failed: bool, pause: Duration) -> bool {
+        let is_hopeless = self.reach == Reach::Distrusted || self.reach < Reach::Silent && self.patience.fails_fast;
+        let next = (self.began.elapsed() - self.counted_from).saturating_add(pause);
+        match self.patience.limit {
+            _ if have_all_failed && is_hopeless => true,
+            Limit::Within(all) => next >= all,
+            Limit::RetryFor(time) => have_all_failed && next > time,
+        }
+    }
+
+    fn endpoint(&self, node: usize) -> &Endpoint {
+        match &self.nodes[node].way {
+            Way::Endpoint(index) => &self.client.shared.endpoints[*index],
+            Way::Owner(member) => member.endpoint(),
+        }
+    }
+}
+
+fn random_name() -> Result<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| Error::invalid(format!("cannot get random bytes: {error}")))?;
+    Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
+}

@@ -1,0 +1,13 @@
+//! What a [`Client`](crate::Client) can do.
+
+mod add;
+pub(crate) mod batch;
+pub(crate) mod dump;
+pub(crate) mod items;
+pub(crate) mod keys;
+pub(crate) mod listing;
+pub(crate) mod lock;
+mod operation;
+mod stored;
+mod update;
+pub(crate) mod watch;

@@ -1,0 +1,114 @@
+//! The keys of a bucket, a page at a time. Any node can give the next page.
+
+use std::fmt::Display;
+
+use futures_util::{TryStreamExt, stream};
+
+use crate::{Client, Item, Items, Page, Request, Result, encoded};
+
+const PAGE_KEYS: &str = "1000";
+
+/// A listing. Its methods set options, and [`keys`](Self::keys) or [`pages`](Self::pages) reads it.
+#[derive(Clone, Debug)]
+#[must_use = "a listing does nothing until it is read"]
+pub struct Listing {
+    pub(super) client: Client,
+    pub(super) request: Request,
+    pub(super) after: Option<String>,
+    is_reverse: bool,
+}
+
+/// A key or a folder.
+#[derive(Clone, Debug)]
+pub enum Listed {
+    /// A key, with its ETag and size.
+    Key(Item<'static>),
+    /// The name of a folder, through its delimiter.
+    Folder(String),
+}
+
+impl Listed {
+    /// The key, or the name of the folder.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Key(item) => &item.key,
+            Self::Folder(name) => name,
+        }
+    }
+}
+
+impl Client {
+    /// Lists the keys of a bucket that begin with `prefix`, in byte order.
+    pub fn list(&self, bucket: &str, prefix: &str) -> Listing {
+        let request = Request::get(format!("/v1/kv/{}", encoded(bucket))).query("prefix", Some(prefix));
+        Listing { client: self.clone(), request, after: None, is_reverse: false }
+    }
+}
+
+impl Listing {
+    /// Shows keys that are equal through this text after the prefix as one folder.
+    pub fn delimiter(self, text: &str) -> Self {
+        self.with("delimiter", text)
+    }
+
+    /// Begins after this key.
+    pub fn after(self, key: &str) -> Self {
+        Self { after: Some(key.into()), ..self }
+    }
+
+    /// Ends before this key.
+    pub fn end(self, key: &str) -> Self {
+        self.with("end", key)
+    }
+
+    /// Begins with the highest key.
+    pub fn reverse(self) -> Self {
+        Self { is_reverse: true, ..self.with("reverse", "true") }
+    }
+
+    /// Shows only keys with several values.
+    pub fn siblings(self) -> Self {
+        self.with("siblings", "true")
+    }
+
+    /// Gives each page a `watch_id`. A watch after it has every write that the listing may lack.
+    pub fn watched(self) -> Self {
+        self.with("watch", "true")
+    }
+
+    /// Sets how many owners must answer: a number, or a word such as `"all"`.
+    pub fn r(self, owners: impl Display) -> Self {
+        Self { request: self.request.header("Rondo-R", owners.to_string()), ..self }
+    }
+
+    /// Returns the pages. One can be empty although more follow.
+    pub fn pages(self) -> Items<Page<'static>> {
+        let Self { client, request, after, .. } = self;
+        let request = request.query("limit", Some(PAGE_KEYS));
+        let first = request.clone().query("after", after.as_deref());
+        Items::new(stream::try_unfold((client, request, Some(first)), |(client, request, next)| async move {
+            let Some(next) = next else { return Ok(None) };
+            let page: Page<'static> = client.send(&next).await?.successful()?.json()?;
+            let next = page.next.as_deref().map(|cursor| request.clone().query("cursor", Some(cursor)));
+            Ok(Some((page, (client, request, next))))
+        }))
+    }
+
+    /// Returns keys and folders in their order.
+    pub fn keys(self) -> Items<Listed> {
+        let is_reverse = self.is_reverse;
+        let of_page = move |page: Page<'static>| {
+            let folders = page.folders.unwrap_or_default().into_owned().into_iter().map(Listed::Folder);
+            let mut all: Vec<_> = page.items.into_iter().map(Listed::Key).chain(folders).collect();
+            all.sort_by(
+                |one, other| if is_reverse { other.name().cmp(one.name()) } else { one.name().cmp(other.name()) },
+            );
+            stream::iter(all.into_iter().map(Result::Ok))
+        };
+        Items::new(self.pages().map_ok(of_page).try_flatten())
+    }
+
+    fn with(self, name: &str, value: &str) -> Self {
+        Self { request: self.request.query(name, Some(value)), ..self }
+    }
+}

@@ -1,0 +1,237 @@
+//! A lock in a linearizable bucket: a key with a lifetime, and a counter under `fences/` for its holders.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use http::Method;
+use serde_json::Value;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout, timeout_at};
+
+use crate::attempts::{Limit, Patience, Pauses};
+use crate::{Client, Error, ErrorKind, Request, Result, Version, encoded};
+
+/// The clocks of two nodes can differ by this much, so a lock can seem to expire early.
+const CLOCKS: Duration = Duration::from_secs(2);
+const TTL_MIN: Duration = Duration::from_secs(6);
+const FENCES: &str = "fences/";
+
+/// A lock that is not taken yet. Its methods set options. Await it to take the lock.
+#[derive(Debug)]
+#[must_use = "a lock is not taken until it is awaited"]
+pub struct Locking {
+    client: Client,
+    bucket: String,
+    name: String,
+    ttl: Duration,
+    wait: Duration,
+}
+
+/// A lock that this client has taken. A task renews it. When it is dropped, the task releases it.
+#[derive(Debug)]
+#[must_use = "a lock is released when it is dropped"]
+pub struct Lock {
+    fence: u64,
+    until: watch::Receiver<Instant>,
+    /// Gets a message if the lock is to run out instead.
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<Result<()>>,
+}
+
+impl Client {
+    /// Takes a lock that `rondo lock` and the Python client know too. Fails with [`ErrorKind::Locked`] if it is not free.
+    pub fn lock(&self, name: &str) -> Locking {
+        let (ttl, wait) = (Duration::from_secs(30), Duration::ZERO);
+        Locking { client: self.clone(), bucket: "locks".into(), name: name.into(), ttl, wait }
+    }
+}
+
+impl Locking {
+    /// Sets the linearizable bucket that has the locks. The default is `locks`.
+    pub fn bucket(self, bucket: &str) -> Self {
+        Self { bucket: bucket.into(), ..self }
+    }
+
+    /// Sets the time after which the lock of a dead holder is free: whole seconds, 6 at least. The default is 30 s.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl: Duration::from_secs(ttl.as_secs()), ..self }
+    }
+
+    /// Sets how long to wait for the lock, also through an outage.
+    pub fn wait(self, wait: Duration) -> Self {
+        Self { wait, ..self }
+    }
+
+    async fn take(self) -> Result<Lock> {
+        if self.ttl < TTL_MIN || self.name.starts_with(FENCES) {
+            return Err(Error::invalid(format!("a lock needs a ttl of 6s or more, and a name outside {FENCES}")));
+        }
+        let (began, mut pauses) = (Instant::now(), Pauses::default());
+        let mut lease = Lease { of: self, fence: 0, version: Version::default(), until: watch::Sender::new(began) };
+        while let Err(error) = lease.attempt().await {
+            let left = lease.of.wait.saturating_sub(began.elapsed());
+            if left.is_zero() || !error.may_pass() && error.kind() != ErrorKind::Locked {
+                return Err(error);
+            }
+            sleep(left.min(pauses.next())).await;
+        }
+        let (stop, stopped) = oneshot::channel();
+        Ok(Lock { fence: lease.fence, until: lease.until.subscribe(), stop, task: tokio::spawn(lease.keep(stopped)) })
+    }
+}
+
+impl IntoFuture for Locking {
+    type Output = Result<Lock>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.take())
+    }
+}
+
+impl Lock {
+    /// A number that is higher than that of every earlier holder. Send it with every write that the lock protects.
+    pub fn fence(&self) -> u64 {
+        self.fence
+    }
+
+    /// The time until which no other client can have the lock. Each renewal moves it.
+    pub fn until(&self) -> Instant {
+        *self.until.borrow()
+    }
+
+    /// False once another client can have the lock.
+    pub fn is_held(&self) -> bool {
+        Instant::now() < self.until()
+    }
+
+    /// Waits until the lock is not held any more.
+    pub async fn lost(&self) {
+        let mut until = self.until.clone();
+        while self.is_held() {
+            let time = (*until.borrow_and_update()).into();
+            if let Ok(Err(_)) = timeout_at(time, until.changed()).await {
+                tokio::time::sleep_until(time).await;
+            }
+        }
+    }
+
+    /// Frees the lock. If no node answers, it runs out. Fails with [`ErrorKind::LockLost`] if it was not held to the end.
+    pub async fn release(self) -> Result<()> {
+        drop(self.stop);
+        self.task.await.map_err(|error| Error::new(ErrorKind::LockLost, error))?
+    }
+
+    /// Stops the renewals, and lets the lock run out.
+    pub fn abandon(self) {
+        // The task may have ended.
+        let _ = self.stop.send(());
+    }
+}
+
+struct Lease {
+    of: Locking,
+    fence: u64,
+    version: Version,
+    until: watch::Sender<Instant>,
+}
+
+impl Lease {
+    async fn attempt(&mut self) -> Result<()> {
+        let bucket = self.of.bucket.clone();
+        let properties = self.of.client.send(&Request::get(format!("/v1/buckets/{}", encoded(&bucket)))).await?;
+        let properties: Value = properties.successful()?.json()?;
+        // With a ttl, the fencing numbers would expire and begin again.
+        if properties["mode"] != "linearizable" || !properties["ttl"].is_null() {
+            let why = format!(
+                "a lock needs a linearizable bucket without a ttl: rondo bucket set {bucket} mode=linearizable"
+            );
+            return Err(Error::new(ErrorKind::Refused, why));
+        }
+        (self.fence, self.version) = Default::default();
+        self.write().await?;
+        // A number that is skipped does no harm, so this addition can be repeated blindly.
+        let count =
+            Request::object(Method::POST, &bucket, &format!("{FENCES}{}", self.of.name)).query("add", Some("1"));
+        self.fence = self.client().send(&count).await?.successful()?.json()?;
+        // If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.
+        let until = self.write().await?;
+        self.until.send_replace(until);
+        Ok(())
+    }
+
+    /// Renews the lock until it is dropped. A renewal that has begun is completed, because the release needs its ETag.
+    async fn keep(mut self, mut stopped: oneshot::Receiver<()>) -> Result<()> {
+        let mut pause = self.until_renewal();
+        let stop = loop {
+            if let Ok(stop) = timeout(pause, &mut stopped).await {
+                break stop;
+            }
+            self.check()?;
+            let renewed = self.write().await;
+            // A lock that its holder has seen lost stays lost.
+            self.check()?;
+            match renewed {
+                Ok(until) => drop(self.until.send_replace(until)),
+                Err(error) if error.may_pass() => {}
+                Err(_) => drop(self.until.send_replace(Instant::now())),
+            }
+            pause = self.until_renewal().max(self.interval() / 4);
+            self.check()?;
+        };
+        self.check()?;
+        if stop.is_ok() {
+            return Ok(());
+        }
+        match self.client().delete(&self.of.bucket, &self.of.name).if_unchanged(&self.version).await {
+            Err(error) if error.kind() == ErrorKind::ConditionFailed && !error.maybe_applied() => Err(self.lost()),
+            _ => Ok(()),
+        }
+    }
+
+    fn check(&self) -> Result<()> {
+        if Instant::now() < *self.until.borrow() { Ok(()) } else { Err(self.lost()) }
+    }
+
+    fn lost(&self) -> Error {
+        Error::new(ErrorKind::LockLost, format!("the lock {:?} was lost", self.of.name))
+    }
+
+    fn interval(&self) -> Duration {
+        (self.of.ttl - CLOCKS) / 4
+    }
+
+    /// The time until a quarter of the lock's time is over.
+    fn until_renewal(&self) -> Duration {
+        self.until.borrow().saturating_duration_since(Instant::now()).saturating_sub(self.interval().saturating_mul(3))
+    }
+
+    /// Its requests leave time for another node before the lock runs out.
+    fn client(&self) -> Client {
+        let (Limit::Within(own) | Limit::RetryFor(own)) = self.of.client.patience.limit;
+        let limit = Limit::Within(own.min(self.interval().saturating_mul(3)));
+        self.of.client.with(Patience { limit, fails_fast: false, ..self.of.client.patience })
+    }
+
+    /// Returns the time until which no other client can have the lock.
+    async fn write(&mut self) -> Result<Instant> {
+        let (began, Locking { bucket, name, ttl, .. }) = (Instant::now(), &self.of);
+        let put = self.client().put(bucket, name, format!("{} {}", host(), self.fence)).ttl(*ttl);
+        self.version = put.if_unchanged(&self.version).await.map_err(|error| match error.kind() {
+            ErrorKind::ConditionFailed => {
+                Error::new(ErrorKind::Locked, format!("another process has the lock {name:?}"))
+            }
+            _ => error,
+        })?;
+        Ok(began + *ttl - CLOCKS)
+    }
+}
+
+/// The name of this machine, so that an operator can see who has a lock.
+fn host() -> String {
+    #[cfg(unix)]
+    return rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    return std::env::var("COMPUTERNAME").unwrap_or_default();
+}

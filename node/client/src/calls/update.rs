@@ -1,0 +1,53 @@
+//! Replaces a value by what a function makes of it (K2).
+
+use tokio::time::sleep;
+
+use crate::attempts::Pauses;
+use crate::{Client, Entry, Error, ErrorKind, IntoValue, Result, Value};
+
+/// Most calls of the function.
+const ATTEMPTS_MAX: usize = 100;
+
+impl Client {
+    /// Passes a key's entry to `change`, and stores the result unless the key was written meanwhile. Then it begins again.
+    /// Type, metadata and time of expiry stay, unless the result is a whole [`Value`].
+    ///
+    /// # Errors
+    /// That of `change`, after which nothing has changed. [`ErrorKind::Unavailable`] with [`Error::maybe_applied`] if a write
+    /// got no answer and the key has changed since: another attempt could make the change twice.
+    pub async fn update<V: IntoValue>(
+        &self,
+        bucket: &str,
+        key: &str,
+        mut change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Result<Entry> {
+        let mut pauses = Pauses::default();
+        for _ in 0..ATTEMPTS_MAX {
+            let old = self.get(bucket, key).await?;
+            let new = change(&old).map_err(Error::of_value)?.into_value()?;
+            let kept = old.values.last().filter(|_| !V::IS_WHOLE);
+            let new = kept.into_iter().fold(new, in_place_of);
+            let put = self.put(bucket, key, new.clone()).if_unchanged(&old);
+            match put.set(|operation| operation.is_expiry_exact = kept.is_some()).await {
+                Ok(version) if version.etag.is_some() => return Ok(Entry { version, values: vec![new] }),
+                // The value has expired meanwhile, and nothing was written.
+                Ok(_) => {}
+                Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
+                Err(error) if error.maybe_applied() => {
+                    let why = format!("{bucket}/{key} has changed, perhaps by this update");
+                    return Err(Error::new(ErrorKind::Unavailable, why).after(true));
+                }
+                Err(_) => {}
+            }
+            sleep(pauses.next()).await;
+        }
+        let why = format!("{bucket}/{key} was written before each of {ATTEMPTS_MAX} attempts; nothing has changed");
+        Err(Error::new(ErrorKind::Conflict, why))
+    }
+}
+
+/// Only bytes can still have the encoding of the old value.
+fn in_place_of(new: Value, old: &Value) -> Value {
+    let content_encoding = old.content_encoding.clone().filter(|_| new.content_type == rondo_api::DEFAULT_TYPE);
+    Value { data: new.data, content_encoding, ..old.clone() }
+}

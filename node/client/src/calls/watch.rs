@@ -1,0 +1,210 @@
+//! The writes of a bucket as they happen. If a node ends or falls silent, they go on at the next one.
+
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+
+use super::stored::Stored;
+use crate::attempts::Limit;
+use crate::error::Reach;
+use crate::{Attempts, Client, Entry, Error, Items, Lines, Request, Result, Value, Version, encoded};
+
+/// A node sends a comment every 15 s. It is left after two missing ones.
+const SILENCE: Duration = Duration::from_secs(35);
+/// A stream that ends sooner counts as a failed attempt, so that the pauses grow.
+const STEADY_AFTER: Duration = Duration::from_secs(5);
+
+/// A watch that has not begun. Its methods set options. Once it is awaited, no later write is missed.
+#[must_use = "a watch does nothing until it is awaited"]
+pub struct Watching {
+    client: Client,
+    request: Request,
+    id: Option<String>,
+    silence: Duration,
+    has_values: bool,
+    on_failover: Box<dyn Fn(&Error) + Send>,
+}
+
+/// What has happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EventKind {
+    /// The key has a new value.
+    Put,
+    /// The key has no value any more.
+    Delete,
+    /// The key has several values.
+    Conflict,
+    /// A value has expired.
+    Expire,
+    /// Earlier writes may be missing. List the bucket to find out what has changed.
+    Gap,
+    /// An event of a later release.
+    Other(String),
+}
+
+impl EventKind {
+    /// The name that it has in the API.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Put => "put",
+            Self::Delete => "delete",
+            Self::Conflict => "conflict",
+            Self::Expire => "expire",
+            Self::Gap => "gap",
+            Self::Other(name) => name,
+        }
+    }
+
+    fn named(name: &str) -> Self {
+        let known = [Self::Put, Self::Delete, Self::Conflict, Self::Expire, Self::Gap];
+        known.into_iter().find(|kind| kind.name() == name).unwrap_or_else(|| Self::Other(name.into()))
+    }
+}
+
+/// An event of a watch. It can come twice.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Event {
+    /// What has happened.
+    pub kind: EventKind,
+    /// The key. A gap has none.
+    pub key: Option<String>,
+    /// The id after which another watch can go on.
+    pub id: Option<String>,
+    /// The version of the key.
+    pub version: Version,
+    /// The values of the key, if the watch asks for them and the node could read them.
+    pub values: Option<Vec<Value>>,
+    /// All fields of the event, as the node has sent them.
+    pub json: String,
+}
+
+impl Client {
+    /// Watches the keys of a bucket that begin with `prefix`. After it has begun, the watch outlasts any outage.
+    pub fn watch(&self, bucket: &str, prefix: &str) -> Watching {
+        let request = Request::get(format!("/v1/watch/{}", encoded(bucket)));
+        let request = request.query("prefix", Some(prefix).filter(|prefix| !prefix.is_empty()));
+        let on_failover = Box::new(|_: &Error| ());
+        Watching { client: self.clone(), request, id: None, silence: SILENCE, has_values: false, on_failover }
+    }
+}
+
+impl Watching {
+    /// Begins after the id of an event or the `watch_id` of a listing, instead of now.
+    pub fn after(self, id: impl Display) -> Self {
+        Self { id: Some(id.to_string()), ..self }
+    }
+
+    /// Gives the events their values.
+    pub fn values(self) -> Self {
+        Self { request: self.request.flag("values", true), has_values: true, ..self }
+    }
+
+    /// Adds an event for each value that expires.
+    pub fn expiry(self) -> Self {
+        Self { request: self.request.flag("expiry", true), ..self }
+    }
+
+    /// Sets the time after which a node that sends nothing is left. The default is 35 s.
+    pub fn silence(self, silence: Duration) -> Self {
+        Self { silence, ..self }
+    }
+
+    /// Sets a function that learns why the watch leaves a node.
+    pub fn on_failover(self, tell: impl Fn(&Error) + Send + 'static) -> Self {
+        Self { on_failover: Box::new(tell), ..self }
+    }
+}
+
+impl IntoFuture for Watching {
+    type Output = Result<Items<Event>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let attempts = Attempts::new(&self.client, &self.request);
+            let mut watch = Watch { options: self, attempts, stream: None };
+            // The first block is a comment, with the id from which another node would go on.
+            let first = watch.block().await?;
+            (watch.attempts.patience.limit, watch.attempts.patience.fails_fast) =
+                (Limit::RetryFor(Duration::MAX), false);
+            Ok(Items::new(stream::try_unfold((watch, first), |(mut watch, mut event)| async move {
+                while event.is_none() {
+                    event = watch.block().await?;
+                }
+                Ok(event.map(|event| (event, (watch, None))))
+            })))
+        })
+    }
+}
+
+struct Watch {
+    options: Watching,
+    attempts: Attempts,
+    /// The present response, and when it began.
+    stream: Option<(Lines, Instant)>,
+}
+
+impl Watch {
+    /// Returns the next event, or `None` for a comment.
+    async fn block(&mut self) -> Result<Option<Event>> {
+        loop {
+            let Some((lines, began)) = &mut self.stream else {
+                let request = self.options.request.clone().optional("Last-Event-ID", self.options.id.as_deref());
+                self.stream = Some((self.attempts.open(&request).await?, Instant::now()));
+                continue;
+            };
+            let error = match read(lines).await {
+                Ok(block) => {
+                    // Only a node that has begun may be silent for long.
+                    lines.silence = self.options.silence;
+                    return self.event(block);
+                }
+                Err(error) => error,
+            };
+            if began.elapsed() > STEADY_AFTER {
+                self.attempts.progress();
+            }
+            self.stream = None;
+            (self.options.on_failover)(&error);
+            self.attempts.failed(error).await?;
+        }
+    }
+
+    fn event(&mut self, Block { id, kind, data }: Block) -> Result<Option<Event>> {
+        self.options.id = id.clone().or(self.options.id.take());
+        let Some(json) = data else { return Ok(None) };
+        let mut stored: Stored = serde_json::from_str(&json).map_err(Error::not_rondo)?;
+        let key = stored.key.take();
+        let has_values = self.options.has_values && key.is_some() && stored.error.is_none();
+        let Entry { version, values } = stored.entry()?;
+        Ok(Some(Event { kind: EventKind::named(&kind), key, id, version, values: has_values.then_some(values), json }))
+    }
+}
+
+/// The fields of a server-sent event.
+#[derive(Default)]
+struct Block {
+    id: Option<String>,
+    kind: String,
+    data: Option<String>,
+}
+
+/// Reads up to the next blank line.
+async fn read(lines: &mut Lines) -> Result<Block> {
+    let mut block = Block::default();
+    while let Some(line) = lines.next().await? {
+        let line = String::from_utf8_lossy(&line);
+        match line.split_once(": ") {
+            Some(("id", id)) => block.id = Some(id.into()),
+            Some(("event", kind)) => block.kind = kind.into(),
+            Some(("data", data)) => block.data = Some(data.into()),
+            _ if line.is_empty() => return Ok(block),
+            _ => {}
+        }
+    }
+    Err(Error::unanswered(Reach::Sent, "the node has ended the stream"))
+}

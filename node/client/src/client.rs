@@ -1,0 +1,206 @@
+//! A client, its settings, and how it is made.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::attempts::{Limit, Patience};
+use crate::http::transport::Transport;
+use crate::routing::Router;
+use crate::{Answer, Attempts, Authorities, Endpoint, Error, Request, Result};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A node's own deadline, and a second.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long an endpoint that has failed is not preferred.
+const AVOIDED_FOR: Duration = Duration::from_secs(60);
+/// Largest file with a token.
+const TOKEN_FILE_BYTES_MAX: u64 = 64 << 10;
+
+type Tokens = Box<dyn Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync>;
+
+/// A client for one cluster. Its clones are cheap, and share the connections and the table of owners.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) patience: Patience,
+    preferred: Option<usize>,
+}
+
+pub(crate) struct Shared {
+    pub(crate) endpoints: Vec<Endpoint>,
+    /// When each endpoint has last failed.
+    pub(crate) failed: Mutex<Vec<Option<Instant>>>,
+    pub(crate) transport: Arc<Transport>,
+    pub(crate) router: Option<Router>,
+    pub(crate) retries: AtomicU64,
+    tokens: Tokens,
+}
+
+/// The settings of a [`Client`] that all its clones share.
+#[must_use]
+pub struct Builder {
+    endpoints: Vec<Endpoint>,
+    authorities: Option<Authorities>,
+    tokens: Tokens,
+    is_routing: bool,
+}
+
+impl Client {
+    /// Creates a client without an access token. `endpoints` are addresses of nodes or proxies, separated by commas.
+    pub fn new(endpoints: &str) -> Result<Self> {
+        Builder::parse(endpoints)?.build()
+    }
+
+    /// Creates a client with the settings of [`Builder::from_env`].
+    pub fn from_env() -> Result<Self> {
+        Builder::from_env()?.build()
+    }
+
+    /// Returns a clone whose requests end after this time, with all their attempts. The default is 30 s.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        self.with(Patience { limit: Limit::Within(timeout), ..self.patience })
+    }
+
+    /// Returns a clone for long jobs, which has no timeout. It tries every endpoint, and begins no further attempt once it
+    /// has made no progress for this time.
+    #[must_use]
+    pub fn retrying_for(&self, time: Duration) -> Self {
+        self.with(Patience { limit: Limit::RetryFor(time), ..self.patience })
+    }
+
+    /// Returns a clone that leaves a node after this time of silence. The default is 6 s.
+    #[must_use]
+    pub fn with_attempt_timeout(&self, silence: Duration) -> Self {
+        self.with(Patience { silence, ..self.patience })
+    }
+
+    /// Returns a clone that gives up at once if no endpoint accepts a connection.
+    #[must_use]
+    pub fn failing_fast(&self) -> Self {
+        self.with(Patience { fails_fast: true, ..self.patience })
+    }
+
+    /// Returns a clone that prefers an endpoint, unless that has failed in the last minute. `index` counts round and
+    /// round, so that workers can spread over the endpoints by their numbers.
+    #[must_use]
+    pub fn via(&self, index: usize) -> Self {
+        Self { preferred: Some(index % self.shared.endpoints.len()), ..self.clone() }
+    }
+
+    /// The number of attempts that this client and its clones have repeated.
+    pub fn retries(&self) -> u64 {
+        self.shared.retries.load(Ordering::Relaxed)
+    }
+
+    /// Repeats a request until a node has decided on it, and returns the response with any final status. A write gets an
+    /// `Idempotency-Key`, and must be safe to repeat with that.
+    pub async fn send(&self, request: &Request) -> Result<Answer> {
+        Attempts::new(self, request).send(request).await
+    }
+
+    pub(crate) fn with(&self, patience: Patience) -> Self {
+        Self { patience, ..self.clone() }
+    }
+
+    /// The indexes of the endpoints, the best first. Requests stay with one until it fails.
+    pub(crate) fn ranking(&self) -> Vec<usize> {
+        let failed = self.shared.failed.lock();
+        let mut order: Vec<usize> = (0..failed.len()).collect();
+        order.rotate_left(self.preferred.unwrap_or(0));
+        order.sort_by_key(|&index| failed[index].filter(|at| self.preferred.is_none() || at.elapsed() < AVOIDED_FOR));
+        order
+    }
+
+    /// The value of `Authorization` for a node.
+    pub(crate) fn authorization(&self, endpoint: &Endpoint) -> Result<Option<String>> {
+        let token = (self.shared.tokens)(endpoint).map_err(|why| Error::invalid(format!("invalid request: {why}")))?;
+        Ok(token.map(|token| format!("Bearer {token}")))
+    }
+}
+
+impl fmt::Debug for Client {
+    /// Leaves out the access token.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("endpoints", &self.shared.endpoints).finish_non_exhaustive()
+    }
+}
+
+impl Builder {
+    /// Begins with these endpoints, no access token, and the system's certificate authorities.
+    pub fn new(endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
+        let endpoints = endpoints.into_iter().collect();
+        Self { endpoints, authorities: None, tokens: Box::new(|_| Ok(None)), is_routing: true }
+    }
+
+    /// The same for addresses that are separated by commas.
+    pub fn parse(endpoints: &str) -> Result<Self> {
+        let named = |text: &str| text.parse().map_err(|error| Error::invalid(format!("endpoint {text:?}: {error}")));
+        let listed = endpoints.split(',').filter(|text| !rondo_text::trim(text).is_empty());
+        Ok(Self::new(listed.map(named).collect::<Result<Vec<_>>>()?))
+    }
+
+    /// Reads what the command line reads: `RONDO_ENDPOINT` (default `http://127.0.0.1:7700`), `RONDO_CA_FILE`, and
+    /// `RONDO_TOKEN_FILE` or `RONDO_TOKEN`.
+    pub fn from_env() -> Result<Self> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !rondo_text::trim(value).is_empty());
+        let file = |name| variable(name).map(|path| PathBuf::from(path.trim_end_matches(['\r', '\n'])));
+        let of = |name: &'static str| move |error| Error::invalid(format!("{name}: {error}"));
+        let mut builder = Self::parse(&variable("RONDO_ENDPOINT").unwrap_or_else(|| "127.0.0.1:7700".into()))?;
+        builder.authorities =
+            file("RONDO_CA_FILE").map(Authorities::of_file).transpose().map_err(of("RONDO_CA_FILE"))?;
+        let token = file("RONDO_TOKEN_FILE").as_deref().map(read_token).transpose().map_err(of("RONDO_TOKEN_FILE"))?;
+        Ok(token.or_else(|| variable("RONDO_TOKEN")).iter().fold(builder, |builder, token| builder.token(token)))
+    }
+
+    /// Sets the access token.
+    pub fn token(self, token: &str) -> Self {
+        let token = checked(token).ok_or("an access token has only visible ASCII characters");
+        self.tokens(move |_| Ok(Some(token.clone()?)))
+    }
+
+    /// Sets a function that gives the access token for each request to a node, or the reason not to send the request.
+    pub fn tokens(self, of: impl Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync + 'static) -> Self {
+        Self { tokens: Box::new(of), ..self }
+    }
+
+    /// Trusts these certificate authorities instead of those of the system.
+    pub fn authorities(self, authorities: Authorities) -> Self {
+        Self { authorities: Some(authorities), ..self }
+    }
+
+    /// Sends requests only to the endpoints, and never straight to the owners of a key.
+    pub fn without_routing(self) -> Self {
+        Self { is_routing: false, ..self }
+    }
+
+    /// Creates the client. It connects when it is first used.
+    pub fn build(self) -> Result<Client> {
+        let Self { endpoints, authorities, tokens, is_routing } = self;
+        if endpoints.is_empty() {
+            return Err(Error::invalid("there is no endpoint"));
+        }
+        let of_system = || endpoints.iter().any(Endpoint::is_tls).then(Authorities::of_system);
+        let transport = Transport::new(reqwest::Client::builder(), authorities.or_else(of_system).unwrap_or_default())?;
+        let (failed, router) = (vec![None; endpoints.len()].into(), is_routing.then(Router::default));
+        let shared = Shared { endpoints, failed, transport: transport.into(), router, retries: 0.into(), tokens };
+        let patience = Patience { limit: Limit::Within(TIMEOUT), silence: ATTEMPT_TIMEOUT, fails_fast: false };
+        Ok(Client { shared: shared.into(), patience, preferred: None })
+    }
+}
+
+/// Reads the access token in a file.
+pub fn read_token(file: &Path) -> Result<String> {
+    let text = rondo_text::read_file(file, TOKEN_FILE_BYTES_MAX).map_err(Error::invalid)?;
+    checked(&text).ok_or_else(|| Error::invalid("there is no access token in this file"))
+}
+
+fn checked(token: &str) -> Option<String> {
+    let token = rondo_text::trim(token);
+    (!token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic())).then(|| token.into())
+}

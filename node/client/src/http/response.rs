@@ -1,0 +1,146 @@
+//! A response, as a whole or line by line.
+
+use std::time::{Duration, SystemTime};
+
+use bytes::{Bytes, BytesMut};
+use http::{HeaderMap, StatusCode};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::transport::{broken, silent};
+use crate::{Error, ErrorKind, Problem, Result};
+
+/// Largest body, and by default the longest line, in bytes. An event can have all siblings of a key.
+const BYTES_MAX: usize = 256 << 20;
+
+/// A response with any status.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// The status.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Answer {
+    /// Returns the text of a header, or `None` if the response does not have it.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
+    }
+
+    /// Returns the ETag without its quotes, and without the `W/` of a proxy.
+    pub fn etag(&self) -> Option<&str> {
+        Some(self.header("ETag")?.trim_start_matches("W/").trim_matches('"'))
+    }
+
+    /// Reads the body as JSON.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
+        serde_json::from_slice(&self.body).map_err(Error::not_rondo)
+    }
+
+    /// Returns the response if it is a success, and its [`error`](Self::error) otherwise.
+    pub fn successful(self) -> Result<Self> {
+        if self.status.is_success() { Ok(self) } else { Err(self.error()) }
+    }
+
+    /// The error that a response describes which is no success.
+    pub fn error(&self) -> Error {
+        let mut error = Error::from(problem(self.status, self.json().unwrap_or_default()));
+        error.0.retry_after = self.header("Retry-After").and_then(retry_after).unwrap_or_default();
+        error
+    }
+
+    /// Fails for a page that is no stored value, such as the login form of a proxy.
+    pub(crate) fn refuse_web_page(&self) -> Result<()> {
+        let is_page = self.header("Content-Type").is_some_and(|kind| kind.starts_with("text/html"));
+        if self.status.is_success() && is_page && self.header("Rondo-Context").is_none() {
+            return Err(Error::new(ErrorKind::NotRondo, "the response is not from Rondo"));
+        }
+        Ok(())
+    }
+}
+
+/// Fills in what the error page of a proxy lacks.
+pub(crate) fn problem(status: StatusCode, mut described: Problem) -> Problem {
+    if described.title.is_empty() {
+        described.title = status.canonical_reason().unwrap_or("unknown status").into();
+    }
+    Problem { status: status.as_u16(), ..described }
+}
+
+/// Reads seconds or a date (RFC 9110, section 10.2.3).
+fn retry_after(text: &str) -> Option<Duration> {
+    let date = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
+    text.parse().ok().map(Duration::from_secs).or_else(date)
+}
+
+/// The body of a response, which is read line by line.
+#[derive(Debug)]
+pub struct Lines {
+    response: reqwest::Response,
+    /// Bytes that were received and not yet returned.
+    rest: BytesMut,
+    /// How many of these bytes are known to have no line break.
+    searched: usize,
+    pub(crate) bytes_max: usize,
+    /// Longest wait for more bytes.
+    pub(crate) silence: Duration,
+}
+
+impl Lines {
+    pub(crate) fn new(response: reqwest::Response, silence: Duration) -> Self {
+        Self { response, rest: BytesMut::new(), searched: 0, bytes_max: BYTES_MAX, silence }
+    }
+
+    /// Returns true if a complete line was received, so that [`next`](Self::next) does not wait.
+    pub fn has_next(&self) -> bool {
+        self.rest[self.searched..].contains(&b'\n')
+    }
+
+    /// Returns the next line without its line break, or `None` at the end of the response.
+    pub async fn next(&mut self) -> Result<Option<Bytes>> {
+        loop {
+            if let Some(end) = self.rest[self.searched..].iter().position(|&byte| byte == b'\n') {
+                let end = std::mem::take(&mut self.searched) + end;
+                return Ok(Some(self.rest.split_to(end + 1).freeze().slice(..end)));
+            }
+            self.searched = self.rest.len();
+            if !self.receive().await? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Returns all that is left.
+    pub(crate) async fn whole(&mut self) -> Result<Bytes> {
+        while self.receive().await? {}
+        self.searched = 0;
+        Ok(self.rest.split().freeze())
+    }
+
+    /// Returns false at the end.
+    async fn receive(&mut self) -> Result<bool> {
+        if self.rest.len() > self.bytes_max {
+            return Err(Error::not_rondo(format!("more than {} bytes in one piece", self.bytes_max)));
+        }
+        let piece = timeout(self.silence, self.response.chunk()).await.map_err(|_| silent(self.silence))?;
+        let piece = piece.map_err(|error| broken(&error))?;
+        Ok(piece.inspect(|piece| self.rest.extend_from_slice(piece)).is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_of_a_proxy_is_named_by_its_status() {
+        let in_an_hour = httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(3_600));
+        let headers = [(http::header::RETRY_AFTER, in_an_hour.parse().unwrap())].into_iter().collect();
+        let error = Answer { status: StatusCode::BAD_GATEWAY, headers, body: "<html>".into() }.error();
+        assert_eq!((error.message(), error.kind(), error.name()), ("502 Bad Gateway", ErrorKind::Unavailable, None));
+        assert!(error.0.retry_after > Duration::from_secs(3_000));
+    }
+}

@@ -1,0 +1,38 @@
+//! A client for Rondo, on Tokio. Begin with [`Client`]. `docs/rust.md` has an example and describes what happens when nodes
+//! fail.
+//!
+//! # Invariants
+//! - **K1** All attempts of a write have the same `Idempotency-Key`. If one of them may have been carried out and the call
+//!   fails, [`Error::maybe_applied`] says so.
+//! - **K2** An addition or an update is repeated only where it cannot be made twice.
+//! - **K3** An address that the client has learnt from the cluster gets a connection for requests, and with it the access
+//!   token, only after it has confirmed that it belongs to this cluster. Each request names the cluster again.
+//! - **K4** No call waits for the table of owners, or for a member that has not answered before.
+//! - **K5** Every key arrives as it is, also `.` and `..`. Redirects and the proxies of the environment are not used.
+
+mod attempts;
+mod calls;
+mod client;
+mod error;
+mod http;
+mod once;
+mod routing;
+mod value;
+
+pub use attempts::Attempts;
+pub use calls::batch::BatchLine;
+pub use calls::dump::{Dump, DumpLine};
+pub use calls::items::Items;
+pub use calls::keys::{Call, kinds};
+pub use calls::listing::{Listed, Listing};
+pub use calls::lock::{Lock, Locking};
+pub use calls::watch::{Event, EventKind, Watching};
+pub use client::{Builder, Client, read_token};
+pub use error::{Error, ErrorKind, Result};
+pub use http::endpoint::Endpoint;
+pub use http::request::{Request, encoded};
+pub use http::response::{Answer, Lines};
+pub use http::tls::Authorities;
+pub use rondo_api::Problem;
+pub use rondo_api::listing::{Item, Page};
+pub use value::{Entry, IntoValue, Json, Value, Version};

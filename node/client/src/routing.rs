@@ -1,0 +1,81 @@
+//! Finds the owners of a key, so that a write need not be forwarded (Dynamo, SOSP 2007, section 6.4).
+//!
+//! Any node takes any request, so a stale table costs only a hop. Requests start the work in the background that is due,
+//! and never wait for it (K4). An idle client sends nothing.
+
+mod member;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rondo_api::Ring;
+use rondo_ring::{PartitionCount, Token};
+
+use crate::{Client, Endpoint, Request};
+pub(crate) use member::Member;
+
+/// The age at which the table is read again.
+const TABLE_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// The table of owners, and when to read it again.
+#[derive(Default)]
+pub(crate) struct Router(Mutex<(Option<Arc<Table>>, Option<Instant>)>);
+
+struct Table {
+    partitions: PartitionCount,
+    /// Indexes of `members` for each partition.
+    owners: Vec<Vec<usize>>,
+    /// `None` for those that are not up.
+    members: Vec<Option<Arc<Member>>>,
+}
+
+impl Router {
+    /// The owners of a key that are known to answer, in the order of its preference list. A bucket with any N has a prefix
+    /// of that list, so the first one owns the key in every bucket. It also leads the register and judges conditions.
+    pub(crate) fn owners(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
+        let Some(table) = self.table(client) else { return Vec::new() };
+        let owners = &table.owners[usize::from(table.partitions.partition_of(token).0)];
+        let members = owners.iter().filter_map(|&owner| table.members.get(owner)?.as_ref());
+        members.filter(|member| member.is_usable()).cloned().collect()
+    }
+
+    fn table(&self, client: &Client) -> Option<Arc<Table>> {
+        let (table, asked_at) = &mut *self.0.lock();
+        if asked_at.is_none_or(|at| at.elapsed() >= TABLE_AGE_MAX) {
+            *asked_at = Some(Instant::now());
+            tokio::spawn(refresh(client.with_timeout(TABLE_AGE_MAX).failing_fast(), table.clone()));
+        }
+        table.clone()
+    }
+}
+
+/// Without an answer, the old table stays.
+async fn refresh(client: Client, old: Option<Arc<Table>>) {
+    let answer = client.send(&Request::get("/v1/partitions")).await;
+    let Ok(ring) = answer.and_then(|answer| answer.successful()?.json()) else { return };
+    if let Some(router) = &client.shared.router {
+        let table = Table::new(ring, &client, old.as_deref());
+        router.0.lock().0 = table.map(Arc::new);
+    }
+}
+
+impl Table {
+    /// Members that stay keep their connections. A node of an earlier release gives no addresses.
+    fn new(ring: Ring, client: &Client, old: Option<&Self>) -> Option<Self> {
+        let partitions = PartitionCount::new(ring.owners.len().try_into().ok()?).ok()?;
+        let old = old.into_iter().flat_map(|old| old.members.iter().flatten());
+        let known: HashMap<_, _> =
+            old.map(|member| ((member.cluster(), member.endpoint().authority()), member)).collect();
+        // With one endpoint that needs TLS, no member gets a request without it.
+        let endpoints = &client.shared.endpoints;
+        let model = endpoints.iter().find(|endpoint| endpoint.is_tls()).unwrap_or(&endpoints[0]);
+        let member = |endpoint: Endpoint| match known.get(&(&*ring.cluster_id, endpoint.authority())) {
+            Some(&member) => Some(member.clone()),
+            None => Member::new(endpoint, &ring.cluster_id, &client.shared.transport),
+        };
+        let members = ring.addresses.iter().map(|address| member(model.beside(address.as_ref()?)?)).collect();
+        Some(Self { partitions, owners: ring.owners, members })
+    }
+}

@@ -1,0 +1,136 @@
+//! A member at an address that the cluster has named. By now, anything can listen there (K3).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::StatusCode;
+use parking_lot::Mutex;
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, Service, ServiceExt, service_fn};
+
+use crate::error::Reach;
+use crate::http::transport::{Reading, Transport};
+use crate::{Answer, Endpoint, Error, Lines, Request, Result};
+
+const CLUSTER: &str = "Rondo-Cluster";
+/// A member that takes longer to confirm its cluster is not worth the saved hop.
+const CHECK_WITHIN: Duration = Duration::from_secs(1);
+/// The time between two checks of a member that cannot be used. It doubles up to the maximum.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// A member, with connections of its own.
+pub(crate) struct Member {
+    check: Arc<Check>,
+    transport: Transport,
+    standing: Mutex<Standing>,
+}
+
+#[derive(Clone, Copy)]
+enum Standing {
+    Usable,
+    Avoided { check_at: Instant, next_pause: Duration },
+}
+
+/// The question whether an address belongs to a member that takes clients. It has no access token.
+struct Check {
+    endpoint: Endpoint,
+    cluster: String,
+    transport: Arc<Transport>,
+}
+
+impl Member {
+    pub(super) fn new(endpoint: Endpoint, cluster: &str, shared: &Arc<Transport>) -> Option<Arc<Self>> {
+        // Any other address would take the transport's second way, which has no check.
+        reqwest::Url::parse(&endpoint.to_string()).ok().filter(|url| url.path() == "/")?;
+        let check = Arc::new(Check { endpoint, cluster: cluster.into(), transport: shared.clone() });
+        let guard = check.clone();
+        let layer = tower::layer::layer_fn(move |connect| checked(connect, guard.clone()));
+        let builder = reqwest::Client::builder().connector_layer(layer);
+        let transport = Transport::new(builder, shared.authorities.clone()).ok()?;
+        let standing = Standing::Avoided { check_at: Instant::now(), next_pause: PAUSE_MIN };
+        Some(Arc::new(Self { check, transport, standing: standing.into() }))
+    }
+
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.check.endpoint
+    }
+
+    pub(super) fn cluster(&self) -> &str {
+        &self.check.cluster
+    }
+
+    /// Whether requests can go there. If not, begins a check when one is due.
+    pub(super) fn is_usable(self: &Arc<Self>) -> bool {
+        let mut standing = self.standing.lock();
+        let Standing::Avoided { check_at, next_pause } = *standing else { return true };
+        let now = Instant::now();
+        if check_at <= now {
+            *standing = Standing::Avoided { check_at: now + next_pause, next_pause: PAUSE_MAX.min(2 * next_pause) };
+            let member = self.clone();
+            tokio::spawn(async move {
+                if member.check.passes().await {
+                    *member.standing.lock() = Standing::Usable;
+                }
+            });
+        }
+        false
+    }
+
+    /// Sends no more requests there until it has passed a check.
+    pub(crate) fn avoid(&self) {
+        let mut standing = self.standing.lock();
+        if let Standing::Usable = *standing {
+            *standing = Standing::Avoided { check_at: Instant::now() + PAUSE_MIN, next_pause: PAUSE_MIN };
+        }
+    }
+
+    /// Sends a request. What only routing can cause is an error that passes, so that an endpoint decides.
+    pub(crate) async fn exchange(
+        &self,
+        request: &Request,
+        [authorization, key]: [(&str, Option<&str>); 2],
+        silence: Duration,
+        reading: Reading,
+    ) -> Result<(Answer, Lines)> {
+        let headers = [authorization, key, (CLUSTER, Some(self.cluster()))];
+        let (answer, lines) = self.transport.exchange(self.endpoint(), request, &headers, silence, reading).await?;
+        // A member can learn of a new access token later than an endpoint.
+        if self.check.is_confirmed_by(&answer) && answer.status != StatusCode::UNAUTHORIZED {
+            return Ok((answer, lines));
+        }
+        let reach = if answer.status.is_client_error() { Reach::NotConnected } else { Reach::Sent };
+        Err(Error::unanswered(reach, format!("{} is no answer of a member", answer.status)))
+    }
+}
+
+impl Check {
+    /// A member that is drained is not ready.
+    async fn passes(&self) -> bool {
+        let request = Request::get("/readyz").header(CLUSTER, &self.cluster);
+        let asking = self.transport.exchange(&self.endpoint, &request, &[], CHECK_WITHIN, Reading::Whole);
+        asking.await.is_ok_and(|(answer, _)| answer.status.is_success() && self.is_confirmed_by(&answer))
+    }
+
+    fn is_confirmed_by(&self, answer: &Answer) -> bool {
+        answer.header(CLUSTER) == Some(&self.cluster)
+    }
+}
+
+/// Lets a connector open a connection only after a check. An open connection stays with its process, but the pool replaces
+/// closed ones without notice.
+fn checked<S, R>(connect: S, check: Arc<Check>) -> BoxCloneSyncService<R, S::Response, BoxError>
+where
+    S: Service<R, Error = BoxError, Future: Send> + Clone + Send + Sync + 'static,
+    R: Send + 'static,
+{
+    BoxCloneSyncService::new(service_fn(move |target| {
+        let (connect, check) = (connect.clone(), check.clone());
+        async move {
+            if !check.passes().await {
+                return Err("there is no ready member of the cluster".into());
+            }
+            connect.oneshot(target).await
+        }
+    }))
+}
