@@ -71,7 +71,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
         begin(source, &verifier.target, &catalogue, Plan { cluster, partitions, builds_on, encrypted_to }).await?;
     source.copied(writer.live());
     let copy = Copy { earlier, waiting: writer.missing().into(), pace: Pace::new(mib_per_second).into(), writer };
-    try_join_all((0..PARTITIONS_MAX).map(|node| copy.work(Pages { source, node }))).await?;
+    try_join_all((0..PARTITIONS_MAX).map(|reader| copy.work(Pages { source, reader }))).await?;
     // The backup can have rows of buckets that were made meanwhile, and of those that were dropped and reset.
     let latest = source.definitions().await?;
     definitions.buckets.extend(latest.buckets);
@@ -150,14 +150,14 @@ fn new_name(catalogue: &Catalogue, now: Timestamp) -> Result<Option<BackupName>,
 }
 
 impl Copy {
-    async fn work<S: Source>(&self, mut pages: Pages<'_, S>) -> Result<(), S::Error> {
+    async fn work<S: Source>(&self, pages: Pages<'_, S>) -> Result<(), S::Error> {
         loop {
             let Some(partition) = self.waiting.lock().pop() else { return Ok(()) };
-            self.partition(partition, &mut pages).await?;
+            self.partition(partition, &pages).await?;
         }
     }
 
-    async fn partition<S: Source>(&self, partition: u16, pages: &mut Pages<'_, S>) -> Result<(), S::Error> {
+    async fn partition<S: Source>(&self, partition: u16, pages: &Pages<'_, S>) -> Result<(), S::Error> {
         let known = match &self.earlier {
             Some(earlier) => earlier.ids(partition).await?,
             None => Vec::new(),

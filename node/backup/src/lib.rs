@@ -40,7 +40,7 @@ pub use manifest::{BackupBucket, Manifest};
 pub use name::BackupName;
 pub use plan::Plan;
 pub use reader::{BackupReader, Damage, Objects};
-pub use source::{PageError, Source};
+pub use source::Source;
 pub use target::Target;
 pub use verifier::{Depth, Pruned, Verifier};
 pub use writer::{BackupWriter, PartitionWriter};

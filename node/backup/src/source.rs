@@ -1,16 +1,10 @@
-//! The cluster that is copied. A backup asks it for pages, and continues after the failure of a node.
-
-use std::time::{Duration, Instant};
+//! The cluster that is copied. A backup asks it for pages.
 
 use bytes::Bytes;
 use rondo_api::backup::{Definitions, LiveCount, Page, PageRequest, RowId, decode};
 
 use crate::error::Error;
 
-/// How long to look for a node that continues. Every node is asked at least once, and one of them twice.
-const RETRY_FOR: Duration = Duration::from_secs(60);
-/// Pause after all nodes have been tried.
-const PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of known rows in a request. A page has at most as many rows.
 const KNOWN_MAX: usize = PageRequest::KNOWN_MAX;
 
@@ -19,16 +13,15 @@ pub trait Source {
     /// What ends a backup.
     type Error: From<Error>;
 
-    /// The number of nodes that can be asked, at least 1.
-    fn nodes(&self) -> usize;
-
-    /// Asks one of these nodes for an encoded [`Page`], once.
+    /// Returns an encoded [`Page`]. `reader` numbers the partitions that are read at the same time.
+    ///
+    /// After a failure, it asks again without the request's `source`. Another owner then continues behind the last page.
     fn page(
         &self,
-        node: usize,
+        reader: usize,
         partition: u16,
-        request: &PageRequest,
-    ) -> impl Future<Output = Result<Bytes, PageError<Self::Error>>>;
+        request: PageRequest,
+    ) -> impl Future<Output = Result<Bytes, Self::Error>>;
 
     /// Returns the bucket properties and the tokens.
     fn definitions(&self) -> impl Future<Output = Result<Definitions, Self::Error>>;
@@ -40,52 +33,23 @@ pub trait Source {
     fn copied(&self, _more: LiveCount) {}
 }
 
-/// Why a node has sent no page.
-#[derive(Debug)]
-pub enum PageError<E> {
-    /// It would refuse again.
-    Refused(E),
-    /// The cluster cannot send the page at the moment.
-    Unavailable(E),
-    /// It has not answered.
-    Silent(E),
-}
-
-/// Asks for the pages of one partition after the other, and stays with a node for as long as that answers.
+/// Asks for the pages of one partition after the other.
 pub(crate) struct Pages<'a, S> {
     pub(crate) source: &'a S,
-    pub(crate) node: usize,
+    pub(crate) reader: usize,
 }
 
 impl<S: Source> Pages<'_, S> {
     /// Returns a page, and its size in bytes. `known` are the rows that the earlier backup has, sorted.
     pub(crate) async fn get(
-        &mut self,
+        &self,
         partition: u16,
         mut wanted: PageRequest,
         known: &[RowId],
     ) -> Result<(Page, u64), S::Error> {
         (wanted.known, wanted.known_upto) = part_of(known, &wanted.after);
-        let (started, nodes, mut attempts, mut last) = (Instant::now(), self.source.nodes(), 0, None);
-        loop {
-            let why = match self.source.page(self.node % nodes, partition, &wanted).await {
-                Ok(bytes) => return Ok((decode(&bytes).ok_or(Error::UnknownPage)?, bytes.len() as u64)),
-                Err(PageError::Refused(why)) => return Err(why),
-                Err(PageError::Unavailable(why)) => why,
-                // An earlier answer says more about the cluster.
-                Err(PageError::Silent(why)) => last.unwrap_or(why),
-            };
-            attempts += 1;
-            if started.elapsed() > RETRY_FOR && attempts > nodes {
-                return Err(why);
-            }
-            // Another owner continues behind the last page. It first fetches what the others have.
-            (last, wanted.source) = (Some(why), None);
-            self.node += 1;
-            if attempts % nodes == 0 {
-                tokio::time::sleep(PAUSE).await;
-            }
-        }
+        let bytes = self.source.page(self.reader, partition, wanted).await?;
+        Ok((decode(&bytes).ok_or(Error::UnknownPage)?, bytes.len() as u64))
     }
 }
 

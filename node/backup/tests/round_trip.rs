@@ -10,8 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rondo_api::backup::{Definitions, Page, PageRequest, PageRow, RowId, encode};
 use rondo_backup::{
-    BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, PageError, Plan, Source, Target,
-    Verifier, copy,
+    BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, Plan, Source, Target, Verifier, copy,
 };
 use rondo_storage::Key;
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object, Sibling};
@@ -213,15 +212,8 @@ struct Failing {
 impl Source for Failing {
     type Error = Error;
 
-    fn nodes(&self) -> usize {
-        1
-    }
-
-    async fn page(&self, _: usize, _: u16, request: &PageRequest) -> Result<Bytes, PageError<Error>> {
-        if request.source.is_some() {
-            self.failures.update(|failures| failures + 1);
-            return Err(PageError::Unavailable(Error::UnknownPage));
-        }
+    async fn page(&self, _: usize, _: u16, request: PageRequest) -> Result<Bytes, Error> {
+        self.failures.update(|failures| failures + u8::from(request.source.is_some()));
         let (key, envelope) = row(if request.after.is_empty() { "a" } else { "b" }, "1");
         let next = request.after.is_empty().then(|| key.clone());
         Ok(encode(&Page { rows: vec![PageRow::New(key, envelope)], next, ..Page::default() }).into())

@@ -1,16 +1,15 @@
 //! `rondo add`: adds to a number.
 
+use std::time::Duration;
+
 use clap::Args;
-use http::Method;
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::client::{Request, encoded};
+use crate::client::for_keys;
 use crate::failure::Failure;
 use crate::object::name::{ObjectName, one_too_many};
 use crate::output::{Output, print, print_json};
-use crate::problem::successful;
-use crate::run::keys::{Keys, PATIENCE};
 
 /// `rondo add`.
 #[derive(Clone, Debug, Args)]
@@ -26,8 +25,8 @@ pub(crate) struct AddArgs {
     #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
     third: Option<String>,
     /// Lifetime of the number, in seconds or with a unit: 90s, 15m, 1h, 7d [default: the bucket's]
-    #[arg(long, value_name = "DURATION")]
-    ttl: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    ttl: Option<Duration>,
     /// Give --ttl only to a new key. An existing one keeps its lifetime
     #[arg(long)]
     keep_ttl: bool,
@@ -41,6 +40,12 @@ pub(crate) struct AddArgs {
     target: Target,
 }
 
+/// The node checks the range.
+fn lifetime(text: &str) -> Result<Duration, &'static str> {
+    let lifetime = rondo_text::duration_in(text, Duration::from_secs(1));
+    lifetime.filter(|time| time.subsec_nanos() == 0).ok_or("whole seconds are allowed, as in 90, 15m or 7d")
+}
+
 pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
     let (name, rest) = ObjectName::parse(&args.first, args.second.as_deref())?;
     let amount = match (rest, args.third.as_deref()) {
@@ -49,12 +54,10 @@ pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
     };
     let invalid = |_| Failure::Usage(format!("the amount {amount:?} is not a whole number of 64 bits"));
     let amount: i64 = rondo_text::trim(amount).parse().map_err(invalid)?;
-    let mut request = Request::object(Method::POST, name.bucket, name.key).optional("Rondo-Ttl", args.ttl.as_deref());
-    request.path += &format!("?add={amount}");
-    request.path.extend(args.field.iter().map(|field| format!("&field={}", encoded(field))));
-    request.path.extend(args.keep_ttl.then_some("&keep_ttl=true"));
-    let request = request.optional("Rondo-W", args.w.as_deref());
-    let sum: i64 = successful(Keys::new(&args.target.endpoint).send(request, PATIENCE).await?)?.json()?;
+    let add = for_keys(&args.target.endpoint)?.add(name.bucket, name.key, amount);
+    let add = args.ttl.into_iter().fold(add.field(args.field.as_deref().unwrap_or_default()), |add, ttl| add.ttl(ttl));
+    let add = args.w.iter().fold(add, |add, w| add.w(w));
+    let sum = if args.keep_ttl { add.keep_ttl() } else { add }.await?;
     match args.target.output {
         Output::Json => print_json(&json!({"bucket": name.bucket, "key": name.key, "value": sum})),
         Output::Table => print(&sum.to_string()),

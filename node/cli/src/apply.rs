@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use clap::Args;
 use http::{Method, StatusCode};
+use rondo_client::{Answer, Request, encoded, read_token};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::arguments::Target;
-use super::client::{Answer, Request, call, encoded};
-use super::credentials::read_token;
+use super::client::call;
 use super::failure::Failure;
 use super::output::{Output, print, print_json, say};
-use super::problem::successful;
 
 /// Maximum size of the file, as of a ConfigMap.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -145,8 +144,9 @@ impl Token {
 impl Goal {
     /// Returns whether something has changed.
     async fn apply(self, name: &str, target: &Target) -> Result<bool, Failure> {
-        let send =
-            async |request| -> Result<Answer, Failure> { successful(call(&target.endpoint, request, PATIENCE).await?) };
+        let send = async |request| -> Result<Answer, Failure> {
+            Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
+        };
         let with =
             |request: Request, body: Value| request.header("Content-Type", "application/json").body(body.to_string());
         match self {

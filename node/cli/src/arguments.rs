@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use rondo_client::Endpoint;
 
 use super::add::AddArgs;
 use super::apply::ApplyArgs;
@@ -11,7 +12,6 @@ use super::backup::arguments::{BackupArgs, RestoreArgs};
 use super::bench::BenchArgs;
 use super::cert::CertArgs;
 use super::check::CheckArgs;
-use super::client::Endpoint;
 use super::completions::Shell;
 use super::dev::arguments::DevArgs;
 use super::diag::DiagArgs;

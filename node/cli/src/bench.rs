@@ -116,11 +116,11 @@ impl Bench<'_> {
     }
 
     async fn measure(&self) -> Result<Report, Failure> {
-        let mut nodes = nodes::find(&self.targets).await;
+        let nodes = nodes::find(&self.targets).await;
         let until = self.args.requests.map_or(Until::Elapsed(self.args.duration), Until::Requests);
         let run = self.generator(self.recipe(self.args.mix), until, 2);
         let setup = self.setup(&run.recipe);
-        let before = nodes::cpu_seconds(&mut nodes).await;
+        let before = nodes::cpu_seconds(&nodes).await;
         let own_before = cpu_time();
         let running = generator::start(run).await?;
         let finishing = to_its_end("measure", running);
@@ -131,7 +131,7 @@ impl Bench<'_> {
             Until::Requests(_) => Some(finishing.as_mut().await),
         };
         let own = cpu_time() - own_before;
-        let after = nodes::cpu_seconds(&mut nodes).await;
+        let after = nodes::cpu_seconds(&nodes).await;
         let (tally, elapsed) = match early {
             Some(ended) => ended?,
             None => finishing.await?,

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use http::Method;
 use rondo_api::buckets::ListedBucket;
+use rondo_client::{Request, encoded};
 use serde_json::{Map, Value, json};
 
 use super::arguments::{BucketCommand, Target};
 use super::buckets::Buckets;
-use super::client::{Request, call, encoded};
+use super::client::call;
 use super::failure::Failure;
 use super::output::{Output, bytes, print, print_bytes, print_json, say, table};
-use super::problem::successful;
 
 /// Time limit for a response. The node sets properties without a quorum, and waits 5 s at most for the counts of
 /// others.
@@ -33,7 +33,7 @@ pub(super) async fn run(command: &BucketCommand) -> Result<(), Failure> {
 }
 
 async fn ls(target: &Target) -> Result<(), Failure> {
-    let answer = successful(call(&target.endpoint, Request::get("/v1/buckets"), PATIENCE).await?)?;
+    let answer = call(&target.endpoint, Request::get("/v1/buckets"), PATIENCE).await?.successful()?;
     if target.output == Output::Json {
         return print_json(&answer.json()?);
     }
@@ -49,7 +49,7 @@ async fn one(target: &Target, bucket: &str, method: Method, body: Option<Value>)
     if let Some(body) = body {
         request = request.header("Content-Type", "application/json").body(body.to_string());
     }
-    let answer = successful(call(&target.endpoint, request, PATIENCE).await?)?;
+    let answer = call(&target.endpoint, request, PATIENCE).await?.successful()?;
     match target.output {
         Output::Json => print_json(&answer.json()?),
         Output::Table => print(&properties(&answer.json()?)),

@@ -6,13 +6,13 @@ use std::ops::Deref;
 use rondo_api::backup::LiveCount;
 use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_backup::BackupBucket;
+use rondo_client::{Endpoint, Request};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::client::{Endpoint, Request, call};
+use super::client::call;
 use super::cluster::PATIENCE;
 use super::failure::Failure;
-use super::problem::successful;
 
 /// The response to `GET /v1/buckets`.
 #[derive(Debug, Deserialize)]
@@ -28,7 +28,7 @@ impl Deref for Buckets {
 
 impl Buckets {
     pub(super) async fn read(endpoints: &[Endpoint]) -> Result<Self, Failure> {
-        successful(call(endpoints, Request::get("/v1/buckets"), PATIENCE).await?)?.json()
+        Ok(call(endpoints, Request::get("/v1/buckets"), PATIENCE).await?.successful()?.json()?)
     }
 
     /// What all buckets hold.

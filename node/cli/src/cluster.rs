@@ -5,15 +5,15 @@ use std::time::Duration;
 use http::StatusCode;
 use jiff::Timestamp;
 use rondo_api::{Advice, Cluster, KeyPlacement, Member, Node, Partitions, Readiness};
+use rondo_client::{Answer, Endpoint, Request, encoded};
 use serde_json::{Value, json};
 
 use super::arguments::{RingArgs, Target};
 use super::backup::LastBackup;
-use super::client::{Answer, Endpoint, Request, call, encoded};
+use super::client::call;
 use super::failure::Failure;
 use super::members::upgrade;
 use super::output::{Output, bytes, print, print_json, say, table};
-use super::problem::{describe, successful};
 use super::transfers;
 
 /// Time limit for a response. Nodes answer these requests without a quorum.
@@ -22,10 +22,10 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 pub(super) async fn status(target: &Target) -> Result<(), Failure> {
     let answer = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?;
     if answer.status == StatusCode::SERVICE_UNAVAILABLE {
-        say(&format!("rondo: {}", describe(&answer)));
+        say(&format!("rondo: {}", answer.error()));
         return Err(Failure::Degraded);
     }
-    let answer = successful(answer)?;
+    let answer = answer.successful()?;
     let cluster: Cluster = answer.json()?;
     let moves = moves(target, &cluster.members).await.map(|moves| format!("\n\n{moves}")).unwrap_or_default();
     let backup = LastBackup::read(&target.endpoint).await;
@@ -58,7 +58,7 @@ async fn moves(target: &Target, members: &[Member]) -> Option<String> {
     if target.output == Output::Json {
         return None;
     }
-    let answer = call(&target.endpoint, Request::get("/v1/transfers"), PATIENCE).await.and_then(successful).ok()?;
+    let answer = call(&target.endpoint, Request::get("/v1/transfers"), PATIENCE).await.ok()?.successful().ok()?;
     transfers::text(&answer.json().ok()?, members)
 }
 
@@ -66,7 +66,7 @@ async fn moves(target: &Target, members: &[Member]) -> Option<String> {
 pub(super) async fn ready(target: &Target) -> Result<(), Failure> {
     let answer = call(&target.endpoint, Request::get("/readyz?verbose"), PATIENCE).await?;
     let known = [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE].contains(&answer.status);
-    let answer = if known { answer } else { successful(answer)? };
+    let answer = if known { answer } else { answer.successful()? };
     let readiness: Readiness = answer.json()?;
     show(target, &answer, || in_words(&readiness))?;
     if readiness.ready { Ok(()) } else { Err(Failure::Degraded) }
@@ -83,7 +83,7 @@ fn in_words(readiness: &Readiness) -> String {
 
 /// Prints the settings that apply to the whole cluster.
 pub(super) async fn settings(endpoint: &[Endpoint], output: Output) -> Result<(), Failure> {
-    let answer = successful(call(endpoint, Request::get("/v1/cluster"), PATIENCE).await?)?;
+    let answer = call(endpoint, Request::get("/v1/cluster"), PATIENCE).await?.successful()?;
     let cluster: Cluster = answer.json()?;
     let settings = [("n", u32::from(cluster.n)), ("partitions", cluster.partitions.total)];
     match output {
@@ -98,19 +98,19 @@ pub(super) async fn settings(endpoint: &[Endpoint], output: Output) -> Result<()
 }
 
 pub(super) async fn members(target: &Target) -> Result<(), Failure> {
-    let answer = successful(call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?)?;
+    let answer = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?.successful()?;
     let cluster: Cluster = answer.json()?;
     show(target, &answer, || long(&cluster.members))
 }
 
 pub(super) async fn ring(args: &RingArgs) -> Result<(), Failure> {
     let Some(key) = &args.key else {
-        let answer = successful(call(&args.target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?)?;
+        let answer = call(&args.target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?.successful()?;
         let cluster: Cluster = answer.json()?;
         return show(&args.target, &answer, || ownership(&cluster));
     };
     let path = format!("/v1/ring?bucket={}&key={}", encoded(&args.bucket), encoded(key));
-    let answer = successful(call(&args.target.endpoint, Request::get(path), PATIENCE).await?)?;
+    let answer = call(&args.target.endpoint, Request::get(path), PATIENCE).await?.successful()?;
     let place: KeyPlacement = answer.json()?;
     show(&args.target, &answer, || placement(&place))
 }

@@ -1,26 +1,24 @@
 //! The access token with which the command line speaks to a cluster.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use rondo_client::{Endpoint, read_token};
 use rondo_config::{AccessToken, ClusterSecret, typed_path};
-
-use super::client::Endpoint;
 
 /// The token of `--token-file` or `--cluster-secret-file`.
 static TOKEN: OnceLock<Token> = OnceLock::new();
 
-/// The value of `Authorization`.
 struct Token {
-    header: String,
+    text: String,
     /// Whether it stands for the cluster secret, so that it allows everything and cannot be revoked.
     is_of_secret: bool,
 }
 
 impl Token {
     fn new(text: &str, is_of_secret: bool) -> Self {
-        Self { header: format!("Bearer {text}"), is_of_secret }
+        Self { text: text.into(), is_of_secret }
     }
 
     fn of_secret(secret: &ClusterSecret) -> Self {
@@ -29,20 +27,10 @@ impl Token {
 }
 
 /// Parses `--token-file`: from now on, all requests of this process have the access token in the file.
-pub(super) fn token_file(file: &str) -> Result<PathBuf, String> {
+pub(super) fn token_file(file: &str) -> rondo_client::Result<PathBuf> {
     // The arguments name one file.
     let _ = TOKEN.set(Token::new(&read_token(typed_path(file).as_ref())?, false));
     Ok(file.into())
-}
-
-/// Reads the access token in a file.
-pub(super) fn read_token(file: &Path) -> Result<String, String> {
-    let text = rondo_text::read_file(file, ClusterSecret::BYTES_MAX).map_err(|error| error.to_string())?;
-    let token = rondo_text::trim(&text);
-    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err("there is no access token in this file".into());
-    }
-    Ok(token.into())
 }
 
 /// Parses `--cluster-secret-file`: from now on, all requests have the token that the cluster secret stands for.
@@ -52,10 +40,10 @@ pub(super) fn secret_file(file: &str) -> Result<PathBuf, String> {
     Ok(file.into())
 }
 
-/// The value of `Authorization` for a node, if there is an access token: the one of an argument or of `RONDO_TOKEN`. On the
+/// The access token for a node, if there is one: the one of an argument or of `RONDO_TOKEN`. On the
 /// node's own machine, its cluster secret will do, so that an operator there needs no token. Refuses to send the token of
 /// the secret where others could read it.
-pub(super) fn authorization(endpoint: &Endpoint) -> Result<Option<&'static str>, String> {
+pub(super) fn token(endpoint: &Endpoint) -> Result<Option<String>, String> {
     static GIVEN: OnceLock<Option<Token>> = OnceLock::new();
     static OF_SECRET: OnceLock<Option<Token>> = OnceLock::new();
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !rondo_text::trim(value).is_empty());
@@ -65,12 +53,12 @@ pub(super) fn authorization(endpoint: &Endpoint) -> Result<Option<&'static str>,
         // The user of the command may have no right to read it.
         let secret = || ClusterSecret::read(typed_path(&variable("RONDO_CLUSTER_SECRET_FILE")?).as_ref()).ok();
         let of_secret = OF_SECRET.get_or_init(|| Some(Token::of_secret(&secret()?))).as_ref().filter(|_| is_here);
-        return Ok(of_secret.map(|token| &*token.header));
+        return Ok(of_secret.map(|token| token.text.clone()));
     };
     if token.is_of_secret && !is_here && !endpoint.is_tls() {
         return Err(format!("{endpoint}: the cluster secret opens everything, so it needs https:// or this machine"));
     }
-    Ok(Some(&token.header))
+    Ok(Some(token.text.clone()))
 }
 
 fn is_this_machine(host: &str) -> bool {

@@ -10,15 +10,15 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use rondo_api::{Cluster, Member};
+use rondo_client::{Answer, Endpoint, Request};
 use serde_json::Value;
 use tar::{Builder, Header};
 
 use super::arguments::Target;
-use super::client::{Answer, Endpoint, Request, call};
+use super::client::call;
 use super::cluster::PATIENCE;
 use super::failure::Failure;
 use super::output::{self, say};
-use super::problem::describe;
 
 const LOG: &str = "log.json";
 /// What is collected from each node, and the names of the files.
@@ -101,7 +101,7 @@ impl Bundle {
                     let content = if file == LOG { without_details(&answer) } else { answer.body };
                     self.add(&format!("{name}/{file}"), &content);
                 }
-                Ok(answer) => self.missing(name, path, &describe(&answer)),
+                Ok(answer) => self.missing(name, path, &answer.error().to_string()),
                 Err(error) => {
                     self.missing(name, path, error.message());
                     // The other pages would take as long to fail.

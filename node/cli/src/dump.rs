@@ -5,30 +5,24 @@
 
 mod file;
 
-use std::borrow::Cow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Deserialize;
+use rondo_client::Request;
 use serde_json::json;
 
 use self::file::{Contents, DumpFile};
 use super::arguments::DumpArgs;
 use super::buckets::Buckets;
-use super::client::{Endpoint, Lines, Request, call, encoded, open_one};
+use super::client::{STREAM_PATIENCE, call, connect};
 use super::failure::Failure;
 use super::output::{Output, bytes, print, print_bytes, print_json, say};
-use super::problem::{Problem, describe, refusal, successful};
 use super::progress::Progress;
 
 /// How long to look for a node that continues the dump.
 const RETRY_FOR: Duration = Duration::from_secs(60);
-/// Pause before a node is asked again.
-const PAUSE: Duration = Duration::from_millis(500);
 /// Time limit for the questions before a dump.
 const COUNT_PATIENCE: Duration = Duration::from_secs(5);
-/// Longest line: all versions of a key, of 4 MiB each by default.
-const LINE_BYTES_MAX: usize = 1 << 30;
 /// Size at which lines are written to stdout. They are also written before waiting for more.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -37,7 +31,7 @@ const PIECE_BYTES: usize = 64 << 10;
 struct Written {
     records: u64,
     bytes: u64,
-    /// The last key.
+    /// The last key of an earlier run.
     last_key: Option<String>,
 }
 
@@ -46,24 +40,6 @@ enum Target {
     File(DumpFile),
     /// Stdout, with lines that are not written yet.
     Stdout(Vec<u8>),
-}
-
-/// What the command needs of a line. Only the last line has `end` or an error.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Line<'a> {
-    #[serde(borrow)]
-    key: Cow<'a, str>,
-    end: bool,
-    error: Option<Problem>,
-}
-
-/// Why the lines of a node have ended.
-enum Ended {
-    /// The last line has arrived.
-    Complete,
-    /// Another node, or a later attempt, may continue.
-    Broken(String),
 }
 
 struct Dump<'a> {
@@ -96,7 +72,7 @@ pub(super) async fn run(args: &DumpArgs) -> Result<(), Failure> {
 
 /// Returns the id of the cluster.
 async fn cluster(args: &DumpArgs) -> Result<String, Failure> {
-    let answer = successful(call(&args.target.endpoint, Request::get("/v1/cluster"), COUNT_PATIENCE).await?)?;
+    let answer = call(&args.target.endpoint, Request::get("/v1/cluster"), COUNT_PATIENCE).await?.successful()?;
     Ok(answer.json::<serde_json::Value>()?["cluster_id"].as_str().unwrap_or_default().to_owned())
 }
 
@@ -112,66 +88,20 @@ async fn expected(args: &DumpArgs) -> Option<u64> {
 impl Dump<'_> {
     /// Copies all lines but the last one.
     async fn copy(&mut self) -> Result<(), Failure> {
-        let endpoints = &self.args.target.endpoint;
-        let (mut gained, mut turn) = (Instant::now(), 0);
+        let client = connect(&self.args.target.endpoint)?.retrying_for(RETRY_FOR).with_attempt_timeout(STREAM_PATIENCE);
+        let listing = client.list(&self.args.bucket, &self.args.prefix);
+        let listing = self.written.last_key.iter().fold(listing, |listing, key| listing.after(key));
+        let mut lines = self.args.r.iter().fold(listing, |listing, r| listing.r(r)).dump();
         loop {
-            let endpoint = &endpoints[turn % endpoints.len()];
-            turn += 1;
-            let before = self.written.records;
-            let why = match self.copy_from(endpoint).await? {
-                Ended::Complete => return Ok(()),
-                Ended::Broken(why) => format!("{endpoint}: {why}"),
-            };
-            if self.written.records > before {
-                gained = Instant::now();
+            if !lines.has_next() {
+                self.flush()?;
             }
-            if gained.elapsed() > RETRY_FOR {
-                return Err(self.given_up(&why));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    /// Copies lines from one node until they end.
-    async fn copy_from(&mut self, endpoint: &Endpoint) -> Result<Ended, Failure> {
-        let mut lines = match open_one(endpoint, &self.request()).await {
-            Ok(Ok(lines)) => lines.with_limit(LINE_BYTES_MAX),
-            Ok(Err(answer)) if answer.status.is_client_error() && answer.status.as_u16() != 429 => {
-                return Err(refusal(&answer));
-            }
-            Ok(Err(answer)) => return Ok(Ended::Broken(describe(&answer))),
-            Err(error) => return Ok(Ended::Broken(error.to_string())),
-        };
-        loop {
-            self.flush_before_waiting(&lines)?;
-            let text = match lines.next().await {
-                Ok(Some(text)) => text,
-                Ok(None) => return Ok(Ended::Broken("the dump was cut off".into())),
-                Err(failure) => return Ok(Ended::Broken(failure.message().into())),
-            };
-            let misread = |e| Failure::Failed(format!("the node's response has an unexpected format: {e}"));
-            let line: Line<'_> = serde_json::from_slice(&text).map_err(misread)?;
-            if let Some(problem) = line.error {
-                return Ok(Ended::Broken(problem.to_string()));
-            }
-            if line.end {
-                return Ok(Ended::Complete);
-            }
-            self.write(&text)?;
+            let Some(line) = lines.next().await.map_err(|error| self.given_up(error))? else { return Ok(()) };
+            self.write(&line.text)?;
             self.written.records += 1;
-            self.written.bytes += text.len() as u64 + 1;
-            self.written.last_key = Some(line.key.into_owned());
+            self.written.bytes += line.text.len() as u64 + 1;
             self.progress.set(self.written.records, Some(self.written.bytes));
         }
-    }
-
-    fn request(&self) -> Request {
-        let mut path =
-            format!("/v1/kv/{}?values=true&prefix={}", encoded(&self.args.bucket), encoded(&self.args.prefix));
-        if let Some(key) = &self.written.last_key {
-            path.extend(["&after=", &encoded(key)]);
-        }
-        Request::get(path).header("Accept", "application/x-ndjson").optional("Rondo-R", self.args.r.as_deref())
     }
 
     fn write(&mut self, line: &Bytes) -> Result<(), Failure> {
@@ -189,14 +119,17 @@ impl Dump<'_> {
     }
 
     /// Shows the reader of stdout everything that has arrived.
-    fn flush_before_waiting(&mut self, lines: &Lines) -> Result<(), Failure> {
+    fn flush(&mut self) -> Result<(), Failure> {
         match &mut self.target {
-            Target::Stdout(out) if !out.is_empty() && !lines.has_next() => print_bytes(&std::mem::take(out)),
+            Target::Stdout(out) if !out.is_empty() => print_bytes(&std::mem::take(out)),
             _ => Ok(()),
         }
     }
 
-    fn given_up(&self, why: &str) -> Failure {
+    fn given_up(&self, why: rondo_client::Error) -> Failure {
+        if !why.may_pass() {
+            return why.into();
+        }
         let again = if self.args.file.is_some() { "\nrun the command again to continue the file" } else { "" };
         Failure::Failed(format!("the dump is incomplete after {} records: {why}{again}", self.written.records))
     }

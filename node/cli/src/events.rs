@@ -1,17 +1,17 @@
 //! `rondo events`: what happened to the members.
 
 use rondo_api::admin::{Event, Events};
+use rondo_client::Request;
 
-use super::client::{Request, call};
+use super::client::call;
 use super::cluster::{PATIENCE, show};
 use super::failure::Failure;
 use super::members::arguments::EventsArgs;
 use super::output::table;
-use super::problem::successful;
 
 pub(super) async fn run(args: &EventsArgs) -> Result<(), Failure> {
     let request = Request::get(format!("/v1/events?limit={}", args.limit));
-    let answer = successful(call(&args.target.endpoint, request, PATIENCE).await?)?;
+    let answer = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
     let events: Events = answer.json()?;
     show(&args.target, &answer, || text(&events))
 }

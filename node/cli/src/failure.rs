@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 
+use rondo_client::{Error, ErrorKind};
+
 use super::output::say;
 
 /// The exit codes, for `--help`. docs/cli.md explains them.
@@ -75,6 +77,28 @@ impl Failure {
             | Self::OfProgram(_, message)
             | Self::Unavailable(message) => message,
             Self::Degraded | Self::ClosedPipe => "",
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let (whole, message) = (error.to_string(), error.message());
+        match (error.kind(), error.problem().map(|problem| (problem.status, problem.name()))) {
+            (ErrorKind::Invalid, _) => Self::Usage(whole),
+            (ErrorKind::Unreachable, _) => Self::Unreachable(whole),
+            (_, Some((408, _))) => Self::Failed(whole),
+            (ErrorKind::Unavailable | ErrorKind::LockLost, _) => Self::Unavailable(whole),
+            (_, Some((401, _))) => Self::Failed(format!(
+                "{message}\nname an access token with --token-file or RONDO_TOKEN; `rondo token create` makes one"
+            )),
+            // A script must not take the 404 of a wrong path for a key without a value.
+            (_, Some((404, None | Some("no-such-route")))) => {
+                Self::Failed(format!("{message}\nthe endpoint does not serve this request; check its path"))
+            }
+            (_, Some((status, _))) => Self::of_status(status, whole),
+            (ErrorKind::Conflict | ErrorKind::Locked, None) => Self::Conflict(whole),
+            (_, None) => Self::Failed(whole),
         }
     }
 }

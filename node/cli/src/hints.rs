@@ -1,16 +1,16 @@
 //! `rondo hints`.
 
 use rondo_api::{HintTarget, Hints};
+use rondo_client::Request;
 
 use super::arguments::Target;
-use super::client::{Request, call};
+use super::client::call;
 use super::cluster::{PATIENCE, show};
 use super::failure::Failure;
 use super::output::{bytes, table};
-use super::problem::successful;
 
 pub(super) async fn run(target: &Target) -> Result<(), Failure> {
-    let answer = successful(call(&target.endpoint, Request::get("/v1/hints"), PATIENCE).await?)?;
+    let answer = call(&target.endpoint, Request::get("/v1/hints"), PATIENCE).await?.successful()?;
     let hints: Hints = answer.json()?;
     show(target, &answer, || text(&hints))
 }

@@ -2,14 +2,14 @@
 
 use clap::Args;
 use rondo_api::versions::{Dot, Local, LocalVersion, Replica, Replicas};
+use rondo_client::{Request, encoded};
 use serde_json::Value;
 
 use super::arguments::Target;
-use super::client::{Request, call, encoded};
+use super::client::call;
 use super::cluster::PATIENCE;
 use super::failure::Failure;
 use super::output::{Output, bytes, print, print_json, table_as_named};
-use super::problem::successful;
 
 /// Maximum number of characters of a value in the table.
 const VALUE_CHARS_MAX: usize = 30;
@@ -33,7 +33,7 @@ fn name(text: &str) -> Result<(String, String), String> {
 
 pub(super) async fn run(args: &InspectArgs) -> Result<(), Failure> {
     let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
-    let answer = successful(call(&args.target.endpoint, Request::get(path), PATIENCE).await?)?;
+    let answer = call(&args.target.endpoint, Request::get(path), PATIENCE).await?.successful()?;
     match args.target.output {
         Output::Table => print(&side_by_side(&answer.json::<Replicas>()?.replicas)),
         Output::Json => print_json(&answer.json::<Value>()?["replicas"]),

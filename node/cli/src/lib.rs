@@ -33,8 +33,6 @@ mod man;
 mod members;
 mod object;
 mod output;
-mod pool;
-mod problem;
 mod progress;
 mod repair;
 mod restore;

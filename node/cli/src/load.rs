@@ -18,13 +18,14 @@ use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
+use rondo_client::Request;
 use serde_json::json;
 
 use self::arguments::LoadArgs;
 use self::lines::{Lines, Totals};
 use self::record::DEFAULT_BUCKET;
 use self::send::{LoadPlan, Summary};
-use super::client::{Request, call};
+use super::client::call;
 use super::failure::Failure;
 use super::input;
 use super::output::{Output, bytes, print, print_json};

@@ -3,13 +3,13 @@
 use clap::Args;
 use http::Method;
 use rondo_api::admin::Log;
+use rondo_client::Request;
 use serde_json::json;
 
 use super::arguments::Target;
-use super::client::{Request, call};
+use super::client::call;
 use super::cluster::{PATIENCE, show};
 use super::failure::Failure;
-use super::problem::successful;
 
 /// `rondo log`.
 #[derive(Clone, Debug, Args)]
@@ -29,7 +29,7 @@ pub(super) async fn run(args: &LogArgs) -> Result<(), Failure> {
             request.body(json!({"level": level}).to_string())
         }
     };
-    let answer = successful(call(&args.target.endpoint, request, PATIENCE).await?)?;
+    let answer = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
     let shown: Log = answer.json()?;
     let text = || if args.level.is_some() { format!("the level is {}", shown.level) } else { shown.lines.join("\n") };
     show(&args.target, &answer, text)

@@ -1,17 +1,16 @@
 //! `rondo ls`: prints the keys of a bucket as they arrive.
 
 use std::io::{IsTerminal, stdout};
-use std::iter::{once, repeat};
 
+use rondo_client::{Lines, Problem, Request, encoded};
 use rondo_text::{printable, printable_lines};
 use serde::Deserialize;
 
 use super::arguments::LsArgs;
-use super::client::{Lines, Request, encoded, open};
+use super::client::{in_short, next_line, open};
 use super::failure::Failure;
 use super::object::name::{not_empty, one_too_many};
 use super::output::{Output, print_bytes, say};
-use super::problem::Problem;
 
 /// Size in bytes at which the output is written. It is also written before waiting for more lines.
 const PIECE_BYTES: usize = 32 << 10;
@@ -66,13 +65,13 @@ async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut S
             print_bytes(out.as_bytes())?;
             out.clear();
         }
-        let Some(text) = lines.next().await? else {
+        let Some(text) = next_line(lines).await? else {
             return Err(Failure::Failed(format!("the listing was cut off after {count} keys")));
         };
         let misread = |e| Failure::Failed(format!("the node's response has an unexpected format: {e}"));
         let line: Line = serde_json::from_slice(&text).map_err(misread)?;
         if let Some(problem) = line.error {
-            let why = format!("the listing failed after {count} keys: {problem}");
+            let why = format!("the listing failed after {count} keys: {}", in_short(&problem));
             return Err(Failure::of_status(problem.status, why));
         }
         if line.end {
@@ -91,7 +90,6 @@ async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut S
 
 fn request(args: &LsArgs) -> Result<Request, Failure> {
     let (bucket, prefix) = scope(args)?;
-    let mut path = format!("/v1/kv/{}", encoded(bucket));
     let limit = args.limit.filter(|limit| *limit <= LIMIT_MAX).map(|limit| limit.to_string());
     let parameters = [
         ("prefix", prefix.filter(|prefix| !prefix.is_empty())),
@@ -103,11 +101,10 @@ fn request(args: &LsArgs) -> Result<Request, Failure> {
         ("siblings", args.siblings.then_some("true")),
         ("watch", args.watch_id.then_some("true")),
     ];
-    let given = parameters.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", encoded(value?))));
-    for (mark, parameter) in once("?").chain(repeat("&")).zip(given) {
-        path.extend([mark, &parameter]);
-    }
-    Ok(Request::get(path)
+    let request = Request::get(format!("/v1/kv/{}", encoded(bucket)));
+    Ok(parameters
+        .into_iter()
+        .fold(request, |request, (name, value)| request.query(name, value))
         .header("Accept", "application/x-ndjson")
         .optional("Rondo-R", args.r.as_deref())
         .optional("Rondo-Quorum", args.quorum.as_deref())

@@ -12,15 +12,15 @@ use http::Method;
 use indicatif::HumanDuration;
 use rondo_api::Member;
 use rondo_api::admin::{AcceptedChange, PlannedChange, PlannedMember};
+use rondo_client::{Answer, Request};
 use serde_json::{Value, json};
 
 use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
 use super::arguments::Target;
-use super::client::{Answer, Request, call};
+use super::client::call;
 use super::cluster::{PATIENCE, show};
 use super::failure::Failure;
 use super::output::{bytes, say, table};
-use super::problem::successful;
 use super::transfers::wait::{Goal, until};
 
 /// Longest name that a node notes for the sender of a request, in characters.
@@ -58,7 +58,7 @@ pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
 }
 
 async fn send(target: &Target, request: Request) -> Result<Answer, Failure> {
-    successful(call(&target.endpoint, request, PATIENCE).await?)
+    Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
 }
 
 /// Creates a request to `/v1/admin/{command}`. The cluster's history names the user who sent it.

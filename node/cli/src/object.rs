@@ -12,14 +12,14 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use rondo_api::versions::{Sibling, SiblingList};
+use rondo_client::{Answer, Request, encoded};
 use serde_json::{Map, Value, json};
 
 use self::arguments::{DelArgs, GetArgs, ObjectArgs, PatchArgs, PutArgs};
 use self::name::ObjectName;
-use super::client::{Answer, Request, call, encoded};
+use super::client::call;
 use super::failure::Failure;
 use super::output::{Output, print, print_bytes, print_json, say, table};
-use super::problem::{describe, refusal, successful};
 
 /// Time limit for a response. The server's own deadlines are up to 600 s, so only a server that hangs exceeds it.
 const PATIENCE: Duration = Duration::from_secs(630);
@@ -40,8 +40,8 @@ pub(super) async fn get(args: &GetArgs) -> Result<(), Failure> {
         }
         StatusCode::CONFLICT => Err(siblings(&answer)),
         StatusCode::NOT_FOUND if answer.header("Rondo-Acks").is_some() => Err(missing(name, &answer)),
-        _ if json => print_json(&as_json(name, &successful(answer)?)),
-        _ => print_bytes(&successful(answer)?.body),
+        _ if json => print_json(&as_json(name, &answer.successful()?)),
+        _ => print_bytes(&answer.successful()?.body),
     }
 }
 
@@ -122,7 +122,7 @@ fn written(name: ObjectName<'_>, args: &ObjectArgs, answer: Answer) -> Result<()
     if !answer.status.is_success() {
         ["etag", "context"].into_iter().filter_map(|name| line(&answer, name)).for_each(|line| say(&line));
     }
-    let answer = successful(answer)?;
+    let answer = answer.successful()?;
     if args.target.output == Output::Json {
         return print_json(&Value::Object(facts(name, &answer)));
     }
@@ -204,7 +204,7 @@ fn is_json_type(kind: &str) -> bool {
 
 /// Returns an error that lists the concurrent versions of a key, and the context that resolves them.
 fn siblings(answer: &Answer) -> Failure {
-    let Ok(found) = serde_json::from_slice::<SiblingList>(&answer.body) else { return refusal(answer) };
+    let Ok(found) = serde_json::from_slice::<SiblingList>(&answer.body) else { return answer.error().into() };
     let row = |sibling: &Sibling| {
         let value = sibling.content.value.as_ref().map(ToString::to_string).or_else(|| sibling.content.text.clone());
         let start: String = value.unwrap_or_else(|| "(binary)".into()).chars().take(40).collect();
@@ -224,7 +224,7 @@ fn missing(name: ObjectName<'_>, answer: &Answer) -> Failure {
     line(answer, "context").inspect(|line| say(line));
     Failure::NotFound(match answer.header("Rondo-Deleted") {
         Some(_) => format!("{name} was deleted"),
-        None => format!("{name}: {}", describe(answer)),
+        None => format!("{name}: {}", answer.error()),
     })
 }
 

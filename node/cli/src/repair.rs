@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use http::Method;
 use rondo_api::{Repair, SyncPeer};
+use rondo_client::Request;
 use serde_json::Value;
 
 use super::arguments::RepairArgs;
-use super::client::{Request, call};
+use super::client::call;
 use super::failure::Failure;
 use super::output::{Output, bytes, print, print_json, say, table};
-use super::problem::successful;
 
 /// Time limit for a response. Nodes answer these requests without a quorum.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -22,13 +22,13 @@ pub(super) async fn run(args: &RepairArgs) -> Result<(), Failure> {
         if args.scrub {
             begin = begin.header("Content-Type", "application/json").body("{\"scrub\":true}");
         }
-        successful(call(endpoint, begin, PATIENCE).await?)?;
+        call(endpoint, begin, PATIENCE).await?.successful()?;
         say("rondo: the node now compares its data with all other nodes");
     }
     if args.scrub {
         say("rondo: the node now reads and checks everything on its disk");
     }
-    let answer = successful(call(endpoint, Request::get("/v1/repair"), PATIENCE).await?)?;
+    let answer = call(endpoint, Request::get("/v1/repair"), PATIENCE).await?.successful()?;
     match args.target.output {
         Output::Table => print(&shown(&answer.json()?)),
         Output::Json => print_json(&answer.json::<Value>()?),

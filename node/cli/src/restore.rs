@@ -20,7 +20,7 @@ use super::failure::Failure;
 use super::output::say;
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
-    let (began, nodes) = (Instant::now(), Nodes::new(&args.target.endpoint, &args.write));
+    let (began, nodes) = (Instant::now(), Nodes::new(&args.target.endpoint, &args.write)?);
     let selection = Selection::open(args).await?;
     let mut plan = Plan::make(args, &selection, &nodes).await?;
     report::warnings(&plan).for_each(|warning| say(&warning));

@@ -3,6 +3,5 @@
 mod file;
 pub(crate) mod follow;
 pub(crate) mod hook;
-pub(crate) mod keys;
 pub(crate) mod lock;
 pub(crate) mod update;

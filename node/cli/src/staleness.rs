@@ -1,17 +1,17 @@
 //! `rondo status --staleness`.
 
 use rondo_api::{Staleness, StalenessEstimate, TooFewSamples};
+use rondo_client::Request;
 use serde_json::Value;
 
 use super::arguments::Target;
-use super::client::{Request, call};
+use super::client::call;
 use super::cluster::PATIENCE;
 use super::failure::Failure;
 use super::output::{Output, print, print_json, table};
-use super::problem::successful;
 
 pub(super) async fn staleness(target: &Target) -> Result<(), Failure> {
-    let answer = successful(call(&target.endpoint, Request::get("/v1/staleness"), PATIENCE).await?)?;
+    let answer = call(&target.endpoint, Request::get("/v1/staleness"), PATIENCE).await?.successful()?;
     match target.output {
         Output::Table => print(&text(&answer.json()?)),
         Output::Json => print_json(&answer.json::<Value>()?),

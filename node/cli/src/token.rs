@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 use http::Method;
 use rondo_api::{AccessToken, AccessTokens, NewAccessToken};
+use rondo_client::{Request, encoded};
 use serde_json::json;
 
 use super::arguments::Target;
-use super::client::{Request, call, encoded};
+use super::client::call;
 use super::cluster::{PATIENCE, show};
 use super::credentials;
 use super::failure::Failure;
 use super::output::{Output, bytes, print, print_json, say, table};
-use super::problem::successful;
 
 /// `rondo token`.
 #[derive(Debug, Subcommand)]
@@ -100,13 +100,13 @@ pub(super) async fn run(command: &TokenCommand) -> Result<(), Failure> {
             create(&target.target, &body.to_string()).await
         }
         TokenCommand::Ls(AdminTarget { target, .. }) => {
-            let answer = successful(call(&target.endpoint, Request::get("/v1/tokens"), PATIENCE).await?)?;
+            let answer = call(&target.endpoint, Request::get("/v1/tokens"), PATIENCE).await?.successful()?;
             let list: AccessTokens = answer.json()?;
             show(target, &answer, || listed(&list.tokens))
         }
         TokenCommand::Revoke { name, target } => {
             let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
-            successful(call(&target.target.endpoint, request, PATIENCE).await?)?;
+            call(&target.target.endpoint, request, PATIENCE).await?.successful()?;
             say(&format!("{name}: revoked"));
             Ok(())
         }
@@ -115,7 +115,7 @@ pub(super) async fn run(command: &TokenCommand) -> Result<(), Failure> {
 
 async fn create(target: &Target, body: &str) -> Result<(), Failure> {
     let request = Request::new(Method::POST, "/v1/tokens").header("Content-Type", "application/json");
-    let answer = successful(call(&target.endpoint, request.body(body.to_owned()), PATIENCE).await?)?;
+    let answer = call(&target.endpoint, request.body(body.to_owned()), PATIENCE).await?.successful()?;
     if target.output == Output::Json {
         return print_json(&answer.json()?);
     }

@@ -6,15 +6,15 @@ use std::time::Duration;
 use clap::Args;
 use rondo_api::nodes::{Activity, Job, Nodes, Traffic, Work};
 use rondo_api::{Cluster, Member};
+use rondo_client::{Answer, Request};
 use serde_json::Value;
 
 use super::arguments::Target;
 use super::bench::duration;
-use super::client::{Answer, Request, call};
+use super::client::call;
 use super::cluster::PATIENCE;
 use super::failure::Failure;
 use super::output::{Output, bytes, print, print_raw, table};
-use super::problem::successful;
 
 /// Moves the cursor to the top left corner.
 const HOME: &str = "\x1b[H";
@@ -63,7 +63,7 @@ pub(super) async fn run(args: &TopArgs) -> Result<(), Failure> {
 
 async fn ask(target: &Target) -> Result<String, Failure> {
     let get = async |path: &str| -> Result<Answer, Failure> {
-        successful(call(&target.endpoint, Request::get(path), PATIENCE).await?)
+        Ok(call(&target.endpoint, Request::get(path), PATIENCE).await?.successful()?)
     };
     let nodes = get("/v1/nodes").await?;
     match target.output {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use indicatif::HumanDuration;
 use rondo_api::Member;
 use rondo_api::transfers::{MemberObstacle, MemberProgress, Transfers};
+use rondo_client::Request;
 
-use super::client::{Request, call};
+use super::client::call;
 use super::cluster::{PATIENCE, show};
 use super::failure::Failure;
 use super::members::arguments::TransfersArgs;
 use super::output::{Output, bytes, print, say, table};
-use super::problem::successful;
 
 pub(super) async fn run(args: &TransfersArgs) -> Result<(), Failure> {
     let endpoint = &args.target.endpoint;
@@ -25,7 +25,7 @@ pub(super) async fn run(args: &TransfersArgs) -> Result<(), Failure> {
         wait::until(endpoint, wait::Goal::Rest).await?;
     }
     if args.target.output == Output::Json {
-        let answer = successful(call(endpoint, Request::get("/v1/transfers"), PATIENCE).await?)?;
+        let answer = call(endpoint, Request::get("/v1/transfers"), PATIENCE).await?.successful()?;
         return show(&args.target, &answer, String::new);
     }
     let now = wait::observe(endpoint).await?;

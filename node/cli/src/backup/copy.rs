@@ -5,23 +5,23 @@ use std::time::{Duration, Instant};
 
 use rondo_api::Cluster;
 use rondo_backup::{CopyOptions, Manifest, Pruned, Target, Verifier, copy};
+use rondo_client::Request;
 use serde_json::json;
 
 use super::arguments::BackupArgs;
 use super::source::Nodes;
 use super::{last, verifier};
-use crate::client::{Request, call};
+use crate::client::call;
 use crate::cluster::PATIENCE;
 use crate::failure::Failure;
 use crate::output::{Output, bytes, print, print_json, say};
-use crate::problem::successful;
 
 pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> {
     let (began, endpoints) = (Instant::now(), &args.target.endpoint);
     // The parser of arguments would repeat a private key that was given by mistake.
     let encrypt_to = (!args.encrypt_to.is_empty()).then(|| args.encrypt_to.join(",").parse()).transpose();
     let encrypt_to = encrypt_to.map_err(|why| Failure::Usage(format!("--encrypt-to: {why}")))?;
-    let cluster: Cluster = successful(call(endpoints, Request::get("/v1/cluster"), PATIENCE).await?)?.json()?;
+    let cluster: Cluster = call(endpoints, Request::get("/v1/cluster"), PATIENCE).await?.successful()?.json()?;
     let options = CopyOptions {
         cluster: cluster.cluster_id,
         partitions: u16::try_from(cluster.partitions.total).unwrap_or(u16::MAX),

@@ -3,15 +3,15 @@
 use jiff::Timestamp;
 use rondo_api::backup::FinishedBackup;
 use rondo_backup::Manifest;
+use rondo_client::{Endpoint, Request};
 use serde_json::json;
 
 use super::age::age;
-use crate::client::{Endpoint, Request, call};
+use crate::client::call;
 use crate::cluster::PATIENCE;
 use crate::failure::Failure;
 use crate::members::admin;
 use crate::output::bytes;
-use crate::problem::successful;
 
 const PATH: &str = "/v1/admin/backup";
 
@@ -23,7 +23,7 @@ pub(crate) struct LastBackup(Option<FinishedBackup>);
 impl LastBackup {
     /// Asks a node. `None` if it cannot say, as one of an earlier release.
     pub(crate) async fn read(endpoints: &[Endpoint]) -> Option<Self> {
-        let answer = call(endpoints, Request::get(PATH), PATIENCE).await.and_then(successful).ok()?;
+        let answer = call(endpoints, Request::get(PATH), PATIENCE).await.ok()?.successful().ok()?;
         Some(Self(answer.json::<rondo_api::backup::LastBackup>().ok()?.last))
     }
 
@@ -40,7 +40,7 @@ impl LastBackup {
 
 /// Tells the cluster of a complete backup.
 pub(super) async fn note(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
-    successful(call(endpoints, admin("backup", &json!(manifest.note(target))), PATIENCE).await?).map(drop)
+    Ok(call(endpoints, admin("backup", &json!(manifest.note(target))), PATIENCE).await?.successful().map(drop)?)
 }
 
 #[cfg(test)]

@@ -6,30 +6,33 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use rondo_api::backup::{Definitions, LiveCount, PAGE_TYPE, PageRequest, encode};
-use rondo_backup::{PageError, Source};
+use rondo_backup::Source;
+use rondo_client::{Attempts, Client, Endpoint, Error, Request};
 
 use crate::buckets::Buckets;
-use crate::client::{CallError, Endpoint, Request, call};
+use crate::client::{call, connect};
 use crate::failure::Failure;
 use crate::output::say;
-use crate::pool::Pool;
-use crate::problem::{describe, refusal, successful};
 use crate::progress::Progress;
 
 /// Time limit for a page from a new source, which may first have to fetch much from other nodes, for up to 120 s.
 const FIRST_PATIENCE: Duration = Duration::from_secs(130);
 /// Time limit for a further page. The nodes have 30 s for it.
 const PATIENCE: Duration = Duration::from_secs(40);
+/// How long to look for a node that continues.
+const RETRY_FOR: Duration = Duration::from_secs(60);
 
 pub(super) struct Nodes<'a> {
-    pool: Pool<'a>,
+    endpoints: &'a [Endpoint],
+    client: Client,
     shown: Mutex<(LiveCount, Progress)>,
 }
 
 impl<'a> Nodes<'a> {
     pub(super) async fn new(endpoints: &'a [Endpoint]) -> Result<Self, Failure> {
         let progress = Progress::new(Some(Buckets::read(endpoints).await?.live().keys), "keys");
-        Ok(Self { pool: Pool::new(endpoints), shown: Mutex::new((LiveCount::default(), progress)) })
+        let client = connect(endpoints)?.retrying_for(RETRY_FOR);
+        Ok(Self { endpoints, client, shown: Mutex::new((LiveCount::default(), progress)) })
     }
 }
 
@@ -40,35 +43,33 @@ pub(crate) async fn definitions(endpoints: &[Endpoint]) -> Result<Definitions, F
     if answer.status == StatusCode::METHOD_NOT_ALLOWED {
         return Ok(Definitions { buckets: Buckets::read(endpoints).await?.own_properties(), tokens: None });
     }
-    successful(answer)?.json()
+    Ok(answer.successful()?.json()?)
+}
+
+fn incomplete(error: Error) -> Failure {
+    let again = "the backup is incomplete; run the same command again to continue it";
+    if error.may_pass() { Failure::Unavailable(format!("{error}\n{again}")) } else { error.into() }
 }
 
 impl Source for Nodes<'_> {
     type Error = Failure;
 
-    fn nodes(&self) -> usize {
-        self.pool.endpoints.len()
-    }
-
-    async fn page(&self, node: usize, partition: u16, wanted: &PageRequest) -> Result<Bytes, PageError<Failure>> {
-        let patience = if wanted.source.is_none() { FIRST_PATIENCE } else { PATIENCE };
-        let request = Request::new(Method::POST, format!("/v1/admin/backup/{partition}"));
-        let request = request.header("Content-Type", PAGE_TYPE).body(encode(wanted));
-        let again = "the backup is incomplete; run the same command again to continue it";
-        let incomplete = |why| Failure::Unavailable(format!("{}: {why}\n{again}", self.pool.endpoints[node]));
-        match self.pool.send(node, &request, patience).await {
-            Ok(answer) if answer.status.is_success() => Ok(answer.body),
-            Ok(answer) if answer.status.is_client_error() && answer.status != 429 => {
-                Err(PageError::Refused(refusal(&answer)))
+    async fn page(&self, reader: usize, partition: u16, mut wanted: PageRequest) -> Result<Bytes, Failure> {
+        let request = Request::new(Method::POST, format!("/v1/admin/backup/{partition}")).only_reading();
+        let request = request.header("Content-Type", PAGE_TYPE);
+        let mut attempts = Attempts::new(&self.client.via(reader), &request);
+        loop {
+            attempts.set_attempt_timeout(if wanted.source.is_none() { FIRST_PATIENCE } else { PATIENCE });
+            match attempts.attempt(&request.clone().body(encode(&wanted))).await {
+                Ok(answer) => return Ok(answer.successful()?.body),
+                Err(error) => attempts.failed(error).await.map_err(incomplete)?,
             }
-            Ok(answer) => Err(PageError::Unavailable(incomplete(describe(&answer)))),
-            Err(CallError::Unsendable(why)) => Err(PageError::Refused(Failure::Usage(why))),
-            Err(error) => Err(PageError::Silent(incomplete(error.to_string()))),
+            wanted.source = None;
         }
     }
 
     async fn definitions(&self) -> Result<Definitions, Failure> {
-        definitions(self.pool.endpoints).await
+        definitions(self.endpoints).await
     }
 
     fn notice(&self, text: &str) {

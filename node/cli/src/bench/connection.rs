@@ -5,14 +5,17 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use rondo_client::Authorities;
+use rondo_client::Endpoint;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 
-use crate::client::Endpoint;
-use crate::tls::Stream;
+use crate::tls;
 
 /// Size limit for the head of a response. A node's own heads have about 400 bytes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
@@ -74,8 +77,8 @@ impl Connection {
         let connecting = timeout(self.patience, TcpStream::connect(self.address)).await;
         let stream = connecting.map_err(|_| NoAnswer::Connect)?.map_err(|_| NoAnswer::Connect)?;
         stream.set_nodelay(true).map_err(|_| NoAnswer::Connect)?;
-        let securing = timeout(self.patience, self.endpoint.secure(stream)).await;
-        self.stream = Some(securing.map_err(|_| NoAnswer::Connect)?.map_err(|_| NoAnswer::Connect)?);
+        let securing = timeout(self.patience, secure(&self.endpoint, stream)).await;
+        self.stream = Some(securing.ok().flatten().ok_or(NoAnswer::Connect)?);
         Ok(())
     }
 
@@ -99,6 +102,21 @@ impl Connection {
         let end = self.body.end.min(self.body.start + EXCERPT_BYTES);
         String::from_utf8_lossy(&self.input[self.body.start..end]).into_owned()
     }
+}
+
+/// A connection, with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send + std::fmt::Debug {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + std::fmt::Debug> Stream for S {}
+
+/// Begins TLS if the endpoint needs that.
+async fn secure(endpoint: &Endpoint, stream: TcpStream) -> Option<Box<dyn Stream>> {
+    static CONNECTOR: LazyLock<TlsConnector> =
+        LazyLock::new(|| Arc::new(tls::given().unwrap_or_else(Authorities::of_system).config()).into());
+    if !endpoint.is_tls() {
+        return Some(Box::new(stream));
+    }
+    Some(Box::new(CONNECTOR.connect(endpoint.host().to_owned().try_into().ok()?, stream).await.ok()?))
 }
 
 struct ReceivedHead {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rondo_client::Endpoint;
 use tokio::sync::{oneshot, watch};
 use tokio::task::LocalSet;
 
@@ -17,7 +18,6 @@ use super::mix::Operation;
 use super::open_loop::OpenLoop;
 use super::requests::{Recipe, Requests};
 use super::tally::{Done, Tally};
-use crate::client::Endpoint;
 use crate::failure::Failure;
 
 /// Pause before a failed connection is opened again, so that a dead node does not take CPU time from the others.

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rondo_api::{Cluster, Member};
+use rondo_client::{Endpoint, Request};
 
 use super::generator::Target;
-use crate::client::{Connection, Endpoint, Request, call};
+use crate::client::call;
 use crate::failure::Failure;
 
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -17,7 +18,7 @@ const CPU: &str = "process_cpu_seconds_total ";
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) name: String,
-    connection: Connection,
+    endpoint: Endpoint,
 }
 
 /// Resolves the endpoints to addresses. The error names an endpoint that cannot be reached.
@@ -48,12 +49,11 @@ pub(crate) async fn find(targets: &[Target]) -> Vec<Node> {
     for (name, endpoint) in members {
         let Some(address) = address(&endpoint).await else { continue };
         if known.insert(address) {
-            nodes.push(Node { name, connection: Connection::new(endpoint) });
+            nodes.push(Node { name, endpoint });
         }
     }
     for target in targets.iter().filter(|target| known.insert(target.address)) {
-        let connection = Connection::new(target.endpoint.clone());
-        nodes.push(Node { name: target.endpoint.authority().into(), connection });
+        nodes.push(Node { name: target.endpoint.authority().into(), endpoint: target.endpoint.clone() });
     }
     nodes
 }
@@ -67,10 +67,10 @@ async fn members(endpoint: &Endpoint) -> Option<Vec<(String, Endpoint)>> {
 }
 
 /// Returns the CPU time that each node has used so far, in seconds, or `None` if a node does not report it.
-pub(crate) async fn cpu_seconds(nodes: &mut [Node]) -> Vec<Option<f64>> {
+pub(crate) async fn cpu_seconds(nodes: &[Node]) -> Vec<Option<f64>> {
     let mut seconds = Vec::new();
     for node in nodes {
-        let answer = node.connection.send(&Request::get("/metrics"), PATIENCE).await;
+        let answer = call(std::slice::from_ref(&node.endpoint), Request::get("/metrics"), PATIENCE).await;
         seconds.push(answer.ok().and_then(|answer| parse(&String::from_utf8_lossy(&answer.body))));
     }
     seconds

@@ -5,11 +5,11 @@ use std::io::Write;
 use http::Method;
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use rondo_client::{Endpoint, Request};
 
 use super::keys::Keys;
 use super::mix::{Mix, Operation};
 use super::values::Values;
-use crate::client::{Endpoint, Request};
 use crate::credentials;
 
 /// What all requests of a run share.
@@ -43,8 +43,8 @@ struct Head {
 impl Requests {
     pub(crate) fn new(recipe: &Recipe, endpoint: &Endpoint) -> Self {
         // An earlier request of the run would have failed with the error.
-        let authorization = credentials::authorization(endpoint).ok().flatten();
-        let authorization = authorization.map(|value| format!("Authorization: {value}\r\n"));
+        let authorization = credentials::token(endpoint).ok().flatten();
+        let authorization = authorization.map(|token| format!("Authorization: Bearer {token}\r\n"));
         let authorization = authorization.unwrap_or_default();
         let common = format!(" HTTP/1.1\r\nHost: {}\r\n{authorization}", endpoint.authority());
         let quorum = |name: &str, value: &Option<String>| {

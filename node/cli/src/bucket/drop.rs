@@ -1,15 +1,15 @@
 //! `rondo bucket drop`: deletes the keys of a bucket.
 
 use http::Method;
+use rondo_client::{Lines, Problem, Request, encoded};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::arguments::DropArgs;
-use crate::client::{Lines, Request, encoded, open};
+use crate::client::{in_short, next_line, open};
 use crate::confirmation::agrees;
 use crate::failure::Failure;
 use crate::output::{Output, print, print_json};
-use crate::problem::Problem;
 use crate::progress::Progress;
 
 /// A line of the response. Only the last one has `end`, or an error.
@@ -45,7 +45,7 @@ async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failu
         format!("stopped after {deleted} keys were deleted: {why}\nrun the command again for the rest")
     };
     loop {
-        let text = match lines.next().await {
+        let text = match next_line(lines).await {
             Ok(Some(text)) => text,
             Ok(None) => return Err(Failure::Failed(stopped(deleted, "the response was cut off"))),
             Err(failure) => return Err(Failure::Failed(stopped(deleted, failure.message()))),
@@ -53,7 +53,7 @@ async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failu
         let misread = |e| Failure::Failed(format!("the node's response has an unexpected format: {e}"));
         let line: Line = serde_json::from_slice(&text).map_err(misread)?;
         if let Some(problem) = line.error {
-            return Err(Failure::of_status(problem.status, stopped(deleted, &problem.to_string())));
+            return Err(Failure::of_status(problem.status, stopped(deleted, &in_short(&problem))));
         }
         deleted = line.deleted;
         progress.set(deleted, None);

@@ -1,10 +1,10 @@
 //! `rondo dev add` and `rondo dev remove`: changes of a local cluster that another `rondo dev` runs.
 
 use rondo_api::Member;
+use rondo_client::Endpoint;
 
 use super::control::{Question, ask, socket_path};
 use crate::arguments::Target;
-use crate::client::Endpoint;
 use crate::failure::Failure;
 use crate::members;
 use crate::members::arguments::{ChangeCommand, ChangeOptions};

@@ -28,7 +28,7 @@ pub(super) async fn run(cluster: &mut LocalCluster) -> Result<(), Failure> {
     if cluster.nodes.len() < NODES_MIN {
         return Err(Failure::Usage(format!("the demo needs at least {NODES_MIN} nodes")));
     }
-    let curl = Curl::new(cluster);
+    let curl = Curl::new(cluster)?;
     let records = packages()?.map(|record| record.map_err(|e| Failure::Failed(e.to_string())));
     let records: Vec<Record> = records.collect::<Result<_, _>>()?;
     let mut demo = Demo { cluster, curl, records, missed: Vec::new() };

@@ -7,15 +7,15 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use rondo_api::Cluster;
+use rondo_client::{Endpoint, Request};
 use tokio::time::{Instant, sleep};
 
 use super::ports::{NODES_MAX, Ports, node_name};
 use super::process::{LocalNode, Shared};
-use crate::client::{Endpoint, Request, call};
+use crate::client::call;
 use crate::cluster::PATIENCE;
 use crate::failure::Failure;
 use crate::output::table;
-use crate::problem::successful;
 
 /// Interval between two checks of the processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -126,8 +126,9 @@ impl LocalCluster {
         let others: Vec<Endpoint> =
             self.nodes.iter().filter(|node| node.name != *name).map(|node| node.endpoint.clone()).collect();
         loop {
-            let answer = call(&others, Request::get("/v1/cluster"), PATIENCE).await.and_then(successful);
-            let cluster = answer.and_then(|answer| answer.json::<Cluster>());
+            let answer =
+                call(&others, Request::get("/v1/cluster"), PATIENCE).await.and_then(|answer| Ok(answer.successful()?));
+            let cluster = answer.and_then(|answer| Ok(answer.json::<Cluster>()?));
             if cluster.is_ok_and(|cluster| cluster.members.iter().all(|member| member.name != *name)) {
                 return true;
             }

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use rondo_client::{Endpoint, Request};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ports::{Ports, node_name};
-use crate::client::{Connection, Endpoint, Request};
+use crate::client::connect;
 use crate::failure::Failure;
-use crate::problem::describe;
 
 /// Time limit for a node to become ready. It takes a second or two, and longer on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -128,14 +128,14 @@ impl LocalNode {
     /// Waits until the node accepts requests.
     pub(super) async fn ready(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + READY_WITHIN;
-        let mut connection = Connection::new(self.endpoint.clone());
+        let client = connect(std::slice::from_ref(&self.endpoint))?.with_attempt_timeout(READY_WITHIN);
         loop {
             if let Some(status) = self.ended() {
                 return Err(self.failed(&format!("has exited: {status}")));
             }
-            let why = match connection.send(&Request::get("/readyz"), READY_WITHIN).await {
+            let why = match client.send_once(&Request::get("/readyz")).await {
                 Ok(answer) if answer.status.is_success() => return Ok(()),
-                Ok(answer) => describe(&answer),
+                Ok(answer) => answer.error().to_string(),
                 Err(error) => error.to_string(),
             };
             if Instant::now() > deadline {

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use http::Method;
+use rondo_client::{Answer, Client, Endpoint, Request};
 use serde_json::Value;
 
 use super::local::LocalCluster;
-use crate::client::{Answer, Connection, Endpoint, Request};
+use crate::client::connect;
 use crate::failure::Failure;
 use crate::output::print;
-use crate::problem::describe;
 
 /// Time limit for a response. The server's own deadline is 5 s.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ const CONTEXT_CHARS_MAX: usize = 24;
 
 /// A connection to each node.
 pub(super) struct Curl {
-    connections: Vec<Connection>,
+    connections: Vec<(Endpoint, Client)>,
 }
 
 /// A response and the time it took.
@@ -31,24 +31,25 @@ pub(super) struct Timed {
 }
 
 impl Curl {
-    pub(super) fn new(cluster: &LocalCluster) -> Self {
-        let connections = cluster.nodes.iter().map(|node| Connection::new(node.endpoint.clone())).collect();
-        Self { connections }
+    pub(super) fn new(cluster: &LocalCluster) -> Result<Self, Failure> {
+        let to =
+            |node: &Endpoint| Ok((node.clone(), connect(std::slice::from_ref(node))?.with_attempt_timeout(PATIENCE)));
+        Ok(Self { connections: cluster.nodes.iter().map(|node| to(&node.endpoint)).collect::<Result<_, Failure>>()? })
     }
 
     /// Sends a request without printing anything.
     pub(super) async fn quietly(&mut self, node: usize, request: &Request) -> Result<Timed, Failure> {
         let started = Instant::now();
-        let connection = &mut self.connections[node];
-        let answer = connection.send(request, PATIENCE).await;
-        let line = || curl_line(connection.endpoint(), request);
+        let (endpoint, client) = &self.connections[node];
+        let answer = client.send_once(request).await;
+        let line = || curl_line(endpoint, request);
         let answer = answer.map_err(|error| Failure::Failed(format!("{error}: {}", line())))?;
         Ok(Timed { answer, took: started.elapsed() })
     }
 
     /// Sends a request, and prints it and the response. Fails if the response has another status than `status`.
     pub(super) async fn show(&mut self, node: usize, request: &Request, status: u16) -> Result<Answer, Failure> {
-        let line = curl_line(self.connections[node].endpoint(), request);
+        let line = curl_line(&self.connections[node].0, request);
         print(&format!("  $ {line}"))?;
         let Timed { answer, took } = self.quietly(node, request).await?;
         print(&in_short(&answer, took))?;
@@ -59,7 +60,7 @@ impl Curl {
     /// Does the same as `show`, but prints nothing.
     pub(super) async fn check(&mut self, node: usize, request: &Request, status: u16) -> Result<Timed, Failure> {
         let timed = self.quietly(node, request).await?;
-        expect(&timed.answer, status, &curl_line(self.connections[node].endpoint(), request))?;
+        expect(&timed.answer, status, &curl_line(&self.connections[node].0, request))?;
         Ok(timed)
     }
 }
@@ -68,7 +69,7 @@ fn expect(answer: &Answer, status: u16, line: &str) -> Result<(), Failure> {
     if answer.status.as_u16() == status {
         return Ok(());
     }
-    Err(Failure::Failed(format!("expected {status}, got {}: {line}", describe(answer))))
+    Err(Failure::Failed(format!("expected {status}, got {}: {line}", answer.error())))
 }
 
 /// Returns the request as a curl command.
@@ -102,7 +103,7 @@ fn cut(name: &str, value: &str) -> String {
 
 fn in_short(answer: &Answer, took: Duration) -> String {
     let mut text = if answer.status.is_client_error() || answer.status.is_server_error() {
-        format!("    {}", describe(answer))
+        format!("    {}", answer.error())
     } else {
         format!("    {}", answer.status)
     };

@@ -1,13 +1,12 @@
 //! Sends records over all endpoints, several at a time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use http::Method;
+use rondo_client::{BatchLine, Client, Endpoint, Request};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,9 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::lines::{BadLine, Lines, Totals};
 use super::progress::Progress;
 use super::record::{Record, RecordKind};
-use crate::client::{Answer, CallError, Connection, Endpoint, Request};
+use crate::client::connect;
 use crate::failure::Failure;
-use crate::problem::describe;
 
 /// Memory limit for values in KiB, at any concurrency.
 const MEMORY_KIB_MAX: usize = 64 << 10;
@@ -25,9 +23,6 @@ const MEMORY_KIB_MAX: usize = 64 << 10;
 const WAITING_MAX: usize = 4;
 /// Time limit for a response. A node's own deadline is 5 s, so one that takes longer hangs.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Pause before a retry. It doubles each time, up to the maximum.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Parameters of a load.
 #[derive(Clone, Debug)]
@@ -57,13 +52,7 @@ pub(crate) struct Summary {
 struct Run {
     plan: LoadPlan,
     progress: Progress,
-    /// Random id of this run. It is part of every `Idempotency-Key`, so that a node recognises a repeated record as the
-    /// same write.
-    id: u64,
-    /// Number of requests made so far, without retries. A line can have many records, so its number names none.
-    requests: AtomicU64,
     has_other_buckets: AtomicBool,
-    retries: AtomicU64,
 }
 
 /// A record to send, with its part of the memory limit.
@@ -79,22 +68,21 @@ struct Job {
 /// `expected` is `None` if the lines cannot be read twice.
 pub(crate) async fn send(lines: Lines, expected: Option<Totals>, plan: LoadPlan) -> Result<Summary, Failure> {
     let started = Instant::now();
-    let id = getrandom::u64().map_err(|e| Failure::Failed(format!("cannot get random numbers: {e}")))?;
-    let (requests, has_other_buckets, retries) = Default::default();
-    let run = Arc::new(Run { plan, progress: Progress::new(expected), id, requests, has_other_buckets, retries });
+    let client = connect(&plan.endpoints)?.retrying_for(plan.retry_for).with_attempt_timeout(PATIENCE);
+    let run = Arc::new(Run { plan, progress: Progress::new(expected), has_other_buckets: false.into() });
     let mut workers = JoinSet::new();
     let mut queues = Vec::new();
     for index in 0..run.plan.concurrency.into() {
         let (queue, jobs) = mpsc::channel(WAITING_MAX);
         queues.push(queue);
-        workers.spawn(Arc::clone(&run).work(index, jobs));
+        workers.spawn(Arc::clone(&run).work(client.via(index), jobs));
     }
     let done = tokio::try_join!(run.deal(lines, queues), all(&mut workers));
     run.progress.finish();
     let totals = run.progress.totals();
     let stopped = |why| Failure::Failed(format!("{why}\nstopped after {} records were acknowledged", totals.records));
     let (incomplete, ()) = done.map_err(stopped)?;
-    let retries = run.retries.load(Ordering::Relaxed);
+    let retries = client.retries();
     let has_other_buckets = run.has_other_buckets.load(Ordering::Relaxed);
     Ok(Summary { totals, has_other_buckets, duration: started.elapsed(), retries, incomplete })
 }
@@ -140,57 +128,31 @@ impl Run {
         Ok(lines.await.unwrap_or_default())
     }
 
-    async fn work(self: Arc<Self>, index: usize, mut jobs: mpsc::Receiver<Job>) -> Result<(), String> {
-        let mut nodes = Nodes::new(&self.plan.endpoints, index);
+    async fn work(self: Arc<Self>, client: Client, mut jobs: mpsc::Receiver<Job>) -> Result<(), String> {
         while let Some(job) = jobs.recv().await {
             let record = &job.record;
             let place = record.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
             let describe = |why| format!("line {}: key {:?}{place}: {why}", record.line, record.key);
-            self.put(&mut nodes, record).await.map_err(describe)?;
+            let started = Instant::now();
+            self.put(&client, record).await.map_err(|error| match error.may_pass() {
+                true => {
+                    describe(format!("given up after {:.0} s; last error: {error}", started.elapsed().as_secs_f32()))
+                }
+                false => describe(error.message().into()),
+            })?;
             self.progress.add(record.bytes);
         }
         Ok(())
     }
 
-    /// Retries until the record is acknowledged. A retry is safe, because it has the same value and the same
-    /// `Idempotency-Key`.
-    async fn put(&self, nodes: &mut Nodes, record: &Record) -> Result<(), String> {
-        let request = self.request(record);
-        let started = Instant::now();
-        let mut pause = PAUSE;
-        loop {
-            let result = nodes.current().send(&request, PATIENCE).await;
-            let result = if record.kind == RecordKind::Operation { result.and_then(of_line) } else { result };
-            let why = match classify(result) {
-                PutResult::Acknowledged => return Ok(()),
-                PutResult::Refused(why) => return Err(why),
-                PutResult::Retry(why) => why,
-            };
-            let why = format!("{}: {why}", nodes.current().endpoint());
-            if started.elapsed() + pause > self.plan.retry_for {
-                let seconds = started.elapsed().as_secs_f32();
-                return Err(format!("given up after {seconds:.0} s; last error: {why}"));
-            }
-            self.retries.fetch_add(1, Ordering::Relaxed);
-            // Pause only after all nodes have been tried.
-            if nodes.next() {
-                tokio::time::sleep(pause).await;
-                pause = PAUSE_MAX.min(2 * pause);
-            }
+    async fn put(&self, client: &Client, record: &Record) -> rondo_client::Result<()> {
+        let w = self.plan.w.as_deref();
+        if record.kind == RecordKind::Operation {
+            return client.batch([BatchLine::raw(with_w(&record.value, w))]).await?.remove(0).map(drop);
         }
-    }
-
-    fn request(&self, record: &Record) -> Request {
-        let request = match record.kind {
-            RecordKind::Value => Request::object(Method::PUT, &self.plan.bucket, &record.key)
-                .header("Content-Type", "application/json")
-                .optional("Rondo-W", self.plan.w.as_deref())
-                .body(record.value.clone()),
-            RecordKind::Operation => Request::new(Method::POST, "/v1/batch")
-                .header("Content-Type", "application/x-ndjson")
-                .body(with_w(&record.value, self.plan.w.as_deref())),
-        };
-        request.header("Idempotency-Key", format!("{:016x}-{}", self.id, self.requests.fetch_add(1, Ordering::Relaxed)))
+        let request = Request::object(Method::PUT, &self.plan.bucket, &record.key).optional("Rondo-W", w);
+        let request = request.header("Content-Type", "application/json").body(record.value.clone());
+        client.send(&request).await?.successful().map(drop)
     }
 }
 
@@ -201,77 +163,6 @@ fn with_w(line: &Bytes, w: Option<&str>) -> Bytes {
             [format!("{{\"w\":{},", serde_json::json!(w)).as_bytes(), rest].concat().into()
         }
         _ => line.clone(),
-    }
-}
-
-/// The answer to the only line of a batch.
-#[derive(Deserialize)]
-struct LineAnswer {
-    status: u16,
-    error: Option<Box<RawValue>>,
-}
-
-/// Returns the answer that the line's own request would have had.
-fn of_line(answer: Answer) -> Result<Answer, CallError> {
-    if answer.status != StatusCode::OK {
-        return Ok(answer);
-    }
-    let line: Option<LineAnswer> = serde_json::from_slice(&answer.body).ok();
-    let parts = line.and_then(|line| Some((StatusCode::from_u16(line.status).ok()?, line.error)));
-    // The node has ended before it could answer.
-    let (status, error) = parts.ok_or_else(|| CallError::Broken("the answer to the line is missing".into()))?;
-    let body = error.map(|error| String::from(Box::<str>::from(error)).into()).unwrap_or_default();
-    Ok(Answer { status, body, ..answer })
-}
-
-enum PutResult {
-    Acknowledged,
-    /// The request would be refused again.
-    Refused(String),
-    /// Another node, or a later retry, may accept the request.
-    Retry(String),
-}
-
-fn classify(result: Result<Answer, CallError>) -> PutResult {
-    match result {
-        Err(CallError::Unsendable(why)) => PutResult::Refused(why),
-        Err(error) => PutResult::Retry(error.to_string()),
-        Ok(answer) if answer.status.is_success() => PutResult::Acknowledged,
-        Ok(answer) => match answer.status {
-            StatusCode::TOO_MANY_REQUESTS
-            | StatusCode::BAD_GATEWAY
-            | StatusCode::SERVICE_UNAVAILABLE
-            | StatusCode::GATEWAY_TIMEOUT
-            | StatusCode::INSUFFICIENT_STORAGE => PutResult::Retry(describe(&answer)),
-            _ => PutResult::Refused(describe(&answer)),
-        },
-    }
-}
-
-/// The connections of one worker. One of them is in use.
-pub(crate) struct Nodes {
-    connections: Vec<Connection>,
-    current: usize,
-    /// Number of nodes tried in the current round.
-    tried: usize,
-}
-
-impl Nodes {
-    /// Selects the first endpoint by the worker's number, which spreads the workers over the endpoints.
-    pub(crate) fn new(endpoints: &[Endpoint], worker: usize) -> Self {
-        let connections: Vec<_> = endpoints.iter().cloned().map(Connection::new).collect();
-        Self { current: worker % connections.len(), connections, tried: 0 }
-    }
-
-    pub(crate) fn current(&mut self) -> &mut Connection {
-        &mut self.connections[self.current]
-    }
-
-    /// Selects the next endpoint. Returns true if all have been tried.
-    pub(crate) fn next(&mut self) -> bool {
-        self.current = (self.current + 1) % self.connections.len();
-        self.tried = (self.tried + 1) % self.connections.len();
-        self.tried == 0
     }
 }
 
@@ -340,15 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_to_a_line_is_that_of_its_request() {
-        let answered = |body: &'static str| {
-            of_line(Answer { status: StatusCode::OK, headers: Default::default(), body: body.into() })
-        };
-        assert!(matches!(classify(answered("{\"status\":204}\n")), PutResult::Acknowledged));
-        let refused = classify(answered(r#"{"status":400,"error":{"title":"No","detail":"never"}}"#));
-        assert!(matches!(refused, PutResult::Refused(why) if why.contains("No: never")));
-        assert!(matches!(classify(answered(r#"{"status":503,"error":{}}"#)), PutResult::Retry(_)));
-        assert!(matches!(classify(answered("")), PutResult::Retry(_)), "the node may have been killed");
+    fn a_line_gets_its_w() {
         assert_eq!(with_w(&Bytes::from("{\"op\":1}"), Some("all")), "{\"w\":\"all\",\"op\":1}");
     }
 

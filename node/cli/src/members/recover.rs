@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use rondo_api::admin::{LostPartitions, RecoveryLosses};
+use rondo_client::Answer;
 use serde_json::json;
 
 use super::admin;
 use super::arguments::RecoverArgs;
-use crate::client::{Answer, call};
+use crate::client::call;
 use crate::cluster::show;
 use crate::confirmation::agrees;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::problem::successful;
 
 /// The question at the terminal.
 const QUESTION: &str = "This cannot be undone. Type \"yes\" to continue without the lost members:";
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
 
 async fn send(args: &RecoverArgs, confirm: bool) -> Result<Answer, Failure> {
     let request = admin("recover", &json!({"lost": args.lost, "confirm": confirm}));
-    successful(call(&args.target.endpoint, request, PATIENCE).await?)
+    Ok(call(&args.target.endpoint, request, PATIENCE).await?.successful()?)
 }
 
 fn in_words(losses: &RecoveryLosses) -> String {

@@ -12,7 +12,6 @@ use crate::arguments::Target;
 use crate::client::call;
 use crate::cluster::show;
 use crate::failure::Failure;
-use crate::problem::successful;
 
 /// Time limit for a response. A node gives up a little earlier.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -35,7 +34,7 @@ pub(crate) async fn run(command: &UpgradeCommand) -> Result<(), Failure> {
     if answer.status == StatusCode::NOT_FOUND {
         return Err(Failure::Failed("this node runs an earlier release: name an upgraded one with --endpoint".into()));
     }
-    let answer = successful(answer)?;
+    let answer = answer.successful()?;
     let upgrade: Upgrade = answer.json()?;
     show(target, &answer, || in_words(&upgrade))
 }

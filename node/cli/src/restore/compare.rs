@@ -6,6 +6,7 @@ use std::pin::pin;
 use futures_util::{TryStreamExt, stream};
 use http::{Method, StatusCode};
 use jiff::Timestamp;
+use rondo_client::{Answer, Request};
 use rondo_lines::content_type;
 use rondo_storage::versions::Sibling;
 use serde::Serialize;
@@ -13,9 +14,7 @@ use serde::Serialize;
 use super::nodes::Nodes;
 use super::plan::BucketPlan;
 use super::selection::{Entry, Selection};
-use crate::client::{Answer, Request};
 use crate::failure::Failure;
-use crate::problem::describe;
 use crate::progress::Progress;
 
 /// Numbers of keys, without those that have expired.
@@ -72,7 +71,7 @@ fn count(bucket: &mut BucketPlan, entry: &Entry, answer: &Answer) {
         (StatusCode::NOT_FOUND, _) => comparison.new += 1,
         (StatusCode::OK, [only]) if is_equal(only, answer) => comparison.equal += 1,
         (StatusCode::OK | StatusCode::CONFLICT, _) => comparison.replaced += 1,
-        _ => bucket.failure = Some(format!("its keys cannot be read: {}", describe(answer))),
+        _ => bucket.failure = Some(format!("its keys cannot be read: {}", answer.error())),
     }
 }
 

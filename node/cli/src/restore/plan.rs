@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use http::StatusCode;
 use rondo_api::Cluster;
 use rondo_backup::{BackupName, Damage};
+use rondo_client::{Request, encoded};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_storage::versions::Conflict;
 use serde_json::{Map, Value};
@@ -16,9 +17,7 @@ use super::selection::{Selection, refuse};
 use super::tokens::Tokens;
 use crate::backup::arguments::RestoreArgs;
 use crate::buckets::Buckets;
-use crate::client::{Request, encoded};
 use crate::failure::Failure;
-use crate::problem::successful;
 use crate::progress::Progress;
 
 pub(super) struct Plan {
@@ -163,7 +162,7 @@ impl<'a> Planner<'a> {
             .transpose()
             .map_err(|why| Failure::Failed(format!("--w: {why}")))?;
         let listed = Buckets::read(&args.target.endpoint).await?;
-        let cluster: Cluster = successful(nodes.send(&Request::get("/v1/cluster")).await?)?.json()?;
+        let cluster: Cluster = nodes.send(&Request::get("/v1/cluster")).await?.successful()?.json()?;
         let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
         Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
     }
@@ -214,12 +213,12 @@ impl<'a> Planner<'a> {
             let holds_keys = self.listed.buckets.iter().any(|bucket| bucket.name == name && bucket.keys > 0);
             return Ok((properties::parse(self.listed.properties(name), &self.defaults)?, holds_keys));
         }
-        let bucket = properties::parse(&successful(answer)?.json()?, &self.defaults)?;
+        let bucket = properties::parse(&answer.successful()?.json()?, &self.defaults)?;
         // A restore with a small W must not need more owners than that.
         let first = format!("/v1/kv/{}?limit=1{}", encoded(name), if bucket.is_linearizable() { "" } else { "&r=1" });
         let mut path = first.clone();
         loop {
-            let page: Value = successful(self.nodes.send(&Request::get(path)).await?)?.json()?;
+            let page: Value = self.nodes.send(&Request::get(path)).await?.successful()?.json()?;
             match (page["items"].get(0), page["next"].as_str()) {
                 (None, Some(cursor)) => path = format!("{first}&cursor={}", encoded(cursor)),
                 (key, _) => return Ok((bucket, key.is_some())),

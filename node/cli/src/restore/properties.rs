@@ -3,11 +3,11 @@
 use std::num::NonZeroU64;
 
 use http::Method;
+use rondo_client::encoded;
 use rondo_coordinator::{Bucket, TrafficLimits};
 use serde_json::{Map, Value, json};
 
 use super::nodes::Nodes;
-use crate::client::encoded;
 use crate::failure::Failure;
 
 /// A limit that is lifted. The odd number shows the next restore that one was interrupted.

@@ -3,11 +3,11 @@
 use http::Method;
 use rondo_api::backup::SavedToken;
 use rondo_backup::{BackupReader, Damage};
+use rondo_client::Endpoint;
 use serde_json::json;
 
 use super::nodes::Nodes;
 use crate::backup::definitions;
-use crate::client::Endpoint;
 use crate::failure::Failure;
 
 #[derive(Debug, Default)]

@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use rondo_client::{Client, Entry, Error, ErrorKind};
 use tokio::time::sleep;
 
-use super::keys::{Entry, Keys};
 use super::{file, hook};
 use crate::arguments::Target;
+use crate::client::for_keys;
 use crate::failure::Failure;
 use crate::object::name::ObjectName;
 use crate::output::say;
-use crate::watch::Events;
+use crate::watch;
 
 /// Pause after a request has failed in spite of its retries.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -40,31 +41,28 @@ pub(crate) async fn run(args: &FollowArgs) -> Result<(), Failure> {
     }
     let (name, _) = ObjectName::parse(&args.name, None)?;
     file::check(&args.file).map_err(|error| args.unwritable(&error))?;
-    let (keys, mut written) = (Keys::new(&args.target.endpoint), None);
-    let mut events = Events::new(&args.target.endpoint, name.bucket, name.key);
+    let (client, stays, mut written) = (for_keys(&args.target.endpoint)?, args.stays(), None);
+    let mut events = persistently(|| watch::begin(&client, name.bucket, name.key), &stays).await?;
     loop {
-        // The first event says that no later write is missed. It has no key, like a gap.
-        match events.next().await {
-            Ok(event) if event.key().is_some_and(|key| key != name.key) => {}
-            Ok(_) => args.store(name, read(&keys, name, &args.stays()).await?, &mut written).await?,
-            Err(failure) => wait_out(failure, &args.stays()).await?,
-        }
+        args.store(name, read(&client, name, &stays).await?, &mut written).await?;
+        // A gap has no key.
+        while events.next().await?.and_then(|event| event.key).is_some_and(|key| key != name.key) {}
     }
 }
 
 impl FollowArgs {
     async fn store(&self, name: ObjectName<'_>, entry: Entry, written: &mut Option<Bytes>) -> Result<(), Failure> {
-        match entry {
-            Entry::None => say(&format!("rondo: {name} has no value; {}", self.stays())),
-            Entry::One(value) if written.as_ref() == Some(&value.body) => {}
-            Entry::One(value) => {
-                file::replace(&self.file, &value.body).map_err(|error| self.unwritable(&error))?;
-                *written = Some(value.body.clone());
+        match &entry.values[..] {
+            [] => say(&format!("rondo: {name} has no value; {}", self.stays())),
+            [value] if written.as_ref() == Some(&value.data) => {}
+            [value] => {
+                file::replace(&self.file, &value.data).map_err(|error| self.unwritable(&error))?;
+                *written = Some(value.data.clone());
                 if let Some(line) = &self.exec {
-                    hook::run(line, &[("RONDO_BUCKET", name.bucket), ("RONDO_KEY", name.key)], &value.body).await;
+                    hook::run(line, &[("RONDO_BUCKET", name.bucket), ("RONDO_KEY", name.key)], &value.data).await;
                 }
             }
-            Entry::Several(count) => say(&format!("rondo: {name} has {count} values; {}", self.stays())),
+            several => say(&format!("rondo: {name} has {} values; {}", several.len(), self.stays())),
         }
         Ok(())
     }
@@ -79,19 +77,22 @@ impl FollowArgs {
 }
 
 /// Reads a key, however long the cluster is unavailable. Messages end with what happens `meanwhile`.
-pub(crate) async fn read(keys: &Keys<'_>, name: ObjectName<'_>, meanwhile: &str) -> Result<Entry, Failure> {
-    loop {
-        match keys.read(name).await {
-            Ok(entry) => return Ok(entry),
-            Err(error) => wait_out(error, meanwhile).await?,
-        }
-    }
+pub(crate) async fn read(client: &Client, name: ObjectName<'_>, meanwhile: &str) -> Result<Entry, Error> {
+    persistently(|| client.get(name.bucket, name.key), meanwhile).await
 }
 
-/// Pauses after an error that can pass, and returns any other.
-async fn wait_out(failure: Failure, meanwhile: &str) -> Result<(), Failure> {
-    let (Failure::Unreachable(why) | Failure::Unavailable(why)) = &failure else { return Err(failure) };
-    say(&format!("rondo: {why}; {meanwhile}"));
-    sleep(PAUSE).await;
-    Ok(())
+/// Tells the user each time that the client gives up, and lets it begin again.
+async fn persistently<T, F>(call: impl Fn() -> F, meanwhile: &str) -> Result<T, Error>
+where
+    F: IntoFuture<Output = Result<T, Error>>,
+{
+    loop {
+        match call().await {
+            Err(why) if why.may_pass() || why.kind() == ErrorKind::NotRondo => {
+                say(&format!("rondo: {why}; {meanwhile}"))
+            }
+            result => return result,
+        }
+        sleep(PAUSE).await;
+    }
 }

@@ -3,7 +3,6 @@
 mod group;
 pub(crate) mod guard;
 mod job;
-mod lease;
 mod signals;
 mod terminal;
 
@@ -16,11 +15,10 @@ use clap::Args;
 
 use self::guard::Guard;
 use self::job::{End, Job};
-use self::lease::Lease;
-use super::keys::Keys;
 use crate::arguments::Target;
+use crate::client::for_keys;
 use crate::failure::Failure;
-use crate::object::name::{ObjectName, not_empty};
+use crate::object::name::not_empty;
 use crate::typed;
 
 /// The time between SIGTERM and SIGKILL is this part of the lock's lifetime.
@@ -61,16 +59,18 @@ fn wait(text: &str) -> Result<Duration, &'static str> {
 pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
     let (name, grace) = (not_empty("name of the lock", &args.name)?, args.ttl / GRACES_PER_TTL);
     let guard = Guard::start(grace).map_err(|e| Failure::Failed(format!("the guard cannot be started: {e}")))?;
-    let object = ObjectName { bucket: not_empty("bucket", &args.bucket)?, key: name };
-    let lock = Lease::take(Keys::new(&args.target.endpoint), object, args.ttl, args.wait).await?;
+    let lock = for_keys(&args.target.endpoint)?.lock(name).bucket(not_empty("bucket", &args.bucket)?);
+    let lock = lock.ttl(args.ttl).wait(args.wait).await?;
     let mut command = Command::new(&args.command[0]);
-    command.args(&args.command[1..]).env("RONDO_FENCE", lock.fence.to_string());
+    command.args(&args.command[1..]).env("RONDO_FENCE", lock.fence().to_string());
     let end = match Job::start(command, guard, lock.until(), grace) {
-        Ok(job) => Ok(supervise(job, &lock).await),
+        Ok(job) => Ok(job.supervise(|| lock.until()).await),
         Err(error) => Err(not_started(&args.command[0], &error)),
     };
-    if !matches!(end, Ok(End::Unkillable | End::LockLost)) {
-        lock.release().await;
+    match end {
+        Ok(End::Unkillable | End::LockLost) => lock.abandon(),
+        // A lock that cannot be released runs out.
+        _ => drop(lock.release().await),
     }
     match end? {
         End::Exited(0) => Ok(()),
@@ -84,17 +84,6 @@ pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
             Err(Failure::Failed(format!("a process of the command cannot be ended, and outlives the lock {name:?}")))
         }
     }
-}
-
-/// Renews the lock while the job runs.
-async fn supervise(job: Job, lock: &Lease<'_>) -> End {
-    let (running, ended) = tokio::sync::oneshot::channel::<()>();
-    let job = async {
-        let end = job.supervise(|| lock.until()).await;
-        drop(running);
-        end
-    };
-    tokio::join!(job, lock.keep(ended)).0
 }
 
 /// Has the exit code that a shell would give.

@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use rondo_api::transfers::Transfers;
 use rondo_api::{Cluster, Member};
+use rondo_client::{Endpoint, Request};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
 use super::progress::Progress;
-use crate::client::{Endpoint, Request, call};
+use crate::client::call;
 use crate::cluster::PATIENCE;
 use crate::failure::Failure;
-use crate::problem::successful;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The cluster collects changes for up to 10 s before it begins to move partitions.
@@ -83,7 +83,7 @@ async fn observe_at(endpoint: &Endpoint) -> Result<Observation, Failure> {
 }
 
 async fn get<T: DeserializeOwned>(endpoint: &Endpoint, path: &str) -> Result<T, Failure> {
-    successful(call(std::slice::from_ref(endpoint), Request::get(path), PATIENCE).await?)?.json()
+    Ok(call(std::slice::from_ref(endpoint), Request::get(path), PATIENCE).await?.successful()?.json()?)
 }
 
 /// The client addresses of the members that stay. They are reached like this endpoint.

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use http::Method;
 use rondo_api::Cluster;
+use rondo_client::Request;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use super::steps::{Demo, same, step};
-use crate::client::Request;
 use crate::failure::Failure;
 
 /// Time limit for a node to find all others down.

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use http::Method;
+use rondo_client::Request;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::BUCKET;
 use super::steps::{DEMO, Demo, at_r2, same, step};
-use crate::client::Request;
 use crate::failure::Failure;
 use crate::output::print;
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use http::Method;
 use rondo_api::Cluster;
+use rondo_client::{Answer, Request};
 use tokio::time::{Instant, sleep};
 
 use super::super::local::LocalCluster;
 use super::super::transcript::Curl;
 use super::{BUCKET, packages};
-use crate::client::{Answer, Request};
 use crate::failure::Failure;
 use crate::load::record::Record;
 use crate::load::send::{LoadPlan, send};

@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_api::backup::{BackupList, Definitions, ListedBackup, PageRequest};
-use rondo_backup::{
-    BackupBucket, BackupName, Catalogue, CopyOptions, PageError, Source, State, Target, Verifier, copy,
-};
+use rondo_backup::{BackupBucket, BackupName, Catalogue, CopyOptions, Source, State, Target, Verifier, copy};
 use rondo_coordinator::Bucket;
 use rondo_host::spawn_blocking;
 use rondo_ring::PartitionId;
@@ -142,16 +140,19 @@ struct ThisNode<'a>(&'a Arc<Backups>);
 impl Source for ThisNode<'_> {
     type Error = BackupJobError;
 
-    fn nodes(&self) -> usize {
-        1
-    }
-
-    async fn page(&self, _: usize, partition: u16, request: &PageRequest) -> Result<Bytes, PageError<BackupJobError>> {
-        let page = self.0.clone().find_page(PartitionId(partition), request.clone());
-        match self.0.control.spawn(rondo_host::task(page)).await {
-            Ok(page) => page.map_err(|error| PageError::Unavailable(error.into())),
-            // This node is stopping.
-            Err(_) => Err(PageError::Refused(BackupError::NotServing.into())),
+    async fn page(&self, _: usize, partition: u16, mut request: PageRequest) -> Result<Bytes, BackupJobError> {
+        /// How long to look for an owner that continues, and the pause between two attempts. There are two at least.
+        const RETRY_FOR: std::time::Duration = std::time::Duration::from_secs(60);
+        const PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
+        let (began, mut is_first) = (tokio::time::Instant::now(), true);
+        loop {
+            let page = self.0.clone().find_page(PartitionId(partition), request.clone());
+            // Without a result, this node is stopping.
+            match self.0.control.spawn(rondo_host::task(page)).await.map_err(|_| BackupError::NotServing)? {
+                Err(_) if is_first || began.elapsed() < RETRY_FOR => (request.source, is_first) = (None, false),
+                page => return Ok(page?),
+            }
+            tokio::time::sleep(PAUSE).await;
         }
     }
 
