@@ -35,12 +35,22 @@ def paused(cluster):
 
 
 @contextlib.contextmanager
-def proxy(status, headers=(), before=lambda request, body: None):
-    """Answers every request with an error page. Gives its address and the times of the requests."""
+def proxy(status, headers=(), before=lambda request, body: None, reads_from=None):
+    """Answers with an error page, unless a cluster answers reads. Gives its address and the times of the pages."""
     times = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
+            if not reads_from:
+                return self.do_POST()
+            answer = reads_from.send("GET", self.path)
+            self.send_response(answer.status)
+            for header in answer.headers.items():
+                self.send_header(*header)
+            self.end_headers()
+            self.wfile.write(answer.body)
+
+        def do_POST(self):
             times.append(time.monotonic())
             before(self, self.rfile.read(int(self.headers.get("Content-Length", 0))))
             self.send_response(status)
@@ -48,8 +58,6 @@ def proxy(status, headers=(), before=lambda request, body: None):
                 self.send_header(*header)
             self.end_headers()
             self.wfile.write(b"<html>")
-
-        do_POST = do_GET
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
@@ -81,7 +89,7 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
         forward(request, body)
         db.put(name, "later", "2", w="all")
 
-    with proxy(502, before=forward) as (url, times):
+    with proxy(502, before=forward, reads_from=cluster) as (url, times):
         assert connect([url, cluster.url()]).add("counters", name) == 1
         assert connect([url, cluster.url()]).add("documents", name, field="/n") == 1
         connect([url, cluster.url()]).put(name, "k", "1", if_absent=True)
@@ -89,6 +97,14 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
     with proxy(502, before=forward_and_replace) as (url, _), pytest.raises(ConditionFailed) as raised:
         connect([url, cluster.url()]).put(name, "later", "1", if_absent=True)
     assert raised.value.maybe_applied
+
+    def forward_and_crowd_out(request, body):
+        forward(request, body)
+        cluster.send("POST", "/v1/batch", f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n' * 70)
+
+    with proxy(502, before=forward_and_crowd_out, reads_from=cluster) as (url, _), pytest.raises(Unavailable) as raised:
+        connect([url, cluster.url()], timeout=4).add("counters", name)
+    assert raised.value.maybe_applied and db.get("counters", name).value.json() == 72
 
 
 def test_retry_after_is_obeyed(connect):

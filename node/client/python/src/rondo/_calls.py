@@ -192,7 +192,10 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
 def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -> Plan[int]:
     check_names(options, AddOptions)
     query = query_of({**options, "add": operator.index(amount), "ttl": in_words(options.get("ttl"))})
-    return int((yield from nodes.send("POST", path_of(bucket, key) + query)).body)
+    # A key remembers only its last writes. With a context, the node refuses a repetition that could count twice.
+    seen = yield from get(nodes, bucket, key, field=options.get("field", ""))
+    repeats = f"&repeats={escaped(seen.context or '')}"
+    return int((yield from nodes.send("POST", path_of(bucket, key) + query, repeats=repeats)).body)
 
 
 def page(nodes: Nodes, bucket: str, prefix: str, options: ListOptions, cursor: str) -> Plan[tuple[Page, str | None]]:

@@ -19,6 +19,7 @@ from ._errors import ConditionFailed, RondoError, Unavailable
 BATCH = "/v1/batch"
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
 RETRYABLE = {408, 429, 502, 503, 504, 507}
+FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
 NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 
 
@@ -113,14 +114,19 @@ class Nodes:
         headers: Mapping[str, str | int | None] | None = None,
         body: bytes = b"",
         timeout: float | None = None,
+        repeats: str = "",
     ) -> Plan[Reply]:
-        """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success."""
+        """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success.
+
+        `repeats` is appended to the path once an attempt may have been carried out.
+        """
         attempts = Attempts(self, method, self.timeout if timeout is None else timeout)
         headers = {**(headers or {}), "Idempotency-Key": None if method == "GET" else uuid.uuid4().hex}
         while True:
             # A node that hangs must leave time for another one.
             seconds = min(self.attempt_timeout, attempts.seconds_left() / min(2, len(self.urls)))
-            result: Result = yield attempts.request(path, headers, body, max(seconds, PAUSE_SECONDS_MIN))
+            target = path + repeats if attempts.maybe_applied else path
+            result: Result = yield attempts.request(target, headers, body, max(seconds, PAUSE_SECONDS_MIN))
             if isinstance(result, Reply) and path == BATCH and result.status == 200 and not result.is_web_page():
                 result = result.of_line()
             if isinstance(result, Reply) and result.status < 300:
@@ -158,7 +164,7 @@ class Attempts:
             problem.setdefault("etag", result.headers.get("ETag", "").removeprefix("W/").strip('"') or None)
             cause = f"{result.status} {problem.get('detail', httpx.codes.get_reason_phrase(result.status))}"
             is_unknown = problem.get("outcome", "unknown" if result.status >= 500 else None) == "unknown"
-            is_retryable = result.status in RETRYABLE
+            is_retryable = result.status in RETRYABLE and problem.get("type") != FORGOTTEN
             if (asked := result.headers.get("Retry-After", "")).isdecimal():
                 pause += int(asked)
             elif result.status == 429:
