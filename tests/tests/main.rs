@@ -4,6 +4,7 @@
 
 mod api;
 mod cli;
+mod client;
 mod deploy;
 mod faults;
 mod membership;

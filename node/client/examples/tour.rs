@@ -7,8 +7,11 @@ use rondo_client::{Client, Json};
 async fn main() -> rondo_client::Result<()> {
     let db = Client::from_env()?;
     db.put("carts", "ann", Json(["tea"])).ttl(std::time::Duration::from_secs(3600)).await?;
-    db.update("carts", "ann", |cart| Ok(Json([cart.json()?.unwrap_or(vec![]), vec!["figs".to_owned()]].concat())))
-        .await?;
+    db.update("carts", "ann", |cart| {
+        let items: Vec<String> = cart.json()?.unwrap_or_default();
+        Ok(Json([items, vec!["figs".into()]].concat()))
+    })
+    .await?;
     let mut keys = db.list("carts", "").keys();
     while let Some(key) = keys.next().await? {
         println!("{} {:?}", key.name(), db.get("carts", key.name()).await?.text()?);

@@ -18,6 +18,7 @@ mod listing;
 mod memory;
 mod overload;
 mod process;
+mod routing;
 mod six;
 mod sizes;
 mod steady;
@@ -44,6 +45,7 @@ fn main() -> ExitCode {
         "listing" => listing::run(&sizes),
         "memory" => memory::run(&sizes),
         "overload" => overload::run(&sizes),
+        "routing" => routing::run(&sizes),
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),
         _ => Err(format!("there is no benchmark {name:?}: `make` lists them as bench-NAME").into()),

@@ -42,6 +42,11 @@ pub(crate) fn real<'a>(manifests: impl Iterator<Item = (&'a str, &'a str)>) -> A
     manifests.iter().map(|(folder, text)| (folder.to_string(), uses(text))).collect()
 }
 
+/// Returns the crates that one uses, directly or through others.
+pub(crate) fn reached(arrows: &Arrows, from: &str) -> BTreeSet<String> {
+    arrows[from].iter().flat_map(|next| reached(arrows, next).into_iter().chain([next.clone()])).collect()
+}
+
 /// Returns the crates whose arrows in the table differ from their dependencies.
 pub(crate) fn complaints(drawn: &Arrows, real: &Arrows) -> Vec<String> {
     let names: BTreeSet<&String> = drawn.keys().chain(real.keys()).collect();

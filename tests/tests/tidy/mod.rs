@@ -35,6 +35,14 @@ fn crates_depend_on_each_other_as_drawn() {
 }
 
 #[test]
+fn the_client_builds_no_crate_of_the_server() {
+    let real = arrows::real(Files::of_repository().of(Kind::Manifest));
+    let used = arrows::reached(&real, "node/client");
+    assert_eq!(Vec::from_iter(used), ["config/text", "node/api", "ring"]);
+    assert!(arrows::reached(&real, "node/backup").contains("storage/format1"), "indirect ones count");
+}
+
+#[test]
 fn paths_and_links_in_documents_exist() {
     let all = Files::of_repository();
     let exists = |path: &str| all.exists(path);

@@ -1,0 +1,152 @@
+//! Nodes that are killed or paused, and proxies that fail.
+
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use rondo_client::{Client, ErrorKind, EventKind};
+use rondo_tests::{Node, for_a_while};
+
+use super::proxy::{Sent, page, with_proxy};
+use super::{SOON, names, next_with, ok, only, shared, start, wait};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn everything_goes_on_at_another_node(fault: fn(&Node)) {
+    let cluster = start(3);
+    let db = Client::new(&cluster.endpoints()).unwrap().with_timeout(SOON).with_attempt_timeout(2 * SECOND);
+    let mut events = ok(only(&[&cluster.endpoints()]).watch("b", "").silence(2 * SECOND));
+    let lock = ok(db.lock("held").ttl(2 * SOON));
+    fault(&cluster[0]);
+    assert_eq!([10, -3].map(|amount| ok(db.add("counters", "sum", amount))), [10, 7]);
+    assert_eq!([10, -3].map(|amount| ok(db.add("documents", "k", amount).field("/sum"))), [10, 7]);
+    ok(db.update("b", "k", |_| Ok("v")));
+    next_with(&mut events, |event| event.kind == EventKind::Put && event.key.as_deref() == Some("k"));
+    assert_eq!(names(db.list("b", "")), ["k"]);
+    // Some of these keys have the node as their first owner.
+    (0..12).for_each(|key| drop(ok(db.put("many", &key.to_string(), "v"))));
+    ok(lock.release());
+    assert_eq!(ok(db.get("counters", "sum")).json().unwrap(), Some(7));
+    assert!(ok(db.get("locks", "held")).values.is_empty());
+}
+
+#[test]
+fn calls_locks_and_watches_outlast_a_killed_node() {
+    everything_goes_on_at_another_node(Node::begin_kill);
+}
+
+#[test]
+fn calls_locks_and_watches_outlast_a_paused_node() {
+    everything_goes_on_at_another_node(Node::pause);
+}
+
+/// Passes reads on. A write is carried out, then `meanwhile` happens, and the client gets a 502.
+fn losing<'a>(node: &'a Node, meanwhile: impl Fn() + Sync + 'a) -> impl Fn(&Sent) -> Vec<u8> + Sync + 'a {
+    move |sent| {
+        let response = sent.forward(node);
+        if sent.is_read() {
+            return response;
+        }
+        assert!(response.starts_with(b"HTTP/1.1 20"), "{}", String::from_utf8_lossy(&response));
+        meanwhile();
+        page("502 Bad Gateway")
+    }
+}
+
+#[test]
+fn a_write_whose_answer_is_lost_happens_once() {
+    let (cluster, db) = shared();
+    let direct = cluster[0].url("");
+    let ((), seen) = with_proxy(losing(&cluster[1], || ()), |url| {
+        assert_eq!(ok(only(&[url, &direct]).add("counters", "lost", 1)), 1);
+        assert_eq!(ok(only(&[url, &direct]).add("documents", "lost", 1).field("/n")), 1);
+        ok(only(&[url, &direct]).put("lost", "k", "1").if_absent());
+        let error = wait(only(&[url, &direct]).batch([db.add("counters", "lost", 1)])).unwrap_err();
+        assert!(error.maybe_applied(), "{error:?}");
+    });
+    assert_eq!(seen.iter().filter(|sent| !sent.is_read()).count(), 4);
+    assert_eq!(
+        [("lost", "k"), ("counters", "lost")].map(|(b, key)| ok(db.get(b, key)).json().unwrap()),
+        [Some(1), Some(2)]
+    );
+    let replace = || drop(ok(db.put("lost", "later", "2").w("all")));
+    with_proxy(losing(&cluster[1], replace), |url| {
+        let error = wait(only(&[url, &direct]).put("lost", "later", "1").if_absent()).unwrap_err();
+        assert!(error.kind() == ErrorKind::ConditionFailed && error.maybe_applied(), "{error:?}");
+        let mut calls = 0;
+        let change = |_: &_| {
+            calls += 1;
+            Ok("3")
+        };
+        let error = wait(only(&[url, &direct]).update("lost", "later", change)).unwrap_err();
+        assert!(error.maybe_applied() && calls == 1, "{error:?}");
+    });
+}
+
+#[test]
+fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
+    let (cluster, db) = shared();
+    for (bucket, others) in [("counters", 70), ("documents", 270)] {
+        let add = |client: &Client| client.add(bucket, "hot", 1).field("/n");
+        let through_one = only(&[&cluster[1].url("")]);
+        let crowd =
+            || (0..others / 10).for_each(|_| drop(ok(try_join_all((0..10).map(|_| add(&through_one).into_future())))));
+        let (result, _) = with_proxy(losing(&cluster[1], crowd), |url| {
+            wait(add(&only(&[url, &cluster[1].url("")]).with_timeout(2 * SOON).with_attempt_timeout(SOON)))
+        });
+        assert_eq!(ok(db.get(bucket, "hot").field("/n")).json().unwrap(), Some(others + 1), "{bucket}");
+        assert!(result.is_err_and(|error| error.maybe_applied()));
+    }
+}
+
+#[test]
+fn a_502_is_survived_also_by_an_addition_to_a_key_with_a_long_past() {
+    let (cluster, db) = shared();
+    (0..20).for_each(|_| _ = ok(db.add("counters", "old", 1)));
+    let has_failed = AtomicBool::new(false);
+    let once = |sent: &Sent| match sent.is_read() || has_failed.swap(true, Ordering::Relaxed) {
+        true => sent.forward(&cluster[0]),
+        false => page("502 Bad Gateway"),
+    };
+    assert_eq!(with_proxy(once, |url| ok(only(&[url]).add("counters", "old", 1))).0, 21);
+}
+
+#[test]
+fn retry_after_is_obeyed() {
+    let busy = |_: &_| page("429 Too Many Requests\r\nretry-after: 60");
+    let (error, seen) = with_proxy(busy, |url| wait(only(&[url]).put("b", "k", "v")).unwrap_err());
+    assert_eq!((error.kind(), error.maybe_applied(), seen.len()), (ErrorKind::Unavailable, false, 1));
+}
+
+#[test]
+fn the_pages_of_a_proxy_are_no_results() {
+    for (head, kind) in [
+        ("404 Not Found", ErrorKind::Refused),
+        ("307 Temporary Redirect\r\nlocation: /login", ErrorKind::Refused),
+        ("200 OK\r\ncontent-type: text/html", ErrorKind::NotRondo),
+    ] {
+        let calls = |url: &str| {
+            let db = only(&[url]);
+            [wait(db.get("b", "k")).err(), wait(db.put("b", "k", "v")).err(), wait(db.watch("b", "")).err()]
+        };
+        let (errors, seen) = with_proxy(|_| page(head), calls);
+        assert_eq!((errors.map(|error| Some(error?.kind())), seen.len()), ([Some(kind); 3], 3), "{head}");
+    }
+}
+
+#[test]
+fn a_watch_does_not_begin_at_a_frozen_node_and_outlasts_a_quiet_time() {
+    let ((cluster, db), frozen) = (shared(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let client =
+        only(&[&frozen.local_addr().unwrap().to_string(), &cluster[0].url("")]).with_attempt_timeout(2 * SECOND);
+    let watch = client.with_timeout(SOON).watch("quiet", "").silence(SOON);
+    let mut events = ok(watch.on_failover(|why| panic!("the watch has left a node that was only quiet: {why}")));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for_a_while(3 * SECOND, "the node is quiet for longer than an attempt may take");
+            ok(db.put("quiet", "k", "v"));
+        });
+        assert_eq!(ok(events.next()).unwrap().key.unwrap(), "k");
+    });
+}

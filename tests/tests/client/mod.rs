@@ -1,0 +1,61 @@
+//! The Rust client against real nodes. The scenarios of `calls` and `faults` are those of the Python client.
+
+mod calls;
+mod faults;
+mod proxy;
+mod routing;
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use rondo_client::{Builder, Client, Event, Items, Listing};
+use rondo_tests::{Cluster, Shared};
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+/// Longest wait for something that takes seconds, on a busy machine.
+const SOON: Duration = Duration::from_secs(60);
+
+/// Runs a call. The harness blocks, so the tests are not async themselves.
+#[track_caller]
+fn wait<F: IntoFuture>(call: F) -> F::Output {
+    static RUNTIME: LazyLock<Runtime> =
+        LazyLock::new(|| tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap());
+    RUNTIME.block_on(async { tokio::time::timeout(2 * SOON, call).await }).expect("the call ends")
+}
+
+#[track_caller]
+fn ok<T>(call: impl IntoFuture<Output = rondo_client::Result<T>>) -> T {
+    wait(call).unwrap()
+}
+
+/// Nodes with the linearizable buckets `locks` and `counters`, and the merging one `documents`.
+fn start(nodes: usize) -> Cluster {
+    let cluster = Cluster::start(nodes);
+    ["locks", "counters"].iter().for_each(|bucket| cluster.make_linearizable(bucket));
+    cluster[0].set_bucket("documents", &json!({"conflict": "merge"})).expect(200);
+    cluster
+}
+
+/// For a test that disturbs no node, and has keys of its own.
+fn shared() -> (Arc<Cluster>, Client) {
+    static CLUSTER: Shared = Shared::new();
+    let cluster = CLUSTER.get(|| start(3));
+    let client = Client::new(&cluster.endpoints()).unwrap();
+    (cluster, client)
+}
+
+/// A client that takes these endpoints in their order.
+fn only(endpoints: &[&str]) -> Client {
+    Builder::parse(&endpoints.join(",")).unwrap().without_routing().build().unwrap()
+}
+
+fn names(listing: Listing) -> Vec<String> {
+    let mut keys = listing.keys();
+    std::iter::from_fn(|| ok(keys.next())).map(|listed| listed.name().to_owned()).collect()
+}
+
+/// Skips events up to the wanted one.
+fn next_with(events: &mut Items<Event>, is_wanted: impl Fn(&Event) -> bool) -> Event {
+    std::iter::from_fn(|| ok(events.next())).find(is_wanted).expect("a watch does not end")
+}
