@@ -6,32 +6,36 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use rondo_client::Endpoint;
 
-use super::add::AddArgs;
-use super::apply::ApplyArgs;
-use super::backup::arguments::{BackupArgs, RestoreArgs};
-use super::bench::BenchArgs;
-use super::cert::CertArgs;
-use super::check::CheckArgs;
-use super::completions::Shell;
-use super::dev::arguments::DevArgs;
-use super::diag::DiagArgs;
-use super::failure::EXIT_CODES;
-use super::fork::ForkArgs;
-use super::inspect::InspectArgs;
-use super::load::arguments::LoadArgs;
-use super::log::LogArgs;
-use super::man::ManArgs;
-use super::members::arguments::{ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs};
-use super::members::drain::DrainArgs;
-use super::members::upgrade::UpgradeCommand;
-use super::object::arguments::{DelArgs, GetArgs, PatchArgs, PutArgs};
-use super::output::Output;
 use super::run::{follow::FollowArgs, lock::LockArgs, update::UpdateArgs};
-use super::secret::SecretCommand;
-use super::token::TokenCommand;
-use super::top::TopArgs;
-use super::watch::WatchArgs;
-use super::{credentials, tls, typed};
+use crate::bulk::backup::arguments::{BackupArgs, RestoreArgs};
+use crate::bulk::load::arguments::LoadArgs;
+use crate::catalogue::apply::ApplyArgs;
+use crate::catalogue::token::TokenCommand;
+use crate::connection::credentials;
+use crate::connection::tls;
+use crate::keys::add::AddArgs;
+use crate::keys::object::arguments::{DelArgs, GetArgs, PatchArgs, PutArgs};
+use crate::keys::watch::WatchArgs;
+use crate::local::cert::CertArgs;
+use crate::local::dev::arguments::DevArgs;
+use crate::local::fork::ForkArgs;
+use crate::local::secret::SecretCommand;
+use crate::measure::bench::BenchArgs;
+use crate::measure::check::CheckArgs;
+use crate::operate::diag::DiagArgs;
+use crate::operate::inspect::InspectArgs;
+use crate::operate::log::LogArgs;
+use crate::operate::members::arguments::{
+    ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs,
+};
+use crate::operate::members::drain::DrainArgs;
+use crate::operate::members::upgrade::UpgradeCommand;
+use crate::operate::top::TopArgs;
+use crate::terminal::completions::Shell;
+use crate::terminal::failure::EXIT_CODES;
+use crate::terminal::man::ManArgs;
+use crate::terminal::output::Output;
+use crate::terminal::typed;
 
 /// A Dynamo-style replicated key-value store.
 #[derive(Debug, Parser)]

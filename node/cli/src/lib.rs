@@ -1,61 +1,34 @@
 //! The command line: `rondo server`, `rondo dev`, and the commands that talk to a cluster over its HTTP API.
 //!
-//! The exit codes are in `failure.rs`. Results go to stdout, everything else to stderr.
+//! The exit codes are in `terminal/failure.rs`. Results go to stdout, everything else to stderr.
 
-mod add;
-mod apply;
 mod arguments;
-mod backup;
-mod bench;
-mod bucket;
-mod buckets;
-mod cert;
-mod check;
-mod client;
-mod cluster;
-mod completions;
-mod config;
-mod confirmation;
-mod credentials;
-mod dev;
-mod diag;
-mod dump;
-mod events;
-mod failure;
-mod fork;
-mod hints;
-mod input;
-mod inspect;
-mod load;
-mod log;
-mod ls;
-mod man;
-mod members;
-mod object;
-mod output;
-mod progress;
-mod repair;
-mod restore;
+mod bulk;
+mod catalogue;
+mod connection;
+mod keys;
+mod local;
+mod measure;
+mod operate;
 mod run;
-mod secret;
-mod serve;
-mod staleness;
-mod tls;
-mod token;
-mod top;
-mod transfers;
-mod typed;
-mod watch;
+mod terminal;
 
 use std::error::Error;
 use std::process::ExitCode;
 
 use arguments::{Arguments, Command};
+use bulk::{backup, dump, load, restore};
+use catalogue::{apply, bucket, token};
 use clap::{CommandFactory, FromArgMatches};
-use failure::Failure;
+use keys::{add, ls, object, watch};
+use local::{cert, config, dev, fork, secret, serve};
+use measure::{bench, check};
+use operate::{cluster, diag, events, hints, inspect, log, members, repair, staleness, top, transfers};
 use rondo_config::Settings;
 use rustix::fs::Mode;
 use rustix::process::umask;
+use terminal::failure::Failure;
+use terminal::{completions, man, typed};
 
 /// Runs a node until it is stopped. The binary provides it, so that this crate does not depend on the server.
 pub type RunServer = fn(Settings) -> Result<(), Box<dyn Error>>;

@@ -11,11 +11,11 @@ use tokio::time::sleep;
 
 use super::{file, hook};
 use crate::arguments::Target;
-use crate::client::for_keys;
-use crate::failure::Failure;
-use crate::object::name::ObjectName;
-use crate::output::say;
-use crate::watch;
+use crate::connection::client::for_keys;
+use crate::keys::object::name::ObjectName;
+use crate::keys::watch;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::say;
 
 /// Pause after a request has failed in spite of its retries.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::output::say;
+use crate::terminal::output::say;
 
 /// Runs a line in the shell, with a value on its stdin. Returns false, and says why, if it fails.
 ///

@@ -16,10 +16,10 @@ use clap::Args;
 use self::guard::Guard;
 use self::job::{End, Job};
 use crate::arguments::Target;
-use crate::client::for_keys;
-use crate::failure::Failure;
-use crate::object::name::not_empty;
-use crate::typed;
+use crate::connection::client::for_keys;
+use crate::keys::object::name::not_empty;
+use crate::terminal::failure::Failure;
+use crate::terminal::typed;
 
 /// The time between SIGTERM and SIGKILL is this part of the lock's lifetime.
 const GRACES_PER_TTL: u32 = 6;

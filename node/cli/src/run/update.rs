@@ -10,10 +10,10 @@ use rondo_client::{Entry, Version};
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::client::for_keys;
-use crate::failure::Failure;
-use crate::object::name::{ObjectName, one_too_many};
-use crate::output::{Output, print, print_json};
+use crate::connection::client::for_keys;
+use crate::keys::object::name::{ObjectName, one_too_many};
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, print, print_json};
 
 /// The highest `limits.value_bytes` that a node can have.
 const VALUE_BYTES_MAX: usize = 32 << 20;

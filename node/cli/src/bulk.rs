@@ -1,0 +1,7 @@
+//! Commands that move many keys into and out of a cluster.
+
+pub(crate) mod backup;
+pub(crate) mod dump;
+pub(crate) mod input;
+pub(crate) mod load;
+pub(crate) mod restore;

@@ -1,0 +1,39 @@
+//! `rondo backup verify`: reads every file of a backup and compares it with its checksum.
+
+use std::collections::BTreeSet;
+
+use rondo_backup::{Depth, State};
+use serde_json::json;
+
+use super::arguments::VerifyArgs;
+use super::{check_name, none_complete, open, verifier};
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, print, print_json, say};
+
+pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
+    let (target, catalogue) = open(&args.folder).await?;
+    args.name.iter().try_for_each(|name| check_name(&catalogue, &args.folder, name))?;
+    let (mut verifier, mut whole, mut damage) = (verifier(target), Vec::new(), BTreeSet::new());
+    for (name, state) in catalogue.backups() {
+        match state {
+            _ if args.name.as_ref().is_some_and(|wanted| wanted != name) => {}
+            State::Interrupted(_) => say(&format!("{name} is not checked: it is running, or was interrupted")),
+            State::Complete(_) | State::Unreadable(_) => {
+                let found = verifier.damage(&catalogue, name, Depth::Content).await?;
+                whole.extend(found.is_empty().then_some(name));
+                damage.extend(found);
+            }
+        }
+    }
+    let files = verifier.files();
+    drop(verifier);
+    if !damage.is_empty() {
+        let last = whole.last().map(|name| format!("; the last whole one is {name}")).unwrap_or_default();
+        return Err(Failure::Failed(format!("{}\nmake a new backup{last}", Vec::from_iter(damage).join("\n"))));
+    }
+    match args.output {
+        _ if whole.is_empty() => Err(none_complete(&args.folder)),
+        Output::Table => print(&format!("{} backups with {files} files are whole", whole.len())),
+        Output::Json => print_json(&json!({"backups": whole, "files": files})),
+    }
+}

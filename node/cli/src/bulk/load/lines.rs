@@ -1,0 +1,179 @@
+//! Reads and checks the records of a file in any format. `--check`, the load and a restore all read through [`Lines`].
+
+use std::collections::HashSet;
+use std::io::{self, BufRead, Cursor, Read};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::arguments::{Format, ReadOptions};
+use super::json::Objects;
+use super::record::Record;
+use super::table::Table;
+use crate::bulk::input::{self, Broken, Text};
+use crate::terminal::failure::Failure;
+
+/// Number of bad lines that are reported. Further ones are only counted.
+const NAMED_MAX: usize = 20;
+/// Number of keys that later ones are compared with. Their hashes take 9 MiB.
+const REMEMBERED_MAX: usize = 900_000;
+/// Most bytes of white space before the first record.
+const SPACE_BYTES_MAX: u64 = 1 << 20;
+
+/// Number of records, and total size of their values in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+}
+
+/// An invalid line: what is wrong with it, and what is allowed.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error("{file}:{line}: {what}{}", .record.map(|number| format!(" (record {number})")).unwrap_or_default())]
+pub(crate) struct BadLine {
+    file: String,
+    line: u64,
+    /// The number of the record in the file, if its line has several.
+    record: Option<u64>,
+    what: String,
+}
+
+enum Reader {
+    Json(Box<Objects>),
+    Table(Box<Table>),
+    /// With the error that is still to be reported.
+    Stopped(Option<Broken>),
+}
+
+/// Iterates over the records of a file in their order.
+pub(crate) struct Lines {
+    name: String,
+    options: ReadOptions,
+    reader: Reader,
+    /// Number of records so far, and the line of the last one.
+    count: u64,
+    line: u64,
+    key_hashes: HashSet<u64>,
+}
+
+impl Lines {
+    pub(super) fn open(name: &str, source: impl Read + Send + 'static, options: ReadOptions) -> io::Result<Self> {
+        let reader = Reader::open(input::text(source)?, &options).unwrap_or_else(|why| Reader::Stopped(Some(why)));
+        Ok(Self { name: name.into(), options, reader, count: 0, line: 0, key_hashes: HashSet::new() })
+    }
+
+    /// Reads lines that Rondo has written. `bucket` replaces the buckets in them.
+    pub(crate) fn over(
+        name: &str,
+        source: Box<dyn Read + Send>,
+        bucket: Option<&str>,
+        value_bytes_max: u64,
+    ) -> io::Result<Self> {
+        let (bucket, format) = (bucket.map(String::from), Some(Format::Json));
+        Self::open(name, source, ReadOptions { bucket, format, value_bytes_max, ..ReadOptions::default() })
+    }
+
+    /// Says why records of a dump or an export are missing. Call it after the last one was read.
+    pub(crate) fn incomplete(&self) -> Option<String> {
+        if let Reader::Json(objects) = &self.reader { objects.incomplete() } else { None }
+    }
+
+    /// Reads to the end and checks every record. The error names the first line for each cause.
+    pub(crate) fn check(&mut self) -> Result<Totals, Failure> {
+        let (mut totals, mut bad, mut named) = (Totals::default(), 0usize, Vec::<BadLine>::new());
+        for line in self {
+            match line {
+                Ok(record) => {
+                    totals.records += 1;
+                    totals.bytes += record.bytes;
+                }
+                Err(error) => {
+                    bad += 1;
+                    if named.len() < NAMED_MAX && named.iter().all(|earlier| earlier.what != error.what) {
+                        named.push(error);
+                    }
+                }
+            }
+        }
+        if bad == 0 {
+            return Ok(totals);
+        }
+        let mut message: Vec<_> = named.iter().map(BadLine::to_string).collect();
+        if bad > named.len() {
+            message.push(format!("… and {} more", bad - named.len()));
+        }
+        message.push(format!("nothing was written: {bad} bad lines, {} good ones", totals.records));
+        Err(Failure::Failed(message.join("\n")))
+    }
+
+    /// Refuses a second row with the same key. Most likely a part of the key is missing, and a row would be lost.
+    fn unique(&mut self, record: Record) -> Result<Record, String> {
+        let has_rows = !self.options.key.is_empty() || matches!(self.reader, Reader::Table(_));
+        if !has_rows || self.options.allow_duplicates {
+            return Ok(record);
+        }
+        let hash = xxh3_64(record.key.as_bytes());
+        if self.key_hashes.contains(&hash) {
+            let advice = "--key A,B makes a key of several parts, and --allow-duplicates writes both in their order";
+            return Err(format!("an earlier record has the same key; {advice}"));
+        }
+        if self.key_hashes.len() < REMEMBERED_MAX {
+            self.key_hashes.insert(hash);
+        }
+        Ok(record)
+    }
+}
+
+impl Iterator for Lines {
+    type Item = Result<Record, BadLine>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let found = match &mut self.reader {
+            Reader::Json(objects) => objects.next(&self.options),
+            Reader::Table(table) => table.next(&self.options),
+            Reader::Stopped(why) => Err(why.take()?),
+        };
+        let is_last = found.is_err();
+        if is_last {
+            self.reader = Reader::Stopped(None);
+        }
+        let (line, entry) = found.transpose()?.unwrap_or_else(|Broken { line, what }| (line, Err(what)));
+        self.count += 1;
+        let record = (std::mem::replace(&mut self.line, line) == line && !is_last).then_some(self.count);
+        let checked = entry.and_then(|entry| entry.check(line, &self.options)).and_then(|record| self.unique(record));
+        Some(checked.map_err(|what| BadLine { file: self.name.clone(), line, record, what }))
+    }
+}
+
+impl Reader {
+    /// Chooses by the first characters. Lines of JSON from a slow pipe are then stored as they come.
+    fn open(mut text: Text, options: &ReadOptions) -> Result<Self, Broken> {
+        let mut next = || up_to_first_character(&mut text).map_err(|error| Broken::unreadable(1, error));
+        let mut start = next()?;
+        if start.ends_with(b"[") {
+            start.extend(next()?);
+        }
+        let is_table = match (start.trim_ascii(), options.format) {
+            // The command that wrote the file has failed. Success would look as if everything was loaded.
+            ([], _) => return Err(Broken { line: 1, what: "the file is empty: there are no lines".into() }),
+            (_, Some(format)) => matches!(format, Format::Csv | Format::Tsv),
+            // An array begins with a record, unlike the title `[Draft] Prices`.
+            ([b'{' | b'['] | [b'[', .., b'{' | b'[' | b']' | b'"'], None) => options.delimiter.is_some(),
+            (_, None) => true,
+        };
+        let text = Box::new(Cursor::new(start).chain(text));
+        Ok(if is_table {
+            Self::Table(Table::open(text, options)?.into())
+        } else {
+            Self::Json(Objects::new(text, options).into())
+        })
+    }
+}
+
+fn up_to_first_character(text: impl BufRead) -> io::Result<Vec<u8>> {
+    let (mut start, mut bytes) = (Vec::new(), text.take(SPACE_BYTES_MAX).bytes());
+    while start.last().is_none_or(u8::is_ascii_whitespace) {
+        let Some(byte) = bytes.next() else { break };
+        start.push(byte?);
+    }
+    Ok(start)
+}

@@ -1,0 +1,90 @@
+//! What the readers of all formats produce, and its check with the rules of the nodes.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use jiff::Timestamp;
+use rondo_lines::batch::check_put;
+use rondo_storage::Key;
+
+use super::arguments::ReadOptions;
+use crate::bulk::input::fields::{object, quoted};
+
+/// The bucket of records that name none.
+pub(crate) const DEFAULT_BUCKET: &str = "default";
+/// Longest text of a record, which can have several values: the limit of a batch.
+pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
+pub(super) const NOT_UTF8: &str = "not UTF-8; save the file as UTF-8 or UTF-16";
+
+/// The line on which a record begins, and the record or what is wrong with it.
+pub(super) type Found = (u64, Result<Entry, String>);
+
+/// A record that is not checked yet.
+pub(super) struct Entry {
+    pub(super) bucket: Option<String>,
+    pub(super) key: String,
+    /// What is stored: fields of a line of a batch, each with its JSON text.
+    pub(super) content: Vec<(&'static str, String)>,
+}
+
+/// A record that is ready to be sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Record {
+    /// Line number, counted from 1.
+    pub(crate) line: u64,
+    /// The bucket of an operation.
+    pub(crate) bucket: Option<String>,
+    pub(crate) key: String,
+    /// The value's JSON text, exactly as in the file, or the operation.
+    pub(crate) value: Bytes,
+    /// Size of the value, or of all versions, in bytes.
+    pub(crate) bytes: u64,
+    pub(crate) kind: RecordKind,
+}
+
+/// How a record is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecordKind {
+    /// With a PUT of its value.
+    Value,
+    /// As a line of a batch.
+    Operation,
+}
+
+impl Entry {
+    pub(super) fn json(key: String, value: String) -> Self {
+        Self { bucket: None, key, content: vec![("value", value)] }
+    }
+
+    /// The value is a text if it is UTF-8 without other control characters than white space.
+    pub(super) fn bytes(key: String, value: &[u8]) -> Self {
+        let is_binary = value.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+        let field = match std::str::from_utf8(value) {
+            Ok(text) if !is_binary => ("text", quoted(text)),
+            _ => ("base64", quoted(&STANDARD.encode(value))),
+        };
+        Self { bucket: None, key, content: vec![field] }
+    }
+
+    pub(super) fn check(self, line: u64, options: &ReadOptions) -> Result<Record, String> {
+        let Self { bucket: named, key, mut content } = self;
+        let bucket = options.bucket.as_deref().or(named.as_deref()).unwrap_or(DEFAULT_BUCKET);
+        Key::new(bucket, &key).map_err(|error| error.to_string())?;
+        let (kind, bucket, sizes, value) = match (&mut content[..], &named) {
+            ([("value", json)], None) => (RecordKind::Value, None, vec![json.len() as u64], std::mem::take(json)),
+            _ => {
+                let names = [("op", "put"), ("bucket", bucket), ("key", &key)].map(|(name, text)| (name, quoted(text)));
+                // In valid JSON, a line end is white space. In a batch, it would end the operation.
+                let operation = object(names.into_iter().chain(content)).replace('\n', " ");
+                let now_us = Timestamp::now().as_microsecond().try_into().unwrap_or_default();
+                let sizes = check_put(operation.as_bytes(), now_us).map_err(|error| error.to_string())?;
+                (RecordKind::Operation, Some(bucket.into()), sizes, operation)
+            }
+        };
+        let max = options.value_bytes_max;
+        if let Some(size) = sizes.iter().find(|size| **size > max) {
+            return Err(format!("the value has {size} bytes: at most {max} are allowed (--value-bytes-max)"));
+        }
+        Ok(Record { line, bucket, key, value: value.into(), bytes: sizes.iter().sum(), kind })
+    }
+}

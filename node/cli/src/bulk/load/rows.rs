@@ -1,0 +1,100 @@
+//! The rows of a CSV or TSV file. The crate `csv` accepts any quoting and any length, so each row is also compared with its
+//! bytes. Otherwise one stray quote would turn the rest of the file into a value.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+
+use csv::{ByteRecord, ReaderBuilder, StringRecord};
+
+use super::arguments::ReadOptions;
+use super::record::{NOT_UTF8, RECORD_BYTES_MAX};
+use crate::bulk::input::Broken;
+
+/// Bytes that a row may have in addition to its value, whose quotes are doubled.
+const AROUND_VALUE_BYTES_MAX: u64 = 1 << 20;
+const BAD_QUOTES: &str = "a cell begins with a quote, but does not end with it: the file is cut off, or a quote \
+                          inside is not doubled; --no-quotes takes quotes as ordinary characters";
+
+/// The first line of a row, and its cells or what is wrong with them.
+pub(super) type Row = (u64, Result<StringRecord, String>);
+
+pub(super) struct Rows<R> {
+    reader: csv::Reader<Recorder<R>>,
+    has_quotes: bool,
+    line: u64,
+    /// The last byte of the row before. A row ends between CR and LF.
+    previous: u8,
+}
+
+impl<R: Read> Rows<R> {
+    pub(super) fn new(source: R, delimiter: u8, options: &ReadOptions) -> Self {
+        let bytes_max = 2 * options.value_bytes_max.min(RECORD_BYTES_MAX as u64 / 2) + AROUND_VALUE_BYTES_MAX;
+        let (has_quotes, recorder) = (!options.no_quotes, Recorder { source, bytes: VecDeque::new(), bytes_max });
+        let mut builder = ReaderBuilder::new();
+        builder.has_headers(false).flexible(true).delimiter(delimiter).quoting(has_quotes);
+        Self { reader: builder.from_reader(recorder), has_quotes, line: 1, previous: 0 }
+    }
+
+    /// Returns the next row that is not empty.
+    pub(super) fn next(&mut self) -> Result<Option<Row>, Broken> {
+        let mut cells = ByteRecord::new();
+        loop {
+            let begin = self.reader.position().byte();
+            if !self.reader.read_byte_record(&mut cells).map_err(|error| Broken::unreadable(self.line, error))? {
+                return Ok(None);
+            }
+            let length = (self.reader.position().byte() - begin) as usize;
+            let bytes: Vec<u8> = self.reader.get_mut().bytes.drain(..length).collect();
+            let (empty_lines, row) = bytes.split_at(bytes.iter().take_while(|byte| b"\r\n".contains(byte)).count());
+            let line = self.count_lines(empty_lines);
+            self.count_lines(row);
+            if self.has_quotes && !is_well_quoted(row, &cells) {
+                return Ok(Some((line, Err(BAD_QUOTES.into()))));
+            }
+            if !cells.as_slice().trim_ascii().is_empty() {
+                return Ok(Some((line, StringRecord::from_byte_record(cells).map_err(|_| NOT_UTF8.into()))));
+            }
+        }
+    }
+
+    /// Returns the line after these bytes.
+    fn count_lines(&mut self, bytes: &[u8]) -> u64 {
+        for &byte in bytes {
+            self.line += u64::from(byte == b'\r' || (byte == b'\n' && self.previous != b'\r'));
+            self.previous = byte;
+        }
+        self.line
+    }
+}
+
+/// Whether each cell that begins with a quote is written as RFC 4180 says.
+fn is_well_quoted(row: &[u8], cells: &ByteRecord) -> bool {
+    let mut row = row.iter().peekable();
+    cells.iter().all(|cell| {
+        let is_quoted = row.next_if_eq(&&b'"').is_some();
+        let mut follows = |byte: &u8| row.next() == Some(byte);
+        let is_same = cell.iter().all(|byte| follows(byte) && (!is_quoted || *byte != b'"' || follows(byte)));
+        let is_closed = !is_quoted || follows(&b'"');
+        let _delimiter = row.next();
+        is_same && is_closed
+    })
+}
+
+/// Keeps the bytes of the current row, and those that were read ahead.
+struct Recorder<R> {
+    source: R,
+    bytes: VecDeque<u8>,
+    bytes_max: u64,
+}
+
+impl<R: Read> Read for Recorder<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.bytes.len() as u64 > self.bytes_max {
+            let max = self.bytes_max;
+            return Err(io::Error::other(format!("a row has more than {max} bytes; is a closing quote missing?")));
+        }
+        let length = self.source.read(buffer)?;
+        self.bytes.extend(&buffer[..length]);
+        Ok(length)
+    }
+}

@@ -1,0 +1,214 @@
+//! Finds the header of a table, and turns the rows below it into records. Cells stay texts: `007` is not the number 7.
+
+use std::collections::BTreeSet;
+use std::io::{Cursor, Read};
+
+use csv::StringRecord;
+use rondo_text::{is_word, trim};
+
+use super::arguments::{Format, ReadOptions};
+use super::record::{Entry, Found};
+use super::rows::Rows;
+use crate::bulk::input::fields::{listed, object, position, quoted, short};
+use crate::bulk::input::{Broken, Text};
+
+const DELIMITERS: [u8; 4] = *b",;\t|";
+/// The header is within this many bytes, and this many rows that are not empty.
+const START_BYTES_MAX: u64 = 256 << 10;
+const START_ROWS_MAX: usize = 20;
+
+pub(super) struct Table {
+    rows: Rows<Text>,
+    header: Header,
+    keys: Vec<usize>,
+    /// `None` if the value is the whole row.
+    value: Option<usize>,
+}
+
+/// A row that may be the header.
+#[derive(Clone)]
+struct Header {
+    line: u64,
+    delimiter: u8,
+    names: StringRecord,
+    /// Whether a space follows each delimiter, as in `key, value`.
+    is_padded: bool,
+}
+
+impl Table {
+    pub(super) fn open(mut text: Text, options: &ReadOptions) -> Result<Self, Broken> {
+        let mut start = Vec::new();
+        text.by_ref().take(START_BYTES_MAX).read_to_end(&mut start).map_err(|error| Broken::unreadable(1, error))?;
+        let header = Header::find(&start, options)?;
+        let refused = |what| Broken { line: header.line, what };
+        let keys: Result<Vec<_>, _> =
+            options.key_names().iter().map(|key| position(header.names.iter(), key)).collect();
+        let keys = keys.map_err(refused)?;
+        let value = header.value_column(&keys, options).map_err(refused)?;
+        let whole: Text = Box::new(Cursor::new(start).chain(text));
+        Ok(Self { rows: Rows::new(whole, header.delimiter, options), header, keys, value })
+    }
+
+    pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
+        while let Some((line, cells)) = self.rows.next()? {
+            if line > self.header.line {
+                return Ok(Some((line, cells.and_then(|cells| self.entry(cells, options)))));
+            }
+        }
+        Ok(None)
+    }
+
+    fn entry(&self, mut cells: StringRecord, options: &ReadOptions) -> Result<Entry, String> {
+        self.header.check_spaces(&cells, options)?;
+        self.header.check(&cells, options)?;
+        if options.trim {
+            cells.trim();
+        }
+        let cell = |at: usize| cells.get(at).unwrap_or_default();
+        let key = self.keys.iter().map(|at| cell(*at)).collect::<Vec<_>>().join("/");
+        Ok(match self.value {
+            Some(at) => Entry::bytes(key, cell(at).as_bytes()),
+            None => {
+                let named = self.header.names.iter().zip(&cells).filter(|(name, _)| !name.is_empty());
+                Entry::json(key, object(named.map(|(name, cell)| (name, quoted(cell)))))
+            }
+        })
+    }
+}
+
+impl Header {
+    fn new(line: u64, delimiter: u8, cells: &StringRecord) -> Self {
+        let is_padded = cells.iter().skip(1).all(|cell| cell.starts_with(' '));
+        Self { line, delimiter, names: cells.iter().map(trim).collect(), is_padded }
+    }
+
+    /// Finds the row that names the key and another column. The rows above it are titles.
+    fn find(start: &[u8], options: &ReadOptions) -> Result<Self, Broken> {
+        let given = options.delimiter.or((options.format == Some(Format::Tsv)).then_some(b'\t'));
+        let delimiters = if given.is_some() { given.as_slice() } else { &DELIMITERS };
+        let mut rows: Vec<_> = delimiters.iter().flat_map(|one| Self::first_rows(start, *one, options)).collect();
+        rows.sort_by_key(|row| row.line);
+        let names_key = |row: &&Self| row.named().count() > 1 && options.key_names().iter().all(|key| row.has(key));
+        let mut found = rows.iter().filter(names_key);
+        let first = found.next().ok_or_else(|| Self::not_found(start, &rows, options))?;
+        // A title can have the name of the key in it, and so can a record. Hardly any has that of the value too.
+        let is_certain = first.has(options.value.as_deref().unwrap_or("value"));
+        let what = match found.find(|other| other.names != first.names) {
+            Some(other) if other.line == first.line => {
+                "the header has two delimiters; --delimiter names the right one".into()
+            }
+            Some(other) if !is_certain && first.may_be_title_of(other) => {
+                format!("this line and line {} can both be the header; remove the title, or add --value", other.line)
+            }
+            _ if !is_certain && first.may_be_record(&rows, options) => {
+                "the rows above look like the same table; name its key column with --key, or remove them".into()
+            }
+            _ => return Ok(first.clone()),
+        };
+        Err(Broken { line: first.line, what })
+    }
+
+    fn may_be_title_of(&self, other: &Self) -> bool {
+        let repeats_a_name = self.names.iter().zip(&other.names).any(|(a, b)| !a.is_empty() && is_word(a, b));
+        let stands_on_it = other.line == self.line + 1 && !repeats_a_name;
+        other.has("value") || other.named().count() > self.named().count() || stands_on_it
+    }
+
+    /// Returns true if rows as wide as this one stand right above it. One of them can be a title, if the user has named the key.
+    fn may_be_record(&self, rows: &[Self], options: &ReadOptions) -> bool {
+        let is_alike = |row: &Self| row.delimiter == self.delimiter && row.named().count() >= self.named().count();
+        let is_full = |above: u64| rows.iter().any(|row| row.line + above == self.line && is_alike(row));
+        is_full(1) && (options.key.is_empty() || is_full(2))
+    }
+
+    fn first_rows(start: &[u8], delimiter: u8, options: &ReadOptions) -> Vec<Self> {
+        let mut rows = Rows::new(start, delimiter, options);
+        let first = std::iter::from_fn(|| rows.next().ok()?).take(START_ROWS_MAX);
+        first.filter_map(|(line, cells)| Some(Self::new(line, delimiter, &cells.ok()?))).collect()
+    }
+
+    fn not_found(start: &[u8], rows: &[Self], options: &ReadOptions) -> Broken {
+        if let Some(json) = rows.iter().find(|row| row.line > 1 && row.names.as_slice().starts_with(['{', '['])) {
+            let what = format!("not JSON: remove the text before line {}, where JSON seems to begin", json.line);
+            return Broken { line: 1, what };
+        }
+        let widest = rows.iter().rev().max_by_key(|row| row.named().count());
+        let keys = options.key_names().join(",");
+        let what = if start.contains(&0) {
+            "the file is binary; JSON, CSV and TSV can be loaded".into()
+        } else if std::str::from_utf8(start).is_err_and(|error| error.error_len().is_some()) {
+            super::record::NOT_UTF8.into()
+        } else {
+            let cells = listed(widest.into_iter().flat_map(Self::named));
+            format!(
+                "not JSON, and no header of a table names the column {keys:?} and another one; this row has {cells}, \
+                     and --key names the column of the keys"
+            )
+        };
+        Broken { line: widest.map_or(1, |row| row.line), what }
+    }
+
+    fn named(&self) -> impl Iterator<Item = &str> {
+        self.names.iter().filter(|name| !name.is_empty())
+    }
+
+    fn has(&self, wanted: &str) -> bool {
+        self.named().any(|name| is_word(name, wanted))
+    }
+
+    fn value_column(&self, keys: &[usize], options: &ReadOptions) -> Result<Option<usize>, String> {
+        if let Some(name) = &options.value {
+            return position(self.names.iter(), name).map(Some);
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(name) = self.named().find(|name| !seen.insert(*name)) {
+            return Err(format!("the name {:?} occurs twice", short(name)));
+        }
+        match position(self.names.iter(), "value").ok().filter(|at| !keys.contains(at)) {
+            Some(at) if seen.len() == keys.len() + 1 => Ok(Some(at)),
+            Some(_) if options.key.is_empty() => Err(format!(
+                "the table has the columns {}: --value value stores that column, --key key the whole row",
+                listed(self.named())
+            )),
+            _ => Ok(None),
+        }
+    }
+
+    /// Refuses a space that can belong to the cell as well as to the delimiter before it.
+    fn check_spaces(&self, cells: &StringRecord, options: &ReadOptions) -> Result<(), &'static str> {
+        for cell in cells.iter().filter(|cell| self.is_padded && cell.starts_with(' ')) {
+            if trim(cell).starts_with('"') && !options.no_quotes {
+                return Err("a space stands between a delimiter and a quote; remove it");
+            }
+            if !options.trim {
+                return Err("spaces follow the delimiters; --trim drops them, and a header without them keeps them");
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a row of which a cell is missing, or would be lost.
+    fn check(&self, cells: &StringRecord, options: &ReadOptions) -> Result<(), String> {
+        let (found, expected) = (cells.len(), self.names.len());
+        let is_filled = |cell: &str| !trim(cell).is_empty();
+        if self.names.iter().skip(found).any(is_filled) {
+            return Err(format!("the row has only {found} of the header's {expected} cells"));
+        }
+        if cells.iter().skip(expected).any(is_filled) {
+            let delimiter = char::from(self.delimiter);
+            return Err(format!(
+                "the row has more than the header's {expected} cells; a cell with {delimiter:?} needs quotes"
+            ));
+        }
+        if cells.iter().map(trim).eq(&self.names) {
+            return Err("the row repeats the header; load each table by itself".into());
+        }
+        let unnamed = self.names.iter().zip(cells).position(|(name, cell)| name.is_empty() && is_filled(cell));
+        match unnamed.filter(|_| options.value.is_none()) {
+            Some(at) => {
+                Err(format!("column {} has no name; name it in the header, or choose one with --value", at + 1))
+            }
+            None => Ok(()),
+        }
+    }
+}

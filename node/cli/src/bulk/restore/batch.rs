@@ -1,0 +1,71 @@
+//! Writes versions with `POST /v1/batch`.
+
+use rondo_api::push;
+use rondo_client::{BatchLine, Entry, Error};
+use rondo_lines::push_version;
+use rondo_storage::store::BlindPut;
+use rondo_storage::versions::Sibling;
+
+use super::nodes::{Nodes, given_up};
+use super::plan::{BucketPlan, Writing};
+use crate::terminal::failure::Failure;
+
+/// What became of a line.
+#[derive(Clone, Debug)]
+pub(super) enum Outcome {
+    /// With the context of the write.
+    Stored(String),
+    Expired,
+    /// The nodes will never take it.
+    Refused(String),
+    /// They have not taken it so far.
+    Unavailable(String),
+}
+
+/// The line that writes a version. It replaces what the context covers, and without one everything.
+pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, context: Option<&str>) -> Vec<u8> {
+    let mut out = vec![b'{'];
+    let mut field = |name, value: &str| {
+        push(&mut out, name, &value);
+        out.push(b',');
+    };
+    field("op", "put");
+    field("bucket", &bucket.name);
+    field("key", key);
+    context.into_iter().for_each(|context| field("context", context));
+    match bucket.writing {
+        Writing::Eventual(w) => {
+            field("w", &w.to_string());
+            // The bucket's own R may be more than this cluster has nodes.
+            field("r", "quorum");
+        }
+        Writing::NewRegisters => field("if_none_match", "*"),
+        Writing::OverRegisters | Writing::Needless => {}
+    }
+    // Without `siblings`, a write into such a bucket would be a sibling of what is there.
+    let is_list = context.is_none() && bucket.properties.during.blind_put == BlindPut::Sibling;
+    out.extend_from_slice(if is_list { b"\"siblings\":[{" } else { b"" });
+    push_version(&mut out, version);
+    out.extend_from_slice(if is_list { b"}]}\n" } else { b"}\n" });
+    out
+}
+
+/// Returns an outcome for each line. Fails if no node takes the batch.
+pub(super) async fn send(nodes: &Nodes<'_>, lines: Vec<Vec<u8>>) -> Result<Vec<Outcome>, Failure> {
+    let count = lines.len();
+    match nodes.next().batch(lines.into_iter().map(BatchLine::raw)).await {
+        Ok(results) => Ok(results.into_iter().map(outcome).collect()),
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 413) => {
+            Ok(vec![outcome(Err(error)); count])
+        }
+        Err(error) => Err(given_up(error)),
+    }
+}
+
+fn outcome(result: Result<Entry, Error>) -> Outcome {
+    match result {
+        Ok(entry) => entry.version.context.map_or(Outcome::Expired, Outcome::Stored),
+        Err(error) if error.may_pass() => Outcome::Unavailable(error.message().into()),
+        Err(error) => Outcome::Refused(error.message().into()),
+    }
+}

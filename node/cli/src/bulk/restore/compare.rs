@@ -1,0 +1,87 @@
+//! Compares the keys of a backup with what the cluster has under them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+
+use futures_util::{TryStreamExt, stream};
+use http::{Method, StatusCode};
+use jiff::Timestamp;
+use rondo_client::{Answer, Request};
+use rondo_lines::content_type;
+use rondo_storage::versions::Sibling;
+use serde::Serialize;
+
+use super::nodes::Nodes;
+use super::plan::BucketPlan;
+use super::selection::{Entry, Selection};
+use crate::terminal::failure::Failure;
+use crate::terminal::progress::Progress;
+
+/// Numbers of keys, without those that have expired.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Comparison {
+    /// The cluster has no value.
+    pub(super) new: u64,
+    /// It has another value, or one side has siblings.
+    pub(super) replaced: u64,
+    /// It has the same value, type and metadata.
+    pub(super) equal: u64,
+}
+
+/// Gives the wanted buckets their comparison, or a failure.
+pub(super) async fn all(
+    selection: &Selection,
+    buckets: &mut BTreeMap<String, BucketPlan>,
+    nodes: &Nodes<'_>,
+    is_wanted: impl Fn(&BucketPlan) -> bool,
+) -> Result<(), Failure> {
+    // The name in the cluster and the R of each bucket that has to be read.
+    let mut read = BTreeMap::new();
+    for (name, bucket) in buckets.iter_mut().filter(|(_, bucket)| bucket.failure.is_none() && is_wanted(bucket)) {
+        let new = if bucket.holds_keys { 0 } else { bucket.content.keys };
+        bucket.comparison = Some(Comparison { new, ..Comparison::default() });
+        let r = (!bucket.properties.before.is_linearizable()).then_some("quorum");
+        read.extend(bucket.holds_keys.then(|| (name.clone(), (bucket.name.clone(), r))));
+    }
+    if read.is_empty() {
+        return Ok(());
+    }
+    let (read, now) = (&read, Timestamp::now());
+    let requests = stream::try_unfold(selection.entries(), |mut entries| async move {
+        while let Some(entry) = entries.next().await? {
+            let Some((name, r)) = read.get(entry.key.bucket()).filter(|_| entry.is_live(now)) else { continue };
+            let request = Request::object(Method::GET, name, entry.key.key()).optional("Rondo-R", *r);
+            return Ok(Some((async move { Ok::<_, Failure>((entry, nodes.send(&request).await?)) }, entries)));
+        }
+        Ok(None)
+    });
+    let mut answers = pin!(requests.try_buffer_unordered(nodes.options.concurrency.into()));
+    let (mut progress, mut keys) = (Progress::new(None, "keys compared"), 0);
+    while let Some((entry, answer)) = answers.try_next().await? {
+        count(buckets.get_mut(entry.key.bucket()).expect("invariant: the bucket is selected"), &entry, &answer);
+        keys += 1;
+        progress.set(keys, None);
+    }
+    Ok(())
+}
+
+fn count(bucket: &mut BucketPlan, entry: &Entry, answer: &Answer) {
+    let comparison = bucket.comparison.get_or_insert_default();
+    match (answer.status, &entry.versions[..]) {
+        (StatusCode::NOT_FOUND, _) => comparison.new += 1,
+        (StatusCode::OK, [only]) if is_equal(only, answer) => comparison.equal += 1,
+        (StatusCode::OK | StatusCode::CONFLICT, _) => comparison.replaced += 1,
+        _ => bucket.failure = Some(format!("its keys cannot be read: {}", answer.error())),
+    }
+}
+
+fn is_equal(Sibling { value, metadata, .. }: &Sibling, answer: &Answer) -> bool {
+    let fields = answer
+        .headers
+        .iter()
+        .filter_map(|(name, value)| Some((name.as_str().strip_prefix("rondo-meta-")?.as_bytes(), value.as_bytes())));
+    let saved = metadata.user.iter().map(|(name, value)| (&name[..], &value[..]));
+    value.as_ref() == Some(&answer.body)
+        && answer.header("Content-Type") == Some(&content_type(metadata))
+        && BTreeSet::from_iter(fields) == BTreeSet::from_iter(saved)
+}

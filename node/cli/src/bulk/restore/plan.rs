@@ -1,0 +1,262 @@
+//! What a restore is going to do. Planning reads the backup and the cluster, and changes nothing.
+
+use std::collections::BTreeMap;
+
+use http::StatusCode;
+use rondo_api::Cluster;
+use rondo_backup::{BackupName, Damage};
+use rondo_client::{Request, encoded};
+use rondo_coordinator::{Bucket, ConsistencyLevel};
+use rondo_storage::versions::Conflict;
+use serde_json::{Map, Value};
+
+use super::compare::{self, Comparison};
+use super::nodes::Nodes;
+use super::properties::{self, Properties};
+use super::selection::{Selection, refuse};
+use super::tokens::Tokens;
+use crate::bulk::backup::arguments::RestoreArgs;
+use crate::catalogue::buckets::Buckets;
+use crate::terminal::failure::Failure;
+use crate::terminal::progress::Progress;
+
+pub(super) struct Plan {
+    pub(super) backup: BackupName,
+    /// By their names in the backup.
+    pub(super) buckets: BTreeMap<String, BucketPlan>,
+    pub(super) tokens: Tokens,
+    pub(super) damage: Damage,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct BucketPlan {
+    /// The name in the cluster.
+    pub(super) name: String,
+    pub(super) content: Content,
+    pub(super) properties: Properties,
+    /// Whether the bucket in the cluster has any key.
+    pub(super) holds_keys: bool,
+    /// Whether it is the very bucket that was saved. Its clients may be running, even if all locks are free.
+    is_original: bool,
+    /// `None` if the keys were not compared with the cluster's.
+    pub(super) comparison: Option<Comparison>,
+    pub(super) writing: Writing,
+    /// Why the bucket must not be restored over what is there.
+    pub(super) conflict: Option<String>,
+    /// Why it cannot be restored.
+    pub(super) failure: Option<String>,
+}
+
+/// The selected keys of a bucket.
+#[derive(Debug, Default)]
+pub(super) struct Content {
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    /// At most this many further keys are lost to damage. Only known of whole buckets.
+    pub(super) lost: u64,
+    value_bytes_max: u64,
+    versions_max: usize,
+}
+
+/// How the keys of a bucket are written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Writing {
+    /// The cluster has all of them already.
+    #[default]
+    Needless,
+    /// Over what is there, with this W.
+    Eventual(ConsistencyLevel),
+    /// Only where no client was faster.
+    NewRegisters,
+    OverRegisters,
+}
+
+/// What planning knows of the cluster.
+struct Planner<'a> {
+    args: &'a RestoreArgs,
+    nodes: &'a Nodes<'a>,
+    listed: Buckets,
+    defaults: Bucket,
+    members: usize,
+    cluster_id: String,
+    w: Option<ConsistencyLevel>,
+}
+
+impl Plan {
+    pub(super) async fn make(args: &RestoreArgs, selection: &Selection, nodes: &Nodes<'_>) -> Result<Self, Failure> {
+        // This fails before the backup is read if no node is reachable.
+        let planner = Planner::new(args, nodes).await?;
+        let mut plan = Self::survey(args, selection).await?;
+        if args.tokens {
+            plan.tokens = Tokens::plan(&selection.backup, &args.target.endpoint, &mut plan.damage).await?;
+        }
+        if plan.damage != Damage::default() && !args.skip_damaged {
+            return Err(refuse(&[&plan.damage.files[..], &plan.losses()].concat()));
+        }
+        if let Some(key) = args.key.as_ref().filter(|_| plan.keys() == 0 && plan.damage.partitions.is_empty()) {
+            return Err(Failure::NotFound(format!("the backup {} has no value of {key:?}", plan.backup)));
+        }
+        for (name, bucket) in &mut plan.buckets {
+            bucket.is_original = bucket.name == *name && planner.cluster_id == selection.backup.manifest().cluster;
+            let planned = planner.bucket(bucket, &selection.buckets[name].properties).await;
+            bucket.failure = planned.err().map(|failure| failure.message().into());
+        }
+        compare::all(selection, &mut plan.buckets, nodes, |bucket| args.dry_run || bucket.has_live_registers()).await?;
+        plan.buckets
+            .values_mut()
+            .filter(|bucket| bucket.has_live_registers())
+            .for_each(|bucket| bucket.guard_registers(args));
+        Ok(plan)
+    }
+
+    /// Reads and counts the selected keys.
+    async fn survey(args: &RestoreArgs, selection: &Selection) -> Result<Self, Failure> {
+        let (manifest, mut buckets) = (selection.backup.manifest(), BTreeMap::new());
+        for (saved_as, saved) in &selection.buckets {
+            let name = args.other.as_ref().unwrap_or(saved_as).clone();
+            let content = Content { lost: saved.live.keys, ..Content::default() };
+            buckets.insert(saved_as.clone(), BucketPlan { name, content, ..BucketPlan::default() });
+        }
+        let (mut entries, finished) = (selection.entries(), manifest.finished_at());
+        let (mut progress, mut keys) = (Progress::new(None, "keys checked"), 0);
+        while let Some(entry) = entries.next().await? {
+            let content = &mut buckets.get_mut(entry.key.bucket()).expect("invariant: the bucket is selected").content;
+            content.keys += 1;
+            content.bytes += entry.sizes().sum::<u64>();
+            content.lost = content.lost.saturating_sub(entry.is_live(finished).into());
+            content.value_bytes_max = entry.sizes().fold(content.value_bytes_max, u64::max);
+            content.versions_max = content.versions_max.max(entry.versions.len());
+            keys += 1;
+            progress.set(keys, None);
+        }
+        let mut damage = entries.objects.damage;
+        damage.files.extend_from_slice(&selection.damage.files);
+        if damage.partitions.is_empty() || !selection.has_whole_buckets() {
+            buckets.values_mut().for_each(|bucket| bucket.content.lost = 0);
+        }
+        Ok(Self { backup: manifest.name.clone(), buckets, tokens: Tokens::default(), damage })
+    }
+
+    /// The number of keys to restore.
+    pub(super) fn keys(&self) -> u64 {
+        self.buckets.values().filter(|bucket| bucket.obstacle().is_none()).map(|bucket| bucket.content.keys).sum()
+    }
+
+    /// Says what the damage costs.
+    pub(super) fn losses(&self) -> Vec<String> {
+        let partitions = &self.damage.partitions;
+        let rows = (!partitions.is_empty()).then(|| format!("the backup lacks rows of the partitions {partitions:?}"));
+        let buckets = self.buckets.values().filter(|bucket| bucket.content.lost > 0);
+        let keys = buckets.map(|bucket| format!("bucket {} lacks up to {} keys", bucket.name, bucket.content.lost));
+        rows.into_iter().chain(keys).chain(self.tokens.are_lost.then(|| "the backup lacks its tokens".into())).collect()
+    }
+}
+
+impl<'a> Planner<'a> {
+    async fn new(args: &'a RestoreArgs, nodes: &'a Nodes<'a>) -> Result<Self, Failure> {
+        let w = args
+            .write
+            .w
+            .as_deref()
+            .map(str::parse)
+            .transpose()
+            .map_err(|why| Failure::Failed(format!("--w: {why}")))?;
+        let listed = Buckets::read(&args.target.endpoint).await?;
+        let cluster: Cluster = nodes.send(&Request::get("/v1/cluster")).await?.successful()?.json()?;
+        let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
+        Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
+    }
+
+    async fn bucket(&self, plan: &mut BucketPlan, saved: &Map<String, Value>) -> Result<(), Failure> {
+        let (before, holds_keys) = self.examine(&plan.name).await?;
+        let mut properties = Properties::choose(properties::parse(saved, &self.defaults)?, before, &self.defaults);
+        let needs_mode = !properties.before.stores_like(&properties.after);
+        if holds_keys && self.args.key.is_some() {
+            properties.keep();
+        }
+        let limits = properties.after.limits;
+        let needs = [(plan.content.keys, limits.requests_per_second), (plan.content.bytes, limits.bytes_per_second)];
+        let would_crawl = needs.iter().any(|(amount, rate)| rate.is_some_and(|rate| *amount > rate.get()));
+        if would_crawl || !plan.content.fits(&properties.after) {
+            properties.lift_limits();
+        }
+        let after = &properties.after;
+        if needs_mode && holds_keys {
+            let was = if after.holds_documents() {
+                "had conflict=merge, but has not"
+            } else {
+                "was linearizable, but is eventual"
+            };
+            plan.conflict = Some(format!("it {was} here and holds keys; drop it, or use --as"));
+        } else if plan.content.versions_max > 1 && (after.is_linearizable() || after.conflict != Conflict::Siblings) {
+            plan.conflict = Some("its keys have siblings, which it would not keep here; reset it, or use --as".into());
+        }
+        (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after), holds_keys, properties);
+        Ok(())
+    }
+
+    fn writing(&self, bucket: &Bucket) -> Writing {
+        let owners = self.members.min(bucket.n.get().into());
+        match self.w.unwrap_or(bucket.w) {
+            _ if bucket.is_linearizable() && self.args.overwrite_registers => Writing::OverRegisters,
+            _ if bucket.is_linearizable() => Writing::NewRegisters,
+            ConsistencyLevel::Count(count) if usize::from(count) > owners => Writing::Eventual(ConsistencyLevel::All),
+            w => Writing::Eventual(w),
+        }
+    }
+
+    /// The properties of a bucket in the cluster, and whether it holds keys.
+    async fn examine(&self, name: &str) -> Result<(Bucket, bool), Failure> {
+        let answer = self.nodes.send(&Request::get(format!("/v1/buckets/{}", encoded(name)))).await?;
+        if answer.status == StatusCode::FORBIDDEN {
+            // Without the scope `read`, there are only the counts, which can be some seconds old.
+            let holds_keys = self.listed.buckets.iter().any(|bucket| bucket.name == name && bucket.keys > 0);
+            return Ok((properties::parse(self.listed.properties(name), &self.defaults)?, holds_keys));
+        }
+        let bucket = properties::parse(&answer.successful()?.json()?, &self.defaults)?;
+        // A restore with a small W must not need more owners than that.
+        let first = format!("/v1/kv/{}?limit=1{}", encoded(name), if bucket.is_linearizable() { "" } else { "&r=1" });
+        let mut path = first.clone();
+        loop {
+            let page: Value = self.nodes.send(&Request::get(path)).await?.successful()?.json()?;
+            match (page["items"].get(0), page["next"].as_str()) {
+                (None, Some(cursor)) => path = format!("{first}&cursor={}", encoded(cursor)),
+                (key, _) => return Ok((bucket, key.is_some())),
+            }
+        }
+    }
+}
+
+impl BucketPlan {
+    /// Why the bucket is left out.
+    pub(super) fn obstacle(&self) -> Option<&String> {
+        self.conflict.as_ref().or(self.failure.as_ref())
+    }
+
+    fn has_live_registers(&self) -> bool {
+        let is_in_use = self.holds_keys || self.is_original && self.properties.before.is_linearizable();
+        self.writing == Writing::NewRegisters && is_in_use && self.obstacle().is_none()
+    }
+
+    /// A register that the cluster lacks counts too, unless the operator names it: it may be a lock that was released.
+    fn guard_registers(&mut self, args: &RestoreArgs) {
+        let Comparison { new, replaced, .. } = self.comparison.expect("invariant: live registers were compared");
+        if new + replaced == 0 {
+            self.writing = Writing::Needless;
+        } else if replaced > 0 || args.key.is_none() {
+            self.conflict = Some(format!(
+                "it has live registers, of which {replaced} would be set back, and {new} more would appear. Fencing \
+                 numbers could repeat, and locks return to former owners. Stop its clients and add \
+                 --overwrite-registers, or use --as"
+            ));
+        }
+    }
+}
+
+impl Content {
+    /// Whether a bucket with these properties takes all keys.
+    pub(super) fn fits(&self, bucket: &Bucket) -> bool {
+        self.versions_max <= bucket.max_siblings.into()
+            && bucket.limits.value_bytes.is_none_or(|max| self.value_bytes_max <= max.get())
+    }
+}

@@ -1,0 +1,113 @@
+//! The properties that a bucket has before, during and after a restore.
+
+use std::num::NonZeroU64;
+
+use http::Method;
+use rondo_client::encoded;
+use rondo_coordinator::{Bucket, TrafficLimits};
+use serde_json::{Map, Value, json};
+
+use super::nodes::Nodes;
+use crate::terminal::failure::Failure;
+
+/// A limit that is lifted. The odd number shows the next restore that one was interrupted.
+const LIFTED: Option<NonZeroU64> = NonZeroU64::new(4_000_000_001);
+
+#[derive(Debug, Default)]
+pub(super) struct Properties {
+    /// In the backup.
+    pub(super) saved: Bucket,
+    pub(super) before: Bucket,
+    pub(super) during: Bucket,
+    pub(super) after: Bucket,
+}
+
+impl Properties {
+    /// A bucket gets the saved properties unless it has its own. Registers stay registers in any case.
+    pub(super) fn choose(saved: Bucket, before: Bucket, defaults: &Bucket) -> Self {
+        let after = if before == *defaults || before == lifted(&saved) {
+            saved.clone()
+        } else if saved.is_linearizable() && !before.is_linearizable() {
+            let n = if before.n == defaults.n { saved.n } else { before.n };
+            let limits = if before.limits.are_set() { before.limits } else { saved.limits };
+            Bucket { n, limits, ttl: before.ttl.or(saved.ttl), ..saved.clone() }
+        } else {
+            before.clone()
+        };
+        let during = if before == lifted(&saved) { before.clone() } else { after.clone() };
+        Self { saved, before, during, after }
+    }
+
+    /// Leaves the bucket as it is.
+    pub(super) fn keep(&mut self) {
+        (self.during, self.after) = (self.before.clone(), self.before.clone());
+    }
+
+    /// Lifts the limits while the keys are written, if they are those of the backup. It held these keys in spite of them.
+    pub(super) fn lift_limits(&mut self) {
+        if self.after == self.saved {
+            self.during = lifted(&self.saved);
+        }
+    }
+}
+
+fn lifted(bucket: &Bucket) -> Bucket {
+    let limits = TrafficLimits { requests_per_second: LIFTED, bytes_per_second: LIFTED, value_bytes: LIFTED };
+    let max_siblings = if bucket.is_linearizable() { bucket.max_siblings } else { Bucket::SIBLINGS_MAX };
+    Bucket { limits, max_siblings, ..bucket.clone() }
+}
+
+/// Reads properties with the rules of the nodes. Other releases can have further fields, which are left out.
+pub(super) fn parse(fields: &Map<String, Value>, defaults: &Bucket) -> Result<Bucket, Failure> {
+    let mut known = fields.clone();
+    known.retain(|name, _| Bucket::FIELDS.contains(&name.as_str()));
+    defaults
+        .changed(&known)
+        .map_err(|errors| Failure::Failed(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; ")))
+}
+
+/// The fields that turn one set of properties into another.
+pub(super) fn difference(from: &Bucket, to: &Bucket) -> Map<String, Value> {
+    let (old, mut fields) = (json!(from), json!(to).as_object().cloned().unwrap_or_default());
+    fields.retain(|name, value| old[name] != *value);
+    if from.limits != to.limits {
+        let TrafficLimits { requests_per_second: requests, bytes_per_second: bytes, value_bytes } = to.limits;
+        let limits = json!({"requests_per_second": requests, "bytes_per_second": bytes, "value_bytes": value_bytes});
+        fields.insert("limits".into(), if to.limits.are_set() { limits } else { Value::Null });
+    }
+    fields
+}
+
+/// The [`difference`] as text.
+pub(super) fn shown(from: &Bucket, to: &Bucket) -> String {
+    let new = json!(to);
+    Vec::from_iter(difference(from, to).keys().map(|name| format!("{name}={}", new[name]))).join(" ").replace('"', "")
+}
+
+pub(super) async fn change(nodes: &Nodes<'_>, name: &str, from: &Bucket, to: &Bucket) -> Result<(), Failure> {
+    if from == to {
+        return Ok(());
+    }
+    nodes.send_json(Method::PUT, &format!("/v1/buckets/{}", encoded(name)), difference(from, to).into()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_restore_puts_back_the_limits_that_an_interrupted_one_has_lifted() {
+        let defaults = Bucket::default();
+        for fields in
+            [json!({"max_siblings": 2}), json!({"mode": "linearizable", "limits": {"value_bytes": 9}, "register_n": 3})]
+        {
+            let saved = parse(fields.as_object().unwrap(), &defaults).unwrap();
+            let mut first = Properties::choose(saved.clone(), defaults.clone(), &defaults);
+            first.lift_limits();
+            let left = defaults.changed(&difference(&first.before, &first.during)).unwrap();
+            assert_ne!(left, saved);
+            let next = Properties::choose(saved.clone(), left.clone(), &defaults);
+            assert_eq!(left.changed(&difference(&next.during, &next.after)).unwrap(), saved);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Brings back access tokens. None of the cluster is replaced: it may be the one that the restore runs with.
+
+use http::Method;
+use rondo_api::backup::SavedToken;
+use rondo_backup::{BackupReader, Damage};
+use rondo_client::Endpoint;
+use serde_json::json;
+
+use super::nodes::Nodes;
+use crate::bulk::backup::definitions;
+use crate::terminal::failure::Failure;
+
+#[derive(Debug, Default)]
+pub(super) struct Tokens {
+    /// Those of the backup that the cluster lacks.
+    pub(super) new: Vec<SavedToken>,
+    /// The names of those whose name or text belongs to another token in the cluster.
+    pub(super) taken: Vec<String>,
+    /// Whether their file is damaged.
+    pub(super) are_lost: bool,
+}
+
+impl Tokens {
+    pub(super) async fn plan(
+        backup: &BackupReader,
+        endpoints: &[Endpoint],
+        damage: &mut Damage,
+    ) -> Result<Self, Failure> {
+        let Some(saved) = damage.note(backup.tokens().await)? else {
+            return Ok(Self { are_lost: true, ..Self::default() });
+        };
+        let too_old = |what| Failure::Failed(format!("--tokens: {what} is of a release whose backups have no tokens"));
+        let saved = saved.ok_or_else(|| too_old("the backup"))?;
+        let present = definitions(endpoints).await?.tokens.ok_or_else(|| too_old("the node"))?;
+        let is_taken =
+            |token: &SavedToken| present.iter().any(|other| other.name == token.name || other.hash == token.hash);
+        let (taken, new): (Vec<_>, _) = saved.into_iter().filter(|token| !present.contains(token)).partition(is_taken);
+        Ok(Self { new, taken: taken.into_iter().map(|token| token.name).collect(), are_lost: false })
+    }
+
+    /// Returns the number of tokens that are back, and adds a problem for each other one.
+    pub(super) async fn restore(&self, nodes: &Nodes<'_>, problems: &mut Vec<String>) -> usize {
+        let mut restored = 0;
+        for token in &self.new {
+            match nodes.send_json(Method::POST, "/v1/admin/tokens", json!(token)).await {
+                Ok(()) => restored += 1,
+                Err(failure) => problems.push(format!("token {} is not restored: {}", token.name, failure.message())),
+            }
+        }
+        restored
+    }
+}

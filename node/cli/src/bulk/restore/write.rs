@@ -1,0 +1,143 @@
+//! Writes the keys of a plan, several batches at a time.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{TryStreamExt, stream};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::batch::{self, Outcome};
+use super::nodes::Nodes;
+use super::plan::{Plan, Writing};
+use super::selection::{Entries, Entry, Selection};
+use crate::terminal::failure::Failure;
+use crate::terminal::progress::Progress;
+
+/// Maximum number of keys in a batch. A node writes them at the same time.
+const BATCH_KEYS_MAX: usize = 8;
+/// A batch ends once its values have this many bytes.
+const BATCH_BYTES: u64 = 64 << 10;
+/// Maximum size of the values in flight, at any concurrency.
+const IN_FLIGHT_BYTES_MAX: u64 = 32 << 20;
+/// Number of refused keys that are named. Further ones are only counted.
+const NAMED_MAX: usize = 20;
+
+/// What became of the keys.
+#[derive(Debug, Default)]
+pub(super) struct Written {
+    pub(super) keys: u64,
+    pub(super) bytes: u64,
+    pub(super) expired: u64,
+    pub(super) refused: u64,
+    /// The first refused keys, each with the reason.
+    pub(super) named: Vec<String>,
+    /// The buckets that have taken no writes for too long, each with the reason.
+    pub(super) given_up: BTreeMap<String, String>,
+}
+
+struct Run<'a> {
+    plan: &'a Plan,
+    nodes: &'a Nodes<'a>,
+    written: Mutex<Written>,
+    progress: Mutex<Progress>,
+}
+
+pub(super) async fn all(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -> Result<Written, Failure> {
+    let run =
+        &Run { plan, nodes, written: Mutex::default(), progress: Progress::new(Some(plan.keys()), "keys").into() };
+    let (memory, mut entries) = (&Semaphore::new(IN_FLIGHT_BYTES_MAX as usize), selection.entries());
+    let batches = stream::try_unfold(&mut entries, |entries| async move {
+        let (batch, bytes) = run.next_batch(entries).await?;
+        let permit = memory.acquire_many(bytes.min(IN_FLIGHT_BYTES_MAX) as u32).await;
+        Ok((!batch.is_empty()).then_some(((batch, permit), entries)))
+    });
+    let write = |(batch, permit)| async move { run.write(batch).await.map(|()| drop(permit)) };
+    batches.try_for_each_concurrent(usize::from(nodes.options.concurrency), write).await?;
+    match entries.objects.damage.files.into_iter().find(|file| !plan.damage.files.contains(file)) {
+        Some(file) => Err(Failure::Failed(format!("the backup has changed since it was checked: {file}"))),
+        None => Ok(std::mem::take(&mut run.written.lock())),
+    }
+}
+
+impl Run<'_> {
+    /// Returns the next keys to write, and the size of their values.
+    async fn next_batch(&self, entries: &mut Entries<'_>) -> Result<(Vec<Entry>, u64), Failure> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH_KEYS_MAX
+            && bytes < BATCH_BYTES
+            && let Some(entry) = entries.next().await?
+        {
+            let bucket = &self.plan.buckets[entry.key.bucket()];
+            if bucket.obstacle().is_some() || self.written.lock().given_up.contains_key(&bucket.name) {
+                continue;
+            }
+            let siblings_max = bucket.properties.during.max_siblings;
+            if bucket.writing == Writing::Needless {
+                let is_live = entry.is_live(jiff::Timestamp::now());
+                self.note(&entry, if is_live { Outcome::Stored(String::new()) } else { Outcome::Expired });
+            } else if entry.versions.len() > siblings_max.into() {
+                self.note(&entry, Outcome::Refused(format!("it has more versions than max_siblings={siblings_max}")));
+            } else {
+                bytes += entry.sizes().sum::<u64>();
+                batch.push(entry);
+            }
+        }
+        Ok((batch, bytes))
+    }
+
+    async fn write(&self, mut entries: Vec<Entry>) -> Result<(), Failure> {
+        // If the largest version is refused, the key stays as it was.
+        entries
+            .iter_mut()
+            .for_each(|entry| entry.versions.sort_by_key(|version| Reverse(version.value.as_ref().map(Bytes::len))));
+        let lines = entries.iter().map(|entry| self.line(entry, 0, None)).collect();
+        for (entry, first) in entries.iter().zip(batch::send(self.nodes, lines).await?) {
+            let outcome = if entry.versions.len() > 1 { self.write_siblings(entry, first).await? } else { first };
+            self.note(entry, outcome);
+        }
+        Ok(())
+    }
+
+    /// Writes the versions one by one, because together they can be larger than a batch. One of them first replaces what
+    /// the key had. Then all are written with the context of that write, so that none replaces another.
+    async fn write_siblings(&self, entry: &Entry, mut first: Outcome) -> Result<Outcome, Failure> {
+        let send = async |line| Ok::<_, Failure>(batch::send(self.nodes, vec![line]).await?.remove(0));
+        for version in 1..entry.versions.len() {
+            if matches!(first, Outcome::Expired) {
+                first = send(self.line(entry, version, None)).await?;
+            }
+        }
+        let Outcome::Stored(context) = &first else { return Ok(first) };
+        for version in 0..entry.versions.len() {
+            match send(self.line(entry, version, Some(context))).await? {
+                Outcome::Stored(_) | Outcome::Expired => {}
+                failed => return Ok(failed),
+            }
+        }
+        Ok(first)
+    }
+
+    fn line(&self, Entry { key, versions }: &Entry, version: usize, context: Option<&str>) -> Vec<u8> {
+        batch::line(&self.plan.buckets[key.bucket()], key.key(), &versions[version], context)
+    }
+
+    fn note(&self, entry: &Entry, outcome: Outcome) {
+        let (written, bucket) = (&mut *self.written.lock(), &self.plan.buckets[entry.key.bucket()].name);
+        match outcome {
+            Outcome::Stored(_) => {
+                written.keys += 1;
+                written.bytes += entry.sizes().sum::<u64>();
+            }
+            Outcome::Expired => written.expired += 1,
+            Outcome::Refused(why) => {
+                written.refused += 1;
+                written.named.push(format!("key {:?} in bucket {bucket}: {why}", entry.key.key()));
+                written.named.truncate(NAMED_MAX);
+            }
+            Outcome::Unavailable(why) => drop(written.given_up.insert(bucket.clone(), why)),
+        }
+        self.progress.lock().set(written.keys + written.expired + written.refused, Some(written.bytes));
+    }
+}

@@ -1,0 +1,6 @@
+//! Commands for buckets and access tokens.
+
+pub(crate) mod apply;
+pub(crate) mod bucket;
+pub(crate) mod buckets;
+pub(crate) mod token;

@@ -1,0 +1,168 @@
+//! `rondo apply`: buckets and access tokens as a file declares them. What the file does not name stays as it is.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use http::{Method, StatusCode};
+use rondo_client::{Answer, Request, encoded, read_token};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use crate::arguments::Target;
+use crate::connection::client::call;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, print, print_json, say};
+
+/// Maximum size of the file, as of a ConfigMap.
+const FILE_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of open brackets. The parser's time grows with the square of it.
+const DEPTH_MAX: usize = 256;
+/// Time limit for one change.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// `rondo apply`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ApplyArgs {
+    /// YAML or JSON with the maps `buckets` and `tokens`, or - for stdin
+    file: PathBuf,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a map with buckets and tokens")]
+struct Declared {
+    #[serde(default)]
+    buckets: BTreeMap<String, Map<String, Value>>,
+    #[serde(default)]
+    tokens: BTreeMap<String, Token>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a map with token_file and scopes")]
+struct Token {
+    token_file: Option<PathBuf>,
+    // No options, because a list that was left empty must not get the default.
+    #[serde(default = "read_and_write")]
+    scopes: Vec<String>,
+    #[serde(default = "all_buckets")]
+    buckets: Vec<String>,
+    limits: Option<Map<String, Value>>,
+    #[serde(default)]
+    revoked: bool,
+}
+
+fn read_and_write() -> Vec<String> {
+    vec!["read".into(), "write".into()]
+}
+
+fn all_buckets() -> Vec<String> {
+    vec!["*".into()]
+}
+
+/// What one entry of the file asks for. The nodes check names and values.
+enum Goal {
+    Bucket(Map<String, Value>),
+    Token(Value),
+    Revoked,
+}
+
+pub(crate) async fn run(ApplyArgs { file, target }: &ApplyArgs) -> Result<(), Failure> {
+    let goals = read(file).map_err(|error| Failure::Failed(format!("{}: {error}", file.display())))?;
+    let mut results = Vec::new();
+    for (name, goal) in goals {
+        let kind = if matches!(goal, Goal::Bucket(_)) { "bucket" } else { "token" };
+        let changed =
+            goal.apply(&name, target).await.inspect_err(|_| say(&format!("rondo: stopped at {kind} {name}")))?;
+        match target.output {
+            Output::Json => results.push(json!({"kind": kind, "name": name, "changed": changed})),
+            Output::Table => {
+                results.push(format!("{kind} {name}: {}", if changed { "changed" } else { "unchanged" }).into())
+            }
+        }
+    }
+    // Results come last: a reader that closes the pipe must not end the work.
+    match target.output {
+        Output::Json => print_json(&results.into()),
+        Output::Table => results.iter().filter_map(Value::as_str).try_for_each(print),
+    }
+}
+
+/// Reads the file, and those that it names, before anything changes.
+fn read(file: &Path) -> Result<Vec<(String, Goal)>, Box<dyn Error>> {
+    let Declared { buckets, tokens } = parse(&text(file)?)?;
+    let mut goals: Vec<_> = buckets.into_iter().map(|(name, properties)| (name, Goal::Bucket(properties))).collect();
+    for (name, token) in tokens {
+        let goal = token.goal(&name, file).map_err(|why| format!("tokens.{name}: {why}"))?;
+        goals.push((name, goal));
+    }
+    if goals.is_empty() { Err("it declares no bucket and no token".into()) } else { Ok(goals) }
+}
+
+fn text(file: &Path) -> Result<String, Box<dyn Error>> {
+    let source = crate::bulk::input::open(file)?
+        .map_or_else(|| crate::bulk::input::text(std::io::stdin()), crate::bulk::input::text)?;
+    let mut text = String::new();
+    source.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
+    if text.len() > FILE_BYTES_MAX { Err("it is larger than 1 MiB".into()) } else { Ok(text) }
+}
+
+fn parse(text: &str) -> Result<Declared, Box<dyn Error>> {
+    let depth = text.bytes().try_fold(0_usize, |depth, byte| match byte {
+        b'[' | b'{' => (depth < DEPTH_MAX).then_some(depth + 1),
+        b']' | b'}' => Some(depth.saturating_sub(1)),
+        _ => Some(depth),
+    });
+    depth.ok_or("its brackets are nested too deeply")?;
+    let (documents, mut declared) = (|| serde_yaml_ng::Deserializer::from_str(text), None);
+    for (untyped, typed) in documents().zip(documents()) {
+        // Only this type refuses a name that occurs twice.
+        let is_empty = serde_yaml_ng::Value::deserialize(untyped)?.is_null();
+        if !is_empty && declared.replace(Declared::deserialize(typed)?).is_some() {
+            return Err("it has several documents: join them into one".into());
+        }
+    }
+    Ok(declared.unwrap_or_default())
+}
+
+impl Token {
+    fn goal(self, name: &str, declared_in: &Path) -> Result<Goal, String> {
+        if self.revoked {
+            return Ok(Goal::Revoked);
+        }
+        let file = declared_in.with_file_name(self.token_file.ok_or("token_file is missing")?);
+        let text = read_token(&file).map_err(|why| format!("{}: {why}", file.display()))?;
+        Ok(Goal::Token(
+            json!({"name": name, "token": text, "scopes": self.scopes, "buckets": self.buckets, "limits": self.limits}),
+        ))
+    }
+}
+
+impl Goal {
+    /// Returns whether something has changed.
+    async fn apply(self, name: &str, target: &Target) -> Result<bool, Failure> {
+        let send = async |request| -> Result<Answer, Failure> {
+            Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
+        };
+        let with =
+            |request: Request, body: Value| request.header("Content-Type", "application/json").body(body.to_string());
+        match self {
+            Self::Bucket(properties) => {
+                let path = format!("/v1/buckets/{}", encoded(name));
+                let before: Value = send(Request::get(&path)).await?.json()?;
+                Ok(before != send(with(Request::new(Method::PUT, path), properties.into())).await?.json::<Value>()?)
+            }
+            Self::Token(body) => {
+                Ok(send(with(Request::new(Method::POST, "/v1/tokens"), body)).await?.status == StatusCode::CREATED)
+            }
+            Self::Revoked => match send(Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)))).await {
+                Err(Failure::NotFound(_)) => Ok(false),
+                revoked => revoked.map(|_| true),
+            },
+        }
+    }
+}

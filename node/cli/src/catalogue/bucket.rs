@@ -1,0 +1,160 @@
+//! `rondo bucket ls | get | set | reset | drop`.
+
+mod drop;
+
+use std::io::{IsTerminal, stdout};
+use std::time::Duration;
+
+use http::Method;
+use rondo_api::buckets::ListedBucket;
+use rondo_client::{Request, encoded};
+use serde_json::{Map, Value, json};
+
+use crate::arguments::{BucketCommand, Target};
+use crate::catalogue::buckets::Buckets;
+use crate::connection::client::call;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, bytes, print, print_bytes, print_json, say, table};
+
+/// Time limit for a response. The node sets properties without a quorum, and waits 5 s at most for the counts of
+/// others.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
+    match command {
+        BucketCommand::Ls(target) => ls(target).await,
+        BucketCommand::Get { bucket, target } => one(target, bucket, Method::GET, None).await,
+        BucketCommand::Set { bucket, properties, target } => {
+            one(target, bucket, Method::PUT, Some(parse(properties)?)).await
+        }
+        BucketCommand::Reset { bucket, target } => one(target, bucket, Method::DELETE, None).await,
+        BucketCommand::Drop(args) => drop::run(args).await,
+    }
+}
+
+async fn ls(target: &Target) -> Result<(), Failure> {
+    let answer = call(&target.endpoint, Request::get("/v1/buckets"), PATIENCE).await?.successful()?;
+    if target.output == Output::Json {
+        return print_json(&answer.json()?);
+    }
+    let list: Buckets = answer.json()?;
+    if list.incomplete {
+        say("incomplete: a member did not answer, so its part is estimated, or there are more than 10,000 buckets");
+    }
+    if stdout().is_terminal() { print(&list.table()) } else { print_bytes(list.lines().as_bytes()) }
+}
+
+async fn one(target: &Target, bucket: &str, method: Method, body: Option<Value>) -> Result<(), Failure> {
+    let mut request = Request::new(method, format!("/v1/buckets/{}", encoded(bucket)));
+    if let Some(body) = body {
+        request = request.header("Content-Type", "application/json").body(body.to_string());
+    }
+    let answer = call(&target.endpoint, request, PATIENCE).await?.successful()?;
+    match target.output {
+        Output::Json => print_json(&answer.json()?),
+        Output::Table => print(&properties(&answer.json()?)),
+    }
+}
+
+/// Converts `n=3 ttl=null w=all` to a JSON object. The node checks the names and values.
+fn parse(properties: &[String]) -> Result<Value, Failure> {
+    let mut object = Map::new();
+    for property in properties {
+        let usage = || Failure::Usage(format!("{property:?} is not PROPERTY=VALUE, such as n=3"));
+        let (name, text) = property.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or_else(usage)?;
+        let scalar = serde_json::from_str::<Value>(text).ok().filter(|v| !v.is_array() && !v.is_object());
+        let value = scalar.unwrap_or_else(|| text.into());
+        let Some((name, part)) = name.split_once('.') else {
+            object.insert(name.into(), value);
+            continue;
+        };
+        // A part of a property, such as limits.value_bytes.
+        let whole = object.entry(name).or_insert_with(|| json!({}));
+        whole.as_object_mut().ok_or_else(usage)?.insert(part.into(), value);
+    }
+    Ok(Value::Object(object))
+}
+
+fn properties(properties: &Map<String, Value>) -> String {
+    let rows: Vec<_> = properties.iter().map(|(name, value)| vec![name.clone(), shown(value)]).collect();
+    table(&["property", "value"], &rows)
+}
+
+impl Buckets {
+    /// A table for people.
+    fn table(&self) -> String {
+        let row = |bucket: &ListedBucket| {
+            vec![
+                bucket.name.clone(),
+                bucket.keys.to_string(),
+                bytes(bucket.bytes),
+                bucket.tombstones.to_string(),
+                bucket.siblings.to_string(),
+                self.changed_properties(bucket),
+            ]
+        };
+        let rows: Vec<_> = self.buckets.iter().map(row).collect();
+        table(&["bucket", "keys", "size", "deleted", "siblings", "properties"], &rows)
+    }
+
+    /// A line for each bucket, for scripts: the columns of the table, separated by tabs, with sizes in bytes.
+    fn lines(&self) -> String {
+        let line = |bucket: &ListedBucket| {
+            let ListedBucket { name, keys, bytes, tombstones, siblings, .. } = bucket;
+            format!("{name}\t{keys}\t{bytes}\t{tombstones}\t{siblings}\t{}\n", self.changed_properties(bucket))
+        };
+        self.buckets.iter().map(line).collect()
+    }
+
+    fn changed_properties(&self, bucket: &ListedBucket) -> String {
+        let changed: Vec<_> = self.changed(bucket).map(|(name, value)| format!("{name}={}", shown(value))).collect();
+        if changed.is_empty() { "-".into() } else { changed.join(" ") }
+    }
+}
+
+fn shown(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_string)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn properties_are_numbers_words_or_null() {
+        let given =
+            ["n=3", "w=all", "ttl=null", "blind_put=sibling", "x=a=b", "y=[1]", "l.a=1", "l.b=null"].map(String::from);
+        let expected = json!({"n": 3, "w": "all", "ttl": null, "blind_put": "sibling", "x": "a=b", "y": "[1]",
+            "l": {"a": 1, "b": null}});
+        assert_eq!(parse(&given).unwrap(), expected);
+        for bad in [&["n"][..], &["=3"], &[""], &["l=1", "l.a=1"]] {
+            let given: Vec<_> = bad.iter().map(ToString::to_string).collect();
+            assert!(matches!(parse(&given), Err(Failure::Usage(_))), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn buckets_are_rows() {
+        let list = json!({"defaults": {"n": 3, "ttl": null, "w": "quorum"}, "buckets": [
+            {"name": "a", "properties": {"n": 3, "ttl": null, "w": "quorum"}, "keys": 12, "bytes": 1536, "tombstones": 3,
+             "siblings": 0, "as_of": "2026-01-01T00:00:00Z"},
+            {"name": "fruit", "properties": {"n": 2, "ttl": 60, "w": "quorum"}, "keys": 0, "bytes": 0, "tombstones": 0,
+             "siblings": 0, "as_of": "2026-01-01T00:00:00Z"}]});
+        let list: Buckets = serde_json::from_value(list).unwrap();
+        let expected = [
+            "BUCKET  KEYS  SIZE      DELETED  SIBLINGS  PROPERTIES",
+            "a       12    1.50 KiB  3        0         -",
+            "fruit   0     0 B       0        0         n=2 ttl=60",
+        ];
+        assert_eq!(list.table(), expected.join("\n"));
+        assert_eq!(list.lines(), "a\t12\t1536\t3\t0\t-\nfruit\t0\t0\t0\t0\tn=2 ttl=60\n");
+    }
+
+    /// A node of an older release sends neither counts nor defaults.
+    #[test]
+    fn names_and_properties_suffice() {
+        let list = json!({"buckets": [{"name": "fruit", "properties": {"n": 2}}]});
+        let list: Buckets = serde_json::from_value(list).unwrap();
+        assert!(list.table().ends_with("n=2"), "{}", list.table());
+    }
+}

@@ -1,0 +1,102 @@
+//! `rondo bucket drop`: deletes the keys of a bucket.
+
+use http::Method;
+use rondo_client::{Lines, Problem, Request, encoded};
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::arguments::DropArgs;
+use crate::connection::client::{in_short, next_line, open};
+use crate::terminal::confirmation::agrees;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, print, print_json};
+use crate::terminal::progress::Progress;
+
+/// A line of the response. Only the last one has `end`, or an error.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Line {
+    end: bool,
+    deleted: u64,
+    error: Option<Problem>,
+}
+
+pub(super) async fn run(args: &DropArgs) -> Result<(), Failure> {
+    let what = described(args);
+    let is_agreed = args.yes || agrees(&format!("This deletes {what} for good. Type \"yes\" to continue:"))?;
+    if !is_agreed {
+        return Err(Failure::Failed(format!("nothing was deleted; --yes deletes {what}")));
+    }
+    let mut lines = open(&args.target.endpoint, &request(args)).await?;
+    let mut progress = Progress::new(None, "keys deleted");
+    let deleted = follow(&mut lines, &mut progress).await;
+    progress.finish();
+    let deleted = deleted?;
+    match args.target.output {
+        Output::Table => print(&format!("{deleted} keys deleted")),
+        Output::Json => print_json(&json!({"bucket": args.bucket, "prefix": args.prefix, "deleted": deleted})),
+    }
+}
+
+/// Reads the response to its end. Returns the number of deleted keys.
+async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failure> {
+    let mut deleted = 0;
+    let stopped = |deleted, why: &str| {
+        format!("stopped after {deleted} keys were deleted: {why}\nrun the command again for the rest")
+    };
+    loop {
+        let text = match next_line(lines).await {
+            Ok(Some(text)) => text,
+            Ok(None) => return Err(Failure::Failed(stopped(deleted, "the response was cut off"))),
+            Err(failure) => return Err(Failure::Failed(stopped(deleted, failure.message()))),
+        };
+        let misread = |e| Failure::Failed(format!("the node's response has an unexpected format: {e}"));
+        let line: Line = serde_json::from_slice(&text).map_err(misread)?;
+        if let Some(problem) = line.error {
+            return Err(Failure::of_status(problem.status, stopped(deleted, &in_short(&problem))));
+        }
+        deleted = line.deleted;
+        progress.set(deleted, None);
+        if line.end {
+            return Ok(deleted);
+        }
+    }
+}
+
+fn described(args: &DropArgs) -> String {
+    match args.prefix.as_str() {
+        "" => format!("all keys of the bucket {}", args.bucket),
+        prefix => format!("the keys of the bucket {} that begin with {prefix:?}", args.bucket),
+    }
+}
+
+fn request(args: &DropArgs) -> Request {
+    Request::new(Method::DELETE, format!("/v1/kv/{}?prefix={}", encoded(&args.bucket), encoded(&args.prefix)))
+        .optional("Rondo-W", args.w.as_deref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::arguments::{Arguments, BucketCommand, Command};
+    use clap::Parser;
+
+    fn parsed(line: &str) -> DropArgs {
+        let Command::Bucket(BucketCommand::Drop(args)) = Arguments::parse_from(line.split(' ')).command else {
+            panic!("bucket drop")
+        };
+        args
+    }
+
+    #[test]
+    fn an_absent_prefix_is_an_empty_one() {
+        let args = parsed("rondo bucket drop b --yes");
+        assert_eq!(
+            (request(&args).path, described(&args)),
+            ("/v1/kv/b?prefix=".into(), "all keys of the bucket b".into())
+        );
+        let args = parsed("rondo bucket drop b --prefix a/é&");
+        assert_eq!(request(&args).path, "/v1/kv/b?prefix=a%2F%C3%A9%26");
+        assert_eq!(described(&args), "the keys of the bucket b that begin with \"a/é&\"");
+    }
+}

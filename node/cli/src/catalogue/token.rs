@@ -1,0 +1,150 @@
+//! `rondo token create | ls | revoke`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use http::Method;
+use rondo_api::{AccessToken, AccessTokens, NewAccessToken};
+use rondo_client::{Request, encoded};
+use serde_json::json;
+
+use crate::arguments::Target;
+use crate::connection::client::call;
+use crate::connection::credentials;
+use crate::operate::cluster::{PATIENCE, show};
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, bytes, print, print_json, say, table};
+
+/// `rondo token`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create an access token. It goes to stdout, and no node can show it again
+    Create {
+        /// Name of the token, unique in the cluster
+        name: String,
+        /// What it allows. admin for all buckets includes the members and the tokens of the cluster
+        #[arg(long, value_name = "SCOPE,…", value_delimiter = ',', default_value = "read,write")]
+        scope: Vec<Scope>,
+        /// Names of buckets. * at the end stands for any text
+        #[arg(long, value_name = "BUCKET,…", value_delimiter = ',', default_value = "*")]
+        bucket: Vec<String>,
+        /// Time until it expires, such as 90d [default: never]
+        #[arg(long, value_name = "DURATION")]
+        expires: Option<String>,
+        /// How many requests each node accepts with it in a second [default: any number]
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+        requests_per_second: Option<u64>,
+        /// How many bytes of values each node reads and writes for it in a second [default: any number]
+        #[arg(long, value_name = "BYTES", value_parser = crate::terminal::typed::size)]
+        bytes_per_second: Option<u64>,
+        /// Size of the largest value that it can store [default: as the node and the bucket allow]
+        #[arg(long, value_name = "BYTES", value_parser = crate::terminal::typed::size)]
+        value_bytes: Option<u64>,
+        #[command(flatten)]
+        target: AdminTarget,
+    },
+    /// List the access tokens
+    Ls(AdminTarget),
+    /// Revoke an access token on every node
+    Revoke {
+        /// Name of the token
+        name: String,
+        #[command(flatten)]
+        target: AdminTarget,
+    },
+}
+
+/// The cluster, and another way to prove to be its operator.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct AdminTarget {
+    /// Use the cluster secret instead of an access token, for example to create the first one
+    #[arg(long, value_name = "FILE", value_parser = credentials::secret_file)]
+    cluster_secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// What a token allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Scope {
+    /// Read and list values
+    Read,
+    /// Store and delete values
+    Write,
+    /// Change buckets
+    Admin,
+    /// Make backups of all buckets
+    Backup,
+}
+
+pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
+    match command {
+        TokenCommand::Create {
+            name,
+            scope,
+            bucket,
+            expires,
+            requests_per_second,
+            bytes_per_second,
+            value_bytes,
+            target,
+        } => {
+            let scopes: Vec<_> =
+                scope.iter().filter_map(|scope| Some(scope.to_possible_value()?.get_name().to_owned())).collect();
+            let limits = json!({
+                "requests_per_second": requests_per_second,
+                "bytes_per_second": bytes_per_second,
+                "value_bytes": value_bytes,
+            });
+            let body = json!({"name": name, "scopes": scopes, "buckets": bucket, "expires": expires, "limits": limits});
+            create(&target.target, &body.to_string()).await
+        }
+        TokenCommand::Ls(AdminTarget { target, .. }) => {
+            let answer = call(&target.endpoint, Request::get("/v1/tokens"), PATIENCE).await?.successful()?;
+            let list: AccessTokens = answer.json()?;
+            show(target, &answer, || listed(&list.tokens))
+        }
+        TokenCommand::Revoke { name, target } => {
+            let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
+            call(&target.target.endpoint, request, PATIENCE).await?.successful()?;
+            say(&format!("{name}: revoked"));
+            Ok(())
+        }
+    }
+}
+
+async fn create(target: &Target, body: &str) -> Result<(), Failure> {
+    let request = Request::new(Method::POST, "/v1/tokens").header("Content-Type", "application/json");
+    let answer = call(&target.endpoint, request.body(body.to_owned()), PATIENCE).await?.successful()?;
+    if target.output == Output::Json {
+        return print_json(&answer.json()?);
+    }
+    let NewAccessToken { token, properties } = answer.json()?;
+    let AccessToken { name, scopes, buckets, expires, .. } = properties;
+    let (scopes, buckets) = (scopes.join(", "), buckets.join(", "));
+    let until = expires.map_or_else(|| "for ever".into(), |time| format!("until {time}"));
+    say(&format!("{name}: {scopes} for the buckets {buckets}, {until}. No node can show this token again:"));
+    print(&token)
+}
+
+fn listed(tokens: &[AccessToken]) -> String {
+    let row = |token: &AccessToken| {
+        let limits = [
+            token.requests_per_second.map(|rate| format!("{rate} requests/s")),
+            token.bytes_per_second.map(|rate| format!("{}/s", bytes(rate))),
+            token.value_bytes.map(|size| format!("{} a value", bytes(size))),
+        ];
+        let limits =
+            limits.into_iter().flatten().reduce(|all, limit| all + ", " + &limit).unwrap_or_else(|| "-".into());
+        let expires = token.expires.clone().unwrap_or_else(|| "never".into());
+        vec![
+            token.name.clone(),
+            token.scopes.join(","),
+            token.buckets.join(","),
+            limits,
+            token.created.clone(),
+            expires,
+        ]
+    };
+    table(&["name", "scopes", "buckets", "limits", "created", "expires"], &tokens.iter().map(row).collect::<Vec<_>>())
+}

@@ -1,0 +1,5 @@
+//! How commands reach a cluster.
+
+pub(crate) mod client;
+pub(crate) mod credentials;
+pub(crate) mod tls;

@@ -1,0 +1,6 @@
+//! Commands that read, write, list and watch keys.
+
+pub(crate) mod add;
+pub(crate) mod ls;
+pub(crate) mod object;
+pub(crate) mod watch;

@@ -1,0 +1,172 @@
+//! `rondo ls`: prints the keys of a bucket as they arrive.
+
+use std::io::{IsTerminal, stdout};
+
+use rondo_client::{Lines, Problem, Request, encoded};
+use rondo_text::{printable, printable_lines};
+use serde::Deserialize;
+
+use crate::arguments::LsArgs;
+use crate::connection::client::{in_short, next_line, open};
+use crate::keys::object::name::{not_empty, one_too_many};
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, print_bytes, say};
+
+/// Size in bytes at which the output is written. It is also written before waiting for more lines.
+const PIECE_BYTES: usize = 32 << 10;
+/// Highest limit that a request can have. Above it, the command itself stops after enough keys.
+const LIMIT_MAX: u64 = 10_000;
+
+/// What is printed of each key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    /// The line of the response.
+    Json,
+    /// A row of a table with a header, for a terminal.
+    Table,
+    /// Only the key, so that a script can read or count the lines.
+    Keys,
+}
+
+/// A line of the stream: a key, the end, or an error.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Line {
+    key: String,
+    folder: Option<String>,
+    watch_id: Option<String>,
+    siblings: u64,
+    bytes: u64,
+    modified: String,
+    end: bool,
+    error: Option<Problem>,
+}
+
+pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
+    let format = match args.target.output {
+        Output::Json => Format::Json,
+        Output::Table if stdout().is_terminal() => Format::Table,
+        Output::Table => Format::Keys,
+    };
+    let mut lines = open(&args.target.endpoint, &request(args)?).await?;
+    let mut out = String::new();
+    if format == Format::Table {
+        out.push_str(&row("BYTES", "SIBLINGS", "MODIFIED", "KEY"));
+    }
+    let listed = list(args.limit, format, &mut lines, &mut out).await;
+    print_bytes(out.as_bytes())?;
+    listed
+}
+
+async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut String) -> Result<(), Failure> {
+    let mut count = 0;
+    while limit.is_none_or(|limit| count < limit) {
+        if out.len() >= PIECE_BYTES || !lines.has_next() {
+            print_bytes(out.as_bytes())?;
+            out.clear();
+        }
+        let Some(text) = next_line(lines).await? else {
+            return Err(Failure::Failed(format!("the listing was cut off after {count} keys")));
+        };
+        let misread = |e| Failure::Failed(format!("the node's response has an unexpected format: {e}"));
+        let line: Line = serde_json::from_slice(&text).map_err(misread)?;
+        if let Some(problem) = line.error {
+            let why = format!("the listing failed after {count} keys: {}", in_short(&problem));
+            return Err(Failure::of_status(problem.status, why));
+        }
+        if line.end {
+            line.watch_id.inspect(|id| say(&format!("watch-id: {id}")));
+            return Ok(());
+        }
+        match format {
+            Format::Json => out.extend([&*printable_lines(&String::from_utf8_lossy(&text)), "\n"]),
+            Format::Table => out.push_str(&line.row()),
+            Format::Keys => out.extend([&*printable(line.folder.as_ref().unwrap_or(&line.key)), "\n"]),
+        }
+        count += 1;
+    }
+    Ok(())
+}
+
+fn request(args: &LsArgs) -> Result<Request, Failure> {
+    let (bucket, prefix) = scope(args)?;
+    let limit = args.limit.filter(|limit| *limit <= LIMIT_MAX).map(|limit| limit.to_string());
+    let parameters = [
+        ("prefix", prefix.filter(|prefix| !prefix.is_empty())),
+        ("limit", limit.as_deref()),
+        ("delimiter", args.delimiter.as_deref()),
+        ("after", args.after.as_deref()),
+        ("end", args.end.as_deref()),
+        ("reverse", args.reverse.then_some("true")),
+        ("siblings", args.siblings.then_some("true")),
+        ("watch", args.watch_id.then_some("true")),
+    ];
+    let request = Request::get(format!("/v1/kv/{}", encoded(bucket)));
+    Ok(parameters
+        .into_iter()
+        .fold(request, |request, (name, value)| request.query(name, value))
+        .header("Accept", "application/x-ndjson")
+        .optional("Rondo-R", args.r.as_deref())
+        .optional("Rondo-Quorum", args.quorum.as_deref())
+        .optional("Rondo-Timeout", args.timeout.as_deref()))
+}
+
+/// Returns the bucket and the prefix. `BUCKET/PREFIX` is one argument, like `BUCKET/KEY` of the other commands.
+fn scope(args: &LsArgs) -> Result<(&str, Option<&str>), Failure> {
+    let (bucket, prefix) = match (args.bucket.split_once('/'), args.prefix.as_deref()) {
+        (None, prefix) => (&*args.bucket, prefix),
+        (Some((bucket, prefix)), None) => (bucket, Some(prefix)),
+        (Some(_), Some(extra)) => return Err(one_too_many(extra, &args.bucket)),
+    };
+    Ok((not_empty("bucket", bucket)?, prefix))
+}
+
+impl Line {
+    fn row(&self) -> String {
+        if let Some(folder) = &self.folder {
+            return row("-", "-", "-", &printable(folder));
+        }
+        row(&self.bytes.to_string(), &self.siblings.to_string(), &self.modified, &printable(&self.key))
+    }
+}
+
+/// The key is the last column, because its width varies.
+fn row(bytes: &str, siblings: &str, modified: &str, key: &str) -> String {
+    format!("{bytes:>10}  {siblings:>8}  {modified:<27}  {key}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::arguments::{Arguments, Command};
+    use clap::Parser;
+
+    fn asked(line: &str) -> Result<String, Failure> {
+        let Command::Ls(args) = Arguments::parse_from(line.split(' ')).command else { panic!("ls") };
+        request(&args).map(|request| request.path)
+    }
+
+    #[test]
+    fn what_is_asked_for_is_in_the_path() {
+        let path = |line: &str| asked(line).unwrap();
+        assert_eq!(path("rondo ls b"), "/v1/kv/b");
+        assert_eq!(path("rondo ls b a/é& --limit 5"), "/v1/kv/b?prefix=a%2F%C3%A9%26&limit=5");
+        assert_eq!(path("rondo ls b --limit 10001"), "/v1/kv/b", "above the limit of a request");
+    }
+
+    #[test]
+    fn a_prefix_may_follow_the_bucket_like_a_key() {
+        assert_eq!(asked("rondo ls b/a/c").unwrap(), "/v1/kv/b?prefix=a%2Fc");
+        assert_eq!(asked("rondo ls b/").unwrap(), "/v1/kv/b");
+        for bad in ["rondo ls b/a c", "rondo ls /a", "rondo ls "] {
+            assert!(matches!(asked(bad), Err(Failure::Usage(_))), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_key_stays_on_its_line() {
+        assert_eq!(printable("a\nb\u{1b}[2Jé"), "a\\nb\\u{1b}[2Jé");
+        let line = Line { key: "a\nb".into(), modified: "2026-01-31T12:00:00Z".into(), ..Line::default() };
+        assert!(line.row().ends_with("  a\\nb\n") && line.row().lines().count() == 1);
+    }
+}

@@ -1,0 +1,261 @@
+//! Arguments of the commands on one object.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use http::{HeaderName, HeaderValue};
+
+use super::name::{ObjectName, not_empty, one_too_many};
+use crate::arguments::Target;
+use crate::terminal::failure::{EXIT_CODES, Failure};
+
+/// How the arguments name the object, for `--help`.
+const NAMING: &str = "If the first argument contains a slash, it is BUCKET/KEY: the text after the first slash is the \
+                      key.\nOtherwise it is the bucket, and the second argument is the key.\n\
+                      With --bucket, the first argument is the whole key.";
+
+/// Arguments that `get`, `put` and `del` share.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = format!("{NAMING}\n\n{EXIT_CODES}"))]
+pub(crate) struct ObjectArgs {
+    /// Bucket and key. Without a slash: only the bucket
+    #[arg(value_name = "BUCKET/KEY")]
+    first: String,
+    /// The key, if the first argument is only the bucket
+    #[arg(value_name = "KEY", allow_negative_numbers = true)]
+    second: Option<String>,
+    /// The bucket. The first argument is then the key, even if it contains a slash
+    #[arg(long)]
+    bucket: Option<String>,
+    /// Causal context from an earlier response. An empty one counts as absent
+    #[arg(long)]
+    pub(crate) context: Option<String>,
+    /// strict: only the key's owners count; sloppy: fallbacks replace owners that cannot be reached
+    #[arg(long, value_name = "KIND")]
+    pub(crate) quorum: Option<String>,
+    /// Deadline of the request, such as 250ms or 2s
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) timeout: Option<String>,
+    #[command(flatten)]
+    pub(crate) target: Target,
+}
+
+/// `rondo get`.
+#[derive(Clone, Debug, Args)]
+#[command(override_usage = "rondo get [OPTIONS] BUCKET/KEY\n       rondo get [OPTIONS] BUCKET KEY")]
+pub(crate) struct GetArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Replicas that must answer: a number, one, quorum, all or local-quorum
+    #[arg(long)]
+    pub(crate) r: Option<String>,
+    /// Return the version with this ETag, if the key has several concurrent versions
+    #[arg(long, value_name = "ETAG")]
+    pub(crate) sibling: Option<String>,
+    /// Return only this field of a JSON value, such as /items/tea
+    #[arg(long, value_name = "POINTER", conflicts_with = "sibling")]
+    pub(crate) field: Option<String>,
+}
+
+/// `rondo put`.
+#[derive(Clone, Debug, Args)]
+#[command(override_usage = "rondo put [OPTIONS] BUCKET/KEY [VALUE]\n       rondo put [OPTIONS] BUCKET KEY [VALUE]")]
+pub(crate) struct PutArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// The value. If it is "-" or missing, it is read from stdin
+    #[arg(value_name = "VALUE", allow_negative_numbers = true)]
+    third: Option<String>,
+    /// Read the value from a file
+    #[arg(long)]
+    pub(crate) file: Option<PathBuf>,
+    /// Media type of the value [default: text/plain for an argument, else application/octet-stream]
+    #[arg(long, value_name = "TYPE")]
+    pub(crate) content_type: Option<String>,
+    /// Store this with the value, as the header Rondo-Meta-NAME. May be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = metadata)]
+    pub(crate) meta: Vec<(String, String)>,
+    /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
+    #[arg(long)]
+    pub(crate) w: Option<String>,
+    /// Lifetime of the value, in seconds or with a unit: 90s, 15m, 1h, 7d [default: the bucket's]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) ttl: Option<String>,
+    /// Write only if the current value has this ETag; "*": only if there is a value
+    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    pub(crate) if_match: Option<String>,
+    /// Write only if there is no value
+    #[arg(long, value_name = "*", num_args = 0..=1, require_equals = true, default_missing_value = "*")]
+    #[arg(value_parser = ["*"], hide_possible_values = true, conflicts_with = "if_match")]
+    pub(crate) if_none_match: Option<String>,
+}
+
+/// `rondo patch`.
+#[derive(Clone, Debug, Args)]
+#[command(override_usage = "rondo patch [OPTIONS] BUCKET/KEY [JSON]\n       rondo patch [OPTIONS] BUCKET KEY [JSON]")]
+pub(crate) struct PatchArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// The fields to set; null removes one. If it is "-" or missing, it is read from stdin
+    #[arg(value_name = "JSON")]
+    pub(crate) third: Option<String>,
+    /// Replicas that must acknowledge the write, in a bucket with conflict=merge
+    #[arg(long)]
+    pub(crate) w: Option<String>,
+    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d [default: it stays]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) ttl: Option<String>,
+    /// Give --ttl only to a new key
+    #[arg(long)]
+    pub(crate) keep_ttl: bool,
+    /// Write only if the current value has this ETag; "*": only if there is a value
+    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    pub(crate) if_match: Option<String>,
+}
+
+/// `rondo del`.
+#[derive(Clone, Debug, Args)]
+#[command(override_usage = "rondo del [OPTIONS] BUCKET/KEY\n       rondo del [OPTIONS] BUCKET KEY")]
+pub(crate) struct DelArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// Replicas that must acknowledge the delete: a number, one, quorum, all, local-quorum or each-quorum
+    #[arg(long)]
+    pub(crate) w: Option<String>,
+    /// Delete only if the current value has this ETag; "*": only if there is a value
+    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    pub(crate) if_match: Option<String>,
+}
+
+impl ObjectArgs {
+    /// Returns the object, and the second argument unless it is a part of the name.
+    fn name_and_rest(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
+        let second = self.second.as_deref();
+        let Some(bucket) = &self.bucket else { return ObjectName::parse(&self.first, second) };
+        Ok((ObjectName { bucket: not_empty("bucket", bucket)?, key: not_empty("key", &self.first)? }, second))
+    }
+
+    fn one_too_many(&self, extra: &str) -> Failure {
+        let first = &self.first;
+        match self.bucket {
+            Some(_) => {
+                Failure::Usage(format!("{extra:?} is one argument too many: with --bucket, {first:?} is the key"))
+            }
+            None => one_too_many(extra, first),
+        }
+    }
+
+    /// Returns the object of a command without further arguments.
+    pub(crate) fn name(&self) -> Result<ObjectName<'_>, Failure> {
+        match self.name_and_rest()? {
+            (name, None) => Ok(name),
+            (_, Some(extra)) => Err(self.one_too_many(extra)),
+        }
+    }
+
+    /// Returns the object and the value, which is `None` if it is not an argument.
+    pub(crate) fn name_and<'a>(&'a self, third: Option<&'a str>) -> Result<(ObjectName<'a>, Option<&'a str>), Failure> {
+        let (name, rest) = self.name_and_rest()?;
+        match (rest, third) {
+            (Some(_), Some(extra)) => Err(self.one_too_many(extra)),
+            (value, None) | (None, value) => Ok((name, value)),
+        }
+    }
+}
+
+impl PutArgs {
+    pub(crate) fn name_and_value(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
+        self.object.name_and(self.third.as_deref())
+    }
+}
+
+/// Adds the quotes that `If-Match` requires. The commands show ETags without quotes, because a shell would remove them.
+///
+/// An empty ETag is most often a shell variable that is not set. Without this error, the write would have no condition.
+fn etags(given: &str) -> Result<String, String> {
+    let quoted = |etag: &str| match etag.trim() {
+        "" => Err("an ETag is empty, so nothing was sent; is a shell variable not set?".to_owned()),
+        "*" => Ok("*".to_owned()),
+        quoted if quoted.contains('"') => Ok(quoted.to_owned()),
+        bare => Ok(format!("\"{bare}\"")),
+    };
+    Ok(given.split(',').map(quoted).collect::<Result<Vec<_>, _>>()?.join(", "))
+}
+
+/// Splits `NAME=VALUE` at the first `=`. Returns the name of the header, and its value.
+fn metadata(given: &str) -> Result<(String, String), String> {
+    let (name, value) = given.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
+    let header = format!("Rondo-Meta-{name}");
+    HeaderName::from_bytes(header.as_bytes())
+        .map_err(|_| format!("the name {name:?} is not part of a header name: use letters, digits, - and _"))?;
+    HeaderValue::from_str(value).map_err(|_| "the value contains a control character, such as a line break")?;
+    Ok((header, value.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::arguments::{Arguments, Command};
+    use clap::Parser;
+
+    fn put(line: &str) -> Result<PutArgs, clap::Error> {
+        let arguments = Arguments::try_parse_from(format!("rondo put {line}").split(' '))?;
+        let Command::Put(args) = arguments.command else { panic!("put") };
+        Ok(args)
+    }
+
+    #[test]
+    fn the_value_comes_after_the_name() {
+        let parsed = |line: &str| {
+            let args = put(line).unwrap();
+            let (name, value) = args.name_and_value().unwrap();
+            (name.bucket.to_owned(), name.key.to_owned(), value.map(String::from))
+        };
+        let expected = |key: &str, value: Option<&str>| ("b".to_owned(), key.to_owned(), value.map(String::from));
+        assert_eq!(parsed("b/k v"), expected("k", Some("v")));
+        assert_eq!(parsed("b k v"), expected("k", Some("v")));
+        assert_eq!(parsed("b/k"), expected("k", None));
+        assert_eq!(parsed("b k"), expected("k", None));
+        assert_eq!(parsed("b a/c v/w"), expected("a/c", Some("v/w")));
+        assert_eq!(parsed("b --ttl 1h k --w 2 v"), expected("k", Some("v")));
+        assert_eq!((parsed("b/k -5"), parsed("b k -1.5")), (expected("k", Some("-5")), expected("k", Some("-1.5"))));
+    }
+
+    #[test]
+    fn an_argument_that_has_no_place_is_named() {
+        let refused = |result: Result<(), Failure>| match result {
+            Err(Failure::Usage(why)) => why,
+            other => panic!("{other:?}"),
+        };
+        let why = refused(put("b/k v w").unwrap().name_and_value().map(drop));
+        assert_eq!(why, "\"w\" is one argument too many: \"b/k\" contains a slash, so it is the whole name");
+        let why = refused(put("b/k v").unwrap().object.name().map(drop));
+        assert!(why.starts_with("\"v\" is one argument too many"), "{why}");
+        assert_eq!(put("b k v w").unwrap_err().exit_code(), 2);
+    }
+
+    #[test]
+    fn a_condition_without_a_value_does_not_swallow_the_key() {
+        let args = put("--if-none-match b/k v").unwrap();
+        assert_eq!((&*args.object.first, args.if_none_match.as_deref()), ("b/k", Some("*")));
+    }
+
+    #[test]
+    fn etags_get_their_quotes() {
+        assert_eq!(etags("a-1").unwrap(), "\"a-1\"");
+        assert_eq!(etags("a-1,\"b-2\"").unwrap(), "\"a-1\", \"b-2\"");
+        assert_eq!((&*etags("*").unwrap(), &*etags("W/\"a-1\"").unwrap()), ("*", "W/\"a-1\""));
+        for empty in ["", " ", "a-1,", ","] {
+            assert!(etags(empty).unwrap_err().contains("is empty"), "{empty:?}");
+        }
+    }
+
+    #[test]
+    fn metadata_is_a_header() {
+        assert_eq!(metadata("owner=a=b").unwrap(), ("Rondo-Meta-owner".into(), "a=b".into()));
+        assert_eq!(metadata("owner=").unwrap(), ("Rondo-Meta-owner".into(), String::new()));
+        for bad in ["owner", "=me", "", "the owner=me", "é=me", "owner=a\nb"] {
+            assert!(metadata(bad).is_err(), "{bad:?}");
+        }
+    }
+}

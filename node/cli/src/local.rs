@@ -1,0 +1,8 @@
+//! Commands that start nodes on this machine, or make their files.
+
+pub(crate) mod cert;
+pub(crate) mod config;
+pub(crate) mod dev;
+pub(crate) mod fork;
+pub(crate) mod secret;
+pub(crate) mod serve;

@@ -1,0 +1,261 @@
+//! `rondo dev`: a local cluster. Each node is a process of its own with its own data directory.
+
+pub(crate) mod arguments;
+mod change;
+mod control;
+mod demo;
+mod local;
+mod ports;
+mod process;
+mod transcript;
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use self::arguments::{DevArgs, DevCommand};
+use self::control::{Asked, ControlSocket, Question, Reply, socket_path};
+use self::local::{LocalCluster, existing_nodes};
+use self::ports::{Ports, node_name};
+use self::process::LocalNode;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::print;
+
+/// Number of nodes of a new cluster.
+const NODES: u8 = 3;
+/// Number of random bytes in a new cluster secret. The file holds them as hexadecimal digits.
+const SECRET_BYTES: usize = 32;
+
+pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
+    match &args.command {
+        None => run_cluster(args).await,
+        Some(DevCommand::Add(base)) => change::add(base.port).await,
+        Some(DevCommand::Remove { name, base }) => change::remove(base.port, name).await,
+    }
+}
+
+async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
+    let base_port = args.base.port;
+    let ports = node_numbers(args)?.into_iter().map(|number| Ports::of_node(base_port, number));
+    let ports = ports.collect::<Result<Vec<_>, _>>()?;
+    ports.iter().try_for_each(Ports::check_free)?;
+    // Signals are handled before the first node starts.
+    let mut stop = Stop::new()?;
+    let control = ControlSocket::open(socket_path(base_port))?;
+    let directory = Directory::new(args.data_dir.as_deref())?;
+    let secret = secret_file(&directory.path())?;
+    let mut cluster = LocalCluster::new(&directory.path(), &secret, base_port, &ports);
+    let result = tokio::select! {
+        biased;
+        () = stop.asked() => Err(Failure::Failed("interrupted".into())),
+        result = work(args, &mut cluster, &directory) => result,
+    };
+    let result = match result {
+        Ok(()) if !args.exit => tokio::select! {
+            biased;
+            () = stop.asked() => Ok(()),
+            result = keep_running(&mut cluster, &control) => result,
+        },
+        result => result,
+    };
+    cluster.stop().await;
+    directory.end(result)
+}
+
+/// The numbers of the nodes to start: those that have data already, or the first ones.
+fn node_numbers(args: &DevArgs) -> Result<Vec<u8>, Failure> {
+    let new = || Ok((1..=args.nodes.unwrap_or(NODES)).collect());
+    let Some(directory) = &args.data_dir else { return new() };
+    let existing = existing_nodes(directory);
+    match args.nodes {
+        _ if existing.is_empty() => new(),
+        Some(nodes) if usize::from(nodes) != existing.len() => Err(other_number(nodes, directory, &existing)),
+        _ => Ok(existing),
+    }
+}
+
+/// The number of nodes of an existing cluster changes only while it runs, because its data has to move.
+fn other_number(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
+    let names: Vec<_> = existing.iter().map(|&number| node_name(number)).collect();
+    let is_more = usize::from(wanted) > existing.len();
+    let change = if is_more { "`rondo dev add`" } else { "`rondo dev remove` (N nodes must remain)" };
+    Failure::Usage(format!(
+        "--nodes {wanted}: the cluster in {} has {} ({}). Start it without --nodes, then use {change}; or \
+         take another --data-dir for a new cluster",
+        directory.display(),
+        if names.len() == 1 { "1 node".into() } else { format!("{} nodes", names.len()) },
+        names.join(", "),
+    ))
+}
+
+async fn work(args: &DevArgs, cluster: &mut LocalCluster, directory: &Directory) -> Result<(), Failure> {
+    print(&format!("The console: {}/ui/", cluster.nodes[0].endpoint))?;
+    print(&format!("starting {} nodes, data and logs in {}", cluster.nodes.len(), directory.path().display()))?;
+    cluster.start().await?;
+    print(&cluster.table())?;
+    if args.demo {
+        demo::run(cluster).await?;
+    }
+    if !args.exit {
+        print(&transcript::to_try(cluster))?;
+    }
+    Ok(())
+}
+
+/// Reports nodes that exit, and answers the questions of other `rondo dev` processes. Only returns after an error.
+async fn keep_running(cluster: &mut LocalCluster, control: &ControlSocket) -> Result<(), Failure> {
+    loop {
+        tokio::select! {
+            biased;
+            (index, status) = cluster.next_end() => print(&cluster.on_end(index, status).await?)?,
+            stream = control.accept() => {
+                if let Some(asked) = Asked::read(stream).await {
+                    let reply = answer(cluster, asked.question).await?;
+                    asked.reply(&reply).await;
+                }
+            }
+        }
+    }
+}
+
+async fn answer(cluster: &mut LocalCluster, question: Question) -> Result<Reply, Failure> {
+    let address = |node: &LocalNode| (node.name.clone(), node.endpoint.to_string());
+    if question == Question::Nodes {
+        return Ok(Ok(cluster.nodes.iter().map(address).collect()));
+    }
+    Ok(match cluster.add().await {
+        Ok(node) => {
+            print(&format!("{} has joined the cluster: {}", node.name, node.endpoint))?;
+            Ok(vec![address(node)])
+        }
+        Err(failure) => Err(failure.message().into()),
+    })
+}
+
+/// Receives Ctrl-C and SIGTERM.
+struct Stop {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Stop {
+    fn new() -> Result<Self, Failure> {
+        let listen = |kind| signal(kind).map_err(|e| Failure::Failed(format!("cannot listen for signals: {e}")));
+        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+    }
+
+    async fn asked(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+        }
+    }
+}
+
+/// The directory for the nodes' data and logs.
+enum Directory {
+    /// A directory of the user, which is kept.
+    Kept(PathBuf),
+    /// Removed at the end, but kept after a failure, because the logs show the cause.
+    Temporary(TempDir),
+}
+
+impl Directory {
+    fn new(path: Option<&Path>) -> Result<Self, Failure> {
+        let Some(path) = path else {
+            let made = tempfile::Builder::new().prefix("rondo-dev-").tempdir();
+            let failed = |e| Failure::Failed(format!("cannot create a temporary directory: {e} (try --data-dir)"));
+            return made.map(Self::Temporary).map_err(failed);
+        };
+        let failed = |e| Failure::Failed(format!("{}: cannot create the data directory: {e}", path.display()));
+        fs::create_dir_all(path).map_err(failed)?;
+        fs::canonicalize(path).map(Self::Kept).map_err(failed)
+    }
+
+    fn path(&self) -> PathBuf {
+        match self {
+            Self::Kept(path) => path.clone(),
+            Self::Temporary(directory) => directory.path().into(),
+        }
+    }
+
+    fn end(self, result: Result<(), Failure>) -> Result<(), Failure> {
+        match (self, result) {
+            (Self::Temporary(directory), Err(Failure::Failed(why))) => {
+                let path = directory.keep();
+                Err(Failure::Failed(format!("{why}\ndata and logs are kept in {}", path.display())))
+            }
+            (_, result) => result,
+        }
+    }
+}
+
+/// Returns the cluster secret file. A file of an earlier run in the same directory is used again.
+fn secret_file(directory: &Path) -> Result<PathBuf, Failure> {
+    let path = directory.join("cluster-secret");
+    let failed = |e: &dyn std::fmt::Display| Failure::Failed(format!("{}: {e}", path.display()));
+    let mut random = [0; SECRET_BYTES];
+    getrandom::fill(&mut random).map_err(|e| failed(&e))?;
+    let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
+        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(path),
+        Err(e) => Err(failed(&e)),
+        Ok(mut file) => file.write_all(text.as_bytes()).map(|()| path.clone()).map_err(|e| failed(&e)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_secret_is_made_once_and_is_one_that_nodes_take() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = secret_file(directory.path()).unwrap();
+        let first = rondo_config::ClusterSecret::read(&path).unwrap();
+        assert_eq!(secret_file(directory.path()).unwrap(), path);
+        assert!(rondo_config::ClusterSecret::read(&path).unwrap() == first);
+        assert_eq!(first.as_bytes().len(), 2 * SECRET_BYTES);
+    }
+
+    #[test]
+    fn a_directory_keeps_its_number_of_nodes() {
+        let directory = tempfile::tempdir().unwrap();
+        let numbers = |nodes| {
+            let base = arguments::BasePort { port: 7700 };
+            let data_dir = Some(directory.path().into());
+            node_numbers(&DevArgs { command: None, nodes, data_dir, base, demo: false, exit: false })
+        };
+        assert_eq!(numbers(Some(5)).unwrap(), [1, 2, 3, 4, 5], "nothing is there yet");
+        for name in ["n1", "n2", "n4"] {
+            fs::create_dir(directory.path().join(name)).unwrap();
+        }
+        assert_eq!((numbers(None).unwrap(), numbers(Some(3)).unwrap()), (vec![1, 2, 4], vec![1, 2, 4]));
+        for (nodes, change) in [(5, "`rondo dev add`"), (1, "`rondo dev remove`")] {
+            let Err(Failure::Usage(why)) = numbers(Some(nodes)) else { panic!("{nodes} nodes are started") };
+            let place =
+                format!("--nodes {nodes}: the cluster in {} has 3 nodes (n1, n2, n4)", directory.path().display());
+            assert!(why.starts_with(&place) && why.contains(change) && why.contains("another --data-dir"), "{why}");
+        }
+    }
+
+    #[test]
+    fn logs_outlive_a_failure_and_nothing_else() {
+        let ended = |result| {
+            let directory = Directory::new(None).unwrap();
+            let path = directory.path();
+            let result = directory.end(result);
+            (path, result)
+        };
+        assert!(!ended(Ok(())).0.exists());
+        assert!(!ended(Err(Failure::ClosedPipe)).0.exists());
+        let (path, result) = ended(Err(Failure::Failed("no".into())));
+        let Err(Failure::Failed(why)) = result else { panic!("still a failure") };
+        assert!(path.exists() && why == format!("no\ndata and logs are kept in {}", path.display()));
+        fs::remove_dir_all(path).unwrap();
+    }
+}

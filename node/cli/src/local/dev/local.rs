@@ -1,0 +1,188 @@
+//! The nodes of a local cluster: those that it began with, those that were added, and those that have left.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use rondo_api::Cluster;
+use rondo_client::{Endpoint, Request};
+use tokio::time::{Instant, sleep};
+
+use super::ports::{NODES_MAX, Ports, node_name};
+use super::process::{LocalNode, Shared};
+use crate::connection::client::call;
+use crate::operate::cluster::PATIENCE;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::table;
+
+/// Interval between two checks of the processes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the other nodes may still take a node for a member after it has left. They know within milliseconds.
+const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+
+/// The nodes of the local cluster.
+#[derive(Debug)]
+pub(super) struct LocalCluster {
+    pub(super) nodes: Vec<LocalNode>,
+    pub(super) base_port: u16,
+    directory: PathBuf,
+    secret: PathBuf,
+}
+
+impl LocalCluster {
+    pub(super) fn new(directory: &Path, secret: &Path, base_port: u16, ports: &[Ports]) -> Self {
+        let mut cluster = Self { nodes: Vec::new(), base_port, directory: directory.into(), secret: secret.into() };
+        let shared = cluster.shared(ports.iter().map(|ports| ports.peer.to_string()).collect());
+        cluster.nodes = ports.iter().map(|ports| LocalNode::new(ports, &shared)).collect();
+        cluster
+    }
+
+    /// `peers`: the peer addresses of all nodes.
+    fn shared(&self, peers: Vec<String>) -> Shared {
+        Shared {
+            directory: self.directory.clone(),
+            secret: self.secret.clone(),
+            seeds: peers.join(","),
+            nodes: peers.len(),
+            worker_threads: available_parallelism().map_or(1, |cores| cores.get().div_ceil(peers.len())),
+        }
+    }
+
+    /// Starts every node and waits until all are ready.
+    pub(super) async fn start(&mut self) -> Result<(), Failure> {
+        // The next `rondo dev` in this directory starts the nodes that have a directory, so all of them get one first.
+        self.nodes.iter().try_for_each(LocalNode::create_directory)?;
+        self.nodes.iter_mut().try_for_each(LocalNode::spawn)?;
+        for node in &mut self.nodes {
+            node.ready().await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts a node and waits until it is ready.
+    pub(super) async fn restart(&mut self, index: usize) -> Result<(), Failure> {
+        self.nodes[index].spawn()?;
+        self.nodes[index].ready().await
+    }
+
+    /// Starts one more node, and waits until it has joined and is ready. A node that cannot join is removed again.
+    pub(super) async fn add(&mut self) -> Result<&LocalNode, Failure> {
+        let taken = existing_nodes(&self.directory);
+        let number = (1..=NODES_MAX).find(|number| !taken.contains(number));
+        let full = || Failure::Failed(format!("a local cluster has at most {NODES_MAX} nodes"));
+        let ports = Ports::of_node(self.base_port, number.ok_or_else(full)?)?;
+        ports.check_free()?;
+        let peers = self.nodes.iter().map(|node| node.peer).chain([ports.peer]);
+        let shared = self.shared(peers.map(|peer| peer.to_string()).collect());
+        self.nodes.push(LocalNode::new(&ports, &shared));
+        let index = self.nodes.len() - 1;
+        if let Err(failure) = self.nodes[index].begin().await {
+            if self.is_out(index).await {
+                // Either may have happened already: the first failure is the one to report.
+                let _ = self.nodes[index].kill().await;
+                let _ = self.remove(index);
+            }
+            return Err(failure);
+        }
+        Ok(&self.nodes[index])
+    }
+
+    /// Sends SIGTERM to all nodes, and SIGKILL to those that take too long.
+    pub(super) async fn stop(&mut self) {
+        self.nodes.iter().for_each(LocalNode::terminate);
+        for node in &mut self.nodes {
+            node.stopped().await;
+        }
+    }
+
+    /// Waits until a node exits, and returns its index. Waits for ever if no node runs.
+    pub(super) async fn next_end(&mut self) -> (usize, ExitStatus) {
+        loop {
+            let mut nodes = self.nodes.iter_mut().enumerate();
+            if let Some(end) = nodes.find_map(|(index, node)| Some((index, node.ended()?))) {
+                return end;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Returns a message about a node that has exited. If it has left the cluster, its data directory is removed.
+    pub(super) async fn on_end(&mut self, index: usize, status: ExitStatus) -> Result<String, Failure> {
+        let node = &self.nodes[index];
+        let (name, end) = (node.name.clone(), format!("{} has exited: {status}\n{}", node.name, node.last_lines()));
+        // A node that was stopped by a signal also exits with 0, and its data is still needed.
+        if !status.success() || !self.is_out(index).await {
+            return Ok(end);
+        }
+        self.remove(index)?;
+        Ok(format!("{name} has left the cluster, which now has {} nodes", self.nodes.len()))
+    }
+
+    /// Whether the other nodes say that this one is not a member.
+    async fn is_out(&self, index: usize) -> bool {
+        let (name, deadline) = (&self.nodes[index].name, Instant::now() + KNOWN_WITHIN);
+        let others: Vec<Endpoint> =
+            self.nodes.iter().filter(|node| node.name != *name).map(|node| node.endpoint.clone()).collect();
+        loop {
+            let answer =
+                call(&others, Request::get("/v1/cluster"), PATIENCE).await.and_then(|answer| Ok(answer.successful()?));
+            let cluster = answer.and_then(|answer| Ok(answer.json::<Cluster>()?));
+            if cluster.is_ok_and(|cluster| cluster.members.iter().all(|member| member.name != *name)) {
+                return true;
+            }
+            if Instant::now() > deadline {
+                return false;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn remove(&mut self, index: usize) -> Result<(), Failure> {
+        let directory = self.nodes.remove(index).directory;
+        let failed = |e| Failure::Failed(format!("{}: cannot remove the directory: {e}", directory.display()));
+        fs::remove_dir_all(&directory).map_err(failed)
+    }
+
+    /// Returns a table of the nodes with their processes, addresses and directories.
+    pub(super) fn table(&self) -> String {
+        let row = |node: &LocalNode| {
+            let pid = node.pid().map(|pid| pid.to_string()).unwrap_or_default();
+            vec![node.name.clone(), pid, node.endpoint.to_string(), node.directory.display().to_string()]
+        };
+        table(&["node", "process", "client address", "data"], &self.nodes.iter().map(row).collect::<Vec<_>>())
+    }
+}
+
+/// The numbers of the nodes that have a data directory here.
+pub(super) fn existing_nodes(directory: &Path) -> Vec<u8> {
+    (1..=NODES_MAX).filter(|number| directory.join(node_name(*number)).is_dir()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_node_has_its_own_ports_and_directory_and_the_same_seeds() {
+        let ports = [1, 2, 4].map(|number| Ports::of_node(7700, number).unwrap());
+        let cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700, &ports);
+        let line = cluster.nodes[1].arguments.join(" ");
+        let expected = "server --exit-with-parent --name n2 --data-dir /d/n2 --client-addr 127.0.0.1:7710 --peer-addr \
+                        127.0.0.1:7711 --seeds 127.0.0.1:7701,127.0.0.1:7711,127.0.0.1:7731 --bootstrap-expect 3 \
+                        --cluster-secret-file /d/cluster-secret";
+        assert_eq!(line, expected);
+        assert!(cluster.table().lines().nth(3).unwrap().starts_with("n4"));
+    }
+
+    #[test]
+    fn a_directory_says_which_nodes_there_are() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["n1", "n3", "n17", "n2.left"] {
+            fs::create_dir(directory.path().join(name)).unwrap();
+        }
+        fs::write(directory.path().join("n2"), "").unwrap();
+        assert_eq!(existing_nodes(directory.path()), [1, 3]);
+    }
+}

@@ -1,0 +1,130 @@
+//! Builds requests as bytes. The constant parts are built once.
+
+use std::io::Write;
+
+use http::Method;
+use rand::RngExt;
+use rand::rngs::SmallRng;
+use rondo_client::{Endpoint, Request};
+
+use super::keys::Keys;
+use super::mix::{Mix, Operation};
+use super::values::Values;
+use crate::connection::credentials;
+
+/// What all requests of a run share.
+#[derive(Debug)]
+pub(crate) struct Recipe {
+    pub(crate) bucket: String,
+    pub(crate) mix: Mix,
+    pub(crate) keys: Keys,
+    pub(crate) values: Values,
+    pub(crate) r: Option<String>,
+    pub(crate) w: Option<String>,
+}
+
+/// Builds the requests of one connection.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    put: Head,
+    patch: Head,
+    get: Head,
+    add: Head,
+    list: Head,
+}
+
+/// The bytes before and after the key.
+#[derive(Debug)]
+struct Head {
+    before_key: Vec<u8>,
+    after_key: Vec<u8>,
+}
+
+impl Requests {
+    pub(crate) fn new(recipe: &Recipe, endpoint: &Endpoint) -> Self {
+        // An earlier request of the run would have failed with the error.
+        let authorization = credentials::token(endpoint).ok().flatten();
+        let authorization = authorization.map(|token| format!("Authorization: Bearer {token}\r\n"));
+        let authorization = authorization.unwrap_or_default();
+        let common = format!(" HTTP/1.1\r\nHost: {}\r\n{authorization}", endpoint.authority());
+        let quorum = |name: &str, value: &Option<String>| {
+            value.as_ref().map(|value| format!("{name}: {value}\r\n")).unwrap_or_default()
+        };
+        let objects = Request::object(Method::GET, &recipe.bucket, "").path;
+        let head = |method: Method, after: String| Head {
+            before_key: format!("{method} {}", endpoint.target(&objects)).into(),
+            after_key: (common.clone() + &after).into(),
+        };
+        let get = || head(Method::GET, quorum("Rondo-R", &recipe.r) + "\r\n");
+        let mut list = get();
+        // The last byte is the slash before the key.
+        list.before_key.pop();
+        list.before_key.extend_from_slice(b"?limit=1000&after=");
+        Self {
+            list,
+            put: head(Method::PUT, quorum("Rondo-W", &recipe.w) + "Content-Length: "),
+            patch: head(Method::PATCH, quorum("Rondo-W", &recipe.w) + "Content-Length: 33\r\n\r\n"),
+            get: get(),
+            add: Head {
+                before_key: head(Method::POST, String::new()).before_key,
+                after_key: format!("?add=1{common}Content-Length: 0\r\n\r\n").into(),
+            },
+        }
+    }
+
+    /// Replaces the content of `out` with the request of this number. Returns its operation.
+    pub(crate) fn write(&self, recipe: &Recipe, number: u64, random: &mut SmallRng, out: &mut Vec<u8>) -> Operation {
+        out.clear();
+        let operation = recipe.mix.pick(random);
+        let head = match operation {
+            Operation::Get => &self.get,
+            Operation::Put => &self.put,
+            Operation::Patch => &self.patch,
+            Operation::Add => &self.add,
+            Operation::List => &self.list,
+        };
+        out.extend_from_slice(&head.before_key);
+        recipe.keys.write(recipe.keys.pick(number, random), out);
+        out.extend_from_slice(&head.after_key);
+        if operation == Operation::Patch {
+            let _ = write!(out, r#"{{"field-{:02}":"{:018x}"}}"#, random.random_range(0..32), random.random::<u64>());
+        }
+        if operation == Operation::Put {
+            let value = recipe.values.pick(random);
+            // Writing to a vector cannot fail.
+            let _ = write!(out, "{}\r\n\r\n", value.len());
+            out.extend_from_slice(value);
+        }
+        operation
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::SeedableRng;
+
+    #[test]
+    fn requests_are_what_the_contract_says() {
+        let recipe = |mix: &str| Recipe {
+            bucket: "b".into(),
+            mix: mix.parse().unwrap(),
+            keys: Keys::new(10, 3, "sequential".parse().unwrap()).unwrap(),
+            values: Values::new("5".parse().unwrap(), 1),
+            r: Some("1".into()),
+            w: None,
+        };
+        let (endpoint, mut random) = ("h:7700".parse().unwrap(), SmallRng::seed_from_u64(1));
+        let mut text = |mix: &str| {
+            let (recipe, mut out) = (recipe(mix), b"old".to_vec());
+            Requests::new(&recipe, &endpoint).write(&recipe, 12, &mut random, &mut out);
+            out
+        };
+        assert_eq!(text("get"), b"GET /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nRondo-R: 1\r\n\r\n");
+        assert_eq!(text("add"), b"POST /v1/kv/b/002?add=1 HTTP/1.1\r\nHost: h:7700\r\nContent-Length: 0\r\n\r\n");
+        assert_eq!(text("list"), b"GET /v1/kv/b?limit=1000&after=002 HTTP/1.1\r\nHost: h:7700\r\nRondo-R: 1\r\n\r\n");
+        let put = text("put");
+        let head = b"PUT /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nContent-Length: 5\r\n\r\n";
+        assert!(put.starts_with(head) && put.len() == head.len() + 5);
+    }
+}

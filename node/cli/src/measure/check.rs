@@ -1,0 +1,104 @@
+//! `rondo check`: checks what clients saw for linearizability (`tests/linearizability`).
+
+mod lines;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use rondo_linearizability::{STEPS_MAX, Verdict, Violation, check};
+use serde_json::{Value, json};
+
+use self::lines::{Histories, KeyHistory, read};
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, print, print_json};
+use crate::terminal::progress::Progress;
+
+/// `rondo check`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// File with one operation per line, as JSON (docs/cli.md). - reads stdin
+    pub(crate) file: PathBuf,
+    /// Most steps of the search for each key. A key that needs more is undecided
+    #[arg(long, value_name = "COUNT", default_value_t = STEPS_MAX, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) steps_max: u64,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) output: Output,
+}
+
+/// What was found.
+#[derive(Default)]
+struct Findings {
+    violations: Vec<(String, Vec<u64>, Violation)>,
+    /// Keys whose search reached its limit.
+    undecided: Vec<String>,
+}
+
+pub(crate) fn run(args: &CheckArgs) -> Result<(), Failure> {
+    let histories = read(&args.file)?;
+    let findings = findings(&histories, args.steps_max);
+    match args.output {
+        Output::Table => print(&in_words(&histories, &findings))?,
+        Output::Json => print_json(&as_json(&histories, &findings))?,
+    }
+    let (violated, undecided, keys) = (findings.violations.len(), findings.undecided.len(), histories.keys.len());
+    if violated > 0 {
+        return Err(Failure::Failed(format!("not linearizable: {violated} of {keys} keys")));
+    }
+    if undecided > 0 {
+        return Err(Failure::Failed(format!("undecided: {undecided} of {keys} keys; --steps-max allows more steps")));
+    }
+    Ok(())
+}
+
+fn findings(histories: &Histories, steps_max: u64) -> Findings {
+    let (mut findings, mut checked) = (Findings::default(), 0);
+    let mut progress = Progress::new(Some(histories.operations()), "operations checked");
+    for (key, KeyHistory { operations, lines }) in &histories.keys {
+        match check(operations, steps_max) {
+            Verdict::Linearizable => {}
+            Verdict::Undecided => findings.undecided.push(key.clone()),
+            Verdict::Violation(violation) => {
+                let lines = violation.operations.iter().map(|culprit| lines[culprit.index]).collect();
+                findings.violations.push((key.clone(), lines, violation));
+            }
+        }
+        checked += operations.len() as u64;
+        progress.set(checked, None);
+    }
+    progress.finish();
+    findings
+}
+
+fn in_words(histories: &Histories, findings: &Findings) -> String {
+    let violation = |(key, lines, violation): &(String, Vec<u64>, Violation)| {
+        let lines: Vec<String> = lines.iter().map(u64::to_string).collect();
+        format!("key {key}, lines {}: {violation}\n", lines.join(", "))
+    };
+    let mut text: String = findings.violations.iter().map(violation).collect();
+    for key in &findings.undecided {
+        text += &format!("key {key}: undecided\n");
+    }
+    if text.is_empty() {
+        text = format!("linearizable: {} operations on {} keys", histories.operations(), histories.keys.len());
+    }
+    text
+}
+
+fn as_json(histories: &Histories, findings: &Findings) -> Value {
+    let violation = |(key, lines, violation): &(String, Vec<u64>, Violation)| {
+        let operation = |(culprit, line): (&rondo_linearizability::Culprit, &u64)| {
+            let (client, text) = (&culprit.operation.client, culprit.operation.to_string());
+            json!({ "line": line, "client": client, "operation": text, "remark": culprit.remark })
+        };
+        let operations: Vec<Value> = violation.operations.iter().zip(lines).map(operation).collect();
+        json!({ "key": key, "reason": violation.reason.map(|reason| reason.to_string()), "operations": operations })
+    };
+    json!({
+        "linearizable": findings.violations.is_empty() && findings.undecided.is_empty(),
+        "keys": histories.keys.len(),
+        "operations": histories.operations(),
+        "violations": findings.violations.iter().map(violation).collect::<Vec<_>>(),
+        "undecided": findings.undecided,
+    })
+}

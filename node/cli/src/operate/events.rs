@@ -1,0 +1,61 @@
+//! `rondo events`: what happened to the members.
+
+use rondo_api::admin::{Event, Events};
+use rondo_client::Request;
+
+use crate::connection::client::call;
+use crate::operate::cluster::{PATIENCE, show};
+use crate::operate::members::arguments::EventsArgs;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::table;
+
+pub(crate) async fn run(args: &EventsArgs) -> Result<(), Failure> {
+    let request = Request::get(format!("/v1/events?limit={}", args.limit));
+    let answer = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
+    let events: Events = answer.json()?;
+    show(&args.target, &answer, || text(&events))
+}
+
+/// A table with the newest event last, next to the prompt.
+fn text(events: &Events) -> String {
+    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".into());
+    let row = |event: &Event| {
+        vec![event.at.clone(), or_dash(&event.subject), event.kind.clone(), or_dash(&event.by), event.detail.clone()]
+    };
+    let rows: Vec<_> = events.events.iter().rev().map(row).collect();
+    table(&["time", "member", "event", "by", "detail"], &rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_newest_event_is_the_last_line() {
+        let event = |at: &str, kind: &str, subject: Option<&str>, by: Option<&str>| Event {
+            number: 1,
+            node: "n1".into(),
+            at: at.into(),
+            kind: kind.into(),
+            subject: subject.map(Into::into),
+            detail: "d".into(),
+            by: by.map(Into::into),
+        };
+        let moved = event("2026-12-22T08:00:09Z", "moved", None, None);
+        let joined = event("2026-12-22T08:00:00Z", "joined", Some("n4"), Some("ada"));
+        let text = text(&Events { events: vec![moved, joined], next: None });
+        let expected = "TIME                  MEMBER  EVENT   BY   DETAIL\n\
+                        2026-12-22T08:00:00Z  n4      joined  ada  d\n\
+                        2026-12-22T08:00:09Z  -       moved   -    d";
+        assert_eq!(text, expected);
+    }
+
+    #[test]
+    fn unknown_fields_do_no_harm() {
+        let event =
+            json!({"number": 1, "at": "t", "node": "n1", "kind": "up", "subject": null, "detail": "", "by": null});
+        let events = json!({"events": [event], "next": 1});
+        assert_eq!(serde_json::from_value::<Events>(events).unwrap().events.len(), 1);
+    }
+}

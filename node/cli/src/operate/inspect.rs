@@ -1,0 +1,166 @@
+//! `rondo inspect`: what each node holds of a key, side by side.
+
+use clap::Args;
+use rondo_api::versions::{Dot, Local, LocalVersion, Replica, Replicas};
+use rondo_client::{Request, encoded};
+use serde_json::Value;
+
+use crate::arguments::Target;
+use crate::connection::client::call;
+use crate::operate::cluster::PATIENCE;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, bytes, print, print_json, table_as_named};
+
+/// Maximum number of characters of a value in the table.
+const VALUE_CHARS_MAX: usize = 30;
+/// The number of hex digits that are shown of an actor.
+const ACTOR_DIGITS: usize = 8;
+
+/// `rondo inspect`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct InspectArgs {
+    /// The bucket and the key
+    #[arg(value_name = "BUCKET/KEY", value_parser = name)]
+    name: (String, String),
+    #[command(flatten)]
+    target: Target,
+}
+
+fn name(text: &str) -> Result<(String, String), String> {
+    let (bucket, key) = text.split_once('/').ok_or("expected BUCKET/KEY")?;
+    Ok((bucket.into(), key.into()))
+}
+
+pub(crate) async fn run(args: &InspectArgs) -> Result<(), Failure> {
+    let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
+    let answer = call(&args.target.endpoint, Request::get(path), PATIENCE).await?.successful()?;
+    match args.target.output {
+        Output::Table => print(&side_by_side(&answer.json::<Replicas>()?.replicas)),
+        Output::Json => print_json(&answer.json::<Value>()?["replicas"]),
+    }
+}
+
+/// A column for each node. A version has one row, so a node that lacks it shows as a gap.
+fn side_by_side(replicas: &[Replica]) -> String {
+    let row = |title: &str, cell: &dyn Fn(&Replica) -> Option<String>| -> Vec<String> {
+        let cells = replicas.iter().map(|replica| cell(replica).unwrap_or_else(|| "-".into()));
+        [title.to_owned()].into_iter().chain(cells).collect()
+    };
+    let clock =
+        |copy: &Local| copy.clock.iter().map(|entry| dot_text(&entry.0)).reduce(|all, dot| format!("{all}\n{dot}"));
+    let mut rows = vec![row("role", &|one| Some(role(one))), row("clock", &|one| clock(one.copy.as_ref()?))];
+    for dot in dots(replicas) {
+        let held = |replica: &Replica| versions(replica).find(|version| version.dot == *dot).map(text);
+        rows.push(row(&format!("version\n{}", dot_text(dot)), &held));
+    }
+    let header = row("node", &|replica| Some(replica.node.clone()));
+    format!("{}\n\n{}", table_as_named(header, &rows), verdict(replicas))
+}
+
+/// The dots of all versions, each of them once.
+fn dots(replicas: &[Replica]) -> Vec<&Dot> {
+    let mut dots: Vec<&Dot> = replicas.iter().flat_map(versions).map(|version| &version.dot).collect();
+    dots.sort_by_key(|dot| (dot.counter, &dot.actor));
+    dots.dedup();
+    dots
+}
+
+fn verdict(replicas: &[Replica]) -> &'static str {
+    let owners = || replicas.iter().filter(|replica| replica.owner);
+    let answered = owners().filter(|owner| owner.copy.is_some());
+    let held: Vec<Vec<&Dot>> = answered.map(|owner| versions(owner).map(|version| &version.dot).collect()).collect();
+    match held.len() {
+        0 => "no owner answers",
+        _ if held.iter().any(|dots| *dots != held[0]) => "the owners differ: a read or anti-entropy repairs that",
+        answers if answers < owners().count() => "the owners that answer agree",
+        _ => "all owners agree",
+    }
+}
+
+fn role(replica: &Replica) -> String {
+    let role = if replica.owner { "owner" } else { "no owner" };
+    match &replica.copy {
+        None => format!("{role}, does not answer"),
+        Some(Local { damaged: true, .. }) => format!("{role}, damaged"),
+        Some(Local { hint_for: Some(target), .. }) => format!("{role}, hint for {target}"),
+        Some(_) => role.into(),
+    }
+}
+
+fn versions(replica: &Replica) -> impl Iterator<Item = &LocalVersion> {
+    replica.copy.iter().flat_map(|copy| &copy.versions)
+}
+
+fn dot_text(dot: &Dot) -> String {
+    format!("{}:{}", dot.actor.get(..ACTOR_DIGITS).unwrap_or(&dot.actor), dot.counter)
+}
+
+fn text(version: &LocalVersion) -> String {
+    let value = match (version.deleted, &version.content.value, &version.content.text) {
+        (true, ..) => "(deleted)".into(),
+        (_, Some(json), _) => json.to_string(),
+        (_, _, Some(text)) => text.escape_debug().to_string(),
+        _ => "(binary)".into(),
+    };
+    let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
+    let dots = if shown.len() < value.len() { "…" } else { "" };
+    let size = version.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
+    let expires = version.expires.as_ref().map(|time| format!("\nexpires {time}")).unwrap_or_default();
+    format!("{shown}{dots}\n{}{size}{expires}", version.content.modified)
+}
+
+#[cfg(test)]
+mod tests {
+    use rondo_api::versions::ClockEntry;
+    use serde_json::json;
+
+    use super::*;
+
+    fn holding(node: &str, versions: &[(u64, &str)]) -> Replica {
+        let dot = |counter| Dot { actor: "0011223344556677".into(), counter };
+        let version = |&(counter, text): &(u64, &str)| {
+            let dot = json!({"actor": "0011223344556677", "counter": counter});
+            serde_json::from_value(json!({"dot": dot, "etag": "e", "deleted": false, "content_type": "", "modified": "noon", "text": text})).unwrap()
+        };
+        let clock = versions.last().map(|(counter, _)| ClockEntry(dot(*counter))).into_iter().collect();
+        let copy = Local {
+            found: true,
+            owner: true,
+            hint_for: None,
+            damaged: false,
+            etag: None,
+            context: None,
+            clock,
+            versions: versions.iter().map(version).collect(),
+        };
+        Replica { node: node.into(), owner: true, copy: Some(copy) }
+    }
+
+    #[test]
+    fn each_node_is_a_column_and_each_version_a_row() {
+        let silent = Replica { copy: None, ..holding("n3", &[]) };
+        let replicas = [holding("n1", &[(7, "a\nb"), (9, "c")]), holding("n2", &[(7, "a\nb")]), silent];
+        let expected = [
+            "node        n1          n2          n3",
+            "role        owner       owner       owner, does not answer",
+            "clock       00112233:9  00112233:7  -",
+            "version     a\\nb        a\\nb        -",
+            "00112233:7  noon        noon",
+            "version     c           -           -",
+            "00112233:9  noon",
+            "",
+            "the owners differ: a read or anti-entropy repairs that",
+        ];
+        assert_eq!(side_by_side(&replicas), expected.join("\n"));
+        assert_eq!(
+            (verdict(&replicas[1..]), verdict(&replicas[..1])),
+            ("the owners that answer agree", "all owners agree")
+        );
+    }
+
+    #[test]
+    fn a_long_value_is_cut() {
+        let replica = holding("n1", &[(1, &"x".repeat(50))]);
+        assert_eq!(text(versions(&replica).next().unwrap()), "x".repeat(VALUE_CHARS_MAX) + "…\nnoon");
+    }
+}

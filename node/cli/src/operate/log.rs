@@ -1,0 +1,36 @@
+//! `rondo log`: the last lines of a node's log, and how much it logs.
+
+use clap::Args;
+use http::Method;
+use rondo_api::admin::Log;
+use rondo_client::Request;
+use serde_json::json;
+
+use crate::arguments::Target;
+use crate::connection::client::call;
+use crate::operate::cluster::{PATIENCE, show};
+use crate::terminal::failure::Failure;
+
+/// `rondo log`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LogArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Log more or less until the node restarts: off, error, warn, info, debug, trace, or part=level
+    #[arg(long)]
+    level: Option<String>,
+}
+
+pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
+    let request = match &args.level {
+        None => Request::get("/v1/admin/log"),
+        Some(level) => {
+            let request = Request::new(Method::POST, "/v1/admin/log").header("Content-Type", "application/json");
+            request.body(json!({"level": level}).to_string())
+        }
+    };
+    let answer = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
+    let shown: Log = answer.json()?;
+    let text = || if args.level.is_some() { format!("the level is {}", shown.level) } else { shown.lines.join("\n") };
+    show(&args.target, &answer, text)
+}

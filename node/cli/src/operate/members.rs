@@ -1,0 +1,205 @@
+//! `rondo leave | stay | remove | replace | weight | zone`, and what `rondo plan` says of them.
+
+pub(crate) mod arguments;
+pub(crate) mod drain;
+pub(crate) mod recover;
+pub(crate) mod upgrade;
+
+use std::time::Duration;
+
+use clap::Args;
+use http::Method;
+use indicatif::HumanDuration;
+use rondo_api::Member;
+use rondo_api::admin::{AcceptedChange, PlannedChange, PlannedMember};
+use rondo_client::{Answer, Request};
+use serde_json::{Value, json};
+
+use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
+use crate::arguments::Target;
+use crate::connection::client::call;
+use crate::operate::cluster::{PATIENCE, show};
+use crate::operate::transfers::wait::{Goal, until};
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{bytes, say, table};
+
+/// Longest name that a node notes for the sender of a request, in characters.
+const SENDER_CHARS_MAX: usize = 100;
+
+/// Requests a change. With `--wait`, returns when it is complete.
+pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(), Failure> {
+    let ChangeOptions { target, wait } = command.options();
+    let answer = send(target, command.request()).await?;
+    let accepted: AcceptedChange = answer.json()?;
+    let what = format!("{} {}", accepted.change, accepted.node);
+    if !wait {
+        let text =
+            || format!("{what}: accepted. It begins within seconds: `rondo transfers --wait` shows the progress");
+        return show(target, &answer, text);
+    }
+    say(&format!("{what}: accepted. It begins within seconds"));
+    let is_as_requested = |member: Option<&Member>| command.is_shown_by(member);
+    until(&target.endpoint, Goal::Member { member: &accepted.id, is_as_requested: &is_as_requested }).await?;
+    show(target, &answer, || format!("{what}: complete"))
+}
+
+/// Shows what a change would move. Changes nothing.
+pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
+    let (mut request, target) = match command {
+        PlanCommand::Join { name, zone, weight, target } => {
+            (admin("join", &json!({"node": name, "zone": zone, "weight": weight})), target)
+        }
+        PlanCommand::Change(change) => (change.request(), change.options()),
+    };
+    request.path.push_str("?plan=true");
+    let answer = send(target, request).await?;
+    let planned: PlannedChange = answer.json()?;
+    show(target, &answer, || in_words(&planned))
+}
+
+async fn send(target: &Target, request: Request) -> Result<Answer, Failure> {
+    Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
+}
+
+/// Creates a request to `/v1/admin/{command}`. The cluster's history names the user who sent it.
+pub(crate) fn admin(command: &str, body: &Value) -> Request {
+    let user = ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
+    let user =
+        user.filter(|name| (1..=SENDER_CHARS_MAX).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic()));
+    let request = Request::new(Method::POST, format!("/v1/admin/{command}")).optional("Rondo-By", user.as_deref());
+    request.header("Content-Type", "application/json").body(body.to_string())
+}
+
+impl<O: Args> ChangeCommand<O> {
+    fn options(&self) -> &O {
+        match self {
+            Self::Leave { options, .. }
+            | Self::Stay { options, .. }
+            | Self::Remove { options, .. }
+            | Self::Replace { options, .. }
+            | Self::Weight { options, .. }
+            | Self::Zone { options, .. } => options,
+        }
+    }
+
+    fn request(&self) -> Request {
+        match self {
+            Self::Leave { member: None, .. } => admin("leave", &json!({})),
+            Self::Leave { member: Some(member), .. } => admin("leave", &json!({"node": member})),
+            Self::Stay { member, .. } => admin("stay", &json!({"node": member})),
+            Self::Remove { member, .. } => admin("remove", &json!({"node": member})),
+            Self::Replace { lost, new, .. } => admin("replace", &json!({"old": lost, "new": new})),
+            Self::Weight { member, weight, .. } => admin("weight", &json!({"node": member, "weight": weight})),
+            Self::Zone { member, zone, .. } => admin("zone", &json!({"node": member, "zone": zone})),
+        }
+    }
+
+    /// Returns whether the cluster has decided on the change, as its member shows. `None`: it is not a member any more.
+    fn is_shown_by(&self, member: Option<&Member>) -> bool {
+        match self {
+            Self::Leave { .. } => member.is_none_or(|member| member.state == "leaving"),
+            Self::Stay { .. } => member.is_some_and(|member| member.state != "leaving"),
+            Self::Remove { .. } | Self::Replace { .. } => member.is_none(),
+            Self::Weight { weight, .. } => member.is_some_and(|member| member.weight == *weight),
+            Self::Zone { zone, .. } => member.is_some_and(|member| member.zone == *zone),
+        }
+    }
+}
+
+fn in_words(planned: &PlannedChange) -> String {
+    let PlannedChange { change, node, partitions, .. } = planned;
+    let size = bytes(planned.bytes);
+    let time = HumanDuration(Duration::from_secs(planned.eta_seconds));
+    let sum = format!(
+        "{change} {node}: {partitions} partition replicas would move, about {size}, in about {time} without load. \
+         Nothing has changed"
+    );
+    let with_size = |count: usize, size| if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) };
+    let row = |member: &PlannedMember| {
+        vec![
+            member.name.clone(),
+            with_size(member.receives, member.bytes_received),
+            with_size(member.gives, member.bytes_given),
+            member.owns.to_string(),
+        ]
+    };
+    let mut rows: Vec<_> = planned.members.iter().map(row).collect();
+    rows.sort_unstable();
+    format!("{sum}\n\n{}", table(&["name", "receives", "gives", "then owns"], &rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(subcommand)]
+        command: ChangeCommand<ChangeOptions>,
+    }
+
+    fn command(line: &str) -> ChangeCommand<ChangeOptions> {
+        Line::parse_from(["rondo"].into_iter().chain(line.split(' '))).command
+    }
+
+    fn member(state: &str, weight: u32, zone: &str) -> Member {
+        let member = json!({"id": "0a", "name": "n2", "zone": zone, "weight": weight, "state": state, "client_addr": "",
+            "peer_addr": "", "owned_partitions": 1, "share": 1.0, "version": "0.1.0",
+            "disk": {"used_bytes": 0, "available_bytes": 0}});
+        serde_json::from_value(member).unwrap()
+    }
+
+    #[test]
+    fn every_command_has_its_route_and_body() {
+        for (line, path, body) in [
+            ("leave", "leave", json!({})),
+            ("leave n2", "leave", json!({"node": "n2"})),
+            ("stay n2 --wait", "stay", json!({"node": "n2"})),
+            ("remove n2", "remove", json!({"node": "n2"})),
+            ("replace n2 n4", "replace", json!({"old": "n2", "new": "n4"})),
+            ("weight n2 3", "weight", json!({"node": "n2", "weight": 3})),
+            ("zone n2 b", "zone", json!({"node": "n2", "zone": "b"})),
+        ] {
+            let request = command(line).request();
+            assert_eq!((request.method, request.path), (Method::POST, format!("/v1/admin/{path}")), "{line}");
+            assert_eq!(serde_json::from_slice::<Value>(&request.body).unwrap(), body, "{line}");
+        }
+        assert!(Line::try_parse_from(["rondo", "weight", "n2", "0"]).is_err());
+    }
+
+    #[test]
+    fn the_member_shows_whether_the_change_is_decided() {
+        let (up, leaving, other) = (member("up", 1, "a"), member("leaving", 1, "a"), member("up", 3, "b"));
+        for (line, before, after) in [
+            ("leave n2", Some(&up), Some(&leaving)),
+            ("leave n2", Some(&up), None),
+            ("stay n2", Some(&leaving), Some(&up)),
+            ("remove n2", Some(&up), None),
+            ("replace n2 n4", Some(&up), None),
+            ("weight n2 3", Some(&up), Some(&other)),
+            ("weight n2 3", None, Some(&other)),
+            ("zone n2 b", Some(&up), Some(&other)),
+        ] {
+            let command = command(line);
+            assert!(!command.is_shown_by(before) && command.is_shown_by(after), "{line}: {before:?}, {after:?}");
+        }
+    }
+
+    #[test]
+    fn a_plan_says_what_each_member_would_get_and_give() {
+        let member = |name: &str, receives, gives| {
+            json!({"id": "0a", "name": name, "receives": receives, "gives": gives, "owns": 16,
+                "bytes_received": 1024 * receives, "bytes_given": 1024 * gives})
+        };
+        let planned = json!({"change": "leave", "node": "n2", "id": "0a", "partitions": 12, "bytes": 12288, "eta_seconds": 90,
+            "members": [member("n2", 0, 12), member("n1", 12, 0)]});
+        let text = in_words(&serde_json::from_value(planned).unwrap());
+        let lines: Vec<&str> = text.lines().collect();
+        let sum =
+            "leave n2: 12 partition replicas would move, about 12.00 KiB, in about 2 minutes without load. Nothing";
+        assert!(lines[0].starts_with(sum), "{}", lines[0]);
+        assert_eq!(lines[3], "n1    12 (12.00 KiB)  -               16");
+        assert_eq!(lines[4], "n2    -               12 (12.00 KiB)  16");
+    }
+}

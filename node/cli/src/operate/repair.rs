@@ -1,0 +1,82 @@
+//! `rondo repair`.
+
+use std::time::Duration;
+
+use http::Method;
+use rondo_api::{Repair, SyncPeer};
+use rondo_client::Request;
+use serde_json::Value;
+
+use crate::arguments::RepairArgs;
+use crate::connection::client::call;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, bytes, print, print_json, say, table};
+
+/// Time limit for a response. Nodes answer these requests without a quorum.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
+    let endpoint = &args.target.endpoint;
+    if args.now || args.scrub {
+        let mut begin = Request::new(Method::POST, "/v1/admin/repair");
+        if args.scrub {
+            begin = begin.header("Content-Type", "application/json").body("{\"scrub\":true}");
+        }
+        call(endpoint, begin, PATIENCE).await?.successful()?;
+        say("rondo: the node now compares its data with all other nodes");
+    }
+    if args.scrub {
+        say("rondo: the node now reads and checks everything on its disk");
+    }
+    let answer = call(endpoint, Request::get("/v1/repair"), PATIENCE).await?.successful()?;
+    match args.target.output {
+        Output::Table => print(&shown(&answer.json()?)),
+        Output::Json => print_json(&answer.json::<Value>()?),
+    }
+}
+
+fn shown(repair: &Repair) -> String {
+    let never = || "never".to_string();
+    let summary = format!(
+        "{}, last in sync with all nodes: {}\n{} exchanges, {} keys repaired here, {} sent, {} received\n\
+         disk: {} checked, {} left, last complete check: {}",
+        repair.state,
+        repair.last_complete.clone().unwrap_or_else(never),
+        repair.exchanges,
+        repair.keys_repaired,
+        bytes(repair.bytes_sent),
+        bytes(repair.bytes_received),
+        bytes(repair.scrub.checked_bytes),
+        repair.scrub.left_bytes.map_or_else(|| "everything".into(), bytes),
+        repair.scrub.last_complete.clone().unwrap_or_else(never),
+    );
+    let row = |peer: &SyncPeer| {
+        let in_sync = if peer.in_sync { "yes" } else { "no" };
+        vec![peer.name.clone(), in_sync.to_string(), peer.last_success.clone().unwrap_or_else(never)]
+    };
+    let rows: Vec<_> = repair.peers.iter().map(row).collect();
+    format!("{summary}\n\n{}", table(&["node", "in sync", "last in sync"], &rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn it_says_with_whom_the_node_agrees() {
+        let repair = json!({"state": "idle", "last_complete": null, "exchanges": 7, "keys_repaired": 3,
+            "bytes_sent": 2048, "bytes_received": 1, "peers": [{"name": "n2", "in_sync": true,
+            "last_success": "2026-01-01T00:00:00Z"}, {"name": "n3", "in_sync": false, "last_success": null}],
+            "scrub": {"state": "running", "last_complete": null, "checked_bytes": 1024, "left_bytes": 2048}});
+        let text = shown(&serde_json::from_value(repair).unwrap());
+        assert!(
+            text.starts_with(
+                "idle, last in sync with all nodes: never\n7 exchanges, 3 keys repaired here, 2.00 KiB sent"
+            ),
+            "{text}"
+        );
+        assert!(text.contains("disk: 1.00 KiB checked, 2.00 KiB left, last complete check: never"), "{text}");
+        assert!(text.contains("n2    yes      2026") && text.contains("n3    no       never"), "{text}");
+    }
+}
