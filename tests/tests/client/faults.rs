@@ -93,7 +93,7 @@ fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
         let crowd =
             || (0..others / 10).for_each(|_| drop(ok(try_join_all((0..10).map(|_| add(&through_one).into_future())))));
         let (result, _) = with_proxy(losing(&cluster[1], crowd), |url| {
-            wait(add(&only(&[url, &cluster[1].url("")]).with_timeout(2 * SOON).with_attempt_timeout(SOON)))
+            wait(add(&only(&[url, &cluster[1].url("")]).retrying_for(Duration::ZERO).with_attempt_timeout(SOON)))
         });
         assert_eq!(ok(db.get(bucket, "hot").field("/n")).json().unwrap(), Some(others + 1), "{bucket}");
         assert!(result.is_err_and(|error| error.maybe_applied()));
