@@ -103,8 +103,11 @@ bench-documents: ## compares a patch of one field with a plain PUT, and measures
 	$(BENCH_SUITE) documents
 	cargo test --release --quiet -p rondo-storage --test storage manual_a_document -- --ignored --nocapture
 
-bench-catalogue: ## times changes of bucket properties among 64 buckets and among 10,000bench-routing: ## the CPU time of a request on 3, 6 and 12 nodes, with and without the routing of the Rust client
-	$(BENCH_SUITE) cataloguerouting
+bench-catalogue: ## times changes of bucket properties among 64 buckets and among 10,000
+	$(BENCH_SUITE) catalogue
+
+bench-routing: ## the CPU time of a request on 3, 6 and 12 nodes, with and without the routing of the Rust client
+	$(BENCH_SUITE) routing
 
 bench-six: ## compares six nodes on this machine with three
 	$(BENCH_SUITE) six
