@@ -100,11 +100,19 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
 
     def forward_and_crowd_out(request, body):
         forward(request, body)
-        cluster.send("POST", "/v1/batch", f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n' * 70)
+        line = f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n'
+        cluster.send("POST", "/v1/batch", line.encode() * 70)
 
-    with proxy(502, before=forward_and_crowd_out, reads_from=cluster) as (url, _), pytest.raises(Unavailable) as raised:
-        connect([url, cluster.url()], timeout=4).add("counters", name)
-    assert raised.value.maybe_applied and db.get("counters", name).value.json() == 72
+    def repeat(request, body):
+        key = request.headers["Idempotency-Key"]
+        statuses.append(cluster.send("POST", request.path + "&timeout=1s", body, "n2", Idempotency_Key=key).status)
+
+    statuses = []
+    crowded = proxy(502, before=forward_and_crowd_out, reads_from=cluster)
+    with crowded as (url, _), proxy(400, before=repeat) as (other, _), pytest.raises(RondoError) as raised:
+        connect([url, other], timeout=120, attempt_timeout=60).add("counters", name)
+    assert raised.value.maybe_applied and statuses in ([503], [504])
+    assert db.get("counters", name).value.json() == 72
 
 
 def test_retry_after_is_obeyed(connect):
