@@ -22,6 +22,7 @@ pub mod etag;
 pub mod generation;
 mod object;
 pub mod register;
+mod sibling;
 pub mod token;
 mod wire;
 
@@ -31,6 +32,7 @@ pub use dot::{ActorId, Dot};
 pub use envelope::EnvelopeError;
 pub use etag::{ETag, ETagError};
 pub use generation::Generation;
-pub use object::{Concurrent, ConcurrentDots, Metadata, Object, Sibling};
+pub use object::{Concurrent, ConcurrentDots, Object};
 pub use register::{PastWrite, Round};
+pub use sibling::{Metadata, Sibling};
 pub use token::{ContextTokens, TokenError};

@@ -1,0 +1,100 @@
+//! One version of an object, and its metadata.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::{ActorId, Dot, PastWrite};
+
+/// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Metadata {
+    /// The content type as the client sent it. Empty means `application/octet-stream`.
+    pub content_type: Bytes,
+    /// The content encoding as the client sent it. Empty means none.
+    pub content_encoding: Bytes,
+    /// The `Rondo-Meta-*` headers: lower-case name without the prefix, and value. Sorted by name.
+    pub user: SmallVec<[(Bytes, Bytes); 0]>,
+    /// The time when the coordinator wrote the version.
+    pub modified_us: u64,
+    /// The time when the version expires, the same on every replica. 0 means never.
+    pub expires_us: u64,
+    /// The id of the client's request if it was forwarded or may be repeated, so that a request coordinated twice
+    /// leaves one sibling. 0 means no id. If the client chose the id, the first bit is set, the last
+    /// [`CONTENT_BITS`](Self::CONTENT_BITS) identify the content of the write, and the others the request.
+    pub write_id: u64,
+    /// The last writes of a register, the one that wrote this version last ([`register`](super::register)). Empty in
+    /// eventual buckets.
+    pub past_writes: Vec<PastWrite>,
+}
+
+impl Metadata {
+    /// The number of bits in the id of a write that identify its content. They detect a client that uses an id for two
+    /// values. The others must tell billions of requests apart.
+    pub const CONTENT_BITS: u32 = 16;
+
+    /// Returns whether the id comes from an `Idempotency-Key`.
+    pub fn is_chosen_by_client(write_id: u64) -> bool {
+        write_id >> 63 == 1
+    }
+
+    /// Returns whether a client chose the same id for both writes, with any content.
+    pub fn is_same_request(one: u64, other: u64) -> bool {
+        Self::is_chosen_by_client(one) && one >> Self::CONTENT_BITS == other >> Self::CONTENT_BITS
+    }
+}
+
+/// One version of an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sibling {
+    /// The unique name of the write.
+    pub dot: Dot,
+    /// The value, or `None` for a tombstone.
+    pub value: Option<Bytes>,
+    /// The metadata of the value.
+    pub metadata: Metadata,
+}
+
+impl Sibling {
+    /// Returns true if a reader at this time (µs since 1970) gets the version: it is not a tombstone and has not
+    /// expired.
+    pub fn is_live(&self, now_us: u64) -> bool {
+        self.value.is_some() && (self.metadata.expires_us == 0 || self.metadata.expires_us > now_us)
+    }
+
+    /// The length of the value in a [summary](Object::summary). 0 for a tombstone or if this is not a summary.
+    pub fn summarized_bytes(&self) -> u64 {
+        let length = self.value.as_ref().and_then(|value| value.as_ref().try_into().ok());
+        length.map_or(0, u32::from_le_bytes).into()
+    }
+
+    pub(super) fn summarize(&mut self) {
+        // The length fits in 32 bits, since the engine does not take values of 4 GiB.
+        let length = self.value.as_ref().map(|value| Bytes::copy_from_slice(&(value.len() as u32).to_le_bytes()));
+        self.drop_value();
+        self.value = length;
+    }
+
+    /// Whether this is the same version, with the value that the other one has dropped.
+    pub(super) fn has_more_than(&self, other: &Self) -> bool {
+        self.dot == other.dot && self.value.is_some() && other.value.is_none()
+    }
+
+    /// Removes the value, and the metadata that only its readers need.
+    pub(super) fn drop_value(&mut self) {
+        let Metadata { modified_us, expires_us, write_id, ref mut past_writes, .. } = self.metadata;
+        let past_writes = std::mem::take(past_writes);
+        self.value = None;
+        self.metadata = Metadata { modified_us, expires_us, write_id, past_writes, ..Metadata::default() };
+    }
+
+    /// Returns true if both are the same client request, coordinated twice.
+    pub(super) fn is_twin_of(&self, other: &Self) -> bool {
+        self.metadata.write_id != 0 && self.metadata.write_id == other.metadata.write_id
+    }
+
+    /// The order of versions by time: first by counter, which is a time, then by actor. Readers get the highest of
+    /// several twins. In a last-writer-wins bucket they get the highest of all versions.
+    pub(super) fn rank(&self) -> (u64, ActorId) {
+        (self.dot.counter, self.dot.actor)
+    }
+}
