@@ -15,11 +15,15 @@
 //!
 //! Two concurrent PUTs must not erase each other. The later one covers the earlier one as it is. The earlier one is
 //! written again with a later dot. A DELETE covers everything as it is.
+//!
+//! Until then, and for ever if their second rounds race as well, both PUTs are stored. So their versions are marked as plain
+//! overwrites, of which readers get only the latest (docs/decisions/0071-overwrites-and-lifetimes.md).
 
 pub(crate) mod documents;
 
 use bytes::Bytes;
-use rondo_ring::{Liveness, NodeId};
+use rondo_ring::simulation::mutant;
+use rondo_ring::{ClusterVersion, Liveness, NodeId};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, StoreError, Updated};
 use rondo_storage::versions::{CausalContext, Conflict};
@@ -53,6 +57,24 @@ pub(crate) struct Overwriting {
 impl Write {
     pub(crate) fn is_conditional(&self) -> bool {
         self.request.change.condition.is_some()
+    }
+
+    /// Whether the new version may hide concurrent ones of its kind, and be hidden by them (C16). That takes a second round
+    /// with a majority: only this puts it after every write that was acknowledged before.
+    pub(crate) fn is_plain_overwrite(&self, now: Now) -> bool {
+        let change = &self.request.change;
+        let is_plain = change.value.is_some() && change.edit.is_none() && change.conflict == Conflict::Siblings;
+        is_plain
+            && overwrites(change)
+            && (self.needs_majority() || mutant("overwrites without a majority"))
+            && now < self.exclusive_until
+            && self.plan.scope.view.cluster_version() >= ClusterVersion::OVERWRITES
+            && !mutant("shows every overwrite")
+    }
+
+    fn needs_majority(&self) -> bool {
+        self.request.quorum == QuorumKind::Strict
+            && usize::from(self.plan.quorum.required()) > self.plan.read_set.len() / 2
     }
 
     /// Reads what a quorum holds, before the condition is judged.
@@ -171,7 +193,7 @@ impl Write {
         let (conflict, is_delete) = (self.request.change.conflict, self.request.change.value.is_none());
         let edit_removes = self.request.change.edit.as_ref().map(|edit| edit.removes());
         let is_delete = edit_removes.unwrap_or(is_delete);
-        let this = self.plan.this;
+        let (this, may_be_hidden) = (self.plan.this, self.request.change.metadata.is_overwrite);
         let coordination = self.coordination();
         let (Some(overwriting), Some(updated)) = (&mut coordination.overwriting, &mut coordination.updated) else {
             return false;
@@ -184,11 +206,13 @@ impl Write {
             return false;
         }
         if !is_exclusive {
-            // A conflict loses nothing. But a value that was reported as deleted must not come back, so a delete fails.
-            if is_delete {
+            // A conflict loses nothing. But a value that was reported as deleted must not come back, and one that was
+            // acknowledged before must not hide this one.
+            let fails = is_delete || may_be_hidden && is_earlier;
+            if fails {
                 self.answer(Err(self.unavailable(Outcome::Unknown)), actions);
             }
-            return is_delete;
+            return fails;
         }
         let is_rewritten = edit_removes.is_some() || is_earlier && !is_delete;
         overwriting.has_begun = true;
@@ -198,7 +222,6 @@ impl Write {
         }
         overwriting.is_first_durable = coordination.local == LocalState::Durable;
         overwriting.first_object = updated.object.clone();
-        coordination.may_be_elsewhere = true;
         if edit_removes.is_none() {
             updated.cover(&uncovered);
         }

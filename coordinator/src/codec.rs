@@ -376,8 +376,7 @@ fn take_metadata(input: &mut Bytes) -> Result<Metadata, WireError> {
         let name = take_bytes(input, "metadata name", TEXT_BYTES_MAX)?;
         user.push((name, take_bytes(input, "metadata value", TEXT_BYTES_MAX)?));
     }
-    let past_writes = Vec::new();
-    Ok(Metadata { content_type, content_encoding, user, modified_us, expires_us, write_id, past_writes })
+    Ok(Metadata { content_type, content_encoding, user, modified_us, expires_us, write_id, ..Metadata::default() })
 }
 
 fn put_answer(out: &mut Vec<u8>, answer: &WriteAnswer) {

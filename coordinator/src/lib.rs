@@ -34,6 +34,8 @@
 //! - **C15** A partition that changes hands fails no request. A request that was planned for other owners continues with
 //!   the present ones, and keeps the votes of owners that stay. A read keeps none if the N of its bucket changes.
 //!   It follows at most four changes of one partition.
+//! - **C16** Blind PUTs at a majority do not conflict while all owners answer. One that succeeds is never hidden by a version
+//!   that was acknowledged before it began.
 
 pub mod answer;
 pub mod bucket;
@@ -177,6 +179,7 @@ pub enum Action {
 
 /// The result of an [`Action`].
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each reply an allocation")]
 pub enum Event {
     /// The store queued the write of `UpdateHere`, or refused it.
     Updated(Result<Updated, StoreError>),

@@ -112,7 +112,7 @@ pub(crate) struct Coordination {
     pub(crate) updated: Option<Updated>,
     /// The number of outstanding replies from other nodes and of hints that are being written here.
     pub(crate) waiting: u8,
-    /// True if another node has acknowledged the write, or may have taken it without a reply.
+    /// True once this node's store has queued the write, or if a node that was asked before may have begun it.
     pub(crate) may_be_elsewhere: bool,
     /// Owners that had no room for the write. Mostly none.
     pub(crate) retries: Option<Box<Retries>>,
@@ -190,6 +190,7 @@ impl Write {
             return self.decide(now, actions);
         }
         self.wake_at_deadline(actions);
+        self.request.change.metadata.is_overwrite = self.is_plain_overwrite(now);
         if self.is_conditional() {
             return self.catch_up(now, actions);
         }
@@ -258,10 +259,9 @@ impl Write {
     /// it is only slow, it needs no repair later.
     fn on_updated(&mut self, updated: Updated, now: Now, actions: &mut Actions) {
         self.send_to_others(&updated.object, now, actions);
-        let is_edit = self.request.change.edit.is_some();
         let coordination = self.coordination();
-        // The next write of a document builds on this one, and takes it to the other owners even if it fails here.
-        coordination.may_be_elsewhere |= is_edit;
+        // The next write of the key builds on this one, and takes it to the other owners even if it fails here.
+        coordination.may_be_elsewhere = true;
         coordination.local = LocalState::Committing;
         coordination.updated = Some(updated);
         if self.request.quorum == QuorumKind::Sloppy {
@@ -315,11 +315,8 @@ impl Write {
             return self.schedule_retry(from, now, actions);
         }
         let merged = matches!(result, Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)));
-        let not_taken =
-            matches!(result, Ok(ReplicaReply::Refused(_) | ReplicaReply::Moved(_)) | Err(ReplicaError::NotSent));
         let coordination = self.coordination();
         coordination.waiting = coordination.waiting.saturating_sub(1);
-        coordination.may_be_elsewhere |= !not_taken;
         coordination.hinted += u8::from(merged && instead_of.is_some());
         if self.is_outdated(from) && merged {
             return;
@@ -464,7 +461,6 @@ impl Coordination {
 
     fn on_hinted(&mut self, kept: bool) {
         self.waiting = self.waiting.saturating_sub(1);
-        self.may_be_elsewhere |= kept;
         self.hinted += u8::from(kept);
     }
 
@@ -477,12 +473,10 @@ impl Coordination {
         in_own_batch + self.hinted
     }
 
-    /// Returns `NotApplied` only if this node's store does not have the write and every node that it was sent to has
-    /// replied that it does not have it either (C3).
+    /// Returns `NotApplied` only if no store has queued the write, or can still do so (C3).
     pub(crate) fn outcome(&self) -> Outcome {
-        let not_applied = matches!(self.local, LocalState::NotStored | LocalState::CatchingUp)
-            && self.waiting == 0
-            && !self.may_be_elsewhere;
+        let not_applied =
+            matches!(self.local, LocalState::NotStored | LocalState::CatchingUp) && !self.may_be_elsewhere;
         if not_applied { Outcome::NotApplied } else { Outcome::Unknown }
     }
 }

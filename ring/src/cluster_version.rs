@@ -21,6 +21,8 @@ impl ClusterVersion {
     pub const CATALOGUE: Self = Self(7);
     /// Release 0.2.0: writes can edit JSON. Buckets of documents need the catalogue.
     pub const DOCUMENTS: Self = Self(7);
+    /// Release 0.2.0: versions say whether they are plain overwrites, and can get a new lifetime.
+    pub const OVERWRITES: Self = Self(7);
     /// Release 0.2.0: replicas list folders, ranges and in reverse, and report values that expire.
     pub const SELECTIONS: Self = Self(7);
     /// Release 0.2.0: tokens can have the scope `backup`.

@@ -12,6 +12,8 @@
 //! - **V6** The context in the response to a write never covers a sibling that the client has not seen.
 //! - **V7** The version shown by a last-writer-wins bucket depends only on the set of siblings, including tombstones
 //!   and expired versions. It does not depend on the order of merges.
+//! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write.
+//! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
 
 pub mod conflict;
 pub mod context;

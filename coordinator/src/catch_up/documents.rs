@@ -15,7 +15,6 @@ use rondo_storage::versions::document::Action as DocumentAction;
 use rondo_storage::versions::{CausalContext, Metadata, Object};
 
 use crate::answer::{Failure, ReadAnswer};
-use crate::bucket::QuorumKind;
 use crate::put::{LocalState, Write};
 use crate::{Action, Actions, Now};
 
@@ -28,10 +27,6 @@ impl Write {
             if self.needs_majority() { self.request.deadline } else { now + self.options.forward_patience() / 2 };
         let read = self.quorum_read(Some(missing), patience.min(self.request.deadline), now);
         actions.push(Action::CatchUp(Box::new(read)));
-    }
-
-    fn needs_majority(&self) -> bool {
-        self.request.quorum == QuorumKind::Strict && self.plan.quorum.required() > self.plan.quorum.n() / 2
     }
 
     /// Takes the result of that read. Returns false if the write has to fail without it.

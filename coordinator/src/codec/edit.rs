@@ -75,6 +75,10 @@ pub(super) fn put_condition(out: &mut Vec<u8>, condition: &Condition) {
             put_len(out, etags.len());
             etags.iter().for_each(|etag| put_bytes(out, etag.as_str().as_bytes()));
         }
+        Condition::Renewing(etag) => {
+            out.push(3);
+            put_bytes(out, etag.as_str().as_bytes());
+        }
     }
 }
 
@@ -89,6 +93,7 @@ pub(super) fn take_condition(input: &mut Bytes) -> Result<Condition, WireError> 
             }
             Ok(Condition::AnyOf((0..len).map(|_| take_etag(input)).collect::<Result<_, _>>()?))
         }
+        3 => take_etag(input).map(Condition::Renewing),
         _ => Err(WireError::Value("condition")),
     }
 }

@@ -50,8 +50,8 @@ fn metadata() -> impl Strategy<Value = Metadata> {
     (texts, any::<u64>(), 1..u64::MAX).prop_map(|(texts, modified_us, write_id)| {
         let (content_type, content_encoding, user) = texts;
         // The store sets when the version expires.
-        let (user, past_writes) = (user.into(), Vec::new());
-        Metadata { content_type, content_encoding, user, modified_us, expires_us: 0, write_id, past_writes }
+        let user = user.into();
+        Metadata { content_type, content_encoding, user, modified_us, expires_us: 0, write_id, ..Metadata::default() }
     })
 }
 
@@ -87,6 +87,7 @@ fn condition() -> impl Strategy<Value = Condition> {
         Just(Condition::Absent),
         Just(Condition::Present),
         vec(etag(), 0..=Condition::ETAGS_MAX).prop_map(|etags| Condition::AnyOf(etags.into())),
+        etag().prop_map(Condition::Renewing),
     ]
 }
 

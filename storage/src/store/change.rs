@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use rondo_ring::simulation::mutant;
 
 use super::{Condition, Lifetime};
 use crate::engine::Durability;
@@ -48,6 +49,16 @@ pub struct Change {
 }
 
 impl Change {
+    /// Whether the write only gives a version a new lifetime.
+    pub fn renews(&self) -> bool {
+        matches!(self.condition, Some(Condition::Renewing(_))) && !mutant("renews as a new version")
+    }
+
+    /// When a value that is written now expires, in µs since 1970. 0 means never.
+    pub(super) fn expires_us(&self, now_us: u64) -> u64 {
+        self.ttl.filter(|_| self.value.is_some()).map_or(0, |ttl| ttl.after(now_us))
+    }
+
     /// This write with the id under which the object already has it. Migrated versions have the whole hash of their
     /// `Idempotency-Key` as their id, without the first bit and the content.
     pub(super) fn under_stored_id(&self, held: &Object) -> Cow<'_, Self> {
@@ -95,8 +106,8 @@ impl Change {
                 && written.user == sent.user
     }
 
-    /// The result of a request that was already carried out. The stored object is written again unchanged, to get an
-    /// acknowledgement, and goes to the other owners, which may lack it.
+    /// The result of a request whose version the object already has. The object is written again even if it is unchanged,
+    /// to get an acknowledgement, and goes to the other owners, which may lack it.
     pub(super) fn already_written(&self, held: &Object, earlier: &Sibling, now_us: u64) -> Updated {
         // The versions that the first attempt replaced are gone. Of the concurrent versions the client has seen only
         // those in its context.

@@ -13,6 +13,8 @@ pub enum Condition {
     Present,
     /// `If-Match: "…", "…"`: the current versions have one of these ETags. Never true for a key without a value.
     AnyOf(Box<[ETag]>),
+    /// The key shows only the version with this ETag, and the write only gives it a new lifetime (V9).
+    Renewing(ETag),
 }
 
 impl Condition {
@@ -26,13 +28,14 @@ impl Condition {
             Self::Absent => !is_there(),
             Self::Present => is_there(),
             Self::AnyOf(etags) => object.etag(now_us, conflict).is_some_and(|current| etags.contains(&current)),
+            Self::Renewing(etag) => object.etag(now_us, conflict).as_ref() == Some(etag),
         }
     }
 
     /// Returns true if the condition determines exactly which versions the write replaces.
     pub(super) fn names_versions(&self) -> bool {
         match self {
-            Self::Absent | Self::AnyOf(_) => true,
+            Self::Absent | Self::AnyOf(_) | Self::Renewing(_) => true,
             Self::Present => false,
         }
     }

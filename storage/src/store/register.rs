@@ -235,6 +235,8 @@ impl Inner {
         let agreed = !has_rival && first_touch.is_some_and(|(consulted, digest)| consulted.agree_with == Some(digest));
         let (judgement, written) = match verdict {
             Verdict::Write(value) => (None, self.new_version(proposal, &current, value, now_us)),
+            // It gets a new dot, as every write does, but keeps its name.
+            Verdict::Renew(version) => (Some(Judgement::Written { dot: version.name(), sum: None }), Some(*version)),
             Verdict::Keep(judgement) if agreed => {
                 done(Ok(()));
                 return Ok(Proposed { judgement, object: held.envelope, is_decided: true, round });
@@ -350,6 +352,8 @@ impl Proposal {
 
 enum Verdict {
     Write(NewValue),
+    /// The present version, with a new lifetime.
+    Renew(Box<Sibling>),
     Keep(Judgement),
 }
 
@@ -383,6 +387,10 @@ fn judge(proposal: &Proposal, current: &Object, now_us: u64) -> Result<Verdict, 
     if !holds {
         let (etag, context) = (current.etag(now_us, Conflict::Siblings), current.context.clone());
         return Ok(Verdict::Keep(Judgement::Refused { etag, context }));
+    }
+    if let Some(mut version) = version.filter(|_| change.renews()).cloned() {
+        version.metadata.expires_us = change.expires_us(now_us);
+        return Ok(Verdict::Renew(Box::new(version)));
     }
     if let Some(edit) = &change.edit {
         return Ok(match edit.applied_to(current.live(now_us).next().and_then(|version| version.value.as_deref())) {

@@ -214,10 +214,13 @@ impl Inner {
             serving.used_partitions.note(serving.trees.partitions().partition_of(key.token()));
         }
         let dot = self.fresh_dot(session, &held, &seen, now_us)?;
-        let expires_us = match &change.value {
-            Some(_) => change.ttl.map_or(0, |ttl| ttl.after(now_us)),
-            None => 0,
-        };
+        let expires_us = change.expires_us(now_us);
+        if change.renews() {
+            let shown = held.shown(now_us, change.conflict).next().map(|version| version.dot);
+            let renewed = shown.and_then(|shown| held.renew(shown, (session.knows_after, dot), now_us, expires_us));
+            let renewed = renewed.expect("invariant: the condition holds, so a version is shown").clone();
+            return Ok((change.already_written(&held, &renewed, now_us), IndexEntries::of(&held)));
+        }
         let metadata = Metadata { modified_us: now_us, expires_us, ..change.metadata.clone() };
         let mut object = held.clone();
         object.update_knowing(session.knows_after, &covered, Sibling { dot, value: change.value.clone(), metadata });

@@ -34,7 +34,7 @@ const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
 /// The smallest sibling: actor, distance, flags, time.
 const SIBLING_BYTES_MIN: usize = 1 + 1 + 1 + 8;
 
-/// Flags for the optional parts of a sibling. The other bits are reserved for later formats and must be 0.
+/// Flags for the optional parts of a sibling.
 const VALUE: u8 = 1;
 const CONTENT_TYPE: u8 = 2;
 const CONTENT_ENCODING: u8 = 4;
@@ -42,7 +42,10 @@ const USER: u8 = 8;
 const EXPIRES: u8 = 16;
 const WRITE_ID: u8 = 32;
 const PAST_WRITES: u8 = 64;
-const FLAGS: u8 = VALUE | CONTENT_TYPE | CONTENT_ENCODING | USER | EXPIRES | WRITE_ID | PAST_WRITES;
+const MORE_FLAGS: u8 = 128;
+/// The flags in a second byte, from cluster version 7 on. Its other bits are reserved for later formats and must be 0.
+const OVERWRITE: u8 = 1;
+const RENEWED: u8 = 2;
 /// The smallest past write: id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
@@ -176,9 +179,15 @@ pub(super) fn read_dot(reader: &mut Reader<'_>, actors: &[(super::ActorId, u64)]
 fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     let metadata = &sibling.metadata;
     sink.put_u8(flags_of(sibling));
+    if more_flags_of(metadata) != 0 {
+        sink.put_u8(more_flags_of(metadata));
+    }
     sink.put_u64(metadata.modified_us);
     if metadata.expires_us != 0 {
         sink.put_u64(metadata.expires_us);
+    }
+    if metadata.renewed_us != 0 {
+        sink.put_u64(metadata.renewed_us);
     }
     if metadata.write_id != 0 {
         sink.put_u64(metadata.write_id);
@@ -220,20 +229,28 @@ fn flags_of(sibling: &Sibling) -> u8 {
         (metadata.expires_us != 0, EXPIRES),
         (metadata.write_id != 0, WRITE_ID),
         (!metadata.past_writes.is_empty(), PAST_WRITES),
+        (more_flags_of(metadata) != 0, MORE_FLAGS),
     ];
     has.iter().filter(|(has, _)| *has).fold(0, |flags, (_, flag)| flags | flag)
 }
 
+fn more_flags_of(metadata: &Metadata) -> u8 {
+    (if metadata.is_overwrite { OVERWRITE } else { 0 }) | if metadata.renewed_us != 0 { RENEWED } else { 0 }
+}
+
 fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibling, EnvelopeError> {
     let flags = reader.u8()?;
-    if flags & !FLAGS != 0 {
+    let has = |flag: u8| flags & flag != 0;
+    let more = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
+    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED) != 0) {
         return Err(EnvelopeError::Content("unknown flags"));
     }
-    let has = |flag: u8| flags & flag != 0;
     let modified_us = reader.u64()?;
     let metadata = Metadata {
         modified_us,
         expires_us: if has(EXPIRES) { non_zero(reader)? } else { 0 },
+        is_overwrite: more & OVERWRITE != 0,
+        renewed_us: if more & RENEWED != 0 { non_zero(reader)? } else { 0 },
         write_id: if has(WRITE_ID) { non_zero(reader)? } else { 0 },
         past_writes: if has(PAST_WRITES) { read_past_writes(reader, dot, modified_us)? } else { Vec::new() },
         content_type: if has(CONTENT_TYPE) { non_empty(reader, whole)? } else { Bytes::new() },

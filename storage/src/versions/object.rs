@@ -86,9 +86,25 @@ impl Object {
         self.set_twins_apart();
     }
 
+    /// Gives a version another lifetime (V9), and returns it. `renewal` is a new dot, as for
+    /// [`update_knowing`](Self::update_knowing). Only the context gets it, so that it tells this state from the one before.
+    pub fn renew(
+        &mut self,
+        version: Dot,
+        (after, renewal): (u64, Dot),
+        now_us: u64,
+        expires_us: u64,
+    ) -> Option<&Sibling> {
+        let version = self.siblings.iter_mut().find(|s| s.dot == version)?;
+        version.metadata.renewed_us = now_us.max(version.metadata.renewed_us.saturating_add(1));
+        version.metadata.expires_us = expires_us;
+        self.context.insert_range(after, renewal);
+        Some(version)
+    }
+
     /// Merges another state of the object (V1). A version stays if both have it, or if only one has it and the other's
-    /// context does not cover it. If only one of them has dropped the value after its expiry, it comes back: the clock
-    /// of that replica may be wrong. Of two generations, only the later one stays.
+    /// context does not cover it. It has the lifetime that was set last. If only one of them has dropped the value after its
+    /// expiry, it comes back: the clock of that replica may be wrong. Of two generations, only the later one stays.
     pub fn merge(&mut self, mut other: Self) {
         if other.generation != self.generation {
             if other.generation > self.generation {
@@ -103,8 +119,8 @@ impl Object {
         other.rejoin_twins();
         self.siblings.retain(|s| other.holds(s.dot) || !other.context.contains(s.dot));
         for held in &mut self.siblings {
-            if let Some(valued) = other.siblings.iter().find(|s| s.has_more_than(held)) {
-                held.clone_from(valued);
+            if let Some(later) = other.siblings.iter().find(|s| s.has_more_than(held)) {
+                held.clone_from(later);
             }
         }
         let new = std::mem::take(&mut other.siblings).into_iter().filter(|s| !self.context.contains(s.dot));
@@ -138,7 +154,7 @@ impl Object {
         let mut beside = self.context.clone();
         self.all().filter(|s| !unseen(s)).for_each(|s| beside.remove(s.dot));
         let written_us = other.siblings.iter().map(|s| s.metadata.modified_us).max().unwrap_or(0);
-        let values = self.live(written_us).filter(unseen).count() as u32;
+        let values = self.shown(written_us, Conflict::Siblings).filter(unseen).count() as u32;
         Some(Box::new(Concurrent { dots: beside, values, document: None }))
     }
 
@@ -179,7 +195,7 @@ impl Object {
         self.siblings.iter().filter(move |s| s.is_live(now_us))
     }
 
-    /// The [live](Self::live) versions that a reader of the bucket gets (V7). With last writer wins, the latest version
+    /// The [live](Self::live) versions that a reader of the bucket gets (V7, V8). The winner among concurrent versions
     /// is chosen before tombstones and expired versions are filtered out. A deleted or expired value therefore does not
     /// reveal an older one.
     pub fn shown(&self, now_us: u64, conflict: Conflict) -> impl Iterator<Item = &Sibling> {
@@ -187,7 +203,11 @@ impl Object {
             Conflict::Siblings | Conflict::Merge => None,
             Conflict::Lww => self.siblings.iter().max_by_key(|s| s.rank()).map(|s| s.dot),
         };
-        self.live(now_us).filter(move |s| last.is_none_or(|last| s.dot == last))
+        let has_won = move |s: &&Sibling| match last {
+            Some(last) => s.dot == last,
+            None => !self.siblings.iter().any(|other| other.hides(s)),
+        };
+        self.live(now_us).filter(has_won)
     }
 
     /// The ETag of the [shown](Self::shown) versions, or `None` if there are none.

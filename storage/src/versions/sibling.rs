@@ -1,9 +1,13 @@
 //! One version of an object, and its metadata.
 
 use bytes::Bytes;
+use rondo_ring::simulation::mutant;
 use smallvec::SmallVec;
 
 use super::{ActorId, Dot, PastWrite};
+
+/// Overwrites that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
+const RACE_US_MAX: u64 = 5_000_000;
 
 /// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,6 +29,10 @@ pub struct Metadata {
     /// The last writes of a register, the one that wrote this version last ([`register`](super::register)). Empty in
     /// eventual buckets.
     pub past_writes: Vec<PastWrite>,
+    /// True for a plain overwrite: a PUT without a context or a condition that a majority has to take (V8).
+    pub is_overwrite: bool,
+    /// The time when the version last got a new lifetime. It rises with each one. 0 if it has its first (V9).
+    pub renewed_us: u64,
 }
 
 impl Metadata {
@@ -74,17 +82,25 @@ impl Sibling {
         self.value = length;
     }
 
-    /// Whether this is the same version, with the value that the other one has dropped.
+    /// Whether this is the same version, with a later lifetime, or else with the value that the other one has dropped.
     pub(super) fn has_more_than(&self, other: &Self) -> bool {
-        self.dot == other.dot && self.value.is_some() && other.value.is_none()
+        let state = |it: &Self| (it.metadata.renewed_us, it.metadata.expires_us, it.value.is_some());
+        self.dot == other.dot && state(self) > state(other) && !mutant("merges no lifetimes")
+    }
+
+    /// Whether both are plain overwrites that have raced each other, and this one has won (V8).
+    pub fn hides(&self, other: &Self) -> bool {
+        let (own, theirs) = (&self.metadata, &other.metadata);
+        own.is_overwrite
+            && (theirs.is_overwrite || mutant("hides any write"))
+            && self.rank() > other.rank()
+            && own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX
     }
 
     /// Removes the value, and the metadata that only its readers need.
     pub(super) fn drop_value(&mut self) {
-        let Metadata { modified_us, expires_us, write_id, ref mut past_writes, .. } = self.metadata;
-        let past_writes = std::mem::take(past_writes);
-        self.value = None;
-        self.metadata = Metadata { modified_us, expires_us, write_id, past_writes, ..Metadata::default() };
+        let Metadata { content_type, content_encoding, user, .. } = &mut self.metadata;
+        (self.value, *content_type, *content_encoding, *user) = Default::default();
     }
 
     /// Returns true if both are the same client request, coordinated twice.

@@ -39,4 +39,5 @@ mod versions_context;
 mod versions_document;
 mod versions_envelope;
 mod versions_history;
+mod versions_overwrites;
 mod versions_token;

@@ -61,6 +61,24 @@ fn a_counter_that_is_set_during_an_increment_keeps_only_that_one() {
     assert_eq!(text(&merged(&set, &more), 0), r#"{"n":51}"#);
 }
 
+/// D2.
+#[test]
+fn a_busy_counter_remembers_its_recent_keys_and_shrinks_afterwards() {
+    let add_once = |object: &mut Object, key: u64, at_ms: u64| {
+        let metadata = Metadata { write_id: 1 << 63 | key << Metadata::CONTENT_BITS, ..Metadata::default() };
+        let (dot, stable) = (Dot { actor: ActorId(1), counter: 1_000 * at_ms }, object.context.clone());
+        object.edit(&add("n"), &Author::new(dot, &metadata, &stable)).unwrap();
+        object.encode().len()
+    };
+    let mut counter = Object::default();
+    let sizes = Vec::from_iter((1..=600).map(|key| add_once(&mut counter, key, key)));
+    add_once(&mut counter, 1, 14_000);
+    assert_eq!(text(&counter, 0), r#"{"n":600}"#);
+    let calm = (601..=1_000).map(|key| add_once(&mut counter, key, 20_000 + 100 * key)).last().unwrap();
+    assert!(calm < sizes[300], "{calm} bytes");
+    assert!(add_once(&mut counter, 1_001, 500_000) <= 2 * sizes[0]);
+}
+
 /// D4.
 #[test]
 fn a_refresh_outlasts_a_patch_but_no_delete_and_expired_fields_stay_away() {

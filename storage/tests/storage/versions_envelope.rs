@@ -33,7 +33,7 @@ fn known_objects() -> Vec<(&'static str, Object)> {
         modified_us: us,
         expires_us: us + 60_000_000,
         write_id: 0xfeed,
-        past_writes: Vec::new(),
+        ..Metadata::default()
     };
     rich.update(&nothing, Sibling { dot: dot(7, us), value: Some(Bytes::new()), metadata: metadata.clone() });
 
@@ -146,7 +146,9 @@ fn other_spellings_are_refused() {
     assert_eq!(with([vec![1, 1, 0, 0], vec![0; 8]].concat()), content("a sibling of an unknown actor"));
     assert_eq!(with([vec![2], plain(0), plain(1)].concat()), content("siblings out of order"));
     assert_eq!(with([vec![2], plain(1), plain(1)].concat()), content("siblings out of order"));
-    assert_eq!(with([vec![1, 0, 0, 0x80], vec![0; 8]].concat()), content("unknown flags"));
+    assert_eq!(with([vec![1, 0, 0, 0x80, 0], vec![0; 8]].concat()), content("unknown flags"));
+    assert_eq!(with([vec![1, 0, 0, 0x80, 4], vec![0; 8]].concat()), content("unknown flags"));
+    assert_eq!(with([vec![1, 0, 0, 0x80, 2], vec![0; 16]].concat()), content("a flag is set but its number is zero"));
     assert_eq!(with([vec![1, 0, 0, 0x40], vec![0; 9]].concat()), content("a wrong number of past writes"));
     assert_eq!(with([vec![1, 0, 0, 0x10], vec![0; 16]].concat()), content("a flag is set but its number is zero"));
     assert_eq!(with([vec![1, 0, 0, 0x20], vec![0; 16]].concat()), content("a flag is set but its number is zero"));

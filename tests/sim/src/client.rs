@@ -7,13 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{ConsistencyLevel, ListRequest, Now, Origin, QuorumKind, ReadRequest, WriteRequest};
 use rondo_ring::simulation::mutant;
-use rondo_ring::{Random, ReplicationFactor};
+use rondo_ring::{ClusterVersion, Random, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, Ttl, WallClock};
-use rondo_storage::versions::{CausalContext, Conflict, Metadata};
+use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Sibling};
 
-use crate::history::{Acknowledged, Answer, ClientRequest, ListRecord, Op, ReadRecord, WriteRecord};
+use crate::history::{Acknowledged, Answer, ClientRequest, Label, ListRecord, Op, ReadRecord, WriteRecord};
+use crate::invariants::lifetimes::Renewal;
 use crate::invariants::{self, listings, planned, read_your_writes};
 use crate::world::World;
 
@@ -31,6 +32,8 @@ pub(crate) struct Client {
     pub(crate) waiting: Option<u64>,
     /// What it reads next: the key that it has written, and the lowest R that must find the write.
     reads_back: Option<(Key, u8)>,
+    /// The version that it has read, and gives a new lifetime next.
+    renews: Option<(Key, Sibling)>,
     /// Whether it has only one request, after all faults, which must succeed.
     pub(crate) is_last: bool,
 }
@@ -53,6 +56,8 @@ impl World {
         if let Some((key, r)) = self.clients[client].reads_back.take() {
             let (r, timeout) = (self.level(&key, r), self.timeout());
             self.reads(client, node, key, ReadOptions { r, quorum: QuorumKind::Strict, at_least: None, timeout });
+        } else if let Some((key, version)) = self.clients[client].renews.take().filter(|_| self.can_renew(node)) {
+            self.client_renews(client, node, key, version);
         } else if self.setup.bucket(&key).is_linearizable {
             self.client_uses_register(client, node, key);
         } else if self.setup.writes_until.is_some_and(|until| self.now >= until) {
@@ -146,9 +151,40 @@ impl World {
             change =
                 Change { condition: None, blind: BlindPut::Overwrite, value: Some(label.clone()), ttl: None, ..change };
         }
+        self.writes(client, node, key, (label, change), (w, required), timeout);
+    }
+
+    fn can_renew(&self, node: usize) -> bool {
+        self.process(node).service.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::OVERWRITES)
+    }
+
+    fn client_renews(&mut self, client: usize, node: usize, key: Key, version: Sibling) {
+        let (label, is_long) = (Bytes::from(format!("c{client}-{}", self.serial())), version.dot.counter % 2 == 1);
+        let seconds = 1 + self.random.below(10) + if is_long { 1_000_000 } else { 0 };
+        let change = Change {
+            context: None,
+            condition: ETag::of([version.dot]).map(Condition::Renewing),
+            value: version.value,
+            ttl: Some(Ttl::new(seconds).expect("a valid TTL").into()),
+            ..self.change(client, &key, &version.metadata.content_type)
+        };
+        self.history.key(&key).renewals.insert(label.clone(), Renewal { of: version.dot, is_long, expires_us: None });
+        let (w, timeout) = (self.quorum(&key), self.timeout());
+        self.writes(client, node, key, (label, change), w, timeout);
+    }
+
+    fn writes(
+        &mut self,
+        client: usize,
+        node: usize,
+        key: Key,
+        (label, change): (Label, Change),
+        (w, required): (ConsistencyLevel, u8),
+        timeout: Duration,
+    ) {
         let asked = WriteRecord {
             key: key.clone(),
-            label,
+            label: label.clone(),
             w: required,
             n: self.n(&key),
             durable: change.durability == Durability::Fsync,
@@ -157,11 +193,18 @@ impl World {
             sloppy: false,
             conditional: change.condition.is_some(),
         };
-        self.history.key(&key).writes.insert(asked.label.clone(), asked.clone());
+        if !self.history.key(&key).renewals.contains_key(&label) {
+            self.history.key(&key).writes.insert(label.clone(), asked.clone());
+        }
         let op = self.open_op(client, node, ClientRequest::Write(asked), timeout);
         let write_id = NonZeroU64::new(self.random.bits() | 1).expect("an odd number is not 0");
         let (n, deadline) = self.n_and_deadline(node, &key, timeout);
         let (quorum, origin) = (self.quorum_kind(), Origin::Client { write_id });
+        let is_blind = change.context.is_none() && change.condition.is_none() && change.blind == BlindPut::Overwrite;
+        let has_majority = required > self.n(&key) / 2;
+        if is_blind && quorum == QuorumKind::Strict && (has_majority || self.setup.fixed_n(&key).is_none()) {
+            self.history.key(&key).overwrites.insert(label, has_majority);
+        }
         let request = WriteRequest { key, change, n, w, quorum, deadline, origin };
         self.ask(
             node,
@@ -186,7 +229,7 @@ impl World {
             _ => None,
         };
         let deletes = !stays && self.random.chance(self.setup.deletes);
-        let expires = !stays && self.random.chance(100);
+        let expires = !stays && self.random.chance(if self.setup.renews { 400 } else { 100 });
         let seconds = 1 + self.random.below(30);
         Change {
             context,
@@ -337,7 +380,13 @@ impl World {
                 }
                 (&asked.key, written.context.clone())
             }
-            (ClientRequest::Read(asked), Answer::Read(Ok(read))) => (&asked.key, read.object.context.clone()),
+            (ClientRequest::Read(asked), Answer::Read(Ok(read))) => {
+                if let Some(client) = client.filter(|_| self.setup.renews) {
+                    let version = read.object.live(0).find(|version| version.metadata.expires_us != 0);
+                    self.clients[client].renews = version.map(|version| (asked.key.clone(), version.clone()));
+                }
+                (&asked.key, read.object.context.clone())
+            }
             _ => return,
         };
         if let Some(client) = client {

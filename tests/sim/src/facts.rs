@@ -50,6 +50,9 @@ impl World {
         if change.edit.is_some() {
             return self.history.count("edits of documents");
         }
+        if change.renews() {
+            return self.history.key(key).claimed.join(&updated.context);
+        }
         let (label, now) = (&change.metadata.content_type, self.now);
         dots::on_update(&mut self.history, key, (label, change.value.is_none()), replaces(change), updated, now);
         self.trace.event(now, node, "coordinates", updated.dot.counter, || {
@@ -66,7 +69,8 @@ impl World {
 
 /// What a write replaces. `None`: everything that the store holds.
 fn replaces(change: &Change) -> Option<CausalContext> {
-    let names_versions = matches!(change.condition, Some(Condition::Absent | Condition::AnyOf(_)));
+    let names_versions =
+        matches!(change.condition, Some(Condition::Absent | Condition::AnyOf(_) | Condition::Renewing(_)));
     match (&change.context, change.conflict, change.blind) {
         (Some(context), Conflict::Siblings, _) => Some(context.clone()),
         (None, Conflict::Siblings, BlindPut::Sibling) if change.value.is_some() && !names_versions => {

@@ -10,6 +10,8 @@ use rondo_coordinator::{Failure, ListAnswer, ReadAnswer, WriteAnswer};
 use rondo_storage::Key;
 use rondo_storage::versions::{CausalContext, Dot, Object};
 
+use crate::invariants::lifetimes::Renewal;
+
 /// Virtual time since the start of the run.
 pub type At = Duration;
 
@@ -142,6 +144,10 @@ pub struct KeyHistory {
     pub acknowledged: Vec<Acknowledged>,
     /// Writes that were reported to their clients as not applied.
     pub not_applied: BTreeSet<Label>,
+    /// The blind PUTs with a strict quorum whose W may be a majority, and whether it certainly is.
+    pub overwrites: BTreeMap<Label, bool>,
+    /// The requests for a new lifetime. They are not among the `writes`.
+    pub renewals: BTreeMap<Label, Renewal>,
 }
 
 /// The answer to a request.
@@ -203,6 +209,8 @@ pub struct History {
     pub power_losses: u64,
     /// True if the run has no faults, so that no request may fail.
     pub is_calm: bool,
+    /// True if the run has no faults, and neither the owners nor their release change.
+    pub is_healthy: bool,
     /// Violations found so far.
     pub violations: Vec<Violation>,
     /// Number of events of each kind.
@@ -275,6 +283,13 @@ impl KeyHistory {
             }
         }
         false
+    }
+
+    /// Returns whether any write has replaced this version.
+    #[must_use]
+    pub fn is_replaced(&self, dot: Dot) -> bool {
+        self.coordinated.iter().any(|by| by.dot != dot && by.replaces.contains(dot))
+            || self.overwritten.iter().any(|(by, replaced)| self.dots.get(&dot) != Some(by) && replaced.contains(dot))
     }
 
     /// Returns the labels of an object's versions.

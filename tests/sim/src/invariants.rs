@@ -7,8 +7,10 @@ pub mod convergence;
 pub mod dots;
 pub mod false_siblings;
 pub mod hints;
+pub mod lifetimes;
 pub mod listings;
 pub mod moves;
+pub mod overwrites;
 pub mod ownership;
 pub mod phantoms;
 pub mod planned;
@@ -30,11 +32,14 @@ pub fn on_answer(history: &mut History, op: &Op, answer: &Answer, at: At) {
         (ClientRequest::Write(asked), Answer::Write(Err(failure))) => {
             phantoms::on_failed_write(history, asked, failure)
         }
+        (ClientRequest::Write(asked), Answer::Write(Ok(written))) => lifetimes::on_written(history, asked, written, at),
         (ClientRequest::Read(asked), Answer::Read(Ok(read))) => {
             contexts::on_read(history, asked, &read.object, at);
             if !read.sloppy {
                 read_your_writes::on_read(history, asked, &read.object, at);
                 resurrection::on_read(history, asked, &read.object, at);
+                let must_know = |label: &_| asked.must_cover.iter().any(|(known, _)| known == label);
+                lifetimes::on_object(history, &asked.key, &read.object, must_know, at);
             }
             on_object(history, &asked.key, &read.object, at);
         }
@@ -47,6 +52,7 @@ pub fn on_answer(history: &mut History, op: &Op, answer: &Answer, at: At) {
 pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {
     phantoms::on_object(history, key, object, at);
     false_siblings::on_object(history, key, object, at);
+    overwrites::on_object(history, key, object, at);
     resurrection::on_object(history, key, object, at);
 }
 
@@ -57,6 +63,7 @@ pub fn on_key_at_end(history: &mut History, key: &Key, held: &[(usize, Stored)],
     convergence::in_the_end(history, key, held, at);
     acknowledged::in_the_end(history, key, &merged, at);
     resurrection::in_the_end(history, key, &merged, at);
+    lifetimes::on_object(history, key, &merged, |_| true, at);
     on_object(history, key, &merged, at);
 }
 

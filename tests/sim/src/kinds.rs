@@ -52,6 +52,7 @@ pub fn fixed(seed: u64) -> Setup {
         sloppy: [0, 0, 200, 600][random.index(4)],
         writes_until: None,
         reads_back: 0,
+        renews: false,
         changes_catalogue: false,
         splits_registries: false,
         resets: 0,
@@ -181,6 +182,7 @@ pub fn reaping(seed: u64) -> Setup {
         deletes: 550,
         sloppy: [0, 500][random.index(2)],
         reads_back: 200,
+        renews: seed % 2 == 1,
         partitions: 8,
         plan: FaultPlan { rates, faults, away_max: 1 },
         ..fixed(seed)
@@ -262,6 +264,7 @@ pub fn mixed(seed: u64) -> Setup {
         resets: [0, 0, 4][random.index(3)],
         upgrade: random.chance(150).then(|| UpgradeOptions { settle_s: random.below(3) as u32, hold: false }),
         edits: random.chance(400).then_some(Duration::from_millis(150)),
+        renews: random.chance(500),
         plan,
         members,
         heals_at,

@@ -51,6 +51,8 @@ pub struct Setup {
     pub sloppy: u64,
     /// Acknowledged writes, per thousand, that their client reads next, with the lowest R that must find them.
     pub reads_back: u64,
+    /// Whether a client that reads a value with a lifetime gives it a new one.
+    pub renews: bool,
     /// Whether an operator changes properties and access tokens.
     pub changes_catalogue: bool,
     /// Whether the members disagree about a bucket and a token before their upgrade.
@@ -118,6 +120,11 @@ impl Setup {
     /// Returns whether the run has planned changes, and no faults. Then no request may fail.
     pub(crate) fn is_calm(&self) -> bool {
         self.plan.is_calm() && self.upgrade.is_none() && self.members.is_planned() && self.is_moving()
+    }
+
+    /// Returns whether all owners always answer.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.plan.is_calm() && self.upgrade.is_none() && !self.is_moving()
     }
 
     /// Returns whether each node always reaches a majority of the owners in time. Then no request on a register may fail.

@@ -93,7 +93,7 @@ impl World {
             watchers: Vec::new(),
             races: Vec::new(),
             edits: Edits::default(),
-            history: History { is_calm: setup.is_calm(), ..History::default() },
+            history: History { is_calm: setup.is_calm(), is_healthy: setup.is_healthy(), ..History::default() },
             registers: RegisterHistory::default(),
             catalogue: CatalogueHistory::default(),
             trace: Trace::new(setup.is_readable),

@@ -141,6 +141,26 @@ fn a_write_without_a_context_does_what_its_bucket_says() {
 }
 
 #[test]
+fn plain_overwrites_never_conflict_while_they_race() {
+    let cluster = cluster();
+    put(&cluster[0], "hot", "first").send().expect(204);
+    std::thread::scope(|scope| {
+        for node in cluster.nodes().iter().chain(cluster.nodes()) {
+            scope.spawn(move || {
+                for _ in 0..40 {
+                    assert_eq!(put(node, "hot", node.name()).send().expect(204).header("Rondo-Siblings"), None);
+                    get(node, "hot").expect(200);
+                }
+            });
+        }
+    });
+    let last = cluster[0].object("GET", "c", "hot").r(3).send().expect(200);
+    assert_eq!(cluster[1].get("/v1/kv/c?prefix=hot&r=3").json()["items"][0]["etag"], last.etag().as_str());
+    cluster[2].object("DELETE", "c", "hot").context(&last.context()).send().expect(204);
+    get(&cluster[0], "hot").expect(404);
+}
+
+#[test]
 fn siblings_are_shown_as_what_they_are() {
     let cluster = cluster();
     let first = cluster[0].object("PUT", "c", "kinds").body("x").send().expect(204).context();

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rondo_tests::{Answer, Cluster, Node, Request, Shared, eventually, holds, request};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 static CLUSTER: Shared = Shared::new();
 /// Longest wait for the end of a one-second lifetime, on a busy machine.
@@ -48,7 +48,7 @@ fn a_value_gets_another_lifetime_and_stays_as_it_is() {
                 "{name}: {renewed:?}"
             );
         }
-        assert!(after.etag() != stored.etag() && after.header("Rondo-Expires") != before.header("Rondo-Expires"));
+        assert!(after.etag() == stored.etag() && after.header("Rondo-Expires") != before.header("Rondo-Expires"));
         assert!(renewed.header("Rondo-Acks").is_some() && renewed.header("Rondo-Quorum").is_some());
         // The context of the response replaces the value, as that of a PUT does.
         assert_eq!(after.header("Rondo-Siblings"), None);
@@ -59,6 +59,38 @@ fn a_value_gets_another_lifetime_and_stays_as_it_is() {
     assert_eq!(shown.send().expect(200).body, before.body);
     eventually(EXPIRED, "the end of the new lifetime", || holds(get(&cluster[1], "all").status == 404, String::new));
     patch(&cluster[1], "all", "1h").send().problem(404);
+}
+
+#[test]
+fn a_new_lifetime_is_no_new_value() {
+    let cluster = cluster();
+    cluster.make_linearizable("exact");
+    cluster[0].set_bucket("last", &json!({"conflict": "lww"})).expect(200);
+    for bucket in ["life", "exact", "last"] {
+        let at = |node: usize, method| cluster[node].object(method, bucket, "session");
+        let refresh = |node| at(node, "PATCH").header("Rondo-Ttl", "2h").send();
+        let seen = at(0, "PUT").header("Rondo-Ttl", "1h").body("new").send().expect(204);
+        let renewed = refresh(1).expect(204);
+        let read = at(2, "GET").send().expect(200);
+        assert_eq!((read.etag(), renewed.etag()), (seen.etag(), seen.etag()), "{bucket}");
+        assert_eq!(read.header("Rondo-Expires"), renewed.header("Rondo-Expires"), "{bucket}");
+        let mut seen = at(2, "PUT").context(&seen.context()).body("saved").send().expect(204);
+        refresh(0).expect(204);
+        seen = at(1, "PUT").header("If-Match", format!("\"{}\"", seen.etag())).body("again").send().expect(204);
+        for round in 0..20 {
+            std::thread::scope(|scope| {
+                scope.spawn(|| refresh(round % 3).expect(204));
+                seen = at(round / 3 % 3, "PUT").context(&seen.context()).body(round.to_string()).send().expect(204);
+            });
+            assert_eq!(at(0, "GET").send().expect(200).text(), round.to_string(), "{bucket}");
+        }
+        refresh(1).expect(204);
+        std::thread::scope(|scope| {
+            scope.spawn(|| refresh(0).expect_any(&[204, 404]));
+            at(2, "DELETE").context(&seen.context()).send().expect(204);
+        });
+        at(1, "GET").r(3).send().expect(404);
+    }
 }
 
 #[test]
@@ -95,13 +127,12 @@ fn what_cannot_get_a_lifetime_says_why() {
         put(node, "some", value.as_bytes()).context(&seen).send().expect(204);
     }
     let conflict = patch(&cluster[2], "some", "1h").send().problem(409);
-    assert_eq!(conflict["siblings"].as_array().map(Vec::len), Some(3), "{conflict}");
+    assert_eq!(conflict["siblings"].as_array().map(Vec::len), Some(2), "{conflict}");
     node.object("DELETE", "life", "some").w(3).send().expect(204);
     assert_eq!(patch(&cluster[2], "some", "1h").send().problem(404)["type"], "urn:rondo:problem:deleted");
 }
 
-/// A node with a PATCH in progress has the old value in its hands. It must not bring it back. All conditional writes of
-/// a key go to the same owner, so none of them is concurrent with a PATCH.
+/// A node with a PATCH in progress has the old value in its hands. It must not bring it back.
 #[test]
 fn a_value_that_was_replaced_or_deleted_meanwhile_stays_so() {
     let cluster = cluster();

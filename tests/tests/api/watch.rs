@@ -356,3 +356,40 @@ fn a_watch_goes_on_from_a_listing_with_values_and_expiries() {
     }
     assert!(plain.until(["hot".into()]).iter().all(|event| event.kind != "expire" && event.data.get("text").is_none()));
 }
+
+#[test]
+fn a_watch_shows_documents_and_new_lifetimes() {
+    let cluster = Cluster::start(3);
+    cluster[0].set_bucket("docs", &json!({"conflict": "merge"})).expect(200);
+    for bucket in ["docs", "plain"] {
+        let watcher = Watcher::start(&cluster[2], &format!("{bucket}?values=true&expiry=true"), None);
+        let send = |node: usize, method, query: &str, body: &str| {
+            let sent = request(method, &cluster[node].url(&format!("/v1/kv/{bucket}/k{query}")));
+            sent.header("Content-Type", "application/json").body(body).send().expect_any(&[200, 204]);
+        };
+        // An event can come twice.
+        let until = |wanted: &dyn Fn(&Event) -> bool| {
+            let events = std::iter::repeat_with(|| watcher.next());
+            events.inspect(|event| assert_ne!(event.kind, "conflict")).find(wanted).unwrap()
+        };
+        send(0, "PUT", "", r#"{"a":1}"#);
+        let first = until(&|event| event.data["value"] == json!({"a": 1}));
+        if bucket == "docs" {
+            send(1, "PATCH", "", r#"{"b":2}"#);
+            send(2, "POST", "?add=3&field=/n", "");
+            until(&|event| event.data["value"] == json!({"a": 1, "b": 2, "n": 3}));
+        }
+        send(1, "PATCH", "?ttl=1h", "");
+        until(&|event| event.kind == "put" && event.data["expires"].is_string());
+        let deleting = cluster[0].object("DELETE", bucket, "k").context(first.data["context"].as_str().unwrap());
+        deleting.send().expect(204);
+        if bucket == "docs" {
+            until(&|event| event.data["value"] == json!({"b": 2, "n": 3}));
+            send(1, "DELETE", "", "");
+        }
+        until(&|event| event.kind == "delete");
+        send(2, "PUT", "?ttl=1h", "{}");
+        send(0, "PATCH", "?ttl=1s", "");
+        assert_eq!(until(&|event| event.kind == "expire").data["etag"], Value::Null);
+    }
+}

@@ -19,11 +19,38 @@ fn a_sample_survives_the_loss_of_a_node() {
 #[test]
 #[ignore = "needs 20,000 records in RONDO_DATA: make load-all"]
 fn manual_the_whole_data_set_survives_the_loss_of_a_node() {
+    load_while_a_node_dies(&whole_data_set(), 20_000, 32);
+}
+
+#[test]
+fn a_sample_comes_back_from_documents() {
+    load_as_documents(&workspace().join("node/cli/fixtures/packages.jsonl"), 500);
+}
+
+#[test]
+#[ignore = "needs 20,000 records in RONDO_DATA: make load-all"]
+fn manual_the_whole_data_set_comes_back_from_documents() {
+    load_as_documents(&whole_data_set(), 20_000);
+}
+
+fn whole_data_set() -> PathBuf {
     let named = std::env::var_os("RONDO_DATA").map(PathBuf::from);
     let beside = workspace().join("../shared/data/debian-packages.jsonl.gz");
     let path = named.unwrap_or(beside);
     assert!(path.exists(), "name a file of records in RONDO_DATA");
-    load_while_a_node_dies(&path, 20_000, 32);
+    path
+}
+
+/// A document sorts its members, so the records are compared as JSON.
+fn load_as_documents(path: &Path, expected: usize) {
+    let (all, cluster) = (records(path), Cluster::start(3));
+    assert_eq!(all.len(), expected, "{}", path.display());
+    cluster[0].set_bucket("packages", &serde_json::json!({"conflict": "merge"})).expect(200);
+    rondo(["load", path.to_str().unwrap(), "--bucket", "packages", "--endpoint", &cluster.endpoints()]).run().expect(0);
+    for (record, node) in all.iter().zip(cluster.nodes().iter().cycle()) {
+        let read = node.object("GET", "packages", &record.key).send().expect(200).json();
+        assert_eq!(read, serde_json::from_slice::<serde_json::Value>(&record.value).unwrap(), "{}", record.key);
+    }
 }
 
 fn load_while_a_node_dies(path: &Path, expected: usize, concurrency: usize) {

@@ -56,6 +56,9 @@ fn stays_away(cluster: &Cluster, key: &str) {
 fn deleted_and_expired_objects_leave_all_disks() {
     let cluster = start(4);
     cluster[0].object("PUT", "r", "short").w(2).header("Rondo-Ttl", "1").body("a second").send().expect(204);
+    cluster[0].set_bucket("docs", &serde_json::json!({"conflict": "merge"})).expect(200);
+    let document = |node: usize, method| cluster[node].object(method, "docs", "short").w(2);
+    document(0, "PATCH").header("Rondo-Ttl", "1").body(r#"{"old":1}"#).send().expect(204);
     let keys: Vec<String> = (0..100).map(|number| format!("key-{number}")).collect();
     keys.iter().for_each(|key| put(&cluster[1], key, "some value"));
     let seen = cluster[2].object("GET", "r", "key-0").r(2).send().expect(200).context();
@@ -74,6 +77,11 @@ fn deleted_and_expired_objects_leave_all_disks() {
         node.object("DELETE", "r", "key-0").w(3).context(&written.context()).send().expect(204);
     }
     leaves_all_disks(&cluster, "short");
+    eventually(SOON, "an expired document that has left all disks", || {
+        holds(cluster.nodes().iter().all(|node| node.local("docs", "short")["found"] == false), String::new)
+    });
+    document(1, "PATCH").body(r#"{"new":1}"#).send().expect(204);
+    assert_eq!(document(2, "GET").send().expect(200).text(), r#"{"new":1}"#);
     let reaped: f64 = cluster.nodes().iter().map(|node| node.metric("rondo_reaped_rows_total")).sum();
     assert!(reaped >= 3.0 * keys.len() as f64, "{reaped}");
 }

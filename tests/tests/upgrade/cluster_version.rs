@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use rondo_tests::{Cluster, Load, Node, Output, eventually, for_a_while, holds, rondo};
-use serde_json::Value;
+use rondo_tests::{Cluster, Load, Node, Output, eventually, for_a_while, holds, request, rondo};
+use serde_json::{Value, json};
 
 const HOLD: &str = "RONDO_UPGRADE__HOLD";
 pub(super) const SETTLE: &str = "RONDO_UPGRADE__SETTLE_S";
@@ -65,6 +65,32 @@ fn an_operator_finishes_once_all_members_are_there_and_no_request_fails() {
     assert!(run(&cluster[0], "events").expect(0).text().contains("upgraded"));
     cluster.add(&[]).wait_ready();
     check_version(&cluster[3], 7, 2);
+}
+
+#[test]
+fn documents_and_new_forms_of_versions_wait_for_the_upgrade() {
+    let cluster = Cluster::builder(1).env(HOLD, true).start();
+    let node = &cluster[0];
+    cluster.make_linearizable("exact");
+    let edit = |method, query| request(method, &node.url(&format!("/v1/kv/exact/k{query}")));
+    let attempts = || {
+        let (patched, added) = (edit("PATCH", "").body("{}").send(), edit("POST", "?add=1&field=/n").send());
+        [node.set_bucket("docs", &json!({"conflict": "merge"})), patched, added]
+    };
+    let keeps_its_etag = || {
+        let written = node.object("PUT", "b", "k").body("v").send().expect(204);
+        node.object("PATCH", "b", "k").header("Rondo-Ttl", "1h").send().expect(204).etag() == written.etag()
+    };
+    for refused in attempts() {
+        assert!(refused.problem(400).to_string().contains("the upgrade of the cluster is finished"));
+    }
+    assert!(!keeps_its_etag());
+    run(node, "upgrade finish").expect(0);
+    eventually(PATIENCE, "documents", || {
+        let statuses = attempts().map(|answer| answer.status);
+        holds(statuses == [200, 204, 200], || format!("{statuses:?}"))
+    });
+    assert!(keeps_its_etag());
 }
 
 #[test]

@@ -30,25 +30,25 @@ fn a_failed_disk_here_does_not_fail_what_two_others_have() {
     assert_eq!(answer.unwrap().unwrap().acks, 2);
 }
 
-/// C3: the outcome depends on whether every owner has reported that it does not have the write.
+/// C3: even if every owner refuses it, the next write of the key may have built on it, and taken it along.
 #[test]
-fn not_applied_means_that_no_node_can_have_the_write() {
+fn a_write_that_was_queued_has_an_unknown_outcome() {
     let refused = || Ok(ReplicaReply::Refused(Refusal::LowDisk));
     let failed = || Event::Durable(Err(EngineError::DiskFull));
     let cases = [
-        (refused(), refused(), Outcome::NotApplied),
-        (Err(ReplicaError::NotSent), refused(), Outcome::NotApplied),
-        (refused(), Err(ReplicaError::Lost), Outcome::Unknown),
-        (Err(ReplicaError::TimedOut), refused(), Outcome::Unknown),
+        (refused(), refused()),
+        (Err(ReplicaError::NotSent), refused()),
+        (refused(), Err(ReplicaError::Lost)),
+        (Err(ReplicaError::TimedOut), refused()),
     ];
-    for (first, second, outcome) in cases {
+    for (first, second) in cases {
         let (view, _, owners) = views(0);
         let (mut write, _) = put(&view, 1, client());
         write.on_event(Event::Updated(Ok(updated())), ms(1));
         write.on_event(Event::Reply { from: owners[1], result: first }, ms(2));
         write.on_event(failed(), ms(2));
         let answer = write_answer(&write.on_event(Event::Reply { from: owners[2], result: second }, ms(3)));
-        assert_eq!(answer, Some(Err(Failure::Unavailable { required: 1, acked: 0, n: 3, outcome })));
+        assert_eq!(answer, Some(Err(Failure::Unavailable { required: 1, acked: 0, n: 3, outcome: Outcome::Unknown })));
         assert!(write.is_finished());
     }
 }

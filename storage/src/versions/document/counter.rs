@@ -21,8 +21,10 @@ use crate::versions::{ActorId, CausalContext, Metadata, Object};
 const RECEIPT_US: u64 = 300_000_000;
 /// The most receipts of one instance at one path. Beyond it, the oldest go early.
 const RECEIPTS_MAX: usize = 256;
-/// The same while an owner misses writes, so that it may have carried out the same requests.
-const RECEIPTS_APART_MAX: usize = 4_096;
+/// The same while they are recent, or while an owner misses writes, so that it may have carried out the same requests.
+const RECEIPTS_NEEDED_MAX: usize = 4_096;
+/// A client repeats a request within this time in µs, after two attempts that got no answer.
+const RECENT_US: u64 = 15_000_000;
 /// The most notes of removed tallies in a document.
 const TAKEN_MAX: usize = 1_024;
 
@@ -226,12 +228,16 @@ impl<'a> Draft<'a> {
     fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<Run>) {
         let author = self.author;
         let mut own: Vec<_> = counter.receipts.iter().filter(|it| it.entry.dot.actor == author.dot.actor).collect();
-        let most = if author.is_apart { RECEIPTS_APART_MAX } else { RECEIPTS_MAX };
         // One more than an increment adds: after a partition, the receipts of both sides must have time to meet.
-        let excess = (own.len() + 1).saturating_sub(most).min(2);
+        let count = own.len() + 1;
+        let beyond = |most: usize| count.saturating_sub(most).min(2);
+        let excess = |it: &Receipt<'_>| {
+            let is_recent = it.entry.dot.counter.saturating_add(RECENT_US) >= author.now_us;
+            beyond(if author.is_apart || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX })
+        };
         own.retain(|it| !it.is_disputed || it.is_void && it.counted_in == run);
         own.sort_unstable_by_key(|receipt| receipt.entry.dot);
-        let is_due = |(place, it): &(usize, &Receipt<'_>)| *place < excess || it.is_void && author.may_forget(it);
+        let is_due = |(place, it): &(usize, &Receipt<'_>)| *place < excess(it) || it.is_void && author.may_forget(it);
         let mut void = 0_i64;
         for (_, receipt) in own.into_iter().enumerate().filter(is_due) {
             void = void.wrapping_add(if receipt.is_void { receipt.amount } else { 0 });

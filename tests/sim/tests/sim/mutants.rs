@@ -126,6 +126,11 @@ mutants! {
     forgets_receipts_at_once: "forgets receipts at once", edits 0, documents::NAME;
     repeats_increments: "repeats increments", edits 1, documents::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 0, documents::NAME;
+    shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
+    hides_any_write: "hides any write", hot_key 0, overwrites::HIDDEN;
+    overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
+    renews_as_a_new_version: "renews as a new version", renewals 0, lifetimes::NAME;
+    merges_no_lifetimes: "merges no lifetimes", renewals 0, lifetimes::KEPT;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 1, registers::SERVED;
 }
 

@@ -55,6 +55,21 @@ pub(crate) fn cut_off(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition], Rates { broken: 100, ..Rates::default() })
 }
 
+/// Many clients write one key, and nothing fails.
+pub(crate) fn hot_key(seed: u64) -> Setup {
+    Setup { clients: 16, think: ms(5), writes: 700, deletes: 0, ..quiet(seed, 4, (3, 1), 1) }
+}
+
+/// Forwarded writes take so long that they may not begin a second round.
+pub(crate) fn late_overwrites(seed: u64) -> Setup {
+    let setup = Setup { clients: 40, think: ms(30), writes: 800, deletes: 0, ..quiet(seed, 6, (3, 40), 5) };
+    with_faults(setup, &[], slow_requests(300))
+}
+
+pub(crate) fn renewals(seed: u64) -> Setup {
+    Setup { renews: true, deletes: 100, writes: 200, ..cut_off(seed) }
+}
+
 pub(crate) fn edits(seed: u64) -> Setup {
     let setup = Setup { clients: 2, edits: Some(ms(15)), ..quiet(seed, 4, (3, 1), 5) };
     with_faults(setup, &[Fault::Partition], Rates { broken: 50, ..slow_requests(50) })

@@ -7,7 +7,7 @@ use rondo_sim::kinds::{self, Kind};
 use rondo_sim::many::{Summary, run_all};
 use rondo_sim::{Setup, run};
 
-use crate::{dense, regressions};
+use crate::{dense, regressions, scenes};
 
 /// The first seeds. `RONDO_SIM_SEEDS` sets a greater number.
 fn first(kind: Kind, seeds: u64) -> Vec<Setup> {
@@ -127,6 +127,12 @@ fn nothing_comes_back_after_its_row_is_gone() {
         "hints sent",
         "pauses",
     ]);
+}
+
+#[test]
+fn overwrites_and_new_lifetimes_conflict_with_nothing() {
+    run_these([first(scenes::hot_key, 2), first(scenes::late_overwrites, 0), first(scenes::renewals, 3)])
+        .check(&["overwrites hidden", "lifetimes renewed"]);
 }
 
 #[test]

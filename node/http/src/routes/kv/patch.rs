@@ -1,18 +1,17 @@
 //! PATCH. With a body, it is a merge patch (`documents.rs`). Without one, a value gets a new lifetime and stays as it is.
 //!
-//! The node reads the value and writes it again with the new lifetime, on the condition that the key still has exactly
-//! the version that was read. If another write came between, the node reads again. So a value that was replaced or
-//! deleted does not come back.
+//! The node reads the value, and has the version renewed on the condition that the key still shows only that one. If another
+//! write came between, the node reads again. The version keeps its ETag, and the contexts that cover it.
 //!
-//! The condition guarantees what that of a PUT does. A write that another owner coordinates at the same moment can be
-//! concurrent with the new version. Both are then kept, because it cannot be known which one the client wants.
+//! During an upgrade, the value is written as a new version instead. That can conflict with a concurrent write.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::{Failure, Outcome, ReadAnswer};
+use rondo_ring::ClusterVersion;
 use rondo_storage::store::{Condition, TtlError};
-use rondo_storage::versions::{Metadata, Sibling};
+use rondo_storage::versions::{ETag, Metadata, Sibling};
 
 use crate::admission::Class;
 use crate::connection::unread_body::RequestBody;
@@ -128,7 +127,11 @@ async fn renew(
             }
             Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
         };
-        let (version, unchanged) = judge(&asked, &read, condition.as_ref(), state.service().wall_us())?;
+        let version = judge(&asked, &read, condition.as_ref(), state.service().wall_us())?;
+        let unchanged = match ETag::of([version.name()]) {
+            Some(etag) if state.view()?.cluster_version() >= ClusterVersion::OVERWRITES => Condition::Renewing(etag),
+            etag => Condition::AnyOf(etag.into_iter().collect()),
+        };
         let Sibling { value, metadata, .. } = version.clone();
         held.grow_to(value.as_ref().map_or(0, Bytes::len))?;
         let metadata = Metadata { modified_us: 0, expires_us: 0, ..metadata };
@@ -151,13 +154,13 @@ async fn renew(
     Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
 }
 
-/// Returns the version that gets the new lifetime, and the condition that it is still the only one.
+/// Returns the version that gets the new lifetime.
 fn judge<'a>(
     asked: &ObjectRequest,
     read: &'a ReadAnswer,
     condition: Option<&Condition>,
     now_us: u64,
-) -> Result<(&'a Sibling, Condition), Problem> {
+) -> Result<&'a Sibling, Problem> {
     let version = get::only_version(asked, read, now_us)?;
     let conflict = asked.bucket.conflict;
     let etag = read.object.etag(now_us, conflict);
@@ -165,5 +168,5 @@ fn judge<'a>(
         let context = read.object.seen().into_owned();
         return Err(condition_failed(etag.as_ref(), &context, asked));
     }
-    Ok((version, Condition::AnyOf(etag.into_iter().collect())))
+    Ok(version)
 }
