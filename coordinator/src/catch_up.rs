@@ -140,7 +140,8 @@ impl Write {
         if let Some(document) = &concurrent.document {
             return self.learn(document);
         }
-        if !overwrites(&self.request.change) {
+        // A second round has a context, but its rivals are still no siblings.
+        if !overwrites(&self.request.change) && !self.request.change.metadata.is_overwrite {
             let unseen = &mut self.coordination().unseen_siblings;
             *unseen = concurrent.values.max(*unseen);
             return;

@@ -89,7 +89,7 @@ fn a_new_lifetime_is_no_new_value() {
             scope.spawn(|| refresh(0).expect_any(&[204, 404]));
             at(2, "DELETE").context(&seen.context()).send().expect(204);
         });
-        at(1, "GET").r(3).send().expect(404);
+        at(1, "GET").send().expect(404);
     }
 }
 
