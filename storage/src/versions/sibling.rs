@@ -69,7 +69,7 @@ impl Sibling {
         self.value.is_some() && (self.metadata.expires_us == 0 || self.metadata.expires_us > now_us)
     }
 
-    /// The length of the value in a [summary](Object::summary). 0 for a tombstone or if this is not a summary.
+    /// The length of the value in a [summary](super::Object::summary). 0 for a tombstone or if this is not a summary.
     pub fn summarized_bytes(&self) -> u64 {
         let length = self.value.as_ref().and_then(|value| value.as_ref().try_into().ok());
         length.map_or(0, u32::from_le_bytes).into()
