@@ -109,7 +109,7 @@ fn the_copies_of_a_key_stand_side_by_side() {
 }
 
 #[test]
-fn every_command_has_a_manual_page() {
+fn every_command_has_a_man_page() {
     let folder = tempfile::tempdir().unwrap();
     rondo(["man", folder.path().to_str().unwrap()]).run().expect(0);
     let page = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();

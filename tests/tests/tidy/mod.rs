@@ -67,7 +67,7 @@ fn decisions_are_complete() {
 }
 
 #[test]
-fn the_manual_is_a_book() {
+fn the_documents_form_a_book() {
     let all = Files::of_repository();
     is_tidy(&each(Kind::Document, |path, text| match path.strip_prefix("docs/") {
         Some(page) => [manual::unlisted(page, all.text("docs/SUMMARY.md")), manual::links_outside(page, text)].concat(),
