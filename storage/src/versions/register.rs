@@ -96,10 +96,11 @@ impl Object {
     /// Whether the register is as a client with this context has seen it. A context above the version is from before a restore.
     pub fn is_register_as_seen(&self, seen: &CausalContext) -> bool {
         let highest = seen.highest(ActorId::REGISTER);
-        match self.register() {
-            Some(version) => seen.contains(version.name()) && highest <= version.dot.counter,
-            None => highest == 0 || seen.contains(NO_VALUE),
-        }
+        let version = self.register();
+        // A refusal can leave a version that no client wrote, to shut out an earlier attempt.
+        let is_unwritten = version.is_none_or(|it| it.value.is_none() && it.metadata.past_writes.is_empty());
+        version.is_some_and(|version| seen.contains(version.name()) && highest <= version.dot.counter)
+            || is_unwritten && (highest == 0 || seen.contains(NO_VALUE))
     }
 
     /// The number that the register holds as decimal text. A register without a value holds 0. `None` if it holds anything

@@ -17,7 +17,8 @@ use rondo_storage::store::{
     Candidacy, Change, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict, Store,
     StoreError, Stored,
 };
-use rondo_storage::versions::{Metadata, Round};
+use rondo_storage::versions::register::NO_VALUE;
+use rondo_storage::versions::{CausalContext, Metadata, Round};
 
 fn n() -> ReplicationFactor {
     ReplicationFactor::new(3).unwrap()
@@ -157,6 +158,24 @@ fn a_repeated_request_gets_its_first_outcome() {
     (10..90).for_each(|id| drop(propose(&store, &add(id), None).unwrap()));
     let again = Proposal { attempted_after: Some(0), ..add(4) };
     assert!(matches!(propose(&store, &again, None), Err(StoreError::OutcomeForgotten)));
+}
+
+#[test]
+fn a_refused_repetition_changes_no_context() {
+    let (value, deleted) = ([Round(1).dot(7)], [Round(1).dot(8), NO_VALUE]);
+    for (name, nothing) in [("never written", CausalContext::default()), ("reaped", deleted.into_iter().collect())] {
+        let (store, key, round) = (store_over(&Arc::default(), 1), key(name), 2);
+        lead(&store, &key, round);
+        let after =
+            |id, seen| proposal(&key, Operation::Write(named(id, Change { context: Some(seen), ..put("new") })));
+        let is_refused =
+            |proposal| matches!(decide(&store, &proposal, round, None).judgement, Judgement::Refused { .. });
+        assert!(is_refused(Proposal { attempted_after: Some(0), ..after(1, value.into_iter().collect()) }), "{name}");
+        assert!(is_refused(after(2, value.into_iter().collect())), "{name}");
+        assert!(!is_refused(after(3, nothing.clone())), "{name}");
+        decide(&store, &proposal(&key, Operation::Write(named(4, delete()))), round, None);
+        assert!(is_refused(after(5, nothing)), "{name}: a client has written and deleted it since");
+    }
 }
 
 fn counter(proposed: &Proposed) -> u64 {
