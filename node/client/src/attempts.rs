@@ -201,8 +201,12 @@ impl Attempts {
         let result = timeout(left, self.ask(request, silence, reading)).await.unwrap_or_else(|_| Err(silent(left)));
         let result = result.and_then(|(answer, lines)| {
             answer.refuse_web_page()?;
-            let passing = (!answer.status.is_success()).then(|| answer.error()).filter(Error::may_pass);
-            passing.map_or(Ok((answer, lines)), Err)
+            match (!answer.status.is_success()).then(|| answer.error()) {
+                // The fault may be that of one node.
+                Some(error) if answer.status.as_u16() == 500 => Err(error.with_kind(ErrorKind::Unavailable)),
+                Some(error) if error.may_pass() => Err(error),
+                _ => Ok((answer, lines)),
+            }
         });
         if result.is_ok() {
             self.reach = Reach::Sent;
@@ -265,7 +269,7 @@ impl Attempts {
     }
 }
 
-fn random_name() -> Result<String> {
+pub(crate) fn random_name() -> Result<String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Error::invalid(format!("cannot get random bytes: {error}")))?;
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))

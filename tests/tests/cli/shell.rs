@@ -30,7 +30,10 @@ pub(super) struct Shell {
 impl Shell {
     /// For a test that disturbs no node, and has keys of its own.
     pub(super) fn shared() -> Self {
-        Self::at(CLUSTER.get(|| Arc::into_inner(Self::alone().cluster).unwrap()))
+        Self::at(CLUSTER.get(|| {
+            let cluster = Self::alone().cluster.clone();
+            Arc::into_inner(cluster).unwrap()
+        }))
     }
 
     /// For a test that ends or pauses nodes.
@@ -139,6 +142,15 @@ impl Machine {
             self.0.try_wait().unwrap().ok_or_else(|| "it is still running".into())
         });
         assert_eq!(ended.code(), Some(code));
+    }
+}
+
+/// Shows what the command lines have complained of, if the test fails.
+impl Drop for Shell {
+    fn drop(&mut self) {
+        for machine in (0..4).filter(|_| std::thread::panicking()) {
+            eprintln!("errors-{machine}: {}", self.file(&format!("errors-{machine}")));
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use rondo_client::{Client, ErrorKind, EventKind};
-use rondo_tests::{Node, for_a_while};
+use rondo_tests::{Node, for_a_while, rondo};
 
 use super::proxy::{Sent, page, with_proxy};
 use super::{SOON, names, next_with, ok, only, shared, start, wait};
@@ -82,6 +82,52 @@ fn a_write_whose_answer_is_lost_happens_once() {
         let error = wait(only(&[url, &direct]).update("lost", "later", change)).unwrap_err();
         assert!(error.maybe_applied() && calls == 1, "{error:?}");
     });
+}
+
+#[test]
+fn commands_go_on_when_their_node_dies_before_or_after_a_write() {
+    let (cluster, db) = shared();
+    let run = |line: &str, dies: &(dyn Fn(&Sent) + Sync)| {
+        let endpoints = |url: &str| format!("{url},{}", cluster[0].url(""));
+        let command = |url: &str| rondo(line.split(' ')).env("RONDO_ENDPOINT", endpoints(url)).run();
+        let silent = |sent: &Sent| {
+            dies(sent);
+            Vec::new()
+        };
+        with_proxy(silent, command).0
+    };
+    let after = |sent: &Sent| drop(sent.forward(&cluster[1]));
+    for dies in [&after as &(dyn Fn(&Sent) + Sync), &|_| ()] {
+        for key in ["counters/cut", "counters/..", "documents/cut"] {
+            run(&format!(r#"put {key} {{"a":1}}"#), dies).expect(0);
+            run(&format!(r#"patch {key} {{"b":2}}"#), dies).expect(0);
+            assert_eq!(run(&format!("get {key}"), dies).expect(0).text(), r#"{"a":1,"b":2}"#);
+            run(&format!("del {key}"), dies).expect(0);
+            run(&format!("get {key}"), dies).expect(5);
+        }
+        run("put counters/cut 1 --if-none-match", dies).expect(0);
+        run("del counters/cut --if-match *", dies).expect(0);
+    }
+    let replaced = |sent: &Sent| {
+        after(sent);
+        ok(db.put("lost", "cut", "2").w("all"));
+    };
+    let output = run("put lost/cut 1 --if-none-match", &replaced);
+    output.expect(3).says(&["may have carried out"]);
+}
+
+#[test]
+fn a_500_of_one_node_is_survived() {
+    let (cluster, _) = shared();
+    let (output, seen) = with_proxy(
+        |_| page("500 Internal Server Error"),
+        |url| {
+            let direct = cluster[0].url("");
+            ok(only(&[url, &direct]).put("faulty", "k", "v"));
+            ok(only(&[url, &direct]).list("faulty", "").dump().next())
+        },
+    );
+    assert_eq!((output.unwrap().key, seen.len()), ("k".into(), 2));
 }
 
 #[test]

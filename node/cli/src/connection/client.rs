@@ -23,7 +23,7 @@ pub(crate) fn for_keys(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     Ok(connect(endpoints)?.with_timeout(Duration::from_secs(15)).failing_fast())
 }
 
-/// Sends a request to the first endpoint that serves, and does not repeat it.
+/// Sends a request to the first endpoint that serves. No endpoint is asked twice.
 pub(crate) async fn call(endpoints: &[Endpoint], request: Request, patience: Duration) -> Result<Answer, Failure> {
     Ok(connect(endpoints)?.with_attempt_timeout(patience).send_once(&request).await?)
 }

@@ -26,13 +26,15 @@ pub struct Request {
     /// The place of its key on the ring, if it can go straight to an owner.
     pub(crate) token: Option<Token>,
     pub(crate) is_write: bool,
+    /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a repetition harmless.
+    pub(crate) sets_key: bool,
 }
 
 impl Request {
     /// Creates a request. The path begins with a slash.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
-        let is_write = !method.is_safe();
-        Self { method, path: path.into(), headers: Vec::new(), body: Bytes::new(), token: None, is_write }
+        let (is_write, sets_key) = (!method.is_safe(), false);
+        Self { method, path: path.into(), headers: Vec::new(), body: Bytes::new(), token: None, is_write, sets_key }
     }
 
     /// Creates a GET.
@@ -45,7 +47,9 @@ impl Request {
         let path = format!("/v1/kv/{}/{}", encoded(bucket), utf8_percent_encode(key, KEY));
         // The connections to members take only paths that are URLs as they stand.
         let is_url = !path.split('/').any(|segment| [".", ".."].contains(&segment));
-        Self { token: is_url.then(|| Token::of(bucket.as_bytes(), key.as_bytes())), ..Self::new(method, path) }
+        let token = is_url.then(|| Token::of(bucket.as_bytes(), key.as_bytes()));
+        let sets_key = [Method::PUT, Method::PATCH, Method::DELETE].contains(&method);
+        Self { token, sets_key, ..Self::new(method, path) }
     }
 
     /// Adds a header.

@@ -18,7 +18,7 @@ from ._errors import ConditionFailed, RondoError, Unavailable
 
 BATCH = "/v1/batch"
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
-RETRYABLE = {408, 429, 502, 503, 504, 507}
+RETRYABLE = {408, 429, 500, 502, 503, 504, 507}
 FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
 NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 
