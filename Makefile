@@ -1,7 +1,7 @@
 # `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
-	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
+	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
 .PHONY: book package portable macos
 
@@ -77,6 +77,9 @@ pbs: ## compares the model and the code with the table of Probabilistically Boun
 
 bench: ## compares three nodes with bare axum (sizes: node/examples/bench_suite/sizes.rs)
 	$(BENCH_SUITE) compare
+
+bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server)
+	$(BENCH_SUITE) peers
 
 bench-growth: ## compares 10 million keys with 10,000 (BENCH_KEYS_MANY, BENCH_KEYS)
 	$(BENCH_SUITE) growth

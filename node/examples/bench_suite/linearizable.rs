@@ -1,14 +1,15 @@
 //! Compares linearizable buckets with eventual ones, and with etcd where that is installed.
 
 use crate::bench::{self, Figures, median, preload};
-use crate::etcd::{Etcd, Operation};
+use crate::peers::etcd::Etcd;
+use crate::peers::load::{Servers, Workload};
 use crate::process::{Cluster, json};
 use crate::{Result, Sizes};
 
-/// The arguments for `rondo bench` in an eventual bucket and in a linearizable one, and the same operation for etcd.
-const ROWS: [(&str, &str, &str, Operation); 2] = [
-    ("GET", "--mix get --r 2", "--mix get --bucket registers", Operation::Get),
-    ("PUT", "--mix put --w 2", "--mix put --bucket registers", Operation::Put),
+/// The arguments for `rondo bench` in an eventual bucket and in a linearizable one, and the same workload for etcd.
+const ROWS: [(&str, &str, &str, Workload); 2] = [
+    ("GET", "--mix get --r 2", "--mix get --bucket registers", Workload::GET),
+    ("PUT", "--mix put --w 2", "--mix put --bucket registers", Workload::PUT),
 ];
 
 /// Additions in one run.
@@ -18,26 +19,24 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let cluster = Cluster::start(sizes, 3)?;
     cluster.rondo(&["bucket", "set", "registers", "mode=linearizable"])?;
     cluster.rondo(&["bucket", "set", "leased", "mode=linearizable", "lease_reads=true"])?;
-    let etcd = Etcd::start(sizes, cluster.directory.path())?;
+    let etcd = Servers::<Etcd>::start(sizes, cluster.directory.path());
+    let etcd = etcd.inspect_err(|error| eprintln!("the rows of etcd are left out: {error}")).ok();
     let endpoints = cluster.endpoints();
     let keys = format!("--keys {}", sizes.keys);
     preload(sizes, &endpoints, &keys)?;
     for bucket in ["registers", "leased"] {
         bench::run(sizes, &endpoints, &format!("{keys} --preload --mix get --bucket {bucket}"))?;
     }
-    if let Some(etcd) = &etcd {
-        etcd.preload(sizes)?;
-    }
 
     let mut table = "| | requests/s | CPU µs/request, all nodes | p99 ms |\n|---|---|---|---|".to_string();
-    for (name, eventual, linearizable, operation) in ROWS {
+    for (name, eventual, linearizable, workload) in ROWS {
         let mut runs = [Vec::new(), Vec::new(), Vec::new()];
         for round in 1..=sizes.rounds {
             eprintln!("{name}, round {round} of {}", sizes.rounds);
             runs[0].push(bench::run(sizes, &endpoints, &format!("{keys} {eventual}"))?);
             runs[1].push(bench::run(sizes, &endpoints, &format!("{keys} {linearizable}"))?);
             if let Some(etcd) = &etcd {
-                runs[2].push(etcd.run(sizes, operation)?);
+                runs[2].push(etcd.run(sizes, workload)?);
             }
         }
         for (kind, runs) in ["eventual", "linearizable", "etcd"].into_iter().zip(&runs) {

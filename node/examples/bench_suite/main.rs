@@ -9,7 +9,6 @@ mod catalogue;
 mod compare;
 mod copy;
 mod documents;
-mod etcd;
 mod growth;
 mod join;
 mod large;
@@ -17,6 +16,7 @@ mod linearizable;
 mod listing;
 mod memory;
 mod overload;
+mod peers;
 mod process;
 mod routing;
 mod six;
@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         "listing" => listing::run(&sizes),
         "memory" => memory::run(&sizes),
         "overload" => overload::run(&sizes),
+        "peers" => peers::run(&sizes),
         "routing" => routing::run(&sizes),
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),

@@ -51,6 +51,15 @@ impl Running {
         Some(kib / 1_024.0)
     }
 
+    /// Returns the CPU time of the process and of its children that have ended, in seconds.
+    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0.id()))?;
+        // Fields 14 to 17 of proc_pid_stat(5). The second field ends with the bracket.
+        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(4);
+        let ticks = fields.map(str::parse::<f64>).sum::<std::result::Result<f64, _>>()?;
+        Ok(ticks / rustix::param::clock_ticks_per_second() as f64)
+    }
+
     /// Returns whether the process has ended. If it has failed, the error is what it wrote to its log.
     pub(crate) fn has_succeeded(&mut self, log: &Path) -> Result<bool> {
         match self.0.try_wait()? {

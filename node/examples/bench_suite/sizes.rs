@@ -41,7 +41,7 @@ pub(crate) struct Sizes {
     pub(crate) large_memory_mib: u64,
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
     pub(crate) parts: usize,
-    /// `BENCH_PORT`: the first port. Ports up to 500 above it are used.
+    /// `BENCH_PORT`: the first port. Ports up to 900 above it are used.
     pub(crate) port: u16,
     /// `BENCH_DIR`: parent directory for the data. The default is the build's target directory, which is rarely a file
     /// system in memory.
