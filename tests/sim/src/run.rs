@@ -1,5 +1,9 @@
 //! One run: nodes found a cluster, clients use it during faults, everything heals, and the checkers judge it.
 
+mod coverage;
+pub mod many;
+mod topology;
+
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -10,11 +14,13 @@ use rondo_server::Readiness;
 use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
 
+use crate::clients::watchers;
 use crate::history::{History, Violation};
 use crate::invariants::{self, answers, convergence, hints, reaping};
-use crate::setup::{BucketPlan, Setup};
+use crate::operator::{catalogue, upgrades};
+use crate::plan::setup::{BucketPlan, Setup};
 use crate::world::World;
-use crate::{catalogue, coverage, trace, upgrades, watchers};
+use crate::world::trace;
 
 /// Time after the end of the faults by which all nodes run, and no old message is on its way.
 const HEALING: Duration = Duration::from_secs(4);

@@ -1,5 +1,16 @@
 //! The simulated world: virtual time, and the queue of events.
 
+pub(crate) mod clock;
+pub(crate) mod disk;
+pub(crate) mod facts;
+mod faults;
+pub(crate) mod machine;
+mod network;
+pub(crate) mod process;
+mod tap;
+pub(crate) mod tasks;
+pub(crate) mod trace;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -13,19 +24,19 @@ use rondo_ring::{Epoch, NodeId, Random, Topology};
 use rondo_storage::engine::memory::CrashLoss;
 use tokio::time::{Instant, sleep_until};
 
-use crate::catalogue::CatalogueHistory;
-use crate::client::Client;
-use crate::documents::Edits;
-use crate::fault_plan::Rates;
+use crate::clients::documents::Edits;
+use crate::clients::modes::Race;
+use crate::clients::objects::Client;
+use crate::clients::registers::RegisterHistory;
+use crate::clients::watchers::Watcher;
 use crate::history::{At, History};
-use crate::machine::{Machine, SlowDisks};
-use crate::modes::Race;
-use crate::process::Node;
-use crate::registers::RegisterHistory;
-use crate::setup::Setup;
-use crate::tasks::{Inbox, Tasks};
-use crate::trace::Trace;
-use crate::watchers::Watcher;
+use crate::operator::catalogue::CatalogueHistory;
+use crate::plan::faults::Rates;
+use crate::plan::setup::Setup;
+use crate::world::machine::{Machine, SlowDisks};
+use crate::world::process::Node;
+use crate::world::tasks::{Inbox, Tasks};
+use crate::world::trace::Trace;
 
 /// Most turns of the tasks while no time passes. A task that needs more would occupy a core.
 const TURNS_MAX: u32 = 100_000;

@@ -1,8 +1,8 @@
 //! Small clusters in which the rare events of a kind of run follow each other closely.
 
 use rondo_gossip::upgrade::UpgradeOptions;
-use rondo_sim::fault_plan::{Fault, Rates};
-use rondo_sim::member_plan::MemberChange::{Join, Leave, Recover, Remove, Replace, Weight};
+use rondo_sim::plan::faults::{Fault, Rates};
+use rondo_sim::plan::members::MemberChange::{Join, Leave, Recover, Remove, Replace, Weight};
 use rondo_sim::{Setup, kinds};
 
 use crate::scenes::{ms, quiet, slow_requests, with_changes, with_faults};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use rondo_sim::fault_plan::FaultPlan;
-use rondo_sim::member_plan::{MemberChange, MemberPlan};
+use rondo_sim::plan::faults::FaultPlan;
+use rondo_sim::plan::members::{MemberChange, MemberPlan};
 use rondo_sim::{BucketPlan, Setup, kinds, run};
 
 #[test]

@@ -12,9 +12,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rondo_sim::clients::{documents, modes, registers};
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
-use rondo_sim::{Setup, catalogue, documents, modes, recovery, registers, run, upgrades};
+use rondo_sim::operator::{catalogue, recovery, upgrades};
+use rondo_sim::{Setup, run};
 
 use crate::scenes;
 

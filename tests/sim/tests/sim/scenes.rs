@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use rondo_sim::fault_plan::{Fault, FaultPlan, Rates};
 pub(crate) use rondo_sim::kinds::links;
-use rondo_sim::member_plan::MemberChange::{
+use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
+use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
 };
 use rondo_sim::{BucketPlan, Setup, kinds};

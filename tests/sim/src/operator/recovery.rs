@@ -9,9 +9,9 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::Stored;
 
-use crate::process::Presence;
-use crate::setup::BucketPlan;
+use crate::plan::setup::BucketPlan;
 use crate::world::World;
+use crate::world::process::Presence;
 
 /// Name of the invariant that a refill waits only for its own sources.
 pub const INDEPENDENT: &str = "recoveries never wait for each other";

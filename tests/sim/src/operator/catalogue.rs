@@ -9,7 +9,7 @@ use rondo_server::{BucketError, Grant, Scope, Service};
 use serde_json::{Value, json};
 
 use crate::history::At;
-use crate::setup::BucketPlan;
+use crate::plan::setup::BucketPlan;
 use crate::world::World;
 
 /// Name of the invariant.
@@ -207,8 +207,9 @@ impl World {
     pub(crate) fn lost_changes(&self) -> Vec<String> {
         let mut lost = Vec::new();
         for (subject, all) in &self.catalogue.0 {
-            let get =
-                |(_, it): (_, &crate::process::Process)| simulated::on(it.machine.clone(), || subject.get(&it.service));
+            let get = |(_, it): (_, &crate::world::process::Process)| {
+                simulated::on(it.machine.clone(), || subject.get(&it.service))
+            };
             let mut shown: Vec<Value> = self.running().map(get).collect();
             shown.dedup();
             let last_began = all.iter().filter(|one| one.acknowledged.is_some()).map(|one| one.began).max();

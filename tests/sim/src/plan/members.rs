@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rondo_ring::Random;
 
-use crate::fault_plan::FaultPlan;
 use crate::history::At;
+use crate::plan::faults::FaultPlan;
 
 /// Times of the first change and of the last one.
 const BEGINS_AT: At = Duration::from_secs(2);

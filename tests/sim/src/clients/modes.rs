@@ -12,11 +12,11 @@ use rondo_storage::Key;
 use rondo_storage::store::Operation;
 use serde_json::json;
 
-use crate::catalogue::set_bucket;
-use crate::client::LAST_TIMEOUT;
-use crate::machine::draw;
-use crate::registers::plain_change;
+use crate::clients::objects::LAST_TIMEOUT;
+use crate::clients::registers::plain_change;
+use crate::operator::catalogue::set_bucket;
 use crate::world::World;
+use crate::world::machine::draw;
 
 /// Name of the invariant.
 pub const NAME: &str = "a change of the mode hides no write, and leaves a bucket that works";

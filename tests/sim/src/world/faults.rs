@@ -7,10 +7,10 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, Keyspace};
 
-use crate::fault_plan::{Fault, Rates};
-use crate::machine::SlowDisks;
-use crate::process::{Node, Presence};
+use crate::plan::faults::{Fault, Rates};
 use crate::world::World;
+use crate::world::machine::SlowDisks;
+use crate::world::process::{Node, Presence};
 
 /// How long the clients go on after the end of the faults.
 const CLIENTS_GO_ON: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use parking_lot::Mutex;
 use rondo_host::simulated::{self, BoxFuture};
 
-use crate::machine::Machine;
+use crate::world::machine::Machine;
 use crate::world::{Event, World};
 
 /// What the processes leave for the world to do.

@@ -16,13 +16,13 @@ use rondo_storage::versions::document::{Action, Edit, Fields, Path};
 use rondo_storage::versions::{Conflict, Object};
 use serde_json::{Value, json};
 
-use crate::catalogue::set_bucket;
-use crate::client::LAST_TIMEOUT;
+use crate::clients::objects::LAST_TIMEOUT;
+use crate::clients::registers::plain_change;
 use crate::history::At;
 use crate::invariants::is_not_applied;
-use crate::machine::draw;
-use crate::registers::plain_change;
+use crate::operator::catalogue::set_bucket;
 use crate::world::World;
+use crate::world::machine::draw;
 
 /// Name of the invariant.
 pub const NAME: &str = "a document shows each edit once, until it is replaced";

@@ -8,9 +8,9 @@ use rondo_ring::{ClusterVersion, Topology};
 use rondo_server::UpgradeCommand;
 use rondo_storage::engine::memory::CrashLoss;
 
-use crate::fault_plan::Fault;
-use crate::process::Presence;
+use crate::plan::faults::Fault;
 use crate::world::World;
+use crate::world::process::Presence;
 
 /// Name of the invariant G18.
 pub const KNOWN_BY_ALL: &str = "every member knows the cluster version";

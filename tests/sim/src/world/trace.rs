@@ -5,8 +5,8 @@ use std::io;
 use rondo_ring::{Random, simulation};
 use tracing::subscriber::DefaultGuard;
 
-use crate::facts::Logged;
 use crate::history::At;
+use crate::world::facts::Logged;
 
 /// Records every event of a run. Equal runs have equal hashes. The text is kept only on request.
 #[derive(Debug, Default)]

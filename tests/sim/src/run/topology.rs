@@ -10,9 +10,9 @@ use rondo_storage::engine::Engine;
 use rondo_storage::engine::Keyspace;
 
 use crate::invariants::{moves, ownership, successors};
-use crate::process::{Node, Presence, Process};
-use crate::setup::{BucketPlan, factor};
+use crate::plan::setup::{BucketPlan, factor};
 use crate::world::World;
+use crate::world::process::{Node, Presence, Process};
 
 impl World {
     /// Notes a topology that a node has on disk as decided.

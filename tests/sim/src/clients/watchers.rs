@@ -9,8 +9,8 @@ use rondo_storage::versions::Object;
 use std::collections::BTreeMap;
 
 use crate::history::At;
-use crate::machine::Machine;
 use crate::world::World;
+use crate::world::machine::Machine;
 
 /// Name of the invariant.
 pub const NAME: &str = "a watcher learns of writes, and of nothing else";

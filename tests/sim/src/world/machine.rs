@@ -9,10 +9,10 @@ use rondo_host::simulated::{BoxFuture, DiskWork, Host, Link};
 use rondo_ring::{ClusterVersion, Random, simulation};
 use rondo_storage::store::WallClock;
 
-use crate::clock::Wall;
-use crate::network;
-use crate::tasks::Inbox;
 use crate::world::World;
+use crate::world::clock::Wall;
+use crate::world::network;
+use crate::world::tasks::Inbox;
 
 /// How often the disks are slow at present, per thousand.
 #[derive(Clone, Copy, Debug, Default)]

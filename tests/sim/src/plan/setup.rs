@@ -6,9 +6,9 @@ use rondo_gossip::upgrade::UpgradeOptions;
 use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
 
-use crate::fault_plan::{Fault, FaultPlan};
 use crate::history::At;
-use crate::member_plan::{MemberChange, MemberPlan};
+use crate::plan::faults::{Fault, FaultPlan};
+use crate::plan::members::{MemberChange, MemberPlan};
 
 /// The setup of one run.
 #[derive(Clone, Debug)]

@@ -12,13 +12,13 @@ use rondo_server::{MembershipEnd, Server, ServerError, Service};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::{DataDirectory, Store};
 
-use crate::clock::Wall;
-use crate::disk::Disk;
 use crate::history::At;
-use crate::machine::Machine;
-use crate::setup::factor;
-use crate::tap::Tap;
+use crate::plan::setup::factor;
 use crate::world::World;
+use crate::world::clock::Wall;
+use crate::world::disk::Disk;
+use crate::world::machine::Machine;
+use crate::world::tap::Tap;
 
 /// How long a process that ends by itself goes on with the requests that it has.
 const DRAINING: Duration = Duration::from_millis(500);

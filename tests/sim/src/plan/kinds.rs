@@ -6,10 +6,10 @@ use std::time::Duration;
 use rondo_gossip::upgrade::UpgradeOptions;
 use rondo_ring::Random;
 
-use crate::fault_plan::{Fault, FaultPlan, Rates};
 use crate::history::At;
-use crate::member_plan::{MemberChange, MemberPlan};
-use crate::setup::{BucketPlan, Setup};
+use crate::plan::faults::{Fault, FaultPlan, Rates};
+use crate::plan::members::{MemberChange, MemberPlan};
+use crate::plan::setup::{BucketPlan, Setup};
 
 /// A kind of run.
 pub type Kind = fn(u64) -> Setup;

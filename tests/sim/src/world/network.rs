@@ -11,8 +11,8 @@ use rondo_host::simulated::{BoxFuture, Link};
 use rondo_peers::SimulatedSession;
 use tokio::sync::oneshot;
 
-use crate::machine::Machine;
 use crate::world::World;
+use crate::world::machine::Machine;
 
 /// Longest time that a message takes.
 const LATE_MAX: Duration = Duration::from_secs(25);

@@ -15,7 +15,7 @@ use rondo_storage::Key;
 use rondo_storage::store::Store;
 use rondo_storage::versions::Object;
 
-use crate::machine::draw;
+use crate::world::machine::draw;
 
 /// A handler in front of the node's own.
 pub(crate) struct Tap {

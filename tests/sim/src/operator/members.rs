@@ -8,9 +8,9 @@ use rondo_ring::NodeId;
 use rondo_ring::topology::{Change, ChangeRefused, Role};
 use rondo_storage::engine::memory::CrashLoss;
 
-use crate::member_plan::MemberChange;
-use crate::process::Presence;
+use crate::plan::members::MemberChange;
 use crate::world::World;
+use crate::world::process::Presence;
 
 /// Most nodes that run at a time.
 const NODES_MAX: usize = 9;

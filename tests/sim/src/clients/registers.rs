@@ -13,7 +13,7 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, LEASE, Operation as Asked};
 use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object};
 
-use crate::client::{AVAILABLE, LAST_TIMEOUT};
+use crate::clients::objects::{AVAILABLE, LAST_TIMEOUT};
 use crate::world::World;
 
 /// Name of the invariant.

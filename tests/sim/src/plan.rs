@@ -1,0 +1,6 @@
+//! What a seed draws before a run.
+
+pub mod faults;
+pub mod kinds;
+pub mod members;
+pub(crate) mod setup;
