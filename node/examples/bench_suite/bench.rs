@@ -35,9 +35,19 @@ pub(crate) fn report(connections: u16, endpoints: &str, line: &str) -> Result<Va
     serde_json::from_slice(&output.stdout).map_err(|_| format!("rondo bench {line}: {}", output.status).into())
 }
 
+/// Like [`run_requests`], but one request in a hundred may fail. A node refuses what its disk cannot do in time, and one
+/// stall must not end a long measurement. `rondo bench` prints how many have failed.
+pub(crate) fn run_most_requests(sizes: &Sizes, endpoints: &str, requests: u64, line: &str) -> Result<Figures> {
+    tolerating(requests / 100, sizes, endpoints, &format!("--requests {requests} --warmup 0s {line}"))
+}
+
 fn start(sizes: &Sizes, endpoints: &str, line: &str) -> Result<Figures> {
+    tolerating(0, sizes, endpoints, line)
+}
+
+fn tolerating(failures: u64, sizes: &Sizes, endpoints: &str, line: &str) -> Result<Figures> {
     let report = report(sizes.connections, endpoints, line)?;
-    if report["unexpected"] != 0 {
+    if report["unexpected"].as_u64().is_none_or(|failed| failed > failures) {
         return Err(format!("rondo bench {line}: {}", report["first_unexpected"]).into());
     }
     let number = |value: &Value| value.as_f64().ok_or_else(|| format!("a figure is missing in {report}"));

@@ -1,10 +1,14 @@
 //! Compares few keys with many: what a request costs when the data has grown.
 
+use std::time::Duration;
+
 use crate::bench::{self, preload};
-use crate::memory::become_quiet;
+use crate::memory::become_quiet_for;
 use crate::process::Cluster;
 use crate::{Result, Sizes};
 
+/// Memtables are flushed after 5 s without writes.
+const FLUSHED: Duration = Duration::from_secs(8);
 /// Reads come first for every set of keys, because concurrent writes to few keys leave siblings.
 const KINDS: [(&str, &str); 2] = [("GET R=2", "--mix get --r 2"), ("PUT W=2", "--mix put --w 2")];
 
@@ -55,7 +59,7 @@ pub(crate) fn store(sizes: &Sizes, cluster: &Cluster, bucket: &str, line: &str) 
     cluster.rondo(&["bucket", "set", bucket, "durability=interval"])?;
     preload(sizes, &cluster.endpoints(), line)?;
     cluster.rondo(&["bucket", "set", bucket, "durability=fsync"])?;
-    become_quiet(cluster)
+    become_quiet_for(cluster, FLUSHED)
 }
 
 fn of_bucket(bucket: &str, keys: u64) -> String {

@@ -41,7 +41,7 @@ struct Idle {
 
 impl Idle {
     fn share(&self) -> f64 {
-        self.join.copied(None).mib_per_second() / self.stream.mib_per_second()
+        self.join.mib_per_second() / self.stream.mib_per_second()
     }
 }
 
@@ -66,8 +66,12 @@ impl Loaded {
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     eprintln!("copying a file");
     let file = copy_file(sizes)?;
-    let (Idle { join: idle, cpu_seconds, stream }, shares) = median_round(sizes, idle, Idle::share)?;
-    let (Loaded { join, rate, before, during, after }, rises) = median_round(sizes, under_load, Loaded::rise)?;
+    let rounds = (0..sizes.rounds).map(|_| Ok((idle(sizes)?, under_load(sizes)?))).collect::<Result<Vec<_>>>()?;
+    let speeds = listed(&rounds, |(idle, loaded)| loaded.join.mib_per_second() / idle.join.mib_per_second());
+    let (idle, loaded): (Vec<_>, Vec<_>) = rounds.into_iter().unzip();
+    let (shares, rises) = (listed(&idle, Idle::share), listed(&loaded, Loaded::rise));
+    let Idle { join: idle, cpu_seconds, stream } = median_round(idle, |idle| idle.join.mib_per_second());
+    let Loaded { join, rate, before, during, after } = median_round(loaded, Loaded::rise);
     Ok(format!(
         "{} GiB on each of three nodes, values of {VALUE_KIB} KiB, in {}\n\n\
          | | GiB | seconds | MiB/s | CPU s/GiB, all nodes | whole join, s |\n|---|---|---|---|---|---|\n\
@@ -76,6 +80,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
          | one thread copies a file | {} | – |\n\
          | one core sends a file to itself and writes it | {} | – |\n\n\
          Speed of the join without clients, as a share of the last row, in each round: {shares}.\n\
+         Speed under load, as a share of that without clients, in each round: {speeds}.\n\
          p99 while the new node copies, as a multiple of that before, in each round: {rises}.\n\
          The tables have the median rounds.\n\n\
          | {rate:.0} requests/s | p99 ms, median of parts of {} | highest |\n|---|---|---|\n\
@@ -97,12 +102,15 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     ))
 }
 
-/// Repeats a measurement. Returns the round with the median figure, and the figures of all rounds.
-fn median_round<T>(sizes: &Sizes, measure: fn(&Sizes) -> Result<T>, figure: fn(&T) -> f64) -> Result<(T, String)> {
-    let mut rounds = (0..sizes.rounds).map(|_| measure(sizes)).collect::<Result<Vec<_>>>()?;
-    let figures: Vec<String> = rounds.iter().map(|round| format!("{:.2}", figure(round))).collect();
+/// Lists a figure of all rounds.
+fn listed<T>(rounds: &[T], figure: fn(&T) -> f64) -> String {
+    rounds.iter().map(|round| format!("{:.2}", figure(round))).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the round with the median figure.
+fn median_round<T>(mut rounds: Vec<T>, figure: fn(&T) -> f64) -> T {
     rounds.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
-    Ok((rounds.swap_remove(rounds.len() / 2), figures.join(", ")))
+    rounds.swap_remove(rounds.len() / 2)
 }
 
 /// Returns two cells of a table: the median and the highest p99 of the parts.
@@ -163,6 +171,7 @@ fn under_load(sizes: &Sizes) -> Result<Loaded> {
         return Err(format!("the new node copied for less than {}; raise BENCH_JOIN_GIB", sizes.duration).into());
     }
     let after = (0..QUIET_PARTS).map(|_| part()).collect::<Result<Vec<_>>>()?;
+    eprintln!("join: {}", join.copied(None).cells());
     eprintln!("p99 before: {}; during: {}; after: {}", p99(&before), p99(&during), p99(&after));
     Ok(Loaded { join, rate, before, during, after })
 }
@@ -197,6 +206,10 @@ impl Join {
             self.copying.start = Instant::now();
         }
         Ok(())
+    }
+
+    fn mib_per_second(&self) -> f64 {
+        self.copied(None).mib_per_second()
     }
 
     fn copied(&self, cpu_seconds: Option<f64>) -> Copied {

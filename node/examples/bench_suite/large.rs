@@ -2,6 +2,7 @@
 //! page cache cannot hide the disk. Making one needs root.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,26 +13,33 @@ use rustix::fs::{Advice, fadvise, major, minor};
 
 use crate::bench::{self, Figures};
 use crate::process::{Running, local, metric, program, ready};
-use crate::{Result, Sizes};
+use crate::{Result, Sizes, batches};
 
 const LARGE_BYTES: u64 = 10 << 10;
 const SMALL_BYTES: u64 = 100;
+const KIB: f64 = (1 << 10) as f64;
 const MIB: f64 = (1 << 20) as f64;
-const PARTITIONS: f64 = 256.0;
+const PARTITIONS: u16 = 256;
+const BUCKET: &str = "first";
+/// The further keys are written in this many turns.
+const TURNS: u64 = 5;
+const COLD_GETS_MAX: u64 = 50_000;
 const OVERWRITES: u64 = 5;
 /// The engine has settled if the size of its tables stays the same for this long.
 const SETTLED: Duration = Duration::from_secs(12);
 const TREES_WITHIN: Duration = Duration::from_secs(3_600);
 
-const ROWS: [&str; 10] = [
+const ROWS: [&str; 12] = [
     "bytes written for each byte stored",
     "PUTs/s of further keys",
     "CPU µs for each of them",
+    "KiB written for each of them",
     "ready after SIGKILL, s",
     "Merkle trees complete, s",
     "read until then, of the data",
     "cold GETs/s",
     "disk reads for each",
+    "KiB read for each",
     "resident MiB",
     "disk in use, of the data",
 ];
@@ -41,64 +49,120 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let (mut head, mut rows) = ("| |".to_string(), ROWS.map(|row| format!("| {row} |")));
     let kinds = [(LARGE_BYTES, large_keys), (SMALL_BYTES, sizes.large_keys)];
     for (value_bytes, most) in kinds.into_iter().filter(|(_, keys)| *keys >= 100) {
-        for keys in [most / 10, most] {
-            eprintln!("storing {keys} values of {value_bytes} bytes");
+        for (keys, figures) in compare(sizes, value_bytes, most)? {
             head += &format!(" {keys} × {value_bytes} B |");
-            for (row, figure) in rows.iter_mut().zip(measure(sizes, value_bytes, keys, most / 20)?) {
+            for (row, figure) in rows.iter_mut().zip(figures) {
                 *row += &if figure < 100.0 { format!(" {figure:.2} |") } else { format!(" {figure:.0} |") };
             }
         }
+        eprintln!("{head}\n{}", rows.join("\n"));
     }
     let line = "|---".repeat(head.matches('|').count() - 1) + "|";
     let garbage = if large_keys < 100 { String::new() } else { overwritten(sizes, large_keys / 10)? };
     Ok(format!("{head}\n{line}\n{}\n{garbage}", rows.join("\n")))
 }
 
-/// Returns the figures of [`ROWS`]. The data is the bytes of the values.
-fn measure(sizes: &Sizes, value_bytes: u64, keys: u64, further: u64) -> Result<[f64; ROWS.len()]> {
-    let site = Site::new(sizes)?;
-    let (node, data) = (site.start()?, ((keys + further) * value_bytes) as f64);
-    site.put("first", keys, value_bytes)?;
-    let puts = site.put("further", further, value_bytes)?;
-    let written = io_bytes(&node, "write_bytes")?;
-    node.kill()?;
-    forget(site.directory.path())?;
-    let began = Instant::now();
-    let node = site.start()?;
-    let until_ready = began.elapsed();
-    while site.metric("rondo_store_digests_ready")? < PARTITIONS {
-        if began.elapsed() > TREES_WITHIN {
-            return Err(format!("the Merkle trees are not complete after {TREES_WITHIN:?}").into());
-        }
-        sleep(Duration::from_millis(200));
+/// Returns the number of keys and the figures of [`ROWS`], for a tenth of the keys and for all. Both nodes get a twentieth
+/// more, in turns.
+fn compare(sizes: &Sizes, value_bytes: u64, most: u64) -> Result<[(u64, [f64; ROWS.len()]); 2]> {
+    let mut both = [Filled::new(sizes, 0, value_bytes, most / 10)?, Filled::new(sizes, 1, value_bytes, most)?];
+    for _ in 0..TURNS {
+        both.iter_mut().try_for_each(|filled| filled.put_further(most / 20 / TURNS))?;
     }
-    let (until_trees, read) = (began.elapsed(), io_bytes(&node, "read_bytes")?);
-    let used = site.settled_bytes()?;
-    let line = format!("--bucket first --keys {keys} --mix get --r 1");
-    let requests = further.min(200_000);
-    bench::run_requests(sizes, &site.endpoint(), requests, &format!("{line} --seed 2"))?;
-    let reads_before = disk_reads(site.directory.path())?;
-    let gets = bench::run_requests(sizes, &site.endpoint(), requests, &format!("{line} --seed 3"))?;
-    Ok([
-        written / data,
-        puts.requests_per_second,
-        puts.cpu_us,
-        until_ready.as_secs_f64(),
-        until_trees.as_secs_f64(),
-        read / data,
-        gets.requests_per_second,
-        (disk_reads(site.directory.path())? - reads_before) / requests as f64,
-        site.metric("process_resident_memory_bytes")? / MIB,
-        used / data,
-    ])
+    let costs = [both[0].further_costs()?, both[1].further_costs()?];
+    eprintln!("{:?}: {costs:.2?}", &ROWS[..4]);
+    let [few, many] = both;
+    Ok([(few.keys, few.crash(costs[0])?), (many.keys, many.crash(costs[1])?)])
+}
+
+/// A node with its data.
+struct Filled<'a> {
+    node: Running,
+    site: Site<'a>,
+    value_bytes: u64,
+    keys: u64,
+    /// The CPU seconds and the written bytes of the process before the further keys.
+    before: (f64, f64),
+    further: u64,
+    turns: Vec<Figures>,
+}
+
+impl<'a> Filled<'a> {
+    fn new(sizes: &'a Sizes, number: u16, value_bytes: u64, keys: u64) -> Result<Self> {
+        eprintln!("storing {keys} values of {value_bytes} bytes");
+        let site = Site::new(sizes, number)?;
+        let node = site.start()?;
+        site.fill(keys, value_bytes)?;
+        site.settled_bytes()?;
+        let before = (site.metric("process_cpu_seconds_total")?, io_bytes(&node, "write_bytes")?);
+        Ok(Self { node, site, value_bytes, keys, before, further: 0, turns: Vec::new() })
+    }
+
+    fn put_further(&mut self, keys: u64) -> Result<()> {
+        let line = format!("--bucket further-{} --keys {keys} --value-size {}", self.turns.len(), self.value_bytes);
+        self.turns.push(self.site.bench(keys, &format!("{line} --distribution sequential --mix put"))?);
+        self.further += keys;
+        Ok(())
+    }
+
+    /// Returns the first four figures. They include the flushes and merges between the turns.
+    fn further_costs(&self) -> Result<[f64; 4]> {
+        let (cpu, written) = (self.site.metric("process_cpu_seconds_total")?, io_bytes(&self.node, "write_bytes")?);
+        Ok([
+            written / self.data_bytes(),
+            bench::median(&self.turns).requests_per_second,
+            (cpu - self.before.0) * 1e6 / self.further as f64,
+            (written - self.before.1) / KIB / self.further as f64,
+        ])
+    }
+
+    /// The bytes of the values.
+    fn data_bytes(&self) -> f64 {
+        ((self.keys + self.further) * self.value_bytes) as f64
+    }
+
+    /// Kills the node, starts it with an empty page cache and reads from it. Returns all figures.
+    fn crash(self, [amplification, puts, cpu_us, put_kib]: [f64; 4]) -> Result<[f64; ROWS.len()]> {
+        let (data, site, requests) = (self.data_bytes(), self.site, self.further.min(COLD_GETS_MAX));
+        self.node.kill()?;
+        forget(site.directory.path())?;
+        let began = Instant::now();
+        let node = site.start()?;
+        let until_ready = began.elapsed();
+        while site.metric("rondo_store_digests_ready")? < f64::from(PARTITIONS) {
+            if began.elapsed() > TREES_WITHIN {
+                return Err(format!("the Merkle trees are not complete after {TREES_WITHIN:?}").into());
+            }
+            sleep(Duration::from_millis(200));
+        }
+        let (until_trees, read) = (began.elapsed(), io_bytes(&node, "read_bytes")?);
+        let used = site.settled_bytes()?;
+        let line = format!("--bucket {BUCKET} --keys {} --mix get --r 1", self.keys);
+        site.bench(requests, &format!("{line} --seed 2"))?;
+        let (reads_before, bytes_before) = (disk_reads(site.directory.path())?, io_bytes(&node, "read_bytes")?);
+        let gets = site.bench(requests, &format!("{line} --seed 3"))?;
+        Ok([
+            amplification,
+            puts,
+            cpu_us,
+            put_kib,
+            until_ready.as_secs_f64(),
+            until_trees.as_secs_f64(),
+            read / data,
+            gets.requests_per_second,
+            (disk_reads(site.directory.path())? - reads_before) / requests as f64,
+            (io_bytes(&node, "read_bytes")? - bytes_before) / KIB / requests as f64,
+            site.metric("process_resident_memory_bytes")? / MIB,
+            used / data,
+        ])
+    }
 }
 
 fn overwritten(sizes: &Sizes, keys: u64) -> Result<String> {
-    let site = Site::new(sizes)?;
+    let site = Site::new(sizes, 0)?;
     let _node = site.start()?;
-    site.put("first", keys, LARGE_BYTES)?;
-    let line = format!("--bucket first --keys {keys} --value-size {LARGE_BYTES} --mix put");
-    bench::run_requests(sizes, &site.endpoint(), OVERWRITES * keys, &line)?;
+    site.fill(keys, LARGE_BYTES)?;
+    site.bench(OVERWRITES * keys, &format!("--bucket {BUCKET} --keys {keys} --value-size {LARGE_BYTES} --mix put"))?;
     let data = (keys * LARGE_BYTES) as f64;
     let (at_once, settled) = (site.used_bytes()? / data, site.settled_bytes()? / data);
     Ok(format!(
@@ -110,41 +174,46 @@ fn overwritten(sizes: &Sizes, keys: u64) -> Result<String> {
 /// The directory and the control group of a node. Both are removed on drop.
 struct Site<'a> {
     sizes: &'a Sizes,
+    client: SocketAddr,
     directory: tempfile::TempDir,
     group: Option<Group>,
 }
 
 impl<'a> Site<'a> {
-    fn new(sizes: &'a Sizes) -> Result<Self> {
+    fn new(sizes: &'a Sizes, number: u16) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("rondo-bench-").tempdir_in(&sizes.directory)?;
-        let group = (sizes.large_memory_mib > 0).then(|| Group::new(sizes.large_memory_mib << 20)).transpose()?;
-        Ok(Self { sizes, directory, group })
+        let group = (sizes.large_memory_mib > 0).then(|| Group::new(number, sizes.large_memory_mib << 20));
+        Ok(Self { sizes, client: local(sizes.port + 10 * number), directory, group: group.transpose()? })
     }
 
     fn start(&self) -> Result<Running> {
         let members = self.group.as_ref().map_or_else(|| "/dev/null".into(), |group| group.0.join("cgroup.procs"));
         let mut command = Command::new("sh");
         command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(members).arg(program("rondo")?);
-        command.args(["server", "--name", "n1", "--bootstrap-expect", "1", "--client-addr", &self.endpoint()]);
-        command.args(["--peer-addr", &local(self.sizes.port + 1).to_string()]);
+        command.args(["server", "--name", "n1", "--bootstrap-expect", "1", "--client-addr", &self.client.to_string()]);
+        command
+            .args(["--peer-addr", &local(self.client.port() + 1).to_string()])
+            .env("RONDO_PARTITIONS", PARTITIONS.to_string());
         command.arg("--data-dir").arg(self.directory.path().join("n1")).env("RONDO_N", "1");
         let node = Running::start(command, &self.directory.path().join("n1.log"))?;
-        ready(local(self.sizes.port)).map(|_| node)
+        ready(self.client).map(|_| node)
     }
 
-    fn endpoint(&self) -> String {
-        local(self.sizes.port).to_string()
+    fn bench(&self, requests: u64, line: &str) -> Result<Figures> {
+        bench::run_most_requests(self.sizes, &self.client.to_string(), requests, line)
     }
 
     fn metric(&self, name: &str) -> Result<f64> {
-        metric(local(self.sizes.port), name)
+        metric(self.client, name)
     }
 
     /// Writes each key once.
-    fn put(&self, bucket: &str, keys: u64, value_bytes: u64) -> Result<Figures> {
-        let line =
-            format!("--bucket {bucket} --keys {keys} --value-size {value_bytes} --distribution sequential --mix put");
-        bench::run_requests(self.sizes, &self.endpoint(), keys, &line)
+    fn fill(&self, keys: u64, value_bytes: u64) -> Result<()> {
+        if value_bytes == SMALL_BYTES {
+            return batches::store(self.client, BUCKET, keys, value_bytes);
+        }
+        let line = format!("--bucket {BUCKET} --keys {keys} --value-size {value_bytes}");
+        bench::preload(self.sizes, &self.client.to_string(), &line)
     }
 
     fn used_bytes(&self) -> Result<f64> {
@@ -166,13 +235,13 @@ impl<'a> Site<'a> {
 struct Group(PathBuf);
 
 impl Group {
-    fn new(memory_bytes: u64) -> Result<Self> {
+    fn new(number: u16, memory_bytes: u64) -> Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let (parent, limit) = match own.lines().find_map(|line| line.split_once(":memory:")) {
             Some((_, own)) => (format!("/sys/fs/cgroup/memory{own}"), "memory.limit_in_bytes"),
             None => ("/sys/fs/cgroup".to_owned(), "memory.max"),
         };
-        let group = Self(Path::new(&parent).join(format!("rondo-bench-{}", std::process::id())));
+        let group = Self(Path::new(&parent).join(format!("rondo-bench-{}-{number}", std::process::id())));
         let made = fs::create_dir(&group.0).and_then(|()| fs::write(group.0.join(limit), memory_bytes.to_string()));
         made.map_err(|error| {
             format!("{}: {error}; run as root, or in a container with BENCH_LARGE_MEMORY_MIB=0", group.0.display())

@@ -4,6 +4,7 @@
 #![allow(clippy::print_stdout, reason = "prints tables")]
 
 mod backup;
+mod batches;
 mod bench;
 mod catalogue;
 mod compare;

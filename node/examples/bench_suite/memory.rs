@@ -40,11 +40,16 @@ pub(crate) fn filled(sizes: &Sizes, nodes: u16) -> Result<Cluster> {
 
 /// Waits until the nodes are idle. Flushes, compactions and repairs continue after the last write.
 pub(crate) fn become_quiet(cluster: &Cluster) -> Result<()> {
+    become_quiet_for(cluster, QUIET)
+}
+
+/// The same, with another length of the quiet time.
+pub(crate) fn become_quiet_for(cluster: &Cluster, quiet: Duration) -> Result<()> {
     let begin = Instant::now();
     loop {
         let before = cluster.cpu_seconds()?;
-        sleep(QUIET);
-        if (cluster.cpu_seconds()? - before) / QUIET.as_secs_f64() < QUIET_SHARE * cluster.clients.len() as f64 {
+        sleep(quiet);
+        if (cluster.cpu_seconds()? - before) / quiet.as_secs_f64() < QUIET_SHARE * cluster.clients.len() as f64 {
             return Ok(());
         }
         if begin.elapsed() > QUIET_WITHIN {

@@ -179,10 +179,15 @@ pub(crate) fn get(address: SocketAddr, path: &str) -> Option<String> {
 
 /// Like [`get`], with any method and a body.
 pub(crate) fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> Option<String> {
+    request_with(address, &format!("{method} {path} HTTP/1.1"), body)
+}
+
+/// Like [`request`]. `head` is the first line, and any further headers.
+pub(crate) fn request_with(address: SocketAddr, head: &str, body: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(READY_WITHIN)).ok()?;
     let headers = format!("Host: {address}\r\nConnection: close\r\nContent-Length: {}", body.len());
-    stream.write_all(format!("{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes()).ok()?;
+    stream.write_all(format!("{head}\r\n{headers}\r\n\r\n{body}").as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     Some(answer)

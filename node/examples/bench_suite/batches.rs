@@ -1,0 +1,38 @@
+//! Stores many small values in batches, which is faster than a request for each.
+
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::thread;
+
+use rondo_ring::Random;
+
+use crate::Result;
+use crate::process::{request_with, wait};
+
+const LINES: u64 = 1_000;
+const SENDERS: u64 = 16;
+
+/// Stores random letters under the first `keys` keys of `rondo bench`.
+pub(crate) fn store(client: SocketAddr, bucket: &str, keys: u64, value_bytes: u64) -> Result<()> {
+    let send = move |sender: u64| {
+        let mut firsts = (sender * LINES..keys).step_by((SENDERS * LINES) as usize);
+        firsts.try_for_each(|first| store_one(client, bucket, first..keys.min(first + LINES), value_bytes))
+    };
+    thread::scope(|scope| {
+        let senders: Vec<_> = (0..SENDERS).map(|sender| scope.spawn(move || send(sender))).collect();
+        senders.into_iter().try_for_each(|sender| sender.join().map_err(|_| "a thread that stores has panicked")?)
+    })
+}
+
+/// Repeats the batch until all of its lines succeed.
+fn store_one(client: SocketAddr, bucket: &str, keys: Range<u64>, value_bytes: u64) -> Result<()> {
+    let (mut random, mut body) = (Random::new(keys.start), String::new());
+    for key in keys {
+        let text: String = (0..value_bytes).map(|_| char::from(b'a' + random.below(26) as u8)).collect();
+        writeln!(body, r#"{{"op":"put","bucket":"{bucket}","key":"{key:016}","text":"{text}"}}"#)?;
+    }
+    let send = || request_with(client, "POST /v1/batch HTTP/1.0\r\nContent-Type: application/x-ndjson", &body);
+    let is_stored = |answer: String| answer.matches(r#""status":204"#).count() == body.lines().count();
+    wait(|| send().is_some_and(is_stored), "a batch is not stored").map(drop)
+}
