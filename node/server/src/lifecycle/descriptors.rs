@@ -6,6 +6,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// For the engine's tables, which all stay open: 256 GiB in tables of 64 MiB.
 const TABLES: u64 = 4_096;
+/// For further tables, up to 2 TiB, if the hard limit allows them. Clients do not give way to these.
+const FURTHER_TABLES: u64 = 7 * TABLES;
 /// For listeners, the commit log, small files and the runtime.
 const OTHERS: u64 = 256;
 /// For the runtime of each worker.
@@ -18,7 +20,7 @@ pub fn provide(settings: &mut Settings) {
     let reserved = PeerOptions::default().server.connections_max as u64 + TABLES + OTHERS;
     let needed = connections.saturating_add(reserved + workers);
     // A sandbox may refuse the change. The limit then stays as it was.
-    let _ = setrlimit(Resource::Nofile, raised(getrlimit(Resource::Nofile), needed));
+    let _ = setrlimit(Resource::Nofile, raised(getrlimit(Resource::Nofile), needed.saturating_add(FURTHER_TABLES)));
     let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let shared = allowed.saturating_sub(workers);
     // Few nodes need the whole reserve, so clients keep half of a low limit.
