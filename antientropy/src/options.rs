@@ -19,11 +19,24 @@ pub struct AntiEntropyOptions {
     pub reap_interval_ms: u32,
     /// The number of days in which everything on the disk is read and checked once, 1 to 365; 0: only on request.
     pub scrub_days: u32,
+    /// How high the p99 of clients may rise while partitions change hands, in percent of its usual value, 110 to 10,000.
+    /// Above it the copies slow down.
+    pub transfer_p99_percent: u32,
+    /// The longest pause between two pages that this node copies, whatever it or the source would need for clients, 0 to
+    /// 125. A page has up to 512 KiB.
+    pub transfer_pause_ms_max: u32,
 }
 
 impl Default for AntiEntropyOptions {
     fn default() -> Self {
-        Self { interval_ms: 2_000, confirm_after_ms: 300, reap_interval_ms: 60_000, scrub_days: 14 }
+        Self {
+            interval_ms: 2_000,
+            confirm_after_ms: 300,
+            reap_interval_ms: 60_000,
+            scrub_days: 14,
+            transfer_p99_percent: 250,
+            transfer_pause_ms_max: 125,
+        }
     }
 }
 
@@ -49,6 +62,8 @@ impl AntiEntropyOptions {
             ("confirm_after_ms", self.confirm_after_ms, 10, 60_000),
             ("reap_interval_ms", self.reap_interval_ms, 1_000, 3_600_000),
             ("scrub_days", self.scrub_days, 0, 365),
+            ("transfer_p99_percent", self.transfer_p99_percent, 110, 10_000),
+            ("transfer_pause_ms_max", self.transfer_pause_ms_max, 0, 125),
         ];
         let bad = ranges.into_iter().find(|&(_, value, min, max)| !(min..=max).contains(&value));
         bad.map_or(Ok(()), |(setting, value, min, max)| Err(OptionError { setting, value, min, max }))

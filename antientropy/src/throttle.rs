@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use crate::AntiEntropyOptions;
+
 /// Minimum number of requests in a window. Fewer are not representative.
 const REQUESTS_MIN: u64 = 20;
 /// Maximum pause between two pages. Eight full pages a second are 4 MiB/s.
@@ -18,7 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_FIRST: Duration = Duration::from_millis(32);
 /// A transfer has ended after this many windows without a page.
 const TRANSFER_WINDOWS: u8 = 10;
-/// The target of p99, as a multiple of the usual one. Single windows are above it, and should stay below twice the usual.
+/// The target of p99 without a transfer, as a multiple of the usual one. Single windows are above it, and should stay below
+/// twice the usual.
 const TARGET: f64 = 1.5;
 /// A usual p99 below this counts as this. No page is so short that it could keep a lower target.
 const USUAL_MIN: Duration = Duration::from_millis(1);
@@ -29,8 +32,11 @@ const WEIGHT: f64 = 1.0 / 8.0;
 const DRIFT: f64 = 1.005;
 
 /// The throttle. It needs the distribution of client latencies once in each window of about a second.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Throttle {
+    /// The target of p99 during a transfer.
+    transfer_target: f64,
+    copy_pause_max: Duration,
     counts: Vec<u64>,
     /// The p99 that clients would have without background work.
     usual: Option<Duration>,
@@ -41,6 +47,19 @@ pub struct Throttle {
 }
 
 impl Throttle {
+    /// Creates a throttle that has seen no clients yet.
+    pub fn new(options: &AntiEntropyOptions) -> Self {
+        Self {
+            transfer_target: f64::from(options.transfer_p99_percent) / 100.0,
+            copy_pause_max: Duration::from_millis(options.transfer_pause_ms_max.into()),
+            counts: Vec::new(),
+            usual: None,
+            has_clients: false,
+            transfer_windows: 0,
+            pause: Duration::ZERO,
+        }
+    }
+
     /// Takes a histogram of client latencies: the upper bounds of its classes, and the total number of requests in
     /// each. There is one more class, which has no bound.
     pub fn observe(&mut self, bounds: &[Duration], counts: &[u64]) {
@@ -86,9 +105,15 @@ impl Throttle {
         self.pause.max(peers_pause.min(PAUSE_MAX))
     }
 
+    /// Like [`pause_with`](Self::pause_with), for a page of a partition that changes hands.
+    pub fn copy_pause_with(&self, peers_pause: Duration) -> Duration {
+        self.pause_with(peers_pause).min(self.copy_pause_max)
+    }
+
     fn adjust(&mut self, p99: Duration) {
+        let target = if self.transfer_windows > 0 { self.transfer_target } else { TARGET };
         let usual = self.usual.get_or_insert(p99);
-        let excess = ratio(p99, usual.mul_f64(TARGET));
+        let excess = ratio(p99, usual.mul_f64(target));
         let is_crawling = self.pause >= PAUSE_LONG;
         *usual = usual.mul_f64(match self.transfer_windows > 0 {
             false if self.pause.is_zero() || is_crawling => ratio(p99, *usual).powf(WEIGHT),

@@ -28,9 +28,14 @@ struct Node {
 }
 
 impl Node {
+    /// A node whose transfers may raise p99 by half.
     fn new() -> Self {
+        Self::of(&AntiEntropyOptions { transfer_p99_percent: 150, ..AntiEntropyOptions::default() })
+    }
+
+    fn of(options: &AntiEntropyOptions) -> Self {
         let totals = vec![0; BOUNDS_MS.len() + 1];
-        Self { throttle: Throttle::default(), totals, random: StdRng::seed_from_u64(1) }
+        Self { throttle: Throttle::new(options), totals, random: StdRng::seed_from_u64(1) }
     }
 
     /// A node that has had this p99 for a minute.
@@ -74,6 +79,29 @@ fn a_transfer_never_doubles_p99_and_uses_the_room_that_it_has() {
         assert!(highest <= 2.0 * usual, "p99 went from {usual} to {highest} ms");
         assert!(mean(&speeds) > 0.08, "an eighth of the speed fits at {usual} ms, but it was {}", mean(&speeds));
     }
+}
+
+/// The new node raises p99 by half before it copies anything, if it shares a machine or a disk with the others.
+#[test]
+fn by_default_a_transfer_has_a_quarter_of_its_speed_and_never_triples_p99() {
+    for usual in [1.1, 2.4, 2.6, 4.0, 7.0, 9.9, 11.0, 24.0] {
+        let (mut node, p99_ms) = (Node::of(&AntiEntropyOptions::default()), |speed: f64| usual * (1.5 + 2.5 * speed));
+        node.serve(60, usual);
+        let speeds = node.transfer(600, p99_ms);
+        let highest = speeds.iter().map(|speed| p99_ms(*speed)).fold(0.0, f64::max);
+        assert!(highest <= 3.0 * usual, "p99 went from {usual} to {highest} ms");
+        assert!(mean(&speeds) > 0.25, "the speed was {} at {usual} ms", mean(&speeds));
+    }
+}
+
+#[test]
+fn the_longest_pause_of_copies_holds_against_both_nodes_and_not_for_other_work() {
+    let mut node = Node::of(&AntiEntropyOptions { transfer_pause_ms_max: 8, ..AntiEntropyOptions::default() });
+    assert_eq!(node.throttle.copy_pause_with(PAUSE_MAX), Duration::from_millis(8));
+    node.serve(60, 2.0);
+    node.transfer(10, |_| 50.0);
+    assert_eq!(node.throttle.copy_pause_with(Duration::ZERO), Duration::from_millis(8));
+    assert_eq!(node.throttle.pause_with(Duration::ZERO), PAUSE_MAX);
 }
 
 #[test]
@@ -143,7 +171,7 @@ fn a_latency_that_no_pause_lowers_becomes_the_usual_one() {
 
 #[test]
 fn a_peer_cannot_stop_the_work_by_a_long_pause() {
-    assert_eq!(Throttle::default().pause_with(Duration::from_secs(60)), PAUSE_MAX);
+    assert_eq!(Node::new().throttle.pause_with(Duration::from_secs(60)), PAUSE_MAX);
 }
 
 #[test]

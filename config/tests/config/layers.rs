@@ -224,5 +224,5 @@ fn the_shipped_file_shows_every_default() {
 }
 
 fn starts_a_key(text: &str) -> bool {
-    text.split(" = ").next().is_some_and(|key| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
+    text.split(" = ").next().is_some_and(|key| key.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_')))
 }

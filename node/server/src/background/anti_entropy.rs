@@ -118,6 +118,7 @@ impl AntiEntropy {
         let ExchangeParts { options, node, store, peers, membership, buckets, clock, latencies } = parts;
         Arc::new(Self {
             schedule: Mutex::new(Schedule::new(node, options.clone())),
+            pace: Arc::new(Pace::new(&options)),
             options,
             store,
             peers,
@@ -125,7 +126,6 @@ impl AntiEntropy {
             buckets,
             clock,
             latencies,
-            pace: Arc::default(),
             sooner: Notify::new(),
             totals: ExchangeTotals::default(),
             moving: AtomicUsize::new(0),

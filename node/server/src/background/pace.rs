@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_antientropy::Throttle;
+use rondo_antientropy::{AntiEntropyOptions, Throttle};
 use tokio::time::sleep;
 
 /// Held during the pause before a page.
@@ -12,7 +12,6 @@ type Turn = tokio::sync::Mutex<()>;
 
 /// Lets the pages that this node asks for take turns. If they paused side by side, they would arrive at the same moment,
 /// and clients would wait for all of them.
-#[derive(Default)]
 pub(crate) struct Pace {
     throttle: Mutex<Throttle>,
     copies: Turn,
@@ -21,6 +20,10 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
+    pub(crate) fn new(options: &AntiEntropyOptions) -> Self {
+        Self { throttle: Mutex::new(Throttle::new(options)), copies: Turn::default(), others: Turn::default() }
+    }
+
     /// See [`Throttle::observe`].
     pub(crate) fn observe(&self, bounds: &[Duration], counts: &[u64]) {
         self.throttle.lock().observe(bounds, counts);
@@ -44,20 +47,19 @@ impl Pace {
 
     /// Waits before a page of a partition that changes hands, as long as this node and the source want.
     pub(crate) async fn before_copy(&self, peers_pause: Duration) {
-        self.wait(&self.copies, peers_pause).await;
+        wait(&self.copies, || self.throttle.lock().copy_pause_with(peers_pause)).await;
     }
 
     /// Waits before a page of other work. `peers_pause` is zero if no other node takes part.
     pub(crate) async fn before_page(&self, peers_pause: Duration) {
-        self.wait(&self.others, peers_pause).await;
+        wait(&self.others, || self.throttle.lock().pause_with(peers_pause)).await;
     }
+}
 
-    async fn wait(&self, turn: &Turn, peers_pause: Duration) {
-        let pause = || self.throttle.lock().pause_with(peers_pause);
-        if !pause().is_zero() {
-            let _turn = turn.lock().await;
-            sleep(pause()).await;
-        }
+async fn wait(turn: &Turn, pause: impl Fn() -> Duration) {
+    if !pause().is_zero() {
+        let _turn = turn.lock().await;
+        sleep(pause()).await;
     }
 }
 
@@ -69,7 +71,7 @@ mod tests {
 
     /// A node with clients, on which a transfer has begun.
     fn throttled() -> Pace {
-        let pace = Pace::default();
+        let pace = Pace::new(&AntiEntropyOptions::default());
         for requests in [0, 1_000] {
             pace.observe(&[Duration::from_millis(1)], &[requests, 0]);
         }
@@ -86,7 +88,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_without_clients_copies_one_page_at_a_time_if_its_sources_have_some() {
-        let (pace, pause) = (Pace::default(), Duration::from_millis(30));
+        let (pace, pause) = (Pace::new(&AntiEntropyOptions::default()), Duration::from_millis(30));
         let copy = |peers_pause| waited(pace.before_copy(peers_pause));
         let waits = tokio::join!(biased; copy(pause), copy(pause), copy(Duration::ZERO));
         assert_eq!(waits, (pause, pause * 2, Duration::ZERO));
