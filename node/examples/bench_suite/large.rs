@@ -94,11 +94,13 @@ impl<'a> Filled<'a> {
         let node = site.start()?;
         site.fill(keys, value_bytes)?;
         site.settled_bytes()?;
-        let before = (site.metric("process_cpu_seconds_total")?, io_bytes(&node, "write_bytes")?);
-        Ok(Self { node, site, value_bytes, keys, before, further: 0, turns: Vec::new() })
+        Ok(Self { node, site, value_bytes, keys, before: (0.0, 0.0), further: 0, turns: Vec::new() })
     }
 
     fn put_further(&mut self, keys: u64) -> Result<()> {
+        if self.turns.is_empty() {
+            self.before = (self.site.metric("process_cpu_seconds_total")?, io_bytes(&self.node, "write_bytes")?);
+        }
         let line = format!("--bucket further-{} --keys {keys} --value-size {}", self.turns.len(), self.value_bytes);
         self.turns.push(self.site.bench(keys, &format!("{line} --distribution sequential --mix put"))?);
         self.further += keys;
