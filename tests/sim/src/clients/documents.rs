@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_coordinator::{ConsistencyLevel, Failure, Origin, QuorumKind, ReadRequest, WriteRequest};
+use rondo_coordinator::{ConsistencyLevel, CoordinatorOptions, Failure, Origin, QuorumKind, ReadRequest, WriteRequest};
 use rondo_server::Service;
 use rondo_storage::Key;
 use rondo_storage::store::Change;
@@ -251,7 +251,11 @@ impl Request {
         };
         let is_before = |one: &Self, other: &Self| one.acknowledged.is_some_and(|at| at < other.began);
         let mut rivals = requests.iter().filter(replaces);
-        let is_replaced = self.is_strict && rivals.clone().any(|other| is_sure(other) && is_before(self, other));
+        // A silent owner may have carried it out too. Its copy is concurrent with all that was written without it.
+        let patience = Duration::from_millis(CoordinatorOptions::default().forward_patience_ms.into());
+        let is_single = self.acknowledged.is_some_and(|at| at - self.began < patience);
+        let is_replaced =
+            self.is_strict && is_single && rivals.clone().any(|other| is_sure(other) && is_before(self, other));
         let is_safe = self.acknowledged.is_some() && (self.is_strict || !has_losses);
         match self.effect == Effect::Remove || self.is_refused || is_replaced {
             true => 0..=0,
