@@ -402,6 +402,11 @@ impl Forwarding {
     }
 
     fn ask_next(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
+        if self.candidates.last() == Some(&self.this) {
+            // A node that found the request late is alive, so it gets a second turn before this node takes its place.
+            let was_asked_once = |node: &NodeId| self.asked.iter().filter(|&asked| asked == node).count() == 1;
+            self.candidates.extend(self.expired.drain(..).rev().filter(was_asked_once));
+        }
         let Some(to) = self.candidates.pop() else { return self.give_up(context, actions) };
         if to == self.this {
             self.is_own_turn = true;

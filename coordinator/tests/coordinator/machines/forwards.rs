@@ -117,6 +117,23 @@ fn an_owner_to_whom_it_came_too_late_is_asked_again_beside_a_silent_one() {
     assert_eq!(forwards(&actions).pop().map(|(to, _)| to), Some(owners[1]), "{actions:?}");
 }
 
+/// A fallback that coordinates counts no owner, so it would fail although all of them are alive.
+#[test]
+fn late_owners_get_a_second_turn_before_this_node_takes_their_place() {
+    let (_, view, owners) = views(0);
+    let this = view.fallbacks(key().token(), n())[0];
+    let view = Arc::new(View::new(this, view.topology().clone(), |_| Liveness::Up));
+    let request = write_request(2, QuorumKind::Sloppy, client());
+    let (mut write, mut actions) = Write::start(request, &view, &CoordinatorOptions::default(), Now::ZERO);
+    let mut asked = Vec::new();
+    while let Some((to, _)) = forwards(&actions).pop() {
+        asked.push(to);
+        actions = write.on_event(reply(to, ReplicaReply::Refused(Refusal::Expired)), ms(1));
+    }
+    assert_eq!(asked, [&owners[..], &owners].concat());
+    assert!(actions.iter().any(|action| matches!(action, Action::UpdateHints { .. })), "{actions:?}");
+}
+
 /// Retries end with the deadline. The write is then reported as not applied, which is true.
 #[test]
 fn what_came_too_late_everywhere_until_the_deadline_is_not_applied() {
