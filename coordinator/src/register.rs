@@ -56,6 +56,8 @@ pub use messages::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterR
 
 /// The pause before a request is planned anew.
 const PAUSE: Now = Now::from_millis(10);
+/// How long a request waits for a topology that other owners have, before it goes to them.
+const BEHIND_AFTER: Now = Now::from_millis(100);
 /// How often a request begins again although no owner could carry it out.
 const RETRIES_MAX: u32 = 6;
 
@@ -185,6 +187,8 @@ pub struct Register {
     cannot_lead: bool,
     /// Whether an owner has refused because the partition has other owners by now.
     has_moved: bool,
+    /// When that first happened with the present plan.
+    moved_at: Option<Now>,
     /// Whether this node has written a version for the request.
     has_proposed: bool,
     /// How often the request has begun again.
@@ -230,6 +234,7 @@ impl Register {
             yielded_to: Round(0),
             cannot_lead: false,
             has_moved: false,
+            moved_at: None,
             has_proposed: false,
             retries: 0,
             rivals: SmallVec::new(),
@@ -265,7 +270,8 @@ impl Register {
             (Step::Answered, _) => {}
             (_, RegisterEvent::Wake) if now >= self.request.deadline => self.time_out(&mut actions),
             (Step::Pausing, RegisterEvent::Wake) => {
-                self.plan = plan(&self.request, view);
+                let before = std::mem::replace(&mut self.plan, plan(&self.request, view));
+                self.moved_at.take_if(|_| before.epoch != self.plan.epoch);
                 self.find_leader(now, &mut actions);
             }
             (Step::Pausing, _) => {}
@@ -285,7 +291,7 @@ impl Register {
     fn find_leader(&mut self, now: Now, actions: &mut RegisterActions) {
         match self.request.origin {
             Origin::Client { .. } => self.forward(now, actions),
-            Origin::Peer { .. } if self.plan.owns() => self.lead(actions),
+            Origin::Peer { .. } if self.plan.owns() && !self.is_behind(now) => self.lead(actions),
             Origin::Peer { .. } if self.has_proposed => {
                 let (required, acked, n) = self.votes();
                 let failure = Failure::Unavailable { required, acked, n, outcome: Outcome::Unknown };
@@ -295,10 +301,17 @@ impl Register {
         }
     }
 
+    /// Whether this node is slow to install a topology that other owners have. They refuse it as their leader until then.
+    fn is_behind(&self, now: Now) -> bool {
+        self.moved_at.is_some_and(|at| now >= at + BEHIND_AFTER)
+    }
+
     /// Plans the request anew after a pause: the partition has other owners than planned, or another leader.
     fn pause(&mut self, now: Now, further: u32, actions: &mut RegisterActions) {
         self.enter(Step::Pausing);
-        self.has_moved = false;
+        if std::mem::take(&mut self.has_moved) {
+            self.moved_at.get_or_insert(now);
+        }
         let until = now + PAUSE * (1 + further);
         actions.push(RegisterAction::WakeAt(until.min(self.request.deadline)));
     }

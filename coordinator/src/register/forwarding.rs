@@ -3,8 +3,10 @@
 //! The first owner that seems to be up is asked. If it cannot be reached, refuses or stays silent, the next one is asked,
 //! and takes over. Every request has an id, which its key remembers for a while. So an owner recognises what another one
 //! has carried out already (L3).
+//!
+//! A node may be slow to install a topology. Its requests then go to the owners that know it.
 
-use rondo_ring::{Liveness, NodeId};
+use rondo_ring::{Epoch, Liveness, NodeId};
 use rondo_storage::versions::Round;
 use smallvec::SmallVec;
 
@@ -29,8 +31,8 @@ pub(super) struct Forwarding {
     next_ask_at: Now,
     /// The last failure that an owner has reported.
     failure: Option<Failure>,
-    /// Whether a node has answered that it does not own the key.
-    has_moved: bool,
+    /// The newest epoch with which a node has answered that it does not own the key.
+    moved_in: Option<Epoch>,
 }
 
 impl Forwarding {
@@ -52,15 +54,20 @@ impl Register {
     pub(super) fn forward(&mut self, now: Now, actions: &mut RegisterActions) {
         let mut candidates = candidates(&self.plan);
         candidates.retain(|node| *node != self.plan.this || !self.cannot_lead);
+        if self.is_behind(now) {
+            let others = self.plan.write_only.iter().filter(|owner| owner.liveness == Liveness::Up);
+            candidates.extend(others.map(|owner| owner.node).filter(|node| *node != self.plan.this));
+            candidates.sort_by_key(|node| *node == self.plan.this);
+        }
         candidates.reverse();
-        let (waiting, asked_last, failure, has_moved) = (SmallVec::new(), None, None, false);
+        let (waiting, asked_last, failure, moved_in) = (SmallVec::new(), None, None, None);
         self.enter(Step::Forwarding(Forwarding {
             candidates,
             waiting,
             asked_last,
             next_ask_at: now,
             failure,
-            has_moved,
+            moved_in,
         }));
         self.ask_next(now, actions);
     }
@@ -115,7 +122,7 @@ impl Register {
             return actions.push(RegisterAction::WakeAt(self.request.deadline));
         }
         match forwarding.failure.take() {
-            _ if forwarding.has_moved => self.pause(now, 0, actions),
+            _ if forwarding.moved_in.is_some() => self.pause(now, 0, actions),
             Some(Failure::Unavailable { required, acked, n, .. } | Failure::TimedOut { required, acked, n, .. }) => {
                 self.answer(Err(Failure::Unavailable { required, acked, n, outcome: self.outcome }), actions);
             }
@@ -182,7 +189,14 @@ impl Register {
                 forwarding.failure = Some(failure);
                 self.note_attempt(self.request.reached);
             }
-            Failure::Moved(_) => forwarding.has_moved = true,
+            Failure::Moved(owners) => {
+                if owners.since > forwarding.moved_in.unwrap_or(self.plan.epoch).max(self.plan.epoch) {
+                    let present = owners.read_set.iter().take(self.request.n.get().into()).map(|owner| owner.node);
+                    let is_new = |node: &NodeId| *node != self.plan.this && !self.plan.reads_from(*node);
+                    forwarding.candidates.insert_many(0, present.filter(is_new).rev());
+                }
+                forwarding.moved_in = forwarding.moved_in.max(Some(owners.since));
+            }
             _ => forwarding.failure = Some(failure),
         }
         self.ask_next(now, actions);

@@ -102,7 +102,10 @@ impl Register {
                 self.plan = plan(&self.request, view);
                 if self.plan.owns() { self.propose(None, actions) } else { self.pause(now, 0, actions) }
             }
-            (Leading::Electing, RegisterEvent::Elected(Err(Failure::Moved(_)))) => self.pause(now, 0, actions),
+            (Leading::Electing, RegisterEvent::Elected(Err(Failure::Moved(_)))) => {
+                self.has_moved = true;
+                self.pause(now, 0, actions);
+            }
             (Leading::Electing, RegisterEvent::Elected(Err(_))) => {
                 self.plan = plan(&self.request, view);
                 if self.may_retry() { self.retry(now, actions) } else { self.fail(now, actions) }

@@ -103,3 +103,51 @@ fn a_receiver_counts_for_a_new_leader_only_with_its_sources() {
     assert_eq!(copies_needed(&view, five, &answering), Some(4));
     assert_eq!(copies_needed(&view, five, &old[1..]), Some(2));
 }
+
+/// Refuses the first owner as a leader for as long as it tries. Returns what it does then, and when.
+fn stay_behind(origin: Origin) -> (Vec<RegisterAction>, Now) {
+    let (view, ..) = views(0);
+    let request = RegisterRequest { origin, ..leased_read() };
+    let (mut register, mut actions) = Register::start(request, &view, &CoordinatorOptions::default(), ms(0));
+    let mut now = ms(0);
+    while let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] {
+        let refused = RegisterEvent::Proposed(Err(StoreError::NotLeader(Round(0))));
+        let elect = register.on_event(step, refused, &view, now);
+        let [RegisterAction::Elect { step, .. }] = elect[..] else { panic!("{elect:?}") };
+        let moved = Failure::Moved(Move::new().refusal(3, register.planned()));
+        register.on_event(step, RegisterEvent::Elected(Err(moved)), &view, now);
+        now += ms(10);
+        actions = register.on_wake(&view, now);
+    }
+    (actions.into_vec(), now)
+}
+
+/// A slow disk can delay a topology for longer than a request may take.
+#[test]
+fn a_leader_that_stays_behind_the_topology_asks_another_owner() {
+    let (actions, now) = stay_behind(leased_read().origin);
+    assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == views(0).2[1]), "{actions:?}");
+    assert_eq!(now, ms(100));
+}
+
+#[test]
+fn a_leader_that_stays_behind_the_topology_gives_a_forwarded_request_back() {
+    let (actions, now) = stay_behind(Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE });
+    assert!(matches!(actions[..], [RegisterAction::Answer(Err(Failure::Moved(_)))]), "{actions:?}");
+    assert_eq!(now, ms(100));
+}
+
+#[test]
+fn a_node_that_stays_behind_the_topology_asks_the_owners_that_others_name() {
+    let moving = Move::new();
+    let view = moving.view(moving.outsider, 0);
+    let (mut register, mut actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
+    let mut asked = Vec::new();
+    while let [.., RegisterAction::Send { step, to, .. }] = actions[..] {
+        asked.push(to);
+        let moved = RegisterReply::Answered(Err(Failure::Moved(moving.refusal(3, register.planned()))));
+        let reply = RegisterEvent::Reply { from: to, result: Ok(ReplicaReply::Register(moved)) };
+        actions = register.on_event(step, reply, &view, ms(1));
+    }
+    assert_eq!(asked[3..], [moving.receiver]);
+}

@@ -35,4 +35,8 @@ pub(crate) const MIXED: &[u64] = &[
     // The only owner of a register took a request for late after a pause, and the coordinator did not ask it again.
     2471, 2489, // After two old disks the members could not change: the mutant "waits for lost votes".
     582,
+    // A fallback coordinated although all owners were up: `late_owners_get_a_second_turn_before_this_node_takes_their_place`.
+    1724,
+    // A slow disk made a request on a register fail: `a_leader_that_stays_behind_the_topology_asks_another_owner`.
+    4573,
 ];
