@@ -86,6 +86,8 @@ impl World {
             // The table becomes narrower long after a resize.
             self.run_until(NARROWING, Self::has_narrowest_table).await;
             self.run_until(self.setup.rests_within, Self::is_at_rest).await;
+            // An owner that has dropped an expired value meanwhile has also shortened the row's context.
+            self.run_until(SETTLING, Self::has_converged).await;
         }
         self.judge();
         self.violated(coverage::NAME, self.missing_events());
