@@ -349,7 +349,7 @@ impl World {
         self.history.count(answer.kind());
         let has_left = self.nodes[op.node].id.and_then(|id| self.topology().member(id)).is_none();
         planned::on_answer(&mut self.history, &op, &answer, has_left, now);
-        if self.serves_although_lost() {
+        if self.serves_although_lost() || self.has_unnoticed_old_disk(op.node) {
             excuse_one_vote(&mut op.request);
         }
         invariants::on_answer(&mut self.history, &op, &answer, now);
@@ -418,8 +418,8 @@ impl World {
     }
 }
 
-/// Excuses a read with R=1 from what it must know, while a node serves that was declared lost. The node may be cut off, and
-/// not know that. A read with more votes also asks a node that does. A listing may have R=1 too.
+/// Excuses a read with R=1 from what it must know, while a node serves that was declared lost or has an old disk. The node
+/// may be cut off, and not know that. A read with more votes also asks a node that does. A listing may have R=1 too.
 fn excuse_one_vote(request: &mut ClientRequest) {
     match request {
         ClientRequest::Read(read) if read.r == 1 => read.must_cover.clear(),

@@ -145,6 +145,7 @@ impl World {
     pub(crate) fn all_disks_are_whole(&mut self) -> bool {
         for node in 0..self.nodes.len() {
             self.nodes[node].has_loss &= !self.is_refilled(node);
+            self.nodes[node].is_restored &= self.nodes[node].has_loss;
         }
         // After a recovery, one member may be all that is left.
         let topology = self.topology();
@@ -166,6 +167,13 @@ impl World {
         let Node { id, process: Some(process), .. } = &self.nodes[node] else { return false };
         let mut others = self.topology().members().iter().filter(|member| Some(member.id) != *id);
         process.service.view().is_some() && others.all(|member| process.store.peer_disks().has_reported_all(member.id))
+    }
+
+    /// Whether a node has an old disk, and no member has reported to it yet. By itself it cannot tell that from a restart.
+    pub(crate) fn has_unnoticed_old_disk(&self, node: usize) -> bool {
+        let Node { is_restored: true, process: Some(process), .. } = &self.nodes[node] else { return false };
+        let has_reported = |member: &TopologyMember| process.store.peer_disks().has_reported_all(member.id);
+        !self.topology().members().iter().any(has_reported)
     }
 
     /// Whether an old disk with registers has yet to hear from a member. Only the others can tell it from a restart, so the
@@ -210,7 +218,8 @@ impl World {
         self.restored = has_registers.then_some(node);
         self.history.losses += 1;
         self.crash(node, CrashLoss::Process);
-        (self.nodes[node].disk, self.nodes[node].has_loss) = (old, true);
+        let restored = &mut self.nodes[node];
+        (restored.disk, restored.has_loss, restored.is_restored) = (old, true, true);
         self.trace.event(self.now, node, "gets an old disk", 0, String::new);
         let away = self.random.duration(Duration::from_millis(100), Duration::from_secs(4));
         self.start_later(node, away);

@@ -40,6 +40,8 @@ pub(crate) struct Node {
     pub(crate) old_disk: Option<Disk>,
     /// True if the disk has lost something, and may not have it back yet.
     pub(crate) has_loss: bool,
+    /// True if that loss is a return to an earlier state.
+    pub(crate) is_restored: bool,
     /// The process is stopped until this time.
     pub(crate) paused_until: At,
     /// Until this time, a request to remove the node may be carried out as soon as it is down.
@@ -92,6 +94,7 @@ impl World {
             disk: Disk::default(),
             old_disk: None,
             has_loss: false,
+            is_restored: false,
             paused_until: At::ZERO,
             removable_until: At::ZERO,
             process: None,
