@@ -64,6 +64,7 @@ impl Pods {
 
     #[track_caller]
     fn start_with(count: usize, names: Option<TempDir>) -> Self {
+        rondo_tests::heavy();
         let name = fresh_name();
         let (network, prefix) = Owned::network(name.clone());
         let secret = Owned::volume(format!("{name}-secret"), SECRET);

@@ -84,6 +84,7 @@ impl Drop for Project {
 #[test]
 #[ignore = "needs a container engine: make containers"]
 fn three_nodes_come_up_and_their_data_survives_down_and_up() {
+    rondo_tests::heavy();
     let program = program().expect("docker compose or docker-compose is installed");
     let project = Project { program, name: fresh_name() };
     project.up();
@@ -91,13 +92,22 @@ fn three_nodes_come_up_and_their_data_survives_down_and_up() {
     let token = project.run(&["exec", "-T", "n1", "rondo", "token", "create", "me"]).unwrap();
     let ask = |service, method, path| project.client(service, &authority).request(method, path).token(&token);
     let cluster = || ask("n1", "GET", "/v1/cluster").send().expect(200).json();
+    // A node is healthy once it reaches a majority.
+    let all_are_up_for = |service| {
+        eventually(UP, "three members that are up", || {
+            let cluster = ask(service, "GET", "/v1/cluster").send().expect(200).json();
+            let members = cluster["members"].as_array().unwrap();
+            holds(members.len() == 3 && members.iter().all(|member| member["state"] == "up"), || cluster.to_string())
+        });
+    };
+    all_are_up_for("n1");
     let before = cluster();
-    assert_eq!(before["members"].as_array().map(Vec::len), Some(3), "{before}");
     project.client("n1", &authority).request("GET", "/v1/kv/fruit/apple").send().expect(401);
     ask("n1", "PUT", "/v1/kv/fruit/apple").w(3).body("red").send().expect(204);
 
     project.run(&["down", "--timeout", "40"]).unwrap();
     project.up();
+    all_are_up_for("n2");
     assert_eq!(cluster()["cluster_id"], before["cluster_id"]);
     assert_eq!(ask("n2", "GET", "/v1/kv/fruit/apple").r(3).send().expect(200).text(), "red");
 }
