@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::assign;
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
-use crate::preference::{PREFERENCE_LIST_MAX, preference_lists};
+use crate::preference::Preferences;
 use crate::table::Owners;
 use crate::view::NodeList;
 
@@ -126,8 +126,10 @@ pub struct Layout {
     members: Vec<Member>,
     /// The owners of each partition, as indexes into `members`.
     rows: Vec<Owners>,
-    /// The preference lists of all partitions, one after the other, each min(members, 12) long.
-    preferences: Vec<NodeId>,
+    /// The same as ids, one row after the other, and where each row begins.
+    owners: Vec<NodeId>,
+    starts: Vec<usize>,
+    preferences: Preferences,
     /// The number of partitions that each member owns.
     owned: Vec<usize>,
 }
@@ -264,10 +266,12 @@ impl Layout {
         members: Vec<Member>,
         rows: Vec<Owners>,
     ) -> Self {
-        let preferences = preference_lists(&members, &rows);
+        let preferences = Preferences::new(&members, rows.len());
+        let owners = rows.iter().flatten().map(|&owner| members[usize::from(owner)].id).collect();
+        let starts = rows.iter().scan(0, |next, row| Some(std::mem::replace(next, *next + row.len()))).collect();
         let mut owned = vec![0; members.len()];
         rows.iter().flatten().for_each(|&owner| owned[usize::from(owner)] += 1);
-        Self { epoch, partitions, n, members, rows, preferences, owned }
+        Self { epoch, partitions, n, members, rows, owners, starts, preferences, owned }
     }
 
     /// The number of owners in a full row.
@@ -302,19 +306,17 @@ impl Layout {
 
     /// All nodes that may hold the partition, best first, at most 12: its owners in the order of the table, then
     /// fallbacks. The order of the fallbacks is deterministic and prefers zones that are not yet in the list. The
-    /// owners for a bucket with N = n are the first n nodes. The list is empty for a partition beyond Q. A lookup takes
-    /// nanoseconds and does not allocate.
+    /// owners for a bucket with N = n are the first n nodes. The list is empty for a partition beyond Q.
     pub fn preference_list(&self, partition: PartitionId) -> &[NodeId] {
-        let length = self.members.len().min(PREFERENCE_LIST_MAX);
-        let start = usize::from(partition.0) * length;
-        self.preferences.get(start..start + length).unwrap_or_default()
+        let partition = usize::from(partition.0);
+        self.rows.get(partition).map_or(&[], |row| self.preferences.list(&self.members, partition, row))
     }
 
     /// The owners of a partition in the table, the primary first. There are min(N, members) of them, or fewer in a
     /// table that mixes two layouts while a small cluster grows.
     pub fn owners(&self, partition: PartitionId) -> &[NodeId] {
-        let owners = self.rows.get(usize::from(partition.0)).map_or(0, |row| row.len());
-        &self.preference_list(partition)[..owners]
+        let partition = usize::from(partition.0);
+        self.rows.get(partition).map_or(&[], |row| &self.owners[self.starts[partition]..][..row.len()])
     }
 
     /// The replicas that move between this layout and `next`, in order of the partitions, for a bucket with the table's
@@ -327,7 +329,10 @@ impl Layout {
     pub fn moves_of_bucket<'a>(&'a self, next: &'a Layout, n: ReplicationFactor) -> impl Iterator<Item = Move> + 'a {
         debug_assert_eq!(self.partitions, next.partitions, "Q is fixed when the cluster is created");
         self.partitions.all().flat_map(move |partition| {
-            let [before, after] = [self, next].map(|layout| first(layout.preference_list(partition), n));
+            let [before, after] = [self, next].map(|layout| {
+                let is_in_table = usize::from(n.get()) <= layout.owners(partition).len();
+                first(if is_in_table { layout.owners(partition) } else { layout.preference_list(partition) }, n)
+            });
             let only = |these: &[NodeId], those: &[NodeId]| -> NodeList {
                 these.iter().copied().filter(|node| !those.contains(node)).collect()
             };

@@ -1,6 +1,7 @@
 //! Preference lists: the owners of each partition, then its fallbacks.
 
 use std::cmp::Reverse;
+use std::sync::OnceLock;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -10,35 +11,57 @@ use crate::random::Random;
 use crate::table::Owners;
 
 /// The maximum length of a preference list: up to seven owners, then fallbacks.
-pub(crate) const PREFERENCE_LIST_MAX: usize = 12;
+const PREFERENCE_LIST_MAX: usize = 12;
 
-/// The preference lists of all partitions, one after the other, each min(members, 12) long.
+/// The preference lists of a table.
 ///
-/// Each fallback is in one of the zones that are least represented in the list so far. Among these nodes, rendezvous
-/// hashing (Thaler and Ravishankar, 1998) of node and partition decides, so a change of members moves few fallbacks.
-pub(crate) fn preference_lists(members: &[Member], rows: &[Owners]) -> Vec<NodeId> {
-    let length = members.len().min(PREFERENCE_LIST_MAX);
-    let zones = zone_indexes(members);
-    let keys: Vec<u64> = members.iter().map(|m| xxh3_64_with_seed(&m.id.0.to_be_bytes(), 0)).collect();
-    let mut lists = Vec::with_capacity(rows.len() * length);
-    for (partition, row) in rows.iter().enumerate() {
-        let mut list = row.clone();
-        let mut seen = vec![0_u8; zones.len()];
-        list.iter().for_each(|&node| seen[zones[usize::from(node)]] += 1);
-        let mut rest: Vec<(u64, u16)> = (0..members.len() as u16)
-            .filter(|node| !row.contains(node))
-            .map(|node| (Random::nth(keys[usize::from(node)], partition as u64 + 1), node))
-            .collect();
-        while list.len() < length {
-            let rank = |&(_, &(score, node)): &(usize, &(u64, u16))| (seen[zones[usize::from(node)]], Reverse(score));
-            let Some((at, &(_, node))) = rest.iter().enumerate().min_by_key(rank) else { break };
-            rest.swap_remove(at);
-            seen[zones[usize::from(node)]] += 1;
-            list.push(node);
-        }
-        lists.extend(list.iter().map(|&node| members[usize::from(node)].id));
+/// The fallbacks of a partition are computed when they are first needed. That looks at every member, and most layouts are
+/// only passed on in messages.
+#[derive(Clone, Debug)]
+pub(crate) struct Preferences {
+    zones: Vec<usize>,
+    lists: Vec<OnceLock<Box<[NodeId]>>>,
+}
+
+/// They follow from the table, so they never tell two layouts apart.
+impl PartialEq for Preferences {
+    fn eq(&self, _: &Self) -> bool {
+        true
     }
-    lists
+}
+
+impl Eq for Preferences {}
+
+impl Preferences {
+    pub(crate) fn new(members: &[Member], partitions: usize) -> Self {
+        Self { zones: zone_indexes(members), lists: vec![OnceLock::new(); partitions] }
+    }
+
+    /// The list of the partition with these owners. It is min(members, 12) long.
+    ///
+    /// Each fallback is in one of the zones that are least represented in the list so far. Among these nodes, rendezvous
+    /// hashing (Thaler and Ravishankar, 1998) of node and partition decides, so a change of members moves few fallbacks.
+    pub(crate) fn list(&self, members: &[Member], partition: usize, row: &Owners) -> &[NodeId] {
+        self.lists[partition].get_or_init(|| {
+            let (zones, mut list) = (&self.zones, row.clone());
+            let mut seen = vec![0_u8; zones.len()];
+            list.iter().for_each(|&node| seen[zones[usize::from(node)]] += 1);
+            let key = |node: u16| xxh3_64_with_seed(&members[usize::from(node)].id.0.to_be_bytes(), 0);
+            let mut rest: Vec<(u64, u16)> = (0..members.len() as u16)
+                .filter(|node| !row.contains(node))
+                .map(|node| (Random::nth(key(node), partition as u64 + 1), node))
+                .collect();
+            while list.len() < PREFERENCE_LIST_MAX {
+                let rank =
+                    |&(_, &(score, node)): &(usize, &(u64, u16))| (seen[zones[usize::from(node)]], Reverse(score));
+                let Some((at, &(_, node))) = rest.iter().enumerate().min_by_key(rank) else { break };
+                rest.swap_remove(at);
+                seen[zones[usize::from(node)]] += 1;
+                list.push(node);
+            }
+            list.iter().map(|&node| members[usize::from(node)].id).collect()
+        })
+    }
 }
 
 /// For each member, the index of its zone in the sorted zone names.
