@@ -31,6 +31,9 @@ use sizes::Sizes;
 /// Errors are only printed, so any type will do that threads can return.
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let name = std::env::args().nth(1).unwrap_or_default();
     let result = Sizes::from_environment().and_then(|sizes| match name.as_str() {

@@ -38,7 +38,8 @@ struct Subject {
 }
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(compare(sizes))
+    // With one thread, the requests would wait in the client instead of at the nodes.
+    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(compare(sizes))
 }
 
 async fn compare(sizes: &Sizes) -> Result<String> {
