@@ -2,7 +2,7 @@
 .DEFAULT_GOAL := help
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
-	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long io-faults
+	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
 .PHONY: book package portable macos
 
 # The suite starts the two programs that are built before it.
@@ -146,6 +146,9 @@ outage: ## tests a node that is down for ten minutes at full write load (RONDO_O
 
 sim: ## shows one simulated run (SEED=7, or 0..100 for many; KIND=mixed; MUTANT)
 	@cargo run --quiet --profile test -p rondo-sim -- $(or $(KIND),mixed) $(or $(SEED),0) "$(MUTANT)"
+
+sim-sizes: ## simulates a large cluster: its balance, idle traffic, a join, a listing, a watch (NODES=100; PARTITIONS)
+	cargo run --release --quiet -p rondo-sim -- sizes $(or $(NODES),100) $(PARTITIONS)
 
 sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0; KINDS)
 	for kind in $(or $(KINDS),mixed fixed disks fallbacks moving losing rushed resizing reaping registers links upgrading); do \

@@ -1,11 +1,12 @@
-//! Repeats the run of one seed and prints its events, or runs many seeds and prints those that failed.
+//! Repeats the run of one seed and prints its events, or runs many seeds and prints those that failed. With `sizes`, it
+//! measures a cluster of many nodes.
 
 #![allow(clippy::print_stdout, reason = "command-line output")]
 
 use std::process::ExitCode;
 
 use rondo_sim::many::{Summary, run_all};
-use rondo_sim::{Setup, kinds, run};
+use rondo_sim::{Setup, kinds, run, sizes};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -13,6 +14,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let [kind, seeds, mutant] = [(); 3].map(|()| &*arguments.next().unwrap_or_default().leak());
+    if let ("sizes", Ok(nodes)) = (kind, seeds.parse()) {
+        let report = sizes::measure(nodes, mutant.parse().ok(), |name, value| println!("{name}: {value:.2}"));
+        report.violations.iter().for_each(|violation| println!("{violation}"));
+        return if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     let kind = kinds::ALL.into_iter().find(|draw| draw(0).kind == kind);
     let range = seeds.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
     let holds = match (kind, range, seeds.parse()) {
@@ -20,6 +26,7 @@ fn main() -> ExitCode {
         (Some(draw), _, Ok(seed)) => one(Setup { mutant, is_readable: true, ..draw(seed) }),
         _ => {
             println!("usage: rondo-sim {} SEED|FROM..TO [MUTANT]", kinds::ALL.map(|draw| draw(0).kind).join("|"));
+            println!("       rondo-sim sizes NODES [PARTITIONS]");
             return ExitCode::from(2);
         }
     };

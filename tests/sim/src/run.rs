@@ -2,6 +2,7 @@
 
 mod coverage;
 pub mod many;
+pub mod sizes;
 mod topology;
 
 use std::collections::BTreeMap;
@@ -49,13 +50,18 @@ pub struct Report {
 /// Runs a setup on this thread.
 #[must_use]
 pub fn run(setup: Setup) -> Report {
+    run_with(setup, World::live)
+}
+
+fn run_with(setup: Setup, live: impl AsyncFnOnce(&mut World)) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without sockets needs nothing of the system");
     let (_entered, _log) = (runtime.enter(), setup.is_readable.then(trace::collect_logs));
     let random = Random::new(setup.seed ^ 0x0de5);
     simulation::replace(Some(Simulation { random, mutant: setup.mutant, reached: BTreeMap::new(), told: Vec::new() }));
     let mut world = World::new(setup);
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runtime.block_on(tokio::task::unconstrained(world.live())))) {
+    let living = tokio::task::unconstrained(live(&mut world));
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runtime.block_on(living))) {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
         world.violated("nothing panics", [text.unwrap_or_default().into()]);
     }

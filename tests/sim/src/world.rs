@@ -5,7 +5,7 @@ pub(crate) mod disk;
 pub(crate) mod facts;
 mod faults;
 pub(crate) mod machine;
-mod network;
+pub(crate) mod network;
 pub(crate) mod process;
 mod tap;
 pub(crate) mod tasks;
@@ -34,6 +34,7 @@ use crate::operator::catalogue::CatalogueHistory;
 use crate::plan::faults::Rates;
 use crate::plan::setup::Setup;
 use crate::world::machine::{Machine, SlowDisks};
+use crate::world::network::Traffic;
 use crate::world::process::Node;
 use crate::world::tasks::{Inbox, Tasks};
 use crate::world::trace::Trace;
@@ -59,6 +60,7 @@ pub(crate) struct World {
     pub(crate) waiting_faults: BTreeSet<usize>,
     /// The directions that are cut at the moment: sender and receiver.
     pub(crate) cuts: BTreeSet<(usize, usize)>,
+    pub(crate) traffic: Traffic,
     /// The node that has got an old disk with registers, until all members have told it so.
     pub(crate) restored: Option<usize>,
     /// All nodes that there have been.
@@ -96,6 +98,7 @@ impl World {
             slow_disks: Arc::default(),
             waiting_faults: BTreeSet::new(),
             cuts: BTreeSet::new(),
+            traffic: Traffic::default(),
             restored: None,
             nodes: Vec::new(),
             decided: BTreeMap::new(),

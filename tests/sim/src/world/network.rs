@@ -19,6 +19,27 @@ const LATE_MAX: Duration = Duration::from_secs(25);
 /// How long after the end of the faults a message may still arrive.
 const LATE_AFTER_HEALING: Duration = Duration::from_secs(3);
 
+/// What the nodes have sent to each other.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    /// Requests. Their responses do not count.
+    pub(crate) messages: u64,
+    /// Those of them that carry operations on data.
+    pub(crate) with_operations: u64,
+    /// The bodies of requests and responses.
+    pub(crate) bytes: u64,
+}
+
+impl Traffic {
+    pub(crate) fn since(self, before: Self) -> Self {
+        Self {
+            messages: self.messages - before.messages,
+            with_operations: self.with_operations - before.with_operations,
+            bytes: self.bytes - before.bytes,
+        }
+    }
+}
+
 /// A connection between two processes.
 #[derive(Clone)]
 struct Connection {
@@ -79,6 +100,9 @@ impl World {
         let Some(session) = session.upgrade() else { return };
         let (from, to) = (client.node, server.node);
         self.trace.note(self.now, from, body.len() as u64);
+        self.traffic.messages += 1;
+        self.traffic.with_operations += u64::from(route.ends_with("ops"));
+        self.traffic.bytes += body.len() as u64;
         if self.random.chance(self.rates.broken) {
             let broken = std::mem::replace(&mut respond, oneshot::channel().0);
             self.transmit(to, from, Duration::ZERO, |_| drop(broken.send(None)));
@@ -97,7 +121,10 @@ impl World {
                 response = session.answer(route, body) => Some(response),
                 () = respond.closed(), if notices => None,
             };
-            move |_: &mut Self| drop(respond.send(response))
+            move |world: &mut Self| {
+                world.traffic.bytes += response.as_ref().map_or(0, |(_, body)| body.len() as u64);
+                drop(respond.send(response));
+            }
         };
         self.transmit(from, to, extra, move |_| {
             server.call(answering, move |world, arrive| world.transmit(to, from, Duration::ZERO, arrive));

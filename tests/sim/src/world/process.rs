@@ -22,6 +22,8 @@ use crate::world::tap::Tap;
 
 /// How long a process that ends by itself goes on with the requests that it has.
 const DRAINING: Duration = Duration::from_millis(500);
+/// A large cluster names only some of its nodes as seeds.
+const SEEDS_MAX: usize = 12;
 
 /// A node. Everything except `process` outlives the process.
 pub(crate) struct Node {
@@ -149,7 +151,7 @@ impl World {
     fn settings(&self, index: usize) -> Settings {
         static DEFAULTS: LazyLock<Settings> = LazyLock::new(Settings::default);
         let (node, setup) = (&self.nodes[index], &self.setup);
-        let seeds = self.nodes.iter().filter(|other| other.presence == Presence::Here);
+        let seeds = self.nodes.iter().filter(|other| other.presence == Presence::Here).take(SEEDS_MAX);
         let mut settings = Settings {
             name: node.name.clone(),
             zone: format!("z{}", index % setup.zones),

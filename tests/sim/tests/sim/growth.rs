@@ -1,12 +1,15 @@
-//! A cluster grows from 3 to 6 to 12 nodes, and copies hardly more bytes than it must.
+//! A cluster grows from 3 to 6 to 12 nodes, and copies hardly more bytes than it must. The measurement of larger
+//! clusters works.
 
 #![allow(clippy::print_stdout, reason = "shows the figures of docs/benchmarks.md")]
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rondo_sim::plan::faults::FaultPlan;
 use rondo_sim::plan::members::{MemberChange, MemberPlan};
-use rondo_sim::{BucketPlan, Setup, kinds, run};
+use rondo_sim::{BucketPlan, Setup, kinds, run, sizes};
 
 #[test]
 fn doubling_twice_copies_half_of_all_bytes_each_time() {
@@ -27,4 +30,15 @@ fn doubling_twice_copies_half_of_all_bytes_each_time() {
     println!("{copied} bytes copied, {least} at least: {:.3}", copied as f64 / least as f64);
     assert!(report.happened["joins"] == 9 && least > 100_000, "{:?}", report.happened);
     assert!((0.9..=1.1).contains(&(copied as f64 / least as f64)), "{copied} bytes instead of {least}");
+}
+
+#[test]
+fn a_measured_cluster_is_balanced_and_reaps_once_all_members_answer() {
+    let figures = RefCell::new(BTreeMap::new());
+    let report = sizes::measure(4, Some(16), |name, value| _ = figures.borrow_mut().insert(name.to_owned(), value));
+    assert!(report.violations.is_empty(), "{}", report.complaint());
+    let figures = figures.into_inner();
+    assert_eq!(figures["partitions of the fullest node, of the mean"], 1.0);
+    assert_eq!(figures["a listing of 1,000 keys: messages"], 3.0);
+    assert_eq!(figures["tombstones left once it is back"], 0.0);
 }
