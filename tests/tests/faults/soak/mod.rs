@@ -67,7 +67,11 @@ fn manual_nothing_grows_and_nothing_is_lost() {
     let mut random = StdRng::seed_from_u64(seed);
     // The way back stays open, because nodes change between the releases.
     let held = Cluster::builder(3).env(HOLD, std::env::var_os("RONDO_PREVIOUS_BINARY").is_some());
-    let mut cluster = SETTINGS.iter().fold(held, |cluster, (name, value)| cluster.env(name, value)).start();
+    let has_defaults = setting("RONDO_SOAK_DEFAULTS", 0) != 0;
+    let mut cluster = match has_defaults {
+        true => held.default_settings().start(),
+        false => SETTINGS.iter().fold(held, |cluster, (name, value)| cluster.env(name, value)).start(),
+    };
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.client_addr()).collect();
     let clients = Clients::start(&addresses, seed);
     let mut samples = Samples::new(folder.join(format!("{seed}.csv")));
@@ -86,7 +90,7 @@ fn manual_nothing_grows_and_nothing_is_lost() {
     }
     clients.stop();
     plot::draw(&folder, &folder.join("soak.svg"));
-    samples.check();
+    samples.check(has_defaults);
 }
 
 /// A node dies, and comes back after a while.

@@ -21,6 +21,8 @@ pub(super) const COLUMNS: [(&str, f64); 9] = [
     ("threads", 1.1),
     ("disk, MiB", 1.2),
 ];
+/// The columns that rise while caches and levels fill.
+const FILLING: [&str; 3] = ["memory, MiB", "of the first node", "disk, MiB"];
 /// Shorter runs have not reached their usual state.
 const CHECKED: usize = 100;
 
@@ -72,9 +74,10 @@ impl Samples {
         writeln!(File::options().append(true).open(&self.file).unwrap(), "{line}").unwrap();
     }
 
-    /// Compares the last quarter with the second one. The first one still fills caches and disks.
+    /// Compares the last quarter with the second one. The first one still fills caches and disks. With the default settings
+    /// that takes hours, so their sizes are only shown.
     #[track_caller]
-    pub(super) fn check(&self) {
+    pub(super) fn check(&self, has_defaults: bool) {
         let samples = read(&self.file);
         assert!(samples.len() >= CHECKED, "nothing was lost, but the run was too short to see what grows");
         let quarter = samples.len() / 4;
@@ -82,7 +85,7 @@ impl Samples {
             let before = median(&samples[quarter..2 * quarter], column);
             let after = median(&samples[3 * quarter..], column);
             eprintln!("{name}: {before:.1}, later {after:.1}");
-            assert!(after <= before * allowed, "{name} grew from {before:.1} to {after:.1}");
+            assert!(after <= before * allowed || has_defaults && FILLING.contains(&name), "{name} grew from {before:.1} to {after:.1}");
         }
     }
 }
