@@ -212,7 +212,9 @@ pub enum Event {
 }
 
 /// The actions that follow from one event.
-pub type Actions = SmallVec<[Action; 4]>;
+///
+/// They are on the heap, because an action has some 400 bytes, and each return would copy all that fit inline.
+pub type Actions = Vec<Action>;
 
 /// The connection to the other nodes, through which a driver carries out [`Action::Send`]. `node` implements it over
 /// its peer connections.

@@ -79,9 +79,10 @@ impl Http {
         let compressed = |request| async {
             if compresses { compress::compressed(request, plain).await } else { plain(request).await }
         };
+        // Boxed, so that plain requests do not have their size.
         let response = match cross_origin {
-            Some(layer) => cross_origin::answered(layer, request, compressed).await,
-            None => compressed(request).await,
+            Some(layer) => Box::pin(cross_origin::answered(layer, request, compressed)).await,
+            None => Box::pin(compressed(request)).await,
         };
         response.map(Either::Right)
     }

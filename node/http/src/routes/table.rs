@@ -32,7 +32,7 @@ macro_rules! routes {
             class: Class::$class,
         }),+])),+];
 
-        /// The handler of a route. A pointer to it would need an allocation for the future of each request.
+        /// The handler of a route.
         #[derive(Clone, Copy, Debug)]
         #[allow(non_camel_case_types, reason = "the names are those of OpenAPI")]
         pub(crate) enum Handler {
@@ -40,9 +40,10 @@ macro_rules! routes {
         }
 
         impl Handler {
+            /// Each future is boxed, or every request would have the size of the largest.
             pub(crate) async fn answer(self, call: Call<'_>) -> Result<Response<Body>, Problem> {
                 match self {
-                    $($(Self::$name => Ok($handler(call).await?.map(IntoBody::into_body)),)+)+
+                    $($(Self::$name => Ok(Box::pin($handler(call)).await?.map(IntoBody::into_body)),)+)+
                 }
             }
         }
