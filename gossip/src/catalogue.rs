@@ -43,7 +43,7 @@ pub struct Situation<'a> {
     pub topology: &'a Topology,
     /// The members that are down.
     pub down: BTreeSet<NodeId>,
-    /// The members that are suspect or down.
+    /// The members that are suspect or down. They matter only while the catalogue [has edits](Catalogue::has_edits).
     pub silent: BTreeSet<NodeId>,
     /// Whether this node serves requests. Until then it only learns.
     pub is_serving: bool,

@@ -139,6 +139,11 @@ impl Catalogue {
         self.edits.waiting.push_back((edit, now));
     }
 
+    /// Whether an edit has no result yet.
+    pub fn has_edits(&self) -> bool {
+        !self.edits.waiting.is_empty() || self.edits.are_proposed() || !self.edits.spreading.is_empty()
+    }
+
     /// Takes the outcome of the last proposal, and finishes the edits that have waited enough.
     pub(super) fn end_proposal(&mut self, situation: &Situation<'_>, now: Duration) {
         let patience = if self.has_live_majority(situation) { DECISION_MAX } else { HOPELESS_MAX };

@@ -32,16 +32,21 @@ impl Gossip {
         self.liveness_at(node, self.observed_clock.at(now))
     }
 
+    /// Whether [`liveness`](Self::liveness) is `Down`. This takes less time.
+    pub fn is_down(&self, node: NodeId) -> bool {
+        node != self.members.this().id
+            && self.members.get(node).is_none_or(|member| member.down || self.locally_down.contains(&node))
+    }
+
     /// Like `liveness`, but takes the time as this node observed it.
     pub(super) fn liveness_at(&self, node: NodeId, seen: Duration) -> Liveness {
         if node == self.members.this().id {
             return Liveness::Up;
         }
         match self.members.get(node) {
-            None => Liveness::Down,
-            Some(member) if member.down || self.locally_down.contains(&node) => Liveness::Down,
-            Some(member) if !member.accusers.is_empty() || self.is_silent(node, seen) => Liveness::Suspect,
-            Some(_) => Liveness::Up,
+            _ if self.is_down(node) => Liveness::Down,
+            Some(member) if member.accusers.is_empty() && !self.is_silent(node, seen) => Liveness::Up,
+            _ => Liveness::Suspect,
         }
     }
 

@@ -143,7 +143,8 @@ impl Task {
     /// Proposes what is due, sends requests, and stores what was learnt. Must be called often.
     pub(super) fn tick_catalogue(&mut self) {
         let Some(topology) = self.chain.as_ref().map(|chain| chain.decisions.known()) else { return };
-        let members = topology.members().iter().map(|member| member.id);
+        let has_edits = self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.has_edits());
+        let members = topology.members().iter().map(|member| member.id).filter(|_| has_edits);
         let silent = members.filter(|&member| self.liveness(member) != Liveness::Up).collect();
         let mut situation = Situation { topology, down: self.down_members(topology), silent, is_serving: self.serving };
         let Some(catalogue) = &mut self.catalogue else { return };

@@ -144,7 +144,7 @@ impl Task {
     /// The members that this node believes to be down now.
     pub(super) fn down_members(&self, topology: &Topology) -> BTreeSet<NodeId> {
         let members = topology.members().iter().map(|member| member.id);
-        members.filter(|&node| self.liveness(node) == Liveness::Down).collect()
+        members.filter(|&node| self.gossip.as_ref().is_none_or(|gossip| gossip.is_down(node))).collect()
     }
 
     /// Records what a new topology has changed about the members. A new member does not know when that was.

@@ -35,7 +35,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node that is starting asks the others for the latest topology. It may have missed many decisions.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// A node that is ready to serve waits this long for half of the others to answer. It may be no member any more.
+/// It asks at most this many members, because each answers with its whole topology.
+const ASKED_MAX: usize = 16;
+/// A node that is ready to serve waits this long for half of them to answer. It may be no member any more.
 const ASK_MAX: Duration = Duration::from_secs(1);
 /// If they have a later catalogue, it waits this long for that.
 const CATALOGUE_MAX: Duration = Duration::from_secs(5);
@@ -134,7 +136,7 @@ impl TopologyChain {
         if self.in_force.epoch() == Epoch(1) && self.in_force.member(this).is_none() {
             return false;
         }
-        let others = self.in_force.members().len().saturating_sub(1);
+        let others = self.in_force.members().len().saturating_sub(1).min(ASKED_MAX);
         self.able_since.is_some_and(|able| now >= able + ASK_MAX || self.informants.len() >= others.div_ceil(2))
     }
 
@@ -166,9 +168,11 @@ impl TopologyChain {
         self.log_conflict(heard);
     }
 
-    /// Asks all other members for their topology, if that is due.
-    fn ask(&mut self) {
-        self.decisions.ask(self.in_force.members().iter().map(|member| member.id));
+    /// Asks the voters for their topology, and other members that differ from node to node.
+    fn ask(&mut self, this: NodeId) {
+        let mut asked = Vec::from_iter(self.in_force.members().iter().map(|member| member.id).filter(|&id| id != this));
+        asked.sort_by_key(|id| (!self.in_force.voters().contains(id), id.0 ^ this.0));
+        self.decisions.ask(asked.into_iter().take(ASKED_MAX).collect::<BTreeSet<_>>());
     }
 
     /// Judges the disk, for the votes on both chains. `reported`: the members that have told all they remember of it.
@@ -272,7 +276,7 @@ impl Task {
             return;
         }
         chain.next_ask = now + ASK_INTERVAL;
-        chain.ask();
+        chain.ask(self.this.id);
         for address in self.seeds.iter().filter(|address| **address != self.this.peer_addr) {
             let message = Message::Decision(Box::new(Request::Ask));
             self.call(bootstrap::Request { address: address.clone(), node: None, message });
