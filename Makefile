@@ -5,8 +5,8 @@
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
 .PHONY: book package portable macos
 
-# The suite starts the two programs that are built before it.
-BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node -p rondo-tests --bin rondo --example bare_axum && \
+# The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
+BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node --bin rondo && \
 	cargo run --profile dist --quiet -p rondo-node --example bench_suite --
 
 # Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
@@ -76,6 +76,7 @@ pbs: ## compares the model and the code with the table of Probabilistically Boun
 	cargo run --release --quiet -p rondo-coordinator --example pbs
 
 bench: ## compares three nodes with bare axum (sizes: node/examples/bench_suite/sizes.rs)
+	cargo build --profile dist --quiet -p rondo-tests --example bare_axum
 	$(BENCH_SUITE) compare
 
 bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server)
