@@ -85,7 +85,10 @@ impl Samples {
             let before = median(&samples[quarter..2 * quarter], column);
             let after = median(&samples[3 * quarter..], column);
             eprintln!("{name}: {before:.1}, later {after:.1}");
-            assert!(after <= before * allowed || has_defaults && FILLING.contains(&name), "{name} grew from {before:.1} to {after:.1}");
+            assert!(
+                after <= before * allowed || has_defaults && FILLING.contains(&name),
+                "{name} grew from {before:.1} to {after:.1}"
+            );
         }
     }
 }
