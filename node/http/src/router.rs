@@ -28,13 +28,13 @@ use crate::routes::kv::objects;
 use crate::routes::route::Found;
 use crate::state::{HttpState, SharedHttpState};
 use crate::telemetry::metrics::{Operation, Shard};
+use crate::telemetry::request_id::X_REQUEST_ID;
 use crate::telemetry::request_timing::RequestTiming;
 use crate::telemetry::trace::TraceParent;
 
 /// Path prefix of objects. The rest of the path is bucket and key.
 pub(crate) const OBJECTS: &str = "/v1/kv/";
 
-const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// The body of a response: in one piece (left), or a stream (right).
@@ -129,7 +129,8 @@ impl Http {
         }
         if operation.is_of_one_object() {
             let status = response.status().as_u16();
-            self.state.shared.slow.note(took, service.now(), |omitted| {
+            let now = || service.now();
+            self.state.shared.slow.note(took, now, |omitted| {
                 let (operation, steps) = (operation.name(), timing.steps.as_deref());
                 let (trace, upload, quorum) = (timing.trace_text(), timing.body, timing.quorum);
                 tracing::warn!(

@@ -115,7 +115,8 @@ pub(crate) enum PreferredReturn {
 impl PreferredReturn {
     /// Reads `Prefer`. Unknown preferences are ignored, as RFC 7240 says.
     pub(crate) fn read(headers: &HeaderMap) -> Self {
-        let prefers = headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
+        let prefers =
+            headers.get_all(const { HeaderName::from_static("prefer") }).iter().filter_map(|value| value.to_str().ok());
         match prefers.flat_map(|value| value.split([',', ';'])).any(is_representation) {
             true => Self::Representation,
             false => Self::Nothing,

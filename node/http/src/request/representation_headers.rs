@@ -23,9 +23,12 @@ pub(crate) fn confine(headers: &mut HeaderMap, sibling: &Sibling) {
 /// Adds everything that was stored with the value, and its times.
 pub(crate) fn describe(headers: &mut HeaderMap, sibling: &Sibling) {
     let metadata = &sibling.metadata;
-    headers.insert(CONTENT_TYPE, stored(&metadata.content_type, siblings::DEFAULT_TYPE));
+    headers.insert(
+        CONTENT_TYPE,
+        stored(&metadata.content_type, const { HeaderValue::from_static(siblings::DEFAULT_TYPE) }),
+    );
     if !metadata.content_encoding.is_empty() {
-        headers.insert(CONTENT_ENCODING, stored(&metadata.content_encoding, "identity"));
+        headers.insert(CONTENT_ENCODING, stored(&metadata.content_encoding, HeaderValue::from_static("identity")));
     }
     for (name, value) in &metadata.user {
         let name = HeaderName::from_bytes(&[b"rondo-meta-", &name[..]].concat());
@@ -47,10 +50,10 @@ pub(crate) fn add_times(headers: &mut HeaderMap, sibling: &Sibling) {
 }
 
 /// A header value as it was stored, or the default if there was none.
-fn stored(value: &Bytes, default: &'static str) -> HeaderValue {
+fn stored(value: &Bytes, default: HeaderValue) -> HeaderValue {
     match value.is_empty() {
-        true => HeaderValue::from_static(default),
-        false => HeaderValue::from_maybe_shared(value.clone()).unwrap_or(HeaderValue::from_static(default)),
+        true => default,
+        false => HeaderValue::from_maybe_shared(value.clone()).unwrap_or(default),
     }
 }
 

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use rondo_coordinator::Trace;
 use rondo_ring::Random;
 use rondo_storage::versions::Metadata;
@@ -13,6 +13,9 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::problem::Problem;
 use crate::telemetry::trace::TraceParent;
+
+pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Generates ids that no other request on any node has, except with a probability of 2⁻⁶⁴. One per worker.
 pub(crate) struct RequestIds {
@@ -44,7 +47,7 @@ impl RequestIds {
 
     /// The request's id: the client's `X-Request-Id`, or else the trace id, or else a new one.
     pub(crate) fn request_id_for(&self, headers: &HeaderMap, parent: Option<TraceParent<'_>>) -> String {
-        let own = headers.get("x-request-id").and_then(visible);
+        let own = headers.get(X_REQUEST_ID).and_then(visible);
         own.or(parent.map(|parent| parent.trace_text)).map_or_else(|| self.request_id(), str::to_owned)
     }
 }
@@ -60,7 +63,7 @@ impl IdempotencyKey {
     /// Reads the header. `None` if there is none.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
         const NAME: &str = "Idempotency-Key";
-        let mut values = headers.get_all(NAME).iter().filter(|value| !value.is_empty());
+        let mut values = headers.get_all(IDEMPOTENCY_KEY).iter().filter(|value| !value.is_empty());
         let Some(value) = values.next() else { return Ok(None) };
         let shown = String::from_utf8_lossy(value.as_bytes());
         match (visible(value), values.next()) {

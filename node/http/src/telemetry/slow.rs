@@ -24,11 +24,11 @@ impl SlowLog {
     }
 
     /// Calls `write` if a request that took this long is to be logged, with the number of those that were omitted before.
-    pub(crate) fn note(&self, took: Duration, now: Now, write: impl FnOnce(u64)) {
+    pub(crate) fn note(&self, took: Duration, now: impl FnOnce() -> Now, write: impl FnOnce(u64)) {
         if self.limit.is_none_or(|limit| took < limit) {
             return;
         }
-        let now_us = now.as_micros() as u64;
+        let now_us = now().as_micros() as u64;
         let is_due = |next: u64| (now_us >= next).then_some(now_us + PAUSE.as_micros() as u64);
         match self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_due) {
             Ok(_) => write(self.omitted.swap(0, Ordering::Relaxed)),
@@ -46,12 +46,12 @@ mod tests {
         let (log, ms) = (SlowLog::new(Some(Duration::from_millis(500))), Duration::from_millis);
         let noted = |took, now| {
             let mut omitted = None;
-            log.note(took, now, |before| omitted = Some(before));
+            log.note(took, || now, |before| omitted = Some(before));
             omitted
         };
         assert_eq!((noted(ms(499), ms(1)), noted(ms(500), ms(2))), (None, Some(0)));
         assert_eq!((noted(ms(500), ms(3)), noted(ms(900), ms(50))), (None, None));
         assert_eq!(noted(ms(500), ms(102)), Some(2));
-        SlowLog::new(None).note(Duration::MAX, ms(1), |_| panic!("never"));
+        SlowLog::new(None).note(Duration::MAX, || ms(1), |_| panic!("never"));
     }
 }

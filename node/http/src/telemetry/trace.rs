@@ -18,7 +18,7 @@ const BYTES: usize = 2 + 1 + 32 + 1 + 16 + 1 + 2;
 
 impl<'a> TraceParent<'a> {
     pub(crate) fn read(headers: &'a HeaderMap) -> Option<Self> {
-        let mut values = headers.get_all("traceparent").iter();
+        let mut values = headers.get_all(const { http::HeaderName::from_static("traceparent") }).iter();
         let value = values.next()?;
         if values.next().is_some() { None } else { Self::parse(value) }
     }

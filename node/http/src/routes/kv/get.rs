@@ -56,11 +56,12 @@ pub(crate) async fn read(
 ) -> HandlerResult {
     let turn = state.admit(Class::Read, &asked.client)?;
     let read = fetch(state, asked, timing).await;
-    turn.complete(&read, state.service().now());
+    let now = state.service().now();
+    turn.complete(&read, now);
     let mut read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
     let now_us = state.service().wall_us();
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
-    state.shared.in_flight.note_read(bytes, &asked.client, state.service().now());
+    state.shared.in_flight.note_read(bytes, &asked.client, now);
     documents::narrow(asked, &mut read, now_us)?;
     let mut response = answer(asked, &read, now_us, format, known)?;
     documents::describe(&mut response, asked, &read.object);
@@ -80,7 +81,7 @@ pub(crate) async fn fetch(
     };
     if let Ok(read) = &mut read {
         read.object.render();
-        asked.note_values(state, live_values(read, state.service().wall_us()));
+        asked.note_bytes(state, || live_values(read, state.service().wall_us()).map(Bytes::len).sum());
     }
     read
 }

@@ -134,11 +134,10 @@ impl ObjectRequest {
         })
     }
 
-    /// Counts the bytes of these values towards the limits of the bucket and of the access token.
-    pub(crate) fn note_values<'a>(&self, state: &HttpState, values: impl Iterator<Item = &'a Bytes>) {
-        let bytes = values.map(Bytes::len).sum();
+    /// Counts the bytes of values towards the limits of the bucket and of the access token, if there are any.
+    pub(crate) fn note_bytes(&self, state: &HttpState, bytes: impl Fn() -> usize) {
         for rate in self.client.sender().map(|sender| &sender.rate).into_iter().chain(self.rate.as_deref()) {
-            rate.note_bytes(bytes, state.service().now());
+            rate.note_bytes(bytes(), state.service().now());
         }
     }
 
@@ -284,7 +283,7 @@ pub(crate) fn kind(sloppy: bool) -> HeaderValue {
 
 /// The `ETag` header, with quotes around the value.
 pub(crate) fn quoted(etag: &str) -> (HeaderName, HeaderValue) {
-    (ETAG, header_text(format!("\"{etag}\"")))
+    (ETAG, header_text(["\"", etag, "\""].concat()))
 }
 
 #[cfg(test)]

@@ -173,7 +173,7 @@ async fn carry_out(
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     let bucket = &asked.bucket;
-    asked.note_values(state, writing.value.iter());
+    asked.note_bytes(state, || writing.value.as_ref().map_or(0, Bytes::len));
     if bucket.is_linearizable() {
         return registers::write(state, asked, writing, timing).await;
     }
