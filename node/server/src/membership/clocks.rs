@@ -50,9 +50,10 @@ impl MemberClocks {
     }
 
     /// Follows the median of all clocks. Of two in the middle, that is the one that has not jumped, or at first the
-    /// earlier one. Returns a time that this node and most members have reached, once most have told theirs.
+    /// earlier one. Returns a time that this node and most members have reached, once most have told theirs. `others`
+    /// is sorted.
     fn agree(&mut self, others: &[NodeId], own_us: u64, now: Duration) -> Option<u64> {
-        self.told.retain(|node, _| others.contains(node));
+        self.told.retain(|node, _| others.binary_search(node).is_ok());
         let mut origins = Vec::from_iter(self.told.values().map(|told| told.origin_us).chain([origin_us(own_us, now)]));
         origins.sort_unstable();
         let (earlier, later) = (origins[(origins.len() - 1) / 2], origins[origins.len() / 2]);
