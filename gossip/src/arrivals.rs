@@ -29,7 +29,7 @@ impl Arrivals {
 
     /// Records an arrival.
     pub fn arrived(&mut self, now: Duration) {
-        let interval = now.saturating_sub(self.last).as_secs_f64() * 1e3;
+        let interval = self.waited(now).as_secs_f64() * 1e3;
         let interval = interval.min(STRETCH_MAX * self.mean_ms.max(1.0));
         let off = interval - self.mean_ms;
         self.mean_ms += WEIGHT * off;
@@ -39,13 +39,18 @@ impl Arrivals {
 
     /// The time since the last arrival. `None` if there was none.
     pub fn silence(&self, now: Duration) -> Option<Duration> {
-        self.has_arrived.then(|| now.saturating_sub(self.last))
+        self.has_arrived.then(|| self.waited(now))
+    }
+
+    /// The time since the last arrival, or since the start.
+    pub fn waited(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.last)
     }
 
     /// φ at `now`. The standard deviation is taken as at least `deviation_min_ms`. Otherwise the first short delay of a
     /// very regular peer would look like a failure.
     pub fn phi(&self, now: Duration, deviation_min_ms: f64) -> f64 {
-        let silence = now.saturating_sub(self.last).as_secs_f64() * 1e3;
+        let silence = self.waited(now).as_secs_f64() * 1e3;
         let deviation = self.variance.sqrt().max(deviation_min_ms).max(1.0);
         tail((silence - self.mean_ms) / deviation)
     }

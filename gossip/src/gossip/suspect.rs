@@ -52,8 +52,12 @@ impl Gossip {
 
     fn is_silent(&self, node: NodeId, seen: Duration) -> bool {
         let deviation_min_ms = (self.options.heartbeat_ms * DEVIATION_PERCENT / 100) as f64;
-        let phi = self.arrivals.get(&node).map(|arrivals| arrivals.phi(seen, deviation_min_ms));
-        phi.is_none_or(|phi| phi >= f64::from(self.options.suspect_phi))
+        // The statistics may stem from a smaller cluster, in which the member's turn came more often.
+        let until_turn = self.options.round() * self.rotation.len() as u32 * 5 / 4;
+        self.arrivals.get(&node).is_none_or(|arrivals| {
+            arrivals.waited(seen) > until_turn
+                && arrivals.phi(seen, deviation_min_ms) >= f64::from(self.options.suspect_phi)
+        })
     }
 
     /// Whether a message of this member has arrived so lately that no node can rightly call it down.

@@ -25,6 +25,23 @@ fn lost_messages_call_no_member_down() {
     assert!(asked_for_help > 100 * hours, "vacuous: only {asked_for_help} indirect probes");
 }
 
+/// In a large cluster, the turn of a member comes only after seconds.
+#[test]
+fn no_member_of_a_large_cluster_is_suspect_after_a_start_or_after_growth() {
+    for (founders, joining) in [(40, 0), (3, 37)] {
+        let mut world = World::new(0, founders, 1);
+        world.run(secs(if joining > 0 { 10 } else { 0 }));
+        for _ in 0..joining {
+            world.join(0);
+        }
+        world.until(secs(10), World::all_up).expect("all members get to know each other");
+        for _ in 0..80 {
+            assert!(world.all_up(), "{founders} founders, after {:?}", world.now);
+            world.run(ms(250));
+        }
+    }
+}
+
 /// Disturbs one node again and again. It must not mark other nodes down.
 fn disturbed(disturb: impl Fn(&mut World, usize, u64)) {
     for seed in seeds() {
