@@ -211,7 +211,7 @@ impl Default for Settings {
             insecure: false,
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
-            partitions: PartitionCount::new(256).expect("256 is a power of two in range"),
+            partitions: PartitionCount::new(1_024).expect("1,024 is a power of two in range"),
             n: ReplicationFactor::new(3).expect("3 is from 1 to 7"),
             worker_threads: available_parallelism().map_or(1, |cores| cores.get().min(256) as u16),
             log: LogOptions::default(),

@@ -18,8 +18,8 @@ use crate::wait::{eventually, holds};
 const SETTLED: Duration = Duration::from_secs(30);
 /// The voters wait for further changes for 2 to 10 s. A small cluster then moves its partitions within seconds.
 const MOVED: Duration = Duration::from_secs(120);
-/// A lone survivor gives up on the others after half of the default time.
-const SHORT_TIMERS: [(&str, &str); 1] = [("RONDO_GOSSIP__SUSPICION_MAX_MS", "3000")];
+/// A lone survivor gives up on the others after half of the default time. Backups and moves have fewer partitions to visit.
+const QUICKER: [(&str, &str); 2] = [("RONDO_GOSSIP__SUSPICION_MAX_MS", "3000"), ("RONDO_PARTITIONS", "256")];
 
 /// Running nodes and their data directory. Dropping the cluster kills the nodes and removes the directory.
 #[derive(Debug)]
@@ -53,10 +53,10 @@ impl Builder {
         self
     }
 
-    /// Leaves all timers as a user has them.
+    /// Leaves all settings as a user has them.
     #[must_use]
-    pub fn default_timers(mut self) -> Self {
-        self.environment.retain(|(name, value)| !SHORT_TIMERS.contains(&(name, value)));
+    pub fn default_settings(mut self) -> Self {
+        self.environment.retain(|(name, value)| !QUICKER.contains(&(name, value)));
         self
     }
 
@@ -182,7 +182,7 @@ impl Cluster {
 
     /// Returns a builder, to change settings before the start.
     pub fn builder(nodes: usize) -> Builder {
-        let environment = SHORT_TIMERS.map(|(name, value)| (name.into(), value.into())).into();
+        let environment = QUICKER.map(|(name, value)| (name.into(), value.into())).into();
         Builder { nodes, environment, ..Builder::default() }
     }
 

@@ -68,11 +68,11 @@ fn text_becomes_what_the_setting_takes() {
         ("RONDO_LIMITS__VALUE_BYTES", "1_000"),
         ("RONDO_LOG__FORMAT", "json"),
         ("RONDO_CLUSTER_SECRET_FILE", "/s"),
-        ("RONDO_PARTITIONS", "1024"),
+        ("RONDO_PARTITIONS", "512"),
     ];
     let settings = given("", &environment, &[]).load().settings;
     assert_eq!((settings.name.as_str(), settings.bootstrap_expect), ("123", Some(3)));
-    assert_eq!((settings.limits.value_bytes, settings.partitions.get()), (1_000, 1_024));
+    assert_eq!((settings.limits.value_bytes, settings.partitions.get()), (1_000, 512));
     assert_eq!(settings.log.format, rondo_config::LogFormat::Json);
     assert_eq!(settings.cluster_secret_file, Some(PathBuf::from("/s")));
 }

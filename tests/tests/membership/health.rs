@@ -28,26 +28,26 @@ fn status_says(node: &Node, code: i32, parts: [&str; 2]) {
 
 #[test]
 fn health_follows_the_nodes_that_are_lost_and_readiness_does_not() {
-    let mut cluster = Cluster::builder(3).default_timers().start();
+    let mut cluster = Cluster::builder(3).default_settings().start();
     cluster.settled(&[0, 1, 2], "healthy");
-    let whole = json!({"total": 256, "all_owners": 256, "quorum": 0, "below_quorum": 0});
+    let whole = json!({"total": 1024, "all_owners": 1024, "quorum": 0, "below_quorum": 0});
     assert_eq!(in_short(&shown(&cluster[0])), (whole.clone(), vec!["up".to_string(); 3]));
-    status_says(&cluster[0], 0, ["healthy", "256 with all owners"]);
+    status_says(&cluster[0], 0, ["healthy", "1024 with all owners"]);
 
     cluster[2].kill();
     cluster.settled(&[0, 1], "degraded");
     let (partitions, states) = in_short(&shown(&cluster[0]));
-    assert_eq!(partitions, json!({"total": 256, "all_owners": 0, "quorum": 256, "below_quorum": 0}));
+    assert_eq!(partitions, json!({"total": 1024, "all_owners": 0, "quorum": 1024, "below_quorum": 0}));
     assert_eq!(states, ["up", "up", "down"]);
     assert_eq!(shown(&cluster[0])["reasons"], json!(["n3 is down"]));
-    status_says(&cluster[0], 4, ["degraded", "256 with a quorum"]);
+    status_says(&cluster[0], 4, ["degraded", "1024 with a quorum"]);
 
     cluster[1].kill();
     cluster.settled(&[0], "unavailable");
     let (partitions, states) = in_short(&shown(&cluster[0]));
-    assert_eq!(partitions, json!({"total": 256, "all_owners": 0, "quorum": 0, "below_quorum": 256}));
+    assert_eq!(partitions, json!({"total": 1024, "all_owners": 0, "quorum": 0, "below_quorum": 1024}));
     assert_eq!(states, ["up", "down", "down"]);
-    status_says(&cluster[0], 4, ["unavailable", "256 below their quorum"]);
+    status_says(&cluster[0], 4, ["unavailable", "1024 below their quorum"]);
     cluster[0].get("/readyz").expect(200);
     let verbose = cluster[0].get("/readyz?verbose").expect(200).json();
     assert_eq!((&verbose["ready"], &verbose["members"]), (&true.into(), &3.into()), "{verbose}");
@@ -91,7 +91,7 @@ fn a_node_that_hung_answers_for_itself() {
 #[test]
 fn a_node_that_stopped_for_a_moment_accuses_no_member() {
     const PAUSE: Duration = Duration::from_secs(3);
-    let cluster = Cluster::builder(3).default_timers().start();
+    let cluster = Cluster::builder(3).default_settings().start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster[1].pause();
     for_a_while(PAUSE, "a node is stopped, but not long enough to be down");

@@ -22,7 +22,7 @@ pub(super) fn cluster_of(binary: &Path, dir: &Path) -> Cluster {
     super::record::run(binary, dir, "", "config secret secret");
     fs::write(&settings, SETTINGS).unwrap();
     let flags = ["--cluster-secret-file", secret.to_str().unwrap(), "--config", settings.to_str().unwrap()];
-    let cluster = Cluster::builder(3).binary(binary).arguments(&flags).start();
+    let cluster = Cluster::builder(3).default_settings().binary(binary).arguments(&flags).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster
 }
