@@ -36,7 +36,7 @@ fn every_invariant_holds_in_mixed_runs() {
 
 #[test]
 fn every_invariant_holds_while_the_members_stay() {
-    run_these([again(kinds::fixed, regressions::FIXED), first(dense::restarts, 5), first(dense::lost_disks, 6)]).check(
+    run_these([again(kinds::fixed, regressions::FIXED), first(dense::restarts, 8), first(dense::lost_disks, 8)]).check(
         &[
             "blocked files",
             "clock jumps",
