@@ -68,7 +68,8 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Starts the threads. The runtime of `watcher` enforces the time limit of the jobs, so it must not block.
+    /// Starts the threads. The runtime of `watcher` enforces the time limit of the jobs, so it must not block. It also
+    /// runs the tasks that their callbacks start.
     pub(crate) fn start(store: Arc<Store>, clock: Clock, watcher: Handle) -> std::io::Result<Arc<Self>> {
         Self::with(THREADS, PATIENCE, store, clock, watcher)
     }
@@ -96,8 +97,11 @@ impl Disk {
             return Ok(disk);
         }
         for index in 0..threads {
-            let shared = shared.clone();
-            std::thread::Builder::new().name(format!("disk-{index}")).spawn(move || shared.work(index))?;
+            let (shared, runtime) = (shared.clone(), disk.watcher.clone());
+            std::thread::Builder::new().name(format!("disk-{index}")).spawn(move || {
+                let _entered = runtime.enter();
+                shared.work(index);
+            })?;
         }
         Ok(disk)
     }

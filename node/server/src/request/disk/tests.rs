@@ -253,3 +253,12 @@ fn object_of_another() -> Bytes {
     let other = Store::over(engine, Arc::new(SystemClock), ActorId(2), partitions);
     other.update(&key(), &change(), &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(|_| ()))).unwrap().object
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_callback_of_a_job_can_start_a_task() {
+    let bench = Bench::new(1, SOON);
+    let answer = bench.answers.0.clone();
+    let later = move |read| drop(rondo_host::spawn(async move { answer.send(JobAnswer::Read(7, read)).unwrap() }));
+    bench.disk.submit(ReadJob::new(key(), Epoch::ANY, later));
+    assert!(matches!(bench.next(), JobAnswer::Read(7, Ok(_))));
+}

@@ -50,7 +50,7 @@ pub(crate) fn serve(
                     let accepted = accepted.map(|()| ReplicaReply::Merged);
                     return reply(Ok(driver.reply_about_register(accepted, token, planned)));
                 }
-                // Called on this thread: only a write that was queued reports from another one.
+                // This is a worker or a disk thread. The engine's writer, which has no runtime, reports only queued writes.
                 rondo_host::spawn(async move {
                     let promised = driver.promise_to_leader(token, n, round, planned).await;
                     if promised.is_err() {
