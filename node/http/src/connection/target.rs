@@ -6,17 +6,10 @@ use crate::connection::head::BadHead;
 
 /// Longest host and port of an absolute target. A DNS name has at most 255 bytes.
 const AUTHORITY_BYTES_MAX: usize = 300;
-/// Far less than the longest target that hyper takes.
-const PLAIN_BYTES_MAX: usize = 4_096;
 
 /// Refuses a target that hyper would answer with a status without a body. Refuses a `#` too: hyper takes it for the
 /// start of a fragment and would silently drop the rest of the key.
 pub(crate) fn check(target: &str) -> Result<(), BadHead> {
-    // Most targets need no parser, which copies them.
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/?&=%._-".contains(&byte);
-    if target.starts_with('/') && target.len() <= PLAIN_BYTES_MAX && target.bytes().all(is_plain) {
-        return Ok(());
-    }
     let uri = Uri::try_from(target).map_err(|_| BadHead::BadTarget)?;
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
     let is_short = uri.authority().is_none_or(|authority| authority.as_str().len() <= AUTHORITY_BYTES_MAX);
