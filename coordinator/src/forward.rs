@@ -9,6 +9,9 @@
 //! written since. So an owner begins within a short time or refuses, and the client is answered only once no other
 //! owner can still begin.
 //!
+//! If no node has begun the write and a disk was too slow, the write begins again after a pause, for as long as its client
+//! certainly waits.
+//!
 //! In a sloppy quorum the fallbacks are asked after the owners, in the order of the preference list. This node may be
 //! one of them (`hints.rs`).
 //!
@@ -97,15 +100,22 @@ impl Write {
     }
 
     /// Forwards the write to one of the candidates, or fails if there are none. A write from another node is refused
-    /// with the present owners.
-    pub(crate) fn forward(&mut self, candidates: SmallVec<[NodeId; 7]>, now: Now, actions: &mut Actions) {
+    /// with the present owners. `was_slow` is true if this node's disk did not begin it in time.
+    pub(crate) fn forward(
+        &mut self,
+        candidates: SmallVec<[NodeId; 7]>,
+        was_slow: bool,
+        now: Now,
+        actions: &mut Actions,
+    ) {
         let Origin::Client { write_id } = self.request.origin else {
             self.coordination().local = LocalState::NotStored;
             return self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions);
         };
         self.request.change.metadata.write_id = write_id.get();
         let begun_max = if is_repeatable(&self.request.change) { BEGUN_MAX } else { 1 };
-        self.role = Role::Forwarding(Box::new(Forwarding::new(self.plan.this, candidates, begun_max)));
+        let forwarding = Forwarding { was_slow, ..Forwarding::new(self.plan.this, candidates, begun_max) };
+        self.role = Role::Forwarding(Box::new(forwarding));
         self.with_forwarding(now, actions, Forwarding::ask_next);
     }
 
@@ -113,6 +123,14 @@ impl Write {
     pub(crate) fn on_forward_event(&mut self, event: Event, now: Now, actions: &mut Actions) {
         if let Event::Reply { result: Ok(ReplicaReply::Forwarded(Err(Failure::Moved(owners)))), .. } = &event {
             self.find_coordinators(owners);
+        }
+        if let Role::Forwarding(forwarding) = &self.role
+            && forwarding.is_pausing
+            && !self.answered
+            && (forwarding.next_ask_at..self.exclusive_until).contains(&now)
+        {
+            self.role = Role::Coordinating(Coordination::new(LocalState::NotStored));
+            return self.begin_anew(now, actions);
         }
         self.with_forwarding(now, actions, |forwarding, context, actions| match event {
             Event::Wake => forwarding.on_wake(context, actions),
@@ -143,7 +161,8 @@ impl Write {
     ) {
         if let (Role::Forwarding(forwarding), false) = (&mut self.role, self.answered) {
             let (request, plan, options) = (&self.request, &self.plan, &self.options);
-            let context = ForwardContext { request, quorum: &plan.quorum, epoch: plan.epoch, options, now };
+            let (quorum, exclusive_until) = (&plan.quorum, self.exclusive_until);
+            let context = ForwardContext { request, quorum, epoch: plan.epoch, options, exclusive_until, now };
             step(forwarding, &context, actions);
             self.answered = matches!(actions.last(), Some(Action::AnswerWrite(_)));
         }
@@ -172,6 +191,7 @@ struct ForwardContext<'a> {
     /// The epoch of the owners that are asked.
     epoch: Epoch,
     options: &'a CoordinatorOptions,
+    exclusive_until: Now,
     now: Now,
 }
 
@@ -202,6 +222,10 @@ pub(crate) struct Forwarding {
     begun_max: usize,
     /// True once it is this node's turn to coordinate the write.
     is_own_turn: bool,
+    /// True if a node has refused because its disk was too slow.
+    was_slow: bool,
+    /// True if all nodes have refused, and the write begins again at `next_ask_at`.
+    is_pausing: bool,
     /// All nodes that were asked.
     asked: SmallVec<[NodeId; 2]>,
 }
@@ -215,6 +239,8 @@ impl Forwarding {
             this,
             begun_max,
             is_own_turn: false,
+            was_slow: false,
+            is_pausing: false,
             asked: SmallVec::new(),
             candidates,
             expired: SmallVec::new(),
@@ -318,7 +344,7 @@ impl Forwarding {
             }
         } else if self.may_ask_again() {
             // All owners refused because the request came too late, probably after a common stall. It is over soon.
-            self.next_ask_at = context.now + context.options.forward_patience() / 4;
+            self.next_ask_at = context.now + context.options.retry_pause();
             actions.push(Action::WakeAt(self.next_ask_at.min(context.request.deadline)));
         } else if self.may_begin.is_some() {
             self.schedule_wake(context, actions);
@@ -363,9 +389,13 @@ impl Forwarding {
             Failure::LowDisk | Failure::Moved(_) => {
                 self.last_refusal = Some(unavailable(context.quorum, Outcome::NotApplied));
             }
-            Failure::Busy
-            | Failure::Unavailable { outcome: Outcome::NotApplied, .. }
-            | Failure::TimedOut { outcome: Outcome::NotApplied, .. } => self.last_refusal = Some(failure),
+            Failure::Busy | Failure::Unavailable { outcome: Outcome::NotApplied, .. } => {
+                self.last_refusal = Some(failure)
+            }
+            Failure::TimedOut { outcome: Outcome::NotApplied, .. } => {
+                self.was_slow = true;
+                self.last_refusal = Some(unavailable(context.quorum, Outcome::NotApplied));
+            }
             Failure::TooManySiblings { .. }
             | Failure::ConditionFailed { .. }
             | Failure::IdempotencyKeyReused
@@ -428,8 +458,17 @@ impl Forwarding {
         actions.push(Action::WakeAt(if has_next_step { self.next_ask_at.min(deadline) } else { deadline }));
     }
 
-    /// Answers with a failure, because no node is left to ask or to wait for.
+    /// Answers with a failure, because no node is left to ask or to wait for. After a slow disk it pauses instead.
     fn give_up(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
+        let again_at = context.now + context.options.retry_pause();
+        self.is_pausing = self.was_slow
+            && self.final_failure.is_none()
+            && self.outcome() == Outcome::NotApplied
+            && again_at < context.exclusive_until.min(context.request.deadline);
+        if self.is_pausing {
+            self.next_ask_at = again_at;
+            return actions.push(Action::WakeAt(again_at));
+        }
         let unknown = || unavailable(context.quorum, Outcome::Unknown);
         // "Nothing was written" is true only of the owner that refused.
         let refused_by_one = self.is_refused() && self.lost_replies > 0;

@@ -7,6 +7,7 @@
 //! An owner is late once it takes longer than the 95th percentile of its own reads, or of those of an owner that could
 //! replace it. Then one more owner is asked, within a budget (C9). An owner that is always slow is asked last.
 
+mod busy;
 mod moves;
 mod replica;
 mod slow;
@@ -24,7 +25,7 @@ use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::hints::Fallbacks;
-use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
+use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
 use crate::options::CoordinatorOptions;
 use crate::plan::{Owner, Plan, Purpose};
 use crate::put::unavailable;
@@ -63,6 +64,8 @@ pub struct Read {
     /// When the read stops waiting for owners that are not believed to be up, if only those could still have what the
     /// client has seen.
     give_up_at: Option<Now>,
+    /// When the busy owners are asked again, if the read needs them.
+    retry_at: Option<Now>,
     /// The time of the wake-up that was requested last.
     wakes_at: Now,
     began: Now,
@@ -113,6 +116,7 @@ impl Read {
             fallbacks,
             merged: MergedReplies::default(),
             give_up_at: None,
+            retry_at: None,
             wakes_at: Now::MAX,
             options: options.clone(),
             began: now,
@@ -141,7 +145,10 @@ impl Read {
         match event {
             Event::Wake if self.answered => {}
             Event::Wake if now >= self.request.deadline => self.time_out(&mut actions),
-            Event::Wake => self.check_late_replicas(now, &mut actions),
+            Event::Wake => {
+                self.forgive_busy(now);
+                self.check_late_replicas(now, &mut actions);
+            }
             Event::MayHedge(true) if !self.answered => {
                 mode = FetchMode::Hedge;
                 self.ask_one_more(now, &mut actions);
@@ -151,7 +158,7 @@ impl Read {
                 self.store_took = Some(now.saturating_sub(self.began));
                 self.on_value(self.plan.this, ReplicaValue::of(stored, Want::Object));
             }
-            Event::NotReadHere => self.on_done(self.plan.this, false),
+            Event::NotReadHere => self.on_busy(self.plan.this),
             Event::MergedHere(result) => self.on_done(self.plan.this, result.is_ok()),
             Event::Reply { from, result } => self.on_reply(from, result, now),
             Event::Moved(owners) => self.on_moved(self.plan.this, &owners, now),
@@ -173,6 +180,7 @@ impl Read {
             Ok(ReplicaReply::Value(value)) => self.on_value(from, value),
             Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => self.on_done(from, true),
             Ok(ReplicaReply::Moved(owners)) => self.on_moved(from, &owners, now),
+            Ok(ReplicaReply::Refused(Refusal::Busy)) => self.on_busy(from),
             Ok(
                 ReplicaReply::Refused(_)
                 | ReplicaReply::Forwarded(_)
@@ -230,7 +238,7 @@ impl Read {
                 }
                 Decision::Satisfied if reached => self.answer(Ok(self.read_answer()), actions),
                 Decision::Satisfied => self.ask_all(now, actions),
-                Decision::Impossible if self.ask_fallbacks(now, actions) => {}
+                Decision::Impossible if self.ask_fallbacks(now, actions) || self.waits_for_busy(now) => {}
                 Decision::Impossible => {
                     self.answer(Err(unavailable(&self.plan.quorum, Outcome::NotApplied)), actions);
                 }
@@ -348,7 +356,7 @@ impl Read {
         self.fetch(now, FetchMode::Hedge, actions);
         let mut waiting = self.replicas.iter().filter(|r| r.is_waiting()).peekable();
         let is_pending = waiting.peek().is_some();
-        if waiting.any(|r| r.liveness == Liveness::Up) {
+        if waiting.any(|r| r.liveness == Liveness::Up) || self.waits_for_busy(now) {
             self.give_up_at = None;
             return;
         }
@@ -453,11 +461,11 @@ impl Read {
         }
     }
 
-    /// Requests a wake-up for the next time at which an owner is late or the read gives up. An earlier wake-up that was
-    /// already requested is kept.
+    /// Requests a wake-up for the next time at which an owner is late or is asked again, or the read gives up. An earlier
+    /// wake-up that was already requested is kept.
     fn schedule_wake(&mut self, actions: &mut Actions) {
         let late = self.replicas.iter().filter(|r| r.node != self.plan.this && r.is_waiting()).map(|r| r.late_at);
-        let next = late.chain(self.give_up_at).fold(self.request.deadline, Now::min);
+        let next = late.chain(self.give_up_at).chain(self.retry_at).fold(self.request.deadline, Now::min);
         if !self.answered && next < self.wakes_at {
             self.wakes_at = next;
             actions.push(Action::WakeAt(next));

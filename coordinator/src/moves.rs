@@ -37,7 +37,7 @@ impl Write {
         } else if self.coordination().local == LocalState::Committing {
             self.on_committed(false, now, actions);
         } else {
-            self.on_store_error(StoreError::GivenUp, now, actions);
+            self.on_store_error(StoreError::Moved, now, actions);
         }
     }
 
@@ -149,7 +149,7 @@ impl Write {
     }
 
     /// Begins the write again. This node has not stored it, but a node that was asked before this one may have.
-    fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
+    pub(crate) fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
         self.plan = self.plan.anew(self.plan.scope.purpose);
         let (view, key) = (&self.plan.scope.view, &self.request.key);
         self.fallbacks = Fallbacks::new(view, key.token(), self.plan.scope.n, self.request.quorum);

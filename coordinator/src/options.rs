@@ -68,6 +68,11 @@ impl CoordinatorOptions {
         Duration::from_millis(self.forward_patience_ms.into())
     }
 
+    /// Returns the pause before owners are asked again that have refused because they were too slow.
+    pub(crate) fn retry_pause(&self) -> Duration {
+        self.forward_patience() / 4
+    }
+
     /// Returns how long to wait for an owner with this p95. The minimum is a time slice of a busy machine. If a thread
     /// had to wait for the CPU, here or on the owner, the reply is late by that much although the owner is not slow.
     pub(crate) fn patience(&self, read_p95: Option<Duration>) -> Duration {

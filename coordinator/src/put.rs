@@ -174,7 +174,7 @@ impl Write {
         } else if self.is_sent_to_fallback() {
             self.coordinate_as_fallback(now, actions);
         } else {
-            self.forward(self.coordinators(), now, actions);
+            self.forward(self.coordinators(), false, now, actions);
         }
     }
 
@@ -386,10 +386,16 @@ impl Write {
             _ => {
                 let not_applied = self.coordination().outcome() == Outcome::NotApplied;
                 let is_from_client = matches!(self.request.origin, Origin::Client { .. });
+                let was_slow = refused == StoreError::GivenUp;
                 if !self.answered && !self.is_fallback() && is_from_client && not_applied {
-                    return self.forward(self.other_coordinators(), now, actions);
+                    return self.forward(self.other_coordinators(), was_slow, now, actions);
                 }
-                self.unavailable(Outcome::NotApplied)
+                // The sender learns that it may ask again.
+                if was_slow && !is_from_client {
+                    self.timed_out(Outcome::NotApplied)
+                } else {
+                    self.unavailable(Outcome::NotApplied)
+                }
             }
         };
         // A node that was asked before this one may have carried out the write.
@@ -406,8 +412,12 @@ impl Write {
                 None => f.outcome(),
             },
         };
-        let (required, acked, n) = (self.plan.quorum.required(), self.plan.quorum.acked(), self.plan.quorum.n());
-        self.answer(Err(Failure::TimedOut { required, acked, n, outcome }), actions);
+        self.answer(Err(self.timed_out(outcome)), actions);
+    }
+
+    fn timed_out(&self, outcome: Outcome) -> Failure {
+        let quorum = &self.plan.quorum;
+        Failure::TimedOut { required: quorum.required(), acked: quorum.acked(), n: quorum.n(), outcome }
     }
 
     /// Returns the failure of a write whose quorum cannot be met.

@@ -220,6 +220,11 @@ impl Quorum {
         self.change(owner, &[Vote::Asked, Vote::Cast], Vote::Open);
     }
 
+    /// Records that an owner that has failed may be asked again.
+    pub(crate) fn forgive(&mut self, owner: NodeId) {
+        self.change(owner, &[Vote::Failed], Vote::Open);
+    }
+
     /// Returns true if the node is an owner before and after the move.
     pub fn is_in_all_sets(&self, node: NodeId) -> bool {
         self.set_of(|owner| owner == node) & self.common != 0

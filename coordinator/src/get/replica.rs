@@ -18,6 +18,8 @@ pub(super) struct Replica {
     pub(super) pending: Pending,
     /// True if the outstanding reply was requested before a resize, and does not count.
     pub(super) is_outdated: bool,
+    /// True for an owner that has refused, and may be able to answer later.
+    pub(super) is_busy: bool,
     /// The 95th percentile of its read latency, if known.
     pub(super) read_p95: Option<Duration>,
     /// When the replica is late, if a reply is outstanding.
@@ -40,7 +42,8 @@ impl Replica {
     /// Creates the state of an owner that was not asked yet.
     pub(super) fn new(node: NodeId, liveness: Liveness, read_p95: Option<Duration>) -> Self {
         let (holds, pending) = (Held::NoReply, Pending::Unasked);
-        Self { node, liveness, is_fallback: false, holds, pending, is_outdated: false, read_p95, late_at: Now::MAX }
+        let (is_fallback, is_outdated, is_busy) = (false, false, false);
+        Self { node, liveness, is_fallback, holds, pending, is_outdated, is_busy, read_p95, late_at: Now::MAX }
     }
 
     /// Returns true for a fallback that must be asked again. Every fallback is asked once at the beginning.

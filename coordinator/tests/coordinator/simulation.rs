@@ -136,6 +136,7 @@ fn inject_fault(sim: &mut Sim) {
             sim.nodes[0].store.damage(&key);
             sim.checks.damaged_nodes = 1;
         }
+        5 if sim.random.chance(200) => sim.faults.busy_until = sim.now + ms(sim.random.below(600)),
         _ => {}
     }
 }
@@ -317,6 +318,39 @@ fn one_node_away_causes_no_failure_and_no_delay() {
         drop(named);
     }
     assert!(forwards > 100, "{forwards}");
+}
+
+/// All disks are too slow for a while. Requests wait for that, at owners and at other nodes.
+#[test]
+fn disks_that_all_pause_cause_no_failure() {
+    for seed in 0..200 {
+        let named = Seed(seed);
+        let (nodes, zones) = [(3, 1), (5, 1), (5, 3)][seed as usize % 3];
+        let mut sim = Sim::new(seed, nodes, zones);
+        sim.heal();
+        for round in 0..9 {
+            let (key, node) = (&keys()[round % 3], sim.random.below(nodes) as usize);
+            let pause = sim.random.below(1_500);
+            sim.faults.busy_until = sim.now + ms(pause);
+            let (condition, level) = ((round > 5).then_some(Condition::Present), count(&mut sim));
+            let before = sim.checks.answers.len();
+            write_if(&mut sim, node, key, condition, level, ms(5_000));
+            read_at_least(&mut sim, node, key, None, level, ms(5_000));
+            sim.run_until(sim.now + Duration::from_secs(10));
+            assert_eq!(sim.checks.answers.len(), before + 2);
+            for (took_ms, result) in &sim.checks.answers[before..] {
+                // If a condition fails while an owner that was asked before is silent, that one may have written.
+                let is_judged = matches!(
+                    result,
+                    Err(Failure::ConditionFailed { .. } | Failure::Unavailable { outcome: Outcome::Unknown, .. })
+                );
+                assert!(result.is_ok() || (is_judged && round > 5), "{result:?}");
+                // A conditional write may pause twice: in its read, and before it begins again.
+                assert!(*took_ms < pause + 250, "{took_ms} ms for a pause of {pause} ms");
+            }
+        }
+        drop(named);
+    }
 }
 
 /// One client sends blind writes one after the other through any node, on a slow network. Every quorum then holds the

@@ -45,8 +45,8 @@ fn in_time(what: &str, request: Request) -> Answer {
     answer
 }
 
-/// Starts three nodes that keep little in memory, and writes all values to all of them. The third is on the given disk.
-fn loaded(disk: &Disk) -> Cluster {
+/// Starts three nodes that keep little in memory, and writes all values to all of them. The `slow` ones are on the disk.
+fn loaded(disk: &Disk, slow: &[usize]) -> Cluster {
     let small = [
         ("RONDO_STORAGE__MEMTABLE_BYTES", 128 << 10),
         ("RONDO_STORAGE__TABLE_BYTES", 256 << 10),
@@ -54,9 +54,8 @@ fn loaded(disk: &Disk) -> Cluster {
         ("RONDO_STORAGE__CACHE_BYTES", 1 << 20),
         ("RONDO_DISK__RECENT_BYTES", 128 << 10),
     ];
-    let builder =
-        small.into_iter().fold(Cluster::builder(3).disk(2, disk), |builder, (name, value)| builder.env(name, value));
-    let cluster = builder.start();
+    let builder = slow.iter().fold(Cluster::builder(3), |builder, &node| builder.disk(node, disk));
+    let cluster = small.into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
     let keys = (0..KEYS).map(cold).chain((0..RECENT).map(recent));
     for (number, key) in keys.enumerate() {
         cluster[number % 3].object("PUT", "b", &key).w(3).body(value(&key)).send().expect(204);
@@ -75,7 +74,7 @@ fn loaded(disk: &Disk) -> Cluster {
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_hung_disk_delays_no_other_node() {
     let disk = Disk::new();
-    let cluster = loaded(&disk);
+    let cluster = loaded(&disk, &[2]);
     let slow = &cluster[2];
     (0..RECENT).for_each(|number| drop(slow.object("GET", "b", &recent(number)).r(1).send().expect(200)));
     let hung = disk.hang(Hang::ReadsAndSyncs);
@@ -137,6 +136,26 @@ fn a_hung_disk_delays_no_other_node() {
     let before = slow.metric("rondo_disk_jobs_refused_total");
     (0..KEYS).step_by(9).for_each(|number| drop(slow.object("GET", "b", &cold(number)).r(1).send().expect(200)));
     assert_eq!(slow.metric("rondo_disk_jobs_refused_total"), before, "the node reads from its own disk again");
+}
+
+/// Network storage pauses for all nodes at once. Every owner refuses, and is asked again.
+#[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
+fn requests_wait_while_all_disks_pause() {
+    let disk = Disk::new();
+    let cluster = loaded(&disk, &[0, 1, 2]);
+    let read = |key: String| cluster[0].object("GET", "b", &key);
+    let write = |key: String| cluster[0].object("PUT", "b", &key).body("new");
+    let refused = || cluster.nodes().iter().map(|node| node.metric("rondo_disk_jobs_refused_total"));
+    for (request, status) in [(read(cold(0)), 200), (write(cold(100)), 204)] {
+        let (before, hung) = (refused().collect::<Vec<_>>(), disk.hang(Hang::ReadsAndSyncs));
+        let waiting = std::thread::spawn(move || request.send());
+        eventually(SOON, "a refusal on every node", || {
+            holds(refused().zip(&before).all(|(now, before)| now > *before), || format!("{before:?} before"))
+        });
+        drop(hung);
+        waiting.join().unwrap().expect(status);
+    }
 }
 
 /// The control thread accepts connections and answers other nodes. A disk that hangs must not block it.

@@ -124,7 +124,7 @@ fn a_silent_owner_is_hedged_and_a_quorum_out_of_reach_is_said_at_once() {
     assert_eq!(reads(&read.on_event(Event::MayHedge(true), ms(100)), Want::Object), vec![owners[2]]);
     assert_eq!(late(&read.on_event(Event::Wake, ms(200))), None, "at most N owners are asked");
     read.on_event(Event::Reply { from: owners[1], result: Err(ReplicaError::Lost) }, ms(201));
-    let actions = read.on_event(reply(owners[2], ReplicaReply::Refused(Refusal::Busy)), ms(202));
+    let actions = read.on_event(reply(owners[2], ReplicaReply::Refused(Refusal::Storage)), ms(202));
     let outcome = Outcome::NotApplied;
     assert_eq!(read_answer(&actions), Some(Err(Failure::Unavailable { required: 2, acked: 0, n: 3, outcome })));
 }

@@ -125,3 +125,76 @@ fn of_a_write_that_failed_here_it_hears_nothing() {
     assert_eq!((sent_to(&woken), hints(&woken)), (Vec::new(), Vec::new()));
     assert!(writing.write.is_finished());
 }
+
+fn busy(owner: NodeId) -> Event {
+    reply(owner, ReplicaReply::Refused(Refusal::Busy))
+}
+
+#[test]
+fn a_read_asks_a_busy_owner_again_until_its_deadline() {
+    let (_, view, owners) = views(0);
+    let (mut read, _) = get(&view, 3, None);
+    read.on_event(value(owners[0], ReplicaValue::Missing), ms(1));
+    read.on_event(value(owners[1], ReplicaValue::Missing), ms(1));
+    let (mut now, mut asked) = (ms(100), 0);
+    read.on_event(Event::Wake, now);
+    let failure = loop {
+        if let Some(answer) = read_answer(&read.on_event(busy(owners[2]), now)) {
+            break answer.unwrap_err();
+        }
+        assert!(sends(&read.on_event(Event::Wake, now + ms(99))).is_empty());
+        now += ms(100);
+        asked += sends(&read.on_event(Event::Wake, now)).len();
+    };
+    assert_eq!((asked, now), (48, ms(4_900)));
+    assert_eq!(failure, Failure::Unavailable { required: 3, acked: 2, n: 3, outcome: Outcome::NotApplied });
+}
+
+#[test]
+fn a_read_does_not_wait_for_a_busy_owner_that_cannot_help() {
+    let (_, view, owners) = views(0);
+    let (mut read, _) = get(&view, 3, None);
+    assert_eq!(read_answer(&read.on_event(busy(owners[0]), ms(1))), None);
+    let actions = read.on_event(Event::Reply { from: owners[1], result: Err(ReplicaError::Lost) }, ms(2));
+    assert!(matches!(read_answer(&actions), Some(Err(Failure::Unavailable { .. }))));
+}
+
+#[test]
+fn a_read_waits_for_the_busy_owner_that_has_what_the_client_has_seen() {
+    let (_, view, owners) = views(0);
+    let object = written(&Object::default(), 1, 1);
+    let (mut read, _) = get(&view, 1, Some(object.context.clone()));
+    read.on_event(value(owners[0], ReplicaValue::Missing), ms(1));
+    read.on_event(value(owners[1], ReplicaValue::Missing), ms(2));
+    assert_eq!(read_answer(&read.on_event(busy(owners[2]), ms(3))), None);
+    assert_eq!(reads(&read.on_event(Event::Wake, ms(103)), Want::Object), [owners[2]]);
+    let actions = read.on_event(value(owners[2], ReplicaValue::Object(object.encode())), ms(104));
+    assert_eq!(read_answer(&actions).unwrap().unwrap().object, object);
+}
+
+/// Lets the disk of this node be too slow, and the two other owners be unreachable. Returns the last actions.
+fn refused_everywhere(write: &mut Write, owners: &[NodeId], now: Now) -> Actions {
+    write.on_event(Event::Updated(Err(StoreError::GivenUp)), now);
+    write.on_event(Event::Reply { from: owners[1], result: Err(ReplicaError::NotSent) }, now);
+    write.on_event(Event::Reply { from: owners[2], result: Err(ReplicaError::NotSent) }, now)
+}
+
+fn updates_here(actions: &Actions) -> bool {
+    actions.iter().any(|action| matches!(action, Action::UpdateHere { .. }))
+}
+
+#[test]
+fn a_write_begins_again_only_while_its_client_certainly_waits() {
+    let (view, _, owners) = views(0);
+    let (mut write, _) = put(&view, 2, client());
+    assert_eq!(wakes_at(&refused_everywhere(&mut write, &owners, ms(200))), Some(ms(300)));
+    assert!(updates_here(&write.on_event(Event::Wake, ms(300))));
+    let actions = refused_everywhere(&mut write, &owners, ms(1_900));
+    assert_eq!(write_answer(&actions), unavailable(0, Outcome::NotApplied));
+
+    let (mut write, _) = put(&view, 2, client());
+    refused_everywhere(&mut write, &owners, ms(200));
+    write.abandon();
+    let actions = write.on_event(Event::Wake, ms(300));
+    assert!(!updates_here(&actions) && write.is_finished(), "{actions:?}");
+}

@@ -12,6 +12,8 @@ pub struct Faults {
     pub slow: u64,
     pub broken: u64,
     pub disk_errors: u64,
+    /// Until this time all disks are too slow, so all stores refuse.
+    pub busy_until: Now,
 }
 
 impl Sim {
@@ -32,7 +34,7 @@ impl Sim {
     }
 
     pub fn heal(&mut self) {
-        self.faults = Faults { loss: 0, slow: 0, broken: 0, disk_errors: 0 };
+        self.faults = Faults { loss: 0, slow: 0, broken: 0, disk_errors: 0, busy_until: Now::ZERO };
         for node in &mut self.nodes {
             node.dead_since = None;
         }

@@ -110,6 +110,7 @@ impl Sim {
             slow: random.below(100),
             broken: random.below(60),
             disk_errors: random.below(30),
+            busy_until: Now::ZERO,
         };
         let ids = (1..=node_count).map(|i| NodeId(u128::from(i)));
         let zone = |i: u128| format!("z{}", i as u64 % zones);
@@ -302,7 +303,9 @@ impl Sim {
                 continue;
             }
             match action {
-                Action::UpdateHere { begin_until, .. } if self.now > begin_until => {
+                Action::UpdateHere { begin_until, .. }
+                    if self.now > begin_until || self.now < self.faults.busy_until =>
+                {
                     let event = Event::Updated(Err(rondo_storage::store::StoreError::GivenUp));
                     self.at(self.now, Task::Deliver { machine: id, event });
                 }
@@ -317,6 +320,9 @@ impl Sim {
                     self.checks.repairs += u64::from(matches!(self.machines[&id].machine, Machine::Read(_)));
                     let (commit, _) = self.nodes[node].store.merge(&key, &object);
                     self.queue_commit(node, commit, Then::MergedHere(id));
+                }
+                Action::ReadHere { .. } if self.now < self.faults.busy_until => {
+                    self.at(self.now, Task::Deliver { machine: id, event: Event::NotReadHere });
                 }
                 Action::ReadHere { key } => {
                     let stored = self.nodes[node].store.read(&key);
@@ -437,6 +443,9 @@ impl Sim {
             return self.answer(reply_to, ReplicaReply::Moved(owners));
         }
         match request {
+            ReplicaRequest::Merge { .. } | ReplicaRequest::Read { .. } if self.now < self.faults.busy_until => {
+                self.answer(reply_to, ReplicaReply::Refused(rondo_coordinator::Refusal::Busy));
+            }
             ReplicaRequest::Merge { key, object, .. } => {
                 let (commit, concurrent) = self.nodes[node].store.merge(&key, &object);
                 self.queue_commit(node, commit, Then::Reply(reply_to, concurrent));
