@@ -71,8 +71,7 @@ impl Gossip {
                 }
                 continue;
             }
-            // Nodes that were cut off call all others down when they come back.
-            update.down &= !self.was_just_heard(node);
+            update.down = update.down && self.believes_down(node, &update.accusers);
             match self.members.apply(update) {
                 UpdateEffect::Unchanged => {}
                 UpdateEffect::MissingRecord => lacking.push(node),

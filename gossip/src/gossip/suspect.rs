@@ -60,10 +60,14 @@ impl Gossip {
         })
     }
 
-    /// Whether a message of this member has arrived so lately that no node can rightly call it down.
-    pub(super) fn was_just_heard(&self, node: NodeId) -> bool {
+    /// Whether to accept another node's word that a member is down. Nodes that were cut off say so of all others when they
+    /// come back. So the member must have been silent here too, and the accusers of one zone speak only for that zone (G8).
+    pub(super) fn believes_down(&self, node: NodeId, accusers: &[NodeId]) -> bool {
         let silence = self.arrivals.get(&node).and_then(|arrivals| arrivals.silence(self.now()));
-        silence.is_some_and(|silence| silence < Duration::from_millis(self.options.suspicion_min_ms))
+        let known = self.members.get(node).map_or(&[][..], |member| &member.accusers);
+        let accusers = || accusers.iter().chain(known).copied();
+        silence.is_none_or(|silence| silence >= Duration::from_millis(self.options.suspicion_min_ms))
+            && (self.zones(accusers()) > 1 || self.zones(accusers().chain([self.members.this().id])) == 1)
     }
 
     /// Accuses a member that neither this node nor the nodes in `confirmed` could reach.

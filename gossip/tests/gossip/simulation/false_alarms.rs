@@ -114,3 +114,24 @@ fn one_cut_path_calls_no_member_down() {
         world.run_watched(secs(60), |world, by| assert_eq!(world.nodes[by].gossip.down(), 0, "seed {seed}"));
     }
 }
+
+/// The nodes of the zone call all others down meanwhile. In a large cluster, most members were not heard lately.
+#[test]
+fn a_zone_that_comes_back_is_not_believed() {
+    for (seed, nodes, zones) in [(0, 6, 3), (1, 30, 3), (2, 30, 2)] {
+        let mut world = World::new(seed, nodes, zones);
+        world.run(secs(5));
+        let (inside, outside): (Vec<_>, Vec<_>) = (0..nodes).partition(|node| node % zones == 0);
+        let both_ways = |&one| outside.iter().flat_map(move |&other| [(one, other), (other, one)]);
+        world.cuts = inside.iter().flat_map(both_ways).collect();
+        world.run(secs(30));
+        assert!(outside.iter().any(|&of| world.liveness(0, of) == Liveness::Down), "vacuous: seed {seed}");
+        world.cuts.clear();
+        world.run_watched(secs(10), |world, by| {
+            for &of in outside.iter().filter(|_| outside.contains(&by)) {
+                assert_ne!(world.liveness(by, of), Liveness::Down, "seed {seed}: {of} by {by} after {:?}", world.now);
+            }
+        });
+        assert!(world.all_up(), "seed {seed}");
+    }
+}
