@@ -5,6 +5,7 @@ pub(crate) mod drive;
 pub(crate) mod list;
 pub(crate) mod local_store;
 pub(crate) mod mailbox;
+mod objects;
 pub(crate) mod pages;
 pub(crate) mod rate_limit;
 pub(crate) mod recent_size;

@@ -1,0 +1,66 @@
+//! Where a client's read or write of an object begins.
+
+use std::sync::Arc;
+
+use rondo_coordinator::get::ReadRequest;
+use rondo_coordinator::put::WriteRequest;
+use rondo_coordinator::{Failure, ReadAnswer, Trace, WriteAnswer};
+
+use crate::lifecycle::panics::{vital, vital_call};
+use crate::request::drive::Driver;
+use crate::request::steps::Answered;
+use crate::service::{Service, SharedServices};
+
+impl Service {
+    /// Carries out a client's write. The trace is sent with every operation to the peers.
+    pub fn write(
+        &self,
+        request: WriteRequest,
+        trace: Option<Arc<Trace>>,
+    ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
+        let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
+        vital(async {
+            match writing {
+                Some(writing) => writing.await,
+                None => Failure::Busy.into(),
+            }
+        })
+    }
+
+    /// Carries out a client's read. For the trace, see [`Service::write`].
+    pub fn read(
+        &self,
+        request: ReadRequest,
+        trace: Option<Arc<Trace>>,
+    ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
+        // Only a read with a context may have to be repeated. That part is boxed, to keep other reads small.
+        let repeated = || Box::new((self.shared.clone(), self.driver.clone(), request.clone()));
+        let repeated = request.at_least.is_some().then(repeated);
+        let reading = self.view().map(|view| vital_call(|| self.driver.read(request, &view, trace)));
+        vital(async move {
+            let Some(reading) = reading else { return Failure::Busy.into() };
+            match (reading.await, repeated) {
+                (answer @ Answered { result: Err(Failure::ContextNotReached), .. }, Some(repeated)) => {
+                    let (shared, driver, request) = *repeated;
+                    Box::pin(read_unsettled(shared, driver, request, answer)).await
+                }
+                (answer, _) => answer,
+            }
+        })
+    }
+}
+
+/// Repeats a read without the part of its context that all owners have seen. The rows that had it may be gone.
+async fn read_unsettled(
+    shared: Arc<SharedServices>,
+    driver: Arc<Driver>,
+    request: ReadRequest,
+    first: Answered<ReadAnswer>,
+) -> Answered<ReadAnswer> {
+    let context = request.at_least.clone().unwrap_or_default();
+    let asking = shared.anti_entropy.unsettled(request.key.clone(), context);
+    let limit = request.deadline.saturating_sub(shared.clock.now());
+    let Ok(Some(left)) = tokio::time::timeout(limit, asking).await else { return first };
+    let Some(view) = shared.membership.now().view.clone() else { return Failure::Busy.into() };
+    driver.read(ReadRequest { at_least: Some(left), ..request }, &view, None).await
+}
