@@ -1,5 +1,6 @@
 //! Lets as many tests run at once as this machine can serve. Nodes that get no CPU time look dead to each other.
 
+use std::cell::OnceCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -59,26 +60,33 @@ pub fn admit() {
     ADMISSION.with(|_| ());
 }
 
-struct Share;
+/// The number of cores that a test keeps busy.
+struct Share(usize);
 
 impl Share {
-    fn take() -> Self {
-        let running = HEAVY.lock().unwrap_or_else(PoisonError::into_inner);
-        *ENDED.wait_while(running, |running| *running > cores()).unwrap_or_else(PoisonError::into_inner) += 1;
-        Self
+    fn take(wanted: usize) -> Self {
+        let taken = HEAVY.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_full = |taken: &mut usize| *taken > 0 && *taken + wanted > cores() + 1;
+        *ENDED.wait_while(taken, is_full).unwrap_or_else(PoisonError::into_inner) += wanted;
+        Self(wanted)
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        *HEAVY.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
-        ENDED.notify_one();
+        *HEAVY.lock().unwrap_or_else(PoisonError::into_inner) -= self.0;
+        ENDED.notify_all();
     }
 }
 
 /// Marks the rest of this test as one that keeps a core busy, and waits while more such tests run than there are cores.
 pub fn heavy() {
-    thread_local!(static SHARE: Share = Share::take());
-    SHARE.with(|_| ());
+    heavy_on(1);
+}
+
+/// Like [`heavy`], for a test that keeps so many cores busy. Only a test's first call counts.
+pub fn heavy_on(cores: usize) {
+    thread_local!(static SHARE: OnceCell<Share> = const { OnceCell::new() });
+    SHARE.with(|share| _ = share.get_or_init(|| Share::take(cores)));
     admit();
 }

@@ -173,3 +173,18 @@ fn a_busy_connection_ends_with_a_response_once_it_is_old() {
         holds(answer.header("connection") == Some("close"), || answer.text())
     });
 }
+
+/// The system drops a connection that finds the queue of its port full, and the sender tries again only after a second.
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "other systems allow short queues only")]
+fn a_burst_of_connections_waits_for_a_busy_node() {
+    let cluster = Cluster::builder(1).start();
+    let node = &cluster[0];
+    node.pause();
+    for address in [node.client_addr(), node.peer_addr()] {
+        let connect = |_| TcpStream::connect_timeout(&address, Duration::from_secs(5)).ok();
+        assert_eq!((0..300).map_while(connect).count(), 300, "{address}");
+    }
+    node.resume();
+    node.get("/livez").expect(200);
+}

@@ -440,8 +440,11 @@ async fn failed(joined: tokio::task::JoinHandle<Result<Infallible, ServerError>>
 }
 
 fn listen(what: &'static str, address: SocketAddr) -> Result<TcpListener, ServerError> {
+    /// The standard library queues 128 connections. The sender of a further one tries again only after a second.
+    const BACKLOG: i32 = 4_096;
     let failed = |source| ServerError::Listen { what, address, source };
     let listener = TcpListener::bind(address).map_err(failed)?;
+    socket2::SockRef::from(&listener).listen(BACKLOG).map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
     Ok(listener)
 }

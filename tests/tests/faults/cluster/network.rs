@@ -42,7 +42,7 @@ pub(crate) struct Network {
 /// Starts a cluster whose nodes reach each other through proxies, and waits until it is healthy. `zones` may be empty. Also
 /// returns the number of each node by its id.
 pub(crate) fn start_cluster(nodes: usize, zones: &[&str]) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
-    rondo_tests::heavy();
+    rondo_tests::heavy_on((nodes / 3).max(1));
     let network = Network::new(nodes);
     let mut cluster = Cluster::builder(nodes).zones(zones).advertise(&network.addresses).bind();
     network.change(|state| state.targets = cluster.nodes().iter().map(Node::peer_addr).collect());
@@ -64,6 +64,8 @@ impl Network {
         let shared = Arc::new(Shared::default());
         let proxy = |to: usize| {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+            // The proxy queues as many new connections as a node does.
+            socket2::SockRef::from(&listener).listen(4_096).unwrap();
             let (address, shared) = (listener.local_addr().unwrap(), shared.clone());
             std::thread::spawn(move || serve(&listener, to, &shared));
             address
@@ -141,6 +143,12 @@ fn connection(mut client: TcpStream, to: usize, shared: &Arc<Shared>) -> Option<
         }
     };
     shared.pass(Some(from), to);
+    // An attempt that was given up during a cut has never reached the node.
+    client.set_nonblocking(true).ok()?;
+    if matches!(client.peek(&mut [0]), Ok(0)) {
+        return None;
+    }
+    client.set_nonblocking(false).ok()?;
     let mut server = TcpStream::connect(shared.target(to)).ok()?;
     for end in [&client, &server] {
         end.set_nodelay(true).ok()?;
