@@ -1,0 +1,101 @@
+//! What the node that coordinates a write knows of it.
+
+use rondo_ring::NodeId;
+use rondo_storage::store::Updated;
+use smallvec::SmallVec;
+
+use crate::answer::Outcome;
+use crate::catch_up::Overwriting;
+use crate::hints::Retries;
+use crate::message::{Refusal, ReplicaError, ReplicaReply};
+
+/// The state of the write in this node's store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LocalState {
+    /// A quorum is read before the condition is judged.
+    CatchingUp,
+    /// The store was asked to update and has not answered.
+    Updating,
+    /// The write is queued and not durable yet.
+    Committing,
+    /// The write is durable.
+    Durable,
+    /// The write is not stored and never will be.
+    NotStored,
+}
+
+#[derive(Debug)]
+pub(crate) struct Coordination {
+    pub(crate) local: LocalState,
+    pub(crate) updated: Option<Updated>,
+    /// The number of outstanding replies from other nodes and of hints that are being written here.
+    pub(crate) waiting: u8,
+    /// True once this node's store has queued the write, or if a node that was asked before may have begun it.
+    pub(crate) may_be_elsewhere: bool,
+    /// Owners that had no room for the write. Mostly none.
+    pub(crate) retries: Option<Box<Retries>>,
+    /// Owners that get a hint here as soon as the write is durable here.
+    pub(crate) missed_owners: SmallVec<[NodeId; 1]>,
+    /// Hints kept so far, except those in the batch of this node's own write.
+    pub(crate) hinted: u8,
+    /// The most values that an owner keeps beside the write, and that this node lacks.
+    pub(crate) unseen_siblings: u32,
+    /// Nodes that were asked to coordinate this write and have not replied. Mostly none.
+    pub(crate) forwarded: Vec<NodeId>,
+    /// Owners, possibly including this node, whose next acknowledgement does not count. It is for what they were sent
+    /// before the last round, or before they began to receive the partition.
+    pub(crate) outdated: Vec<NodeId>,
+    /// Versions that owners keep beside this one. Mostly none.
+    pub(crate) overwriting: Option<Box<Overwriting>>,
+}
+
+impl Coordination {
+    pub(crate) fn new(local: LocalState) -> Self {
+        Self {
+            local,
+            updated: None,
+            waiting: 0,
+            may_be_elsewhere: false,
+            retries: None,
+            missed_owners: SmallVec::new(),
+            hinted: 0,
+            unseen_siblings: 0,
+            forwarded: Vec::new(),
+            outdated: Vec::new(),
+            overwriting: None,
+        }
+    }
+
+    /// Returns true if this is the reply to the request to coordinate the write. The owner also replies to the merge
+    /// that was sent later. The first error counts here, and so does every reply that a merge never gets.
+    pub(super) fn is_forward_reply(&mut self, from: NodeId, result: &Result<ReplicaReply, ReplicaError>) -> bool {
+        let Some(index) = self.forwarded.iter().position(|&node| node == from) else { return false };
+        let is_forward =
+            matches!(result, Err(_) | Ok(ReplicaReply::Forwarded(_) | ReplicaReply::Refused(Refusal::Expired)));
+        if is_forward {
+            self.forwarded.swap_remove(index);
+        }
+        is_forward
+    }
+
+    pub(super) fn on_hinted(&mut self, kept: bool) {
+        self.waiting = self.waiting.saturating_sub(1);
+        self.hinted += u8::from(kept);
+    }
+
+    /// Returns the number of durable hints. Those in the batch of this node's own write count once it is durable.
+    pub(super) fn hint_count(&self) -> u8 {
+        let in_own_batch = match (self.local, &self.updated) {
+            (LocalState::Durable, Some(updated)) => updated.hinted,
+            _ => 0,
+        };
+        in_own_batch + self.hinted
+    }
+
+    /// Returns `NotApplied` only if no store has queued the write, or can still do so (C3).
+    pub(crate) fn outcome(&self) -> Outcome {
+        let not_applied =
+            matches!(self.local, LocalState::NotStored | LocalState::CatchingUp) && !self.may_be_elsewhere;
+        if not_applied { Outcome::NotApplied } else { Outcome::Unknown }
+    }
+}
