@@ -19,7 +19,7 @@ const LARGE_BYTES: u64 = 10 << 10;
 const SMALL_BYTES: u64 = 100;
 const KIB: f64 = (1 << 10) as f64;
 const MIB: f64 = (1 << 20) as f64;
-const PARTITIONS: u16 = 256;
+const PARTITIONS: u16 = 1_024;
 const BUCKET: &str = "first";
 /// The further keys are written in this many turns.
 const TURNS: u64 = 5;

@@ -97,16 +97,28 @@ fn pods_beyond_the_founders_join_and_disturb_no_other() {
     let id = pods.cluster_id(0);
     let first = pods.under_load(&[0, 1, 2], "four", |pods| {
         pods.add(Pod::of_stateful_set(3, "shop", &[]));
+        until_joined(pods);
         whole_again(pods, &id);
     });
     // A founder restarts at another address while the next pod joins.
     let second = pods.under_load(&[0, 2], "five", |pods| {
         pods.add(Pod::of_stateful_set(4, "shop", &[]));
         pods.move_to_a_free_address(1);
+        until_joined(pods);
         whole_again(pods, &id);
     });
     pods.verify(3, "four", &first);
     pods.verify(4, "five", &second);
+}
+
+/// Waits until the new pod has its share of the 1,024 partitions. Under load it copies slowly on purpose.
+#[track_caller]
+fn until_joined(pods: &Pods) {
+    eventually(5 * READY, "the end of the move", || {
+        let cluster = pods.ask(0, "/v1/cluster")?.json();
+        let members = cluster["members"].as_array().map_or(0, Vec::len);
+        holds(members == pods.count() && cluster["moving"] == false, || cluster.to_string())
+    });
 }
 
 /// Waits until the pod reports that it is not ready and waits for `what`.
