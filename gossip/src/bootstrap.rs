@@ -259,7 +259,7 @@ impl Bootstrap {
                 format!("an answer of the formed cluster {cluster:032x}, which other nodes have heard of")
             }
             (FoundingState::Free, None, None) => {
-                "a cluster: this node does not found one, and no seed knows of one".into()
+                "a cluster: this node does not found one (--bootstrap-expect), and no seed knows of one".into()
             }
             (FoundingState::Free, None, Some(options)) => self.missing_founders(usize::from(options.expect)),
         }

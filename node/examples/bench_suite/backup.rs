@@ -59,7 +59,7 @@ fn measure(cluster: &Cluster, folder: &Path, line: &'static str, keys: u64) -> R
     command.args(line.split(' ')).env("RONDO_ENDPOINT", cluster.endpoints()).current_dir(folder);
     let (mut command_mib, mut node_mib, began) = (0.0, [cluster.resident_mib(0)?; 2], Instant::now());
     let (mut running, mut looked) = (Running::start(command, &log)?, began);
-    while !running.has_succeeded(&log)? {
+    while !running.has_succeeded()? {
         command_mib = running.peak_mib().unwrap_or(command_mib);
         if looked.elapsed() > NODE_INTERVAL {
             (node_mib[1], looked) = (cluster.resident_mib(0)?.max(node_mib[1]), Instant::now());

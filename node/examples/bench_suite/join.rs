@@ -184,7 +184,7 @@ fn add_node(sizes: &Sizes, cluster: &Cluster) -> Result<Join> {
     let began = Instant::now();
     let mut adding = Running::start(command, &log)?;
     let mut join = Join { bytes: 0, copying: began..began, took: Duration::ZERO };
-    while !adding.has_succeeded(&log)? {
+    while !adding.has_succeeded()? {
         join.observe(cluster.clients[0])?;
         sleep(CHECK_INTERVAL);
     }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Advice, fadvise, major, minor};
 
 use crate::bench::{self, Figures};
-use crate::process::{Running, local, metric, program, ready};
+use crate::process::{Running, local, metric, program};
 use crate::{Result, Sizes, batches};
 
 const LARGE_BYTES: u64 = 10 << 10;
@@ -197,8 +197,8 @@ impl<'a> Site<'a> {
             .args(["--peer-addr", &local(self.client.port() + 1).to_string()])
             .env("RONDO_PARTITIONS", PARTITIONS.to_string());
         command.arg("--data-dir").arg(self.directory.path().join("n1")).env("RONDO_N", "1");
-        let node = Running::start(command, &self.directory.path().join("n1.log"))?;
-        ready(self.client).map(|_| node)
+        let mut node = Running::start(command, &self.directory.path().join("n1.log"))?;
+        node.until_ready(self.client).map(|()| node)
     }
 
     fn bench(&self, requests: u64, line: &str) -> Result<Figures> {

@@ -26,13 +26,13 @@ pub(crate) fn program(name: &str) -> Result<PathBuf> {
 }
 
 /// A child process. When it is dropped, it gets SIGTERM and is waited for.
-pub(crate) struct Running(Child);
+pub(crate) struct Running(Child, PathBuf);
 
 impl Running {
     pub(crate) fn start(mut command: Command, log: &Path) -> Result<Self> {
-        let log = File::options().create(true).append(true).open(log)?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        Ok(Self(command.spawn()?))
+        let file = File::options().create(true).append(true).open(log)?;
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        Ok(Self(command.spawn()?, log.to_owned()))
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -60,10 +60,16 @@ impl Running {
         Ok(ticks / rustix::param::clock_ticks_per_second() as f64)
     }
 
+    /// Waits until a node of this process is ready. If the process has failed, the error is its log.
+    pub(crate) fn until_ready(&mut self, client: SocketAddr) -> Result<()> {
+        let waited = ready(client);
+        self.has_succeeded().and(waited).map(drop)
+    }
+
     /// Returns whether the process has ended. If it has failed, the error is what it wrote to its log.
-    pub(crate) fn has_succeeded(&mut self, log: &Path) -> Result<bool> {
+    pub(crate) fn has_succeeded(&mut self) -> Result<bool> {
         match self.0.try_wait()? {
-            Some(status) if !status.success() => Err(std::fs::read_to_string(log)?.trim().into()),
+            Some(status) if !status.success() => Err(std::fs::read_to_string(&self.1)?.trim().into()),
             status => Ok(status.is_some()),
         }
     }
@@ -94,13 +100,7 @@ impl Cluster {
         command.arg(directory.path());
         let mut dev = Running::start(command, &directory.path().join("dev.log"))?;
         let clients: Vec<_> = (0..nodes).map(|node| local(sizes.port + 10 * node)).collect();
-        for client in &clients {
-            ready(*client)?;
-        }
-        // Another cluster on the same ports may have answered. In that case `rondo dev` has exited.
-        if dev.0.try_wait()?.is_some() {
-            return Err(std::fs::read_to_string(directory.path().join("dev.log"))?.trim().into());
-        }
+        clients.iter().try_for_each(|client| dev.until_ready(*client))?;
         Ok(Self { _dev: dev, clients, directory })
     }
 

@@ -161,7 +161,11 @@ impl Store {
         inner.seconds.tick();
         if inner.guard.check() {
             let (low, available_bytes) = (inner.guard.is_low(), inner.guard.available_bytes());
-            tracing::warn!(low, available_bytes, "the disk guard now accepts other kinds of writes than before");
+            if low {
+                tracing::warn!(low, available_bytes, "the disk is nearly full: new values are refused");
+            } else {
+                tracing::info!(low, available_bytes, "the disk has room for new values again");
+            }
         }
         inner.engine.set_reserve(inner.guard.reserve_bytes());
         if !inner.is_only_copying() {
