@@ -114,6 +114,7 @@ fn pods_beyond_the_founders_join_and_disturb_no_other() {
 /// Waits until the new pod has its share of the 1,024 partitions. Under load it copies slowly on purpose.
 #[track_caller]
 fn until_joined(pods: &Pods) {
+    (0..pods.count()).for_each(|number| pods.wait_ready(number));
     eventually(5 * READY, "the end of the move", || {
         let cluster = pods.ask(0, "/v1/cluster")?.json();
         let members = cluster["members"].as_array().map_or(0, Vec::len);
