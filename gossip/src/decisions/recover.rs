@@ -64,6 +64,10 @@ impl Decisions<Topology> {
     ) -> Result<Recovery, RecoverRefused> {
         let survivors = survivors(self.known(), lost, |node| down.contains(&node))?;
         let recovery = self.known().recover_again(self.agreed(), &survivors, random, by)?;
+        // While this node waited for them, it could propose nothing else, not even their removal.
+        if !survivors.is_disjoint(down) {
+            return Err(RecoverRefused::Unconfirmed(&survivors & down));
+        }
         self.recover(recovery.topology.clone(), survivors, now);
         Ok(recovery)
     }

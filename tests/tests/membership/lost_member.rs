@@ -296,12 +296,16 @@ fn a_refill_and_the_removal_of_a_dead_member_do_not_wait_for_each_other() {
 fn only_a_recovery_gives_up_most_owners_of_a_partition() {
     let mut cluster = five_with_locks();
     let owners: Vec<usize> = (0..5).filter(|node| cluster[*node].local("locks", "0")["owner"] == true).collect();
+    let ids = ids(&cluster[0]);
     owners[1..].iter().for_each(|owner| cluster[*owner].kill());
-    let [survivor, first, second] = [0, 1, 2].map(|place| &cluster[owners[place]]);
+    let [first, second] = [1, 2].map(|place| &cluster[owners[place]]);
+    // The voter with the smallest id proposes the removal. Attempts at a recovery must not keep it from that.
+    let alive = (0..5).filter(|node| !owners[1..].contains(node)).map(|node| &cluster[node]);
+    let survivor = alive.min_by_key(|node| &ids[node.name()]).unwrap();
     remove(survivor, first.name()).expect(202);
     let refused = remove(survivor, second.name()).expect(409).text();
     let lost = refused.split("`rondo recover --lost ").nth(1).and_then(|rest| rest.split('`').next()).expect(&refused);
-    // The first removal may overtake the recovery.
+    // The recovery is refused until the voters have decided on the first removal.
     eventually(SOON, "a recovery", || {
         let ended = rondo(["recover", "--lost", lost, "--yes", "--endpoint", &survivor.url("")]).run();
         holds(ended.text().contains("the cluster continues"), || ended.text())

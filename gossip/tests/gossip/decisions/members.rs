@@ -121,6 +121,19 @@ fn a_recovery_can_be_repeated_after_one_that_had_no_effect() {
     assert!(!recovery.lost.is_empty(), "some partitions were only on the lost members");
 }
 
+/// G16
+#[test]
+fn a_recovery_that_cannot_succeed_holds_up_no_other_decision() {
+    let mut cluster = Cluster::new(&founded(5), [1, 2, 3]);
+    let (now, down) = (cluster.now, nodes([4, 5]));
+    cluster.node(1).drive(&Facts { down: down.clone(), ..change(Change::Remove(NodeId(4))) });
+    let refused = cluster.node(1).recover_without(&nodes([5]), &down, 77, "ada", now);
+    assert_eq!(refused, Err(RecoverRefused::Unconfirmed(nodes([4]))));
+    cluster.run();
+    assert_eq!(cluster.known(2).member(NodeId(4)).unwrap().role, Role::Lost);
+    assert!(cluster.node(1).recover_without(&nodes([5]), &down, 78, "ada", now).is_ok(), "a lost member is not asked");
+}
+
 #[test]
 fn only_members_that_are_down_can_be_given_up() {
     let mut cluster = Cluster::new(&founded(3), [1]);
