@@ -142,7 +142,8 @@ fn what_a_document_cannot_be_is_refused() {
     for body in ["[".repeat(33) + &"]".repeat(33), members(0..10_001), json!({"a".repeat(1_024): 1}).to_string()] {
         assert_eq!(problem(put(body), 413), "document-too-large");
     }
-    put(members(0..10_000)).send().expect(204);
+    // Each owner judges by its own copy.
+    put(members(0..10_000)).w(3).send().expect(204);
     for node in cluster.nodes() {
         assert_eq!(problem(at(node, "PATCH", "docs/refused").body(r#"{"x":1}"#), 413), "document-too-large");
     }
