@@ -72,10 +72,22 @@ impl World {
         if made {
             self.history.count(Self::name_of(fault));
             self.waiting_faults.remove(&index);
-        } else if fault.takes_a_node_away() && !fault.loses_a_disk() && !self.has_caused(fault) {
+        } else if !self.has_caused(fault) && self.is_due_before_others(fault) {
             self.waiting_faults.insert(index);
         }
         self.after(next.max(RETRY_AFTER), move |world| world.inject_fault(index));
+    }
+
+    /// The loss of a disk has to wait for much, which would hold up the other faults. So it goes first only if the run may
+    /// otherwise end without one.
+    fn is_due_before_others(&self, fault: Fault) -> bool {
+        match fault.loses_a_disk() {
+            true => {
+                self.now > self.setup.heals_at / 2
+                    && self.missing_events().iter().any(|it| it.ends_with(Self::name_of(fault)))
+            }
+            false => fault.takes_a_node_away(),
+        }
     }
 
     fn has_caused(&self, fault: Fault) -> bool {

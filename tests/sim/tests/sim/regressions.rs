@@ -7,7 +7,8 @@ pub(crate) const FIXED: &[u64] = &[
     56, 270, // Hints waited for 30 s: `a_pass_that_found_nothing_for_a_node_that_is_there_is_repeated_soon`.
     133,
     // A row that no client read stayed damaged: `a_damaged_table_is_found_by_a_scrub_given_up_and_written_anew`.
-    1037,
+    1037, // Other faults left no turn for the loss of a disk, so the run was vacuous.
+    267,
 ];
 
 /// Of the kind `moving`.
