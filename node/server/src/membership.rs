@@ -134,8 +134,10 @@ pub(crate) struct Published {
     pub(crate) out_of_reach: Arc<BTreeSet<NodeId>>,
     /// The installed topology: everything that was accepted under an older one is done. The view can be ahead of it.
     pub(crate) installed: Epoch,
-    /// Whether the cluster goes on without this node's data. Its rows and hints may have been deleted since, so they stay here.
+    /// Whether the cluster goes on without this node's data. Its rows may have been deleted since, so they stay here.
     pub(crate) is_given_up: bool,
+    /// Whether its hints stay here too.
+    pub(crate) are_hints_given_up: bool,
     /// How far an upgrade has come.
     pub(crate) upgrade: Status,
     /// What a node without a cluster is waiting for.

@@ -89,7 +89,7 @@ impl HintDelivery {
     fn check_targets(&self, handoff: &mut Handoff) -> Vec<Action> {
         let counts = if mutant("keeps hints") { Vec::new() } else { self.store.hints().counts() };
         let published = self.membership.now();
-        let (Some(view), false) = (&published.view, published.is_given_up) else { return Vec::new() };
+        let (Some(view), false) = (&published.view, published.are_hints_given_up) else { return Vec::new() };
         let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
         let route = |target, oldest_us| match view.liveness(target) {
             Liveness::Up => DeliveryRoute::Target,

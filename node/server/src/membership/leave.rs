@@ -1,9 +1,10 @@
 //! The end of a membership. A node that was asked to leave gives back what it has, and then ends. A node that was removed
-//! while it was away begins again as a new one.
+//! while it was away begins again as a new one. So does one that left across a restart, once it has delivered its hints.
 
 use std::time::Duration;
 
 use rondo_ring::Topology;
+use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, Role};
 
 use super::ProcessEnd;
@@ -17,6 +18,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Departure {
     /// This process was asked to leave.
     is_asked: bool,
+    /// The last role in which this process has seen its node. `None` if an earlier process has seen the membership end.
+    last_role: Option<Role>,
     /// The mark in the data directory is being written.
     is_marking: bool,
     next_attempt: Duration,
@@ -42,19 +45,31 @@ impl Task {
         !self.departure.is_asked && member.is_none_or(|member| member.role == Role::Lost)
     }
 
+    /// Whether this node's hints are given up with it. Those of a node that was leaving are not, even if an earlier process
+    /// was asked to leave: they can be the only copies of acknowledged writes.
+    pub(super) fn are_hints_given_up(&self) -> bool {
+        let role = self.topology().and_then(|topology| topology.member(self.this.id)).map(|member| member.role);
+        let has_left = role.or(self.departure.last_role).is_none_or(|role| role == Role::Leaving);
+        self.is_given_up() && (!has_left || mutant("forgets a leave in a restart"))
+    }
+
     /// Ends this process once it is no member any more and has nothing that others need. Must be called often.
     pub(super) fn tick_departure(&mut self, now: Duration) {
         let this = self.this.id;
-        let Some(chain) = self.chain.as_ref().filter(|chain| chain.is_informed(this, now)) else { return };
+        let Some(chain) = &self.chain else { return };
         let topology = &chain.in_force;
         let role = topology.member(this).map(|member| member.role);
+        self.departure.last_role = role.or(self.departure.last_role);
+        if !chain.is_informed(this, now) {
+            return;
+        }
         if role == Some(Role::Leaving) && !self.departure.is_asked {
             // A node that was started again while it was leaving stays.
             return self.request_once(Change::Stay(this), "its restart".into());
         }
         let is_member = role.is_some_and(|role| role != Role::Lost);
         let is_busy = self.departure.is_marking || now < self.departure.next_attempt || self.end.is_some();
-        if is_member || is_busy || self.departure.is_asked && !self.has_given_everything(topology) {
+        if is_member || is_busy || !self.has_given_everything(topology) {
             return;
         }
         self.departure.is_marking = true;
@@ -77,6 +92,7 @@ impl Task {
     }
 
     fn has_given_everything(&self, topology: &Topology) -> bool {
-        self.transfers.has_left(topology.epoch()) && self.store.hints().counts().is_empty()
+        (self.is_given_up() || self.transfers.has_left(topology.epoch()))
+            && (self.are_hints_given_up() || self.store.hints().counts().is_empty())
     }
 }

@@ -401,6 +401,7 @@ impl Task {
             waiting_for: self.bootstrap.waiting_for(),
             installed: self.chain.as_ref().map(|chain| chain.installation.installed).unwrap_or_default(),
             is_given_up: self.is_given_up(),
+            are_hints_given_up: self.are_hints_given_up(),
             upgrade: self.upgrade_status(),
             end: self.end.clone(),
         };

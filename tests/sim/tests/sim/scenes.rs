@@ -296,3 +296,11 @@ pub(crate) fn writes_during_a_leave(seed: u64) -> Setup {
     setup.members.changes = vec![(ms(0), Leave)];
     setup
 }
+
+/// Members that leave are the fallbacks of keys with one owner, and are restarted before they can deliver their hints.
+pub(crate) fn restarted_leavers(seed: u64) -> Setup {
+    let setup = Setup { think: ms(100), writes: 900, sloppy: 1_000, deletes: 0, ..quiet(seed, 6, (1, 60), 14) };
+    let mut setup = with_faults(with_changes(setup, &[Leave; 3], 2_500), &[Fault::Crash], Rates::default());
+    setup.plan.away_max = 2;
+    setup
+}
