@@ -1,9 +1,14 @@
-"""The console behind nginx, and the cache of the browser."""
+"""The console behind nginx and behind a slow proxy, and the cache of the browser."""
 
 import contextlib
+import re
 import subprocess
+import threading
+import time
 import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from browser import NARROW, WIDE
 from cluster import eventually, free_ports
 from playwright.sync_api import expect
 
@@ -29,6 +34,46 @@ def nginx(cluster):
             yield url
         finally:
             process.kill()
+
+
+@contextlib.contextmanager
+def slow_proxy(cluster):
+    """Yields the address of a proxy that pauses after every tag of a page, long enough for a browser to draw."""
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_GET(self):
+            with urllib.request.urlopen(cluster.url() + self.path) as response:
+                kind, body = response.headers["content-type"], response.read()
+            self.send_response(200)
+            self.send_header("content-type", kind)
+            self.end_headers()
+            for piece in re.split(b"(?<=>)", body) if kind.startswith("text/html") else [body]:
+                self.wfile.write(piece)
+                time.sleep(0.05)
+
+        def handle(self):
+            # The tab may leave while an answer is on its way.
+            with contextlib.suppress(ConnectionError):
+                super().handle()
+
+        def log_message(self, *_):
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+def page_in_pieces(tab, cluster):
+    """The tab fails if anything moves after it was drawn."""
+    with slow_proxy(cluster) as tab.url:
+        for size in [WIDE, NARROW]:
+            tab.page.set_viewport_size(size)
+            tab.visit("home")
+            tab.page.goto("about:blank")
 
 
 def under_a_path(tab, cluster):
