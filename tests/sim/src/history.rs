@@ -148,6 +148,8 @@ pub struct KeyHistory {
     pub overwrites: BTreeMap<Label, bool>,
     /// The requests for a new lifetime. They are not among the `writes`.
     pub renewals: BTreeMap<Label, Renewal>,
+    /// The version and the expiry time of each new lifetime that a coordinator has set.
+    pub lifetimes_set: Vec<(Dot, u64)>,
 }
 
 /// The answer to a request.

@@ -232,6 +232,10 @@ impl Report {
     pub fn complaint(&self) -> String {
         let lines: Vec<_> = self.violations.iter().map(|violation| format!("  {violation}")).collect();
         let Setup { seed, kind, .. } = self.setup;
-        format!("seed {seed} (make sim KIND={kind} SEED={seed}):\n{}", lines.join("\n"))
+        let repeat = match kind {
+            "scene" => "a scene; with `is_readable`, its report has the events".to_owned(),
+            _ => format!("make sim KIND={kind} SEED={seed}"),
+        };
+        format!("seed {seed} ({repeat}):\n{}", lines.join("\n"))
     }
 }

@@ -41,12 +41,16 @@ pub fn on_object(history: &mut History, key: &Key, object: &Object, must_know: i
         let Some(version) = object.siblings.iter().find(|version| version.dot == renewal.of) else {
             return must_stay(history, of_key, renewal);
         };
+        // Renewals that are whole seconds apart can have the same expiry time, which then tells none of them.
+        let held = (version.dot, version.metadata.expires_us);
+        let is_set_once = || of_key.lifetimes_set.iter().filter(|set| **set == held).count() == 1;
         let is_outdated = |(earlier, its): (&Acknowledged, &Renewal)| {
             earlier.at < write.began
                 && earlier.write.w > earlier.write.n / 2
                 && !earlier.write.sloppy
                 && history.losses == 0
-                && its.expires_us == Some(version.metadata.expires_us)
+                && (its.of, its.expires_us) == (held.0, Some(held.1))
+                && is_set_once()
         };
         version.metadata.renewed_us == 0 || kept(history, of_key).any(is_outdated)
     };

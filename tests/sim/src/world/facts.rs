@@ -51,7 +51,9 @@ impl World {
             return self.history.count("edits of documents");
         }
         if change.renews() {
-            return self.history.key(key).claimed.join(&updated.context);
+            let of_key = self.history.key(key);
+            of_key.lifetimes_set.push((updated.dot, updated.expires_us));
+            return of_key.claimed.join(&updated.context);
         }
         let (label, now) = (&change.metadata.content_type, self.now);
         dots::on_update(&mut self.history, key, (label, change.value.is_none()), replaces(change), updated, now);

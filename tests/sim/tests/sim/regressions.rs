@@ -41,3 +41,6 @@ pub(crate) const MIXED: &[u64] = &[
     // A slow disk made a request on a register fail: `a_leader_that_stays_behind_the_topology_asks_another_owner`.
     4573,
 ];
+
+/// Of the scene `renewals`. Two renewals have the same expiry time, and the check must not take one for the other.
+pub(crate) const RENEWALS: &[u64] = &[25, 176];

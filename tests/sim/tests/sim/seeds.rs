@@ -131,8 +131,13 @@ fn nothing_comes_back_after_its_row_is_gone() {
 
 #[test]
 fn overwrites_and_new_lifetimes_conflict_with_nothing() {
-    run_these([first(scenes::hot_key, 2), first(scenes::late_overwrites, 0), first(scenes::renewals, 3)])
-        .check(&["overwrites hidden", "lifetimes renewed"]);
+    run_these([
+        first(scenes::hot_key, 2),
+        first(scenes::late_overwrites, 0),
+        regressions::RENEWALS.iter().copied().map(scenes::renewals).collect(),
+        first(scenes::renewals, 3),
+    ])
+    .check(&["overwrites hidden", "lifetimes renewed"]);
 }
 
 #[test]
