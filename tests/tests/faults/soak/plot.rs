@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-use crate::faults::soak::samples::{COLUMNS, Sample, median, read};
+use crate::faults::soak::samples::{COLUMNS, Sample, percentile, read};
 
 const WIDTH: f64 = 960.0;
 const ROW: f64 = 90.0;
@@ -41,7 +41,7 @@ fn svg(samples: &[Sample], pieces: &[f64]) -> String {
     for (row, (name, _)) in COLUMNS.into_iter().enumerate() {
         let (top, bottom) = (ROW * row as f64 + 10.0, ROW * (row + 1) as f64 - 5.0);
         let parts = samples.chunks(samples.len().div_ceil(POINTS_MAX).max(1));
-        let points: Vec<_> = parts.map(|part| (part[0].minutes, median(part, row))).collect();
+        let points: Vec<_> = parts.map(|part| (part[0].minutes, percentile(part, row, 50))).collect();
         let highest = points.iter().map(|(_, value)| *value).fold(1e-9, f64::max);
         let y = |value: f64| bottom - (bottom - top) * value / highest;
         let points: Vec<_> = points.iter().map(|(at, value)| format!("{:.1},{:.1}", x(*at), y(*value))).collect();

@@ -23,6 +23,9 @@ pub(super) const COLUMNS: [(&str, f64); 9] = [
 ];
 /// The columns that rise while caches and levels fill.
 const FILLING: [&str; 3] = ["memory, MiB", "of the first node", "disk, MiB"];
+/// The column that nearly doubles for a while after each join. Its median tells how many joins there were, and a leak raises
+/// its low values, so those are compared.
+const SWINGING: &str = "open files";
 /// Shorter runs have not reached their usual state.
 const CHECKED: usize = 100;
 
@@ -82,8 +85,9 @@ impl Samples {
         assert!(samples.len() >= CHECKED, "nothing was lost, but the run was too short to see what grows");
         let quarter = samples.len() / 4;
         for (column, (name, allowed)) in COLUMNS.into_iter().enumerate() {
-            let before = median(&samples[quarter..2 * quarter], column);
-            let after = median(&samples[3 * quarter..], column);
+            let percent = if name == SWINGING { 10 } else { 50 };
+            let before = percentile(&samples[quarter..2 * quarter], column, percent);
+            let after = percentile(&samples[3 * quarter..], column, percent);
             eprintln!("{name}: {before:.1}, later {after:.1}");
             assert!(
                 after <= before * allowed || has_defaults && FILLING.contains(&name),
@@ -93,10 +97,10 @@ impl Samples {
     }
 }
 
-pub(super) fn median(samples: &[Sample], column: usize) -> f64 {
+pub(super) fn percentile(samples: &[Sample], column: usize, percent: usize) -> f64 {
     let mut values: Vec<f64> = samples.iter().map(|sample| sample.values[column]).collect();
     values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    values[values.len() * percent / 100]
 }
 
 pub(super) fn read(file: &Path) -> Vec<Sample> {
