@@ -22,8 +22,8 @@ const LOST_VOTES_AFTER: Duration = Duration::from_secs(10);
 /// A request that the voters have not carried out after this time is dropped.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(60);
 /// An empty node repeats its request to join every 500 ms. The request is dropped this long after the last time: the node
-/// may have joined, left and ended since, and must not become a member again.
-const JOIN_AGE_MAX: Duration = Duration::from_secs(5);
+/// may have joined, left and ended since, and must not become a member again. A leave takes at least [`QUIET`].
+const JOIN_AGE_MAX: Duration = QUIET;
 /// A request to join counts once the node has repeated it after this time. A single one may have been on its way for long,
 /// and if this process was stopped, many arrive at once.
 const JOIN_REPEATED_AFTER: Duration = Duration::from_millis(300);
@@ -77,9 +77,11 @@ pub struct Reports {
     /// Since when each member's reports have shown the same topology, and that it abstains.
     abstains_since: BTreeMap<NodeId, Duration>,
     collected: CollectedChanges,
-    /// The members and the cluster version when they last changed, and the topology that changed them.
+    /// The last topology that this node has seen as the driver: its epoch, members and cluster version.
+    epoch: Epoch,
     members: Vec<TopologyMember>,
     version: ClusterVersion,
+    /// The last topology that may have changed the members or the cluster version.
     members_since: Epoch,
 }
 
@@ -135,7 +137,7 @@ impl Reports {
 
     /// Notes that a change was requested at this node, in place of earlier requests that it supersedes.
     pub fn request(&mut self, requested: RequestedChange, now: Duration) {
-        let same = self.requested.iter().find(|open| open.requested.change == requested.change);
+        let same = self.requested.iter().find(|open| open.requested.change == requested.change && !open.is_late(now));
         let since = same.map_or(now, |open| open.since);
         self.requested.retain(|open| !requested.change.supersedes(&open.requested.change));
         if self.requested.len() < REQUESTS_MAX {
@@ -231,9 +233,11 @@ impl Reports {
     /// The requested changes, once none has come for a while.
     ///
     /// A member that does not know the present members yet may repeat what is carried out already. If another request
-    /// contradicts it, the two would otherwise take turns.
+    /// contradicts it, the two would otherwise take turns. Topologies that this node has missed may have changed the
+    /// members and changed them back.
     fn changes_due(&mut self, topology: &Topology, now: Duration) -> Vec<RequestedChange> {
-        if topology.members() != self.members || topology.cluster_version() != self.version {
+        let has_missed_some = topology.epoch().0 > std::mem::replace(&mut self.epoch, topology.epoch()).0 + 1;
+        if has_missed_some || topology.members() != self.members || topology.cluster_version() != self.version {
             self.version = topology.cluster_version();
             (self.members, self.members_since) = (topology.members().to_vec(), topology.epoch());
         }

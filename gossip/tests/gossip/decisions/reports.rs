@@ -124,8 +124,8 @@ fn a_request_to_join_ends_soon_after_the_node_has_stopped_asking() {
     let join = requested(Change::Join(member(5)));
     (0..20).for_each(|round| reports.request(join.clone(), at(f64::from(round) / 2.0)));
     let mut open = |seconds| reports.report(&topology, Epoch(1), Vec::new(), at(seconds)).0.requested;
-    assert_eq!(open(14.0), [join]);
-    assert_eq!(open(15.0), []);
+    assert_eq!(open(11.0), [join]);
+    assert_eq!(open(11.5), []);
 }
 
 #[test]
@@ -136,8 +136,27 @@ fn old_requests_to_join_that_arrive_at_once_do_not_count() {
         (0..at_once).for_each(|_| reports.request(join.clone(), at(seconds)));
         reports.report(&topology, Epoch(1), Vec::new(), at(seconds)).0.requested.len()
     };
-    assert_eq!((open(30, 1.0), open(0, 4.0)), (0, 0));
-    assert_eq!(open(1, 4.5), 1, "the node still asks");
+    assert_eq!((open(30, 1.0), open(0, 2.0)), (0, 0));
+    assert_eq!(open(1, 2.5), 1, "the node still asks");
+    for (resumed, paused) in [(5.0, 2.5), (20.0, 14.5)] {
+        assert_eq!(open(3, resumed), 0, "the requests have waited for this process for up to {paused} s");
+        assert_eq!(open(1, resumed + 0.5), 1, "the node still asks");
+    }
+}
+
+/// The driver was stopped while a report waited for it. Meanwhile the weight was changed, and changed back.
+#[test]
+fn a_driver_that_has_missed_topologies_waits_for_new_reports() {
+    let (topology, mut reports) = (founded(), Reports::default());
+    facts(&mut reports, &topology, 0.0);
+    let changing = |weight| Facts { changes: vec![Change::Weight(NodeId(1), weight)], ..Facts::default() };
+    let later = topology.advance(&changing(2)).unwrap().advance(&changing(1)).unwrap();
+    assert_eq!(later.members(), topology.members());
+    for (seconds, installed, due) in [(20.0, &topology, 0), (24.0, &later, 1)] {
+        reports.take(NodeId(2), report(installed, vec![weight(1, 2)]), at(seconds));
+        facts(&mut reports, &later, seconds);
+        assert_eq!(facts(&mut reports, &later, seconds + 3.0).changes.len(), due);
+    }
 }
 
 #[test]
