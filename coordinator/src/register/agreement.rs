@@ -124,11 +124,14 @@ impl Register {
     /// An owner is late. The others are asked as well. If enough have answered by then, the leader is.
     fn on_late_copies(&mut self, now: Now, actions: &mut RegisterActions) {
         let Step::Agreeing(agreement) = &self.step else { return };
-        if agreement.asked.decision() == Decision::Satisfied {
-            return self.forward(now, actions);
+        match agreement.asked.decision() {
+            Decision::Satisfied => self.forward(now, actions),
+            Decision::Impossible => self.fail(now, actions),
+            Decision::Undecided => {
+                self.ask_for_copies(Quorum::is_open, actions);
+                self.wake_for_late(now, actions);
+            }
         }
-        self.ask_for_copies(Quorum::is_open, actions);
-        self.wake_for_late(now, actions);
     }
 
     fn check_agreement(&mut self, now: Now, actions: &mut RegisterActions) {
@@ -151,12 +154,13 @@ impl Register {
         let (is_more_to_ask, is_waiting) = (any(Quorum::is_open), any(Quorum::is_asked));
         match agreement.asked.decision() {
             Decision::Undecided => self.ask_for_copies(Quorum::wants, actions),
-            Decision::Impossible => self.fail(now, actions),
             Decision::Satisfied if is_more_to_ask => {
                 self.ask_for_copies(Quorum::is_open, actions);
                 self.wake_for_late(now, actions);
             }
-            Decision::Satisfied if is_waiting => {}
+            // Even without a majority: the others may have left, and the last owner knows who has the key now.
+            _ if is_waiting => {}
+            Decision::Impossible => self.fail(now, actions),
             Decision::Satisfied => self.forward(now, actions),
         }
     }

@@ -1,7 +1,7 @@
 //! A leader that hears from only some of the owners.
 
 use rondo_coordinator::register::{
-    Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterReply,
+    Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterReply, StepNumber,
 };
 use rondo_coordinator::{Register, RegisterRequest};
 use rondo_storage::store::{Group, Judgement, Operation, Proposed};
@@ -150,4 +150,36 @@ fn a_node_that_stays_behind_the_topology_asks_the_owners_that_others_name() {
         actions = register.on_event(step, reply, &view, ms(1));
     }
     assert_eq!(asked[3..], [moving.receiver]);
+}
+
+/// Begins a read of two owners, one of which cannot be reached. Returns the step and the other owner.
+fn read_without_a_majority(view: &Arc<View>) -> (Register, StepNumber, NodeId) {
+    let request = RegisterRequest { n: ReplicationFactor::new(2).unwrap(), is_leased: false, ..leased_read() };
+    let (mut register, actions) = Register::start(request, view, &CoordinatorOptions::default(), ms(0));
+    let [RegisterAction::Send { step, to: gone, .. }, RegisterAction::Send { to: other, .. }, _] = actions[..] else {
+        panic!("{actions:?}")
+    };
+    let refused = RegisterEvent::Reply { from: gone, result: Err(ReplicaError::NotSent) };
+    let actions = register.on_event(step, refused, view, ms(0));
+    assert!(actions.is_empty(), "{actions:?}");
+    (register, step, other)
+}
+
+#[test]
+fn a_read_hears_from_the_last_owner_that_the_others_have_left() {
+    let moving = Move::new();
+    let view = moving.view(moving.outsider, 0);
+    let (mut register, step, from) = read_without_a_majority(&view);
+    let moved = ReplicaReply::Moved(moving.refusal(3, register.planned()));
+    register.on_event(step, RegisterEvent::Reply { from, result: Ok(moved) }, &view, ms(1));
+    let actions = register.on_wake(&view, ms(11));
+    assert!(matches!(actions[..], [.., RegisterAction::Send { .. }]), "{actions:?}");
+}
+
+#[test]
+fn a_read_without_a_majority_does_not_wait_for_a_late_owner() {
+    let moving = Move::new();
+    let view = moving.view(moving.outsider, 0);
+    let actions = read_without_a_majority(&view).0.on_wake(&view, ms(100));
+    assert!(matches!(actions[..], [RegisterAction::Answer(Err(Failure::Unavailable { .. }))]), "{actions:?}");
 }

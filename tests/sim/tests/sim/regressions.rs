@@ -23,11 +23,16 @@ pub(crate) const MOVING: &[u64] = &[
 pub(crate) const RESIZING: &[u64] = &[
     // A write kept the votes of owners that had shed the bucket: `a_receiver_that_begins_anew_acknowledges_anew`.
     955, // A read kept the vote of the remaining owner: `a_read_keeps_no_vote_if_n_changes`.
-    963,
+    963, // A paused member had a node admitted that had left: `old_requests_to_join_that_arrive_at_once_do_not_count`.
+    518,
 ];
 
 /// Of the kind `registers`. The mutants that violate linearizability guard the rules of that protocol.
-pub(crate) const REGISTERS: &[u64] = &[8, 45, 55, 59, 79, 117, 119, 219, 327];
+pub(crate) const REGISTERS: &[u64] = &[
+    8, 45, 55, 59, 79, 117, 119, 219, 327,
+    // A read asked an owner that had left: `a_read_hears_from_the_last_owner_that_the_others_have_left`.
+    571,
+];
 
 /// Of the kind `mixed`.
 pub(crate) const MIXED: &[u64] = &[
