@@ -38,7 +38,8 @@ pub enum ServerError {
     /// Two processes have the same node id. The one that started last continues, the other one ends.
     #[error(
         "another process, at {address}, runs as this node since its start {start}; this process is older and must end. \
-         Two nodes must never share a data directory, a copy of it, or a name"
+         Two nodes must never share a data directory, a copy of it, or a name. If that process has ended, this directory \
+         is an old copy: start the node again"
     )]
     Succeeded {
         /// Address of the other process.

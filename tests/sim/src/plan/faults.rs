@@ -52,6 +52,7 @@ pub enum Fault {
     /// A file cannot be written for a while.
     BlockedFile,
     /// The partition in which only the messages from one node to one other are lost. For runs without any other fault.
+    /// It happens once: a connection stays silent for 2 s after a lost message, so a second break could cut a node off.
     BrokenLink,
 }
 

@@ -125,6 +125,7 @@ impl World {
         };
         let away_is_allowed = self.may_go_away(node) && keeps_majority;
         match fault {
+            Fault::BrokenLink if self.has_caused(fault) => false,
             Fault::Partition | Fault::BrokenLink => self.partition(fault),
             Fault::ClockJump => self.clock_jumps(node),
             Fault::Damage => {

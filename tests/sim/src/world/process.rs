@@ -184,6 +184,8 @@ impl World {
             Ok(MembershipEnd::Removed) => {}
             // It could not write a file.
             Err(ServerError::System(_)) => self.history.count("failed starts"),
+            // An old disk hears of its own later starts only after it has begun to serve (G11).
+            Err(ServerError::Succeeded { .. }) if self.nodes[node].is_restored => {}
             Err(error) => self.history.violated("no node gives up", self.now, format!("node {node}: {error}")),
         }
         machine.close();

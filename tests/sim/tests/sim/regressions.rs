@@ -24,7 +24,8 @@ pub(crate) const RESIZING: &[u64] = &[
     // A write kept the votes of owners that had shed the bucket: `a_receiver_that_begins_anew_acknowledges_anew`.
     955, // A read kept the vote of the remaining owner: `a_read_keeps_no_vote_if_n_changes`.
     963, // A paused member had a node admitted that had left: `old_requests_to_join_that_arrive_at_once_do_not_count`.
-    518,
+    518, // A node on an old disk exits once, and the run must go on: `an_old_copy_of_a_node_outdoes_its_own_past`.
+    912,
 ];
 
 /// Of the kind `registers`. The mutants that violate linearizability guard the rules of that protocol.
@@ -33,6 +34,9 @@ pub(crate) const REGISTERS: &[u64] = &[
     // A read asked an owner that had left: `a_read_hears_from_the_last_owner_that_the_others_have_left`.
     571,
 ];
+
+/// Of the kind `links`. A second link broke while a connection was still silent after the first, which cut a node off.
+pub(crate) const LINKS: &[u64] = &[882, 1081];
 
 /// Of the kind `mixed`.
 pub(crate) const MIXED: &[u64] = &[

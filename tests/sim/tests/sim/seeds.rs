@@ -145,7 +145,7 @@ fn every_history_is_linearizable() {
     run_these([
         again(dense::short_registers, regressions::REGISTERS),
         first(dense::missed_versions, 3),
-        first(kinds::links, 0),
+        again(kinds::links, regressions::LINKS),
     ])
     .check(&[
         "linearizable histories",
