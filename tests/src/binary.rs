@@ -52,7 +52,7 @@ fn modified(path: &Path) -> Option<SystemTime> {
 
 fn is_stale(binary: &Path) -> bool {
     const FOLDERS: [&str; 8] =
-        ["ring", "storage", "gossip", "coordinator", "antientropy", "config", "node", "tests/linearizability"];
+        ["platform", "ring", "storage", "gossip", "coordinator", "antientropy", "config", "node"];
     let sources = FOLDERS.iter().filter_map(|name| newest_in(&workspace().join(name)));
     sources.chain(modified(&workspace().join("Cargo.lock"))).max() > modified(binary)
 }

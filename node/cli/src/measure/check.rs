@@ -1,4 +1,4 @@
-//! `rondo check`: checks what clients saw for linearizability (`tests/linearizability`).
+//! `rondo check`: checks what clients saw for linearizability (`node/linearizability`).
 
 mod lines;
 
