@@ -1,7 +1,7 @@
 //! What can be compared with another node, and the digests for the comparison.
 
-use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View};
+use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::store::Store;
 use xxhash_rust::xxh3::Xxh3;

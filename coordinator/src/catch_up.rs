@@ -22,8 +22,8 @@
 pub(crate) mod documents;
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
 use rondo_ring::{ClusterVersion, Liveness, NodeId};
+use rondo_simulation::mutant;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, StoreError, Updated};
 use rondo_storage::versions::{CausalContext, Conflict};

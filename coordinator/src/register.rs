@@ -31,8 +31,8 @@ mod witnesses;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, Liveness, NodeId, ReplicationFactor, View};
+use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::store::{Consulted, Operation, Proposal, Proposed, StoreError, Stored};
 use rondo_storage::versions::{Dot, Round};

@@ -5,9 +5,9 @@ use std::sync::OnceLock;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::Random;
 use crate::ids::NodeId;
 use crate::layout::Member;
-use crate::random::Random;
 use crate::table::Owners;
 
 /// The maximum length of a preference list: up to seven owners, then fallbacks.

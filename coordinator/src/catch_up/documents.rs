@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::{mutant, reached};
+use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Change;
 use rondo_storage::versions::document::Action as DocumentAction;
 use rondo_storage::versions::{CausalContext, Metadata, Object};

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use rondo_ring::simulation::mutant;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId, View};
+use rondo_simulation::mutant;
 use rondo_storage::store::{Group, StoreError};
 use rondo_storage::versions::Round;
 use smallvec::SmallVec;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
 use rondo_ring::{NodeId, View};
+use rondo_simulation::mutant;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Consulted, Judgement, Operation, Proposal, Proposed, StoreError};
 use rondo_storage::versions::{Object, Round};

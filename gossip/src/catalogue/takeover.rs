@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_ring::NodeId;
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 
 use super::edition::Draft;
 use super::{Entries, Page, Request, Writes};

@@ -216,6 +216,6 @@ impl<T: Decided> Proposer<T> {
 }
 
 pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[NodeId]) -> bool {
-    let weight = if rondo_ring::simulation::mutant("counts votes twice") { 4 } else { 2 };
+    let weight = if rondo_simulation::mutant("counts votes twice") { 4 } else { 2 };
     weight * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
 }

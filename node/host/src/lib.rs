@@ -2,14 +2,15 @@
 //!
 //! A simulation runs many nodes on one thread. To stop or kill one of them, it must know whose each task is. So `node/server`
 //! and `node/peers` start their tasks here. In a shipped binary, these functions only call tokio and the system
-//! ([`rondo_ring::simulation`]).
+//! ([`rondo_simulation`]).
 
 pub mod simulated;
 
 use std::io;
 
 use futures_util::future::Either;
-use rondo_ring::{ClusterVersion, simulation};
+use rondo_ring::ClusterVersion;
+use rondo_simulation as simulation;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 

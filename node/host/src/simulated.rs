@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use futures_util::future::BoxFuture;
-use rondo_ring::{ClusterVersion, simulation};
+use rondo_ring::ClusterVersion;
+use rondo_simulation as simulation;
 use tokio::sync::oneshot;
 
 /// The machine of one simulated process.

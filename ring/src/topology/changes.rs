@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Role, Topology, TopologyMember};
 use crate::ids::{NodeId, ReplicationFactor};
 use crate::layout::{LayoutError, check_members};
-use crate::simulation::mutant;
+use rondo_simulation::mutant;
 
 /// A requested change. A request can be repeated: once it is carried out, it changes nothing more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use std::fmt;
 use super::{Phase, Replication, Role, Topology};
 use crate::ClusterVersion;
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
-use crate::simulation::mutant;
 use crate::view::NodeList;
+use rondo_simulation::mutant;
 
 /// A node that becomes an owner, and the nodes whose data it needs.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 
 use super::{Condition, Lifetime};
 use crate::engine::Durability;

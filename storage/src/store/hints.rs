@@ -19,8 +19,8 @@ mod row;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::tell;
 use rondo_ring::{Epoch, NodeId, PartitionId};
+use rondo_simulation::tell;
 use smallvec::SmallVec;
 
 pub(super) use account::HintAccount;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, ReplicationFactor};
+use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
 use super::buckets::generations::Writer;

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, PartitionCount, PartitionId, ReplicationFactor, Token};
+use rondo_simulation::mutant;
 use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

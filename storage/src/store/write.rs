@@ -6,8 +6,8 @@ mod document;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::{mutant, tell};
 use rondo_ring::{Epoch, NodeId};
+use rondo_simulation::{mutant, tell};
 use smallvec::{SmallVec, smallvec};
 
 use super::buckets::generations::{Gate, Writer};

@@ -22,7 +22,7 @@ mod shown;
 mod sight;
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use draft::Author;

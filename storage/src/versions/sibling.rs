@@ -1,7 +1,7 @@
 //! One version of an object, and its metadata.
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
 use super::{ActorId, Dot, PastWrite};

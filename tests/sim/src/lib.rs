@@ -7,7 +7,7 @@
 //! [`operator`] act on the cluster. After the faults everything heals, and the checkers judge the [`invariants`] from the
 //! [`history`] and the contents of the disks. The same seed gives the same run, event by event.
 //!
-//! A [mutant](rondo_ring::simulation::mutant) is a deliberate defect. The checker of the invariant that it breaks must find it.
+//! A [mutant](rondo_simulation::mutant) is a deliberate defect. The checker of the invariant that it breaks must find it.
 
 pub mod clients;
 pub mod history;

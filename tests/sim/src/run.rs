@@ -10,8 +10,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use rondo_ring::Random;
-use rondo_ring::simulation::{self, Simulation};
 use rondo_server::Readiness;
+use rondo_simulation::{self as simulation, Simulation};
 use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
 

@@ -38,7 +38,7 @@ fn crates_depend_on_each_other_as_drawn() {
 fn the_client_builds_no_crate_of_the_server() {
     let real = arrows::real(Files::of_repository().of(Kind::Manifest));
     let used = arrows::reached(&real, "node/client");
-    assert_eq!(Vec::from_iter(used), ["node/api", "platform/text", "ring"]);
+    assert_eq!(Vec::from_iter(used), ["node/api", "platform/simulation", "platform/text", "ring"]);
     assert!(arrows::reached(&real, "node/backup").contains("storage/format1"), "indirect ones count");
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rondo_antientropy::refill::NextStep;
 use rondo_host::spawn_blocking;
-use rondo_ring::simulation::{mutant, reached};
 use rondo_ring::{Epoch, PartitionId};
+use rondo_simulation::{mutant, reached};
 use rondo_storage::store::{DirectoryError, PartitionSyncStatus, Store};
 use tokio::task::JoinSet;
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_coordinator::{Bucket, ConsistencyLevel, ListAnswer, ListRequest};
-use rondo_ring::simulation::{mutant, reached};
 use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, View};
+use rondo_simulation::{mutant, reached};
 use serde_json::{Map, Value};
 
 use crate::background::workers::Worker;

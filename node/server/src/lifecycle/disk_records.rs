@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_host::spawn_blocking;
-use rondo_ring::simulation::reached;
 use rondo_ring::{NodeId, Token};
+use rondo_simulation::reached;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{DiskRecord, DiskReport, Store};
 use tokio::task::JoinSet;

@@ -160,7 +160,7 @@ impl Files {
             self.raise_format(state.version_needed())?;
             self.directory.put_record(TOPOLOGY, state)?;
             self.topology = Some(state.clone());
-            rondo_ring::simulation::tell(|| state.clone());
+            rondo_simulation::tell(|| state.clone());
         }
         self.lower_format()
     }

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use rondo_gossip::Message;
 use rondo_gossip::catalogue::{Answer, Base, Catalogue, Edit, Edited, Edition, Entries, Request, Situation, Writes};
 use rondo_gossip::decisions::{self, AcceptorState, Decided};
-use rondo_ring::simulation::mutant;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId};
+use rondo_simulation::mutant;
 use rondo_storage::store::EarlierWrites;
 use tokio::sync::oneshot;
 

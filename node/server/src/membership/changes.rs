@@ -8,9 +8,9 @@ use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::{Decided, Report, RequestedChange};
 use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
-use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
+use rondo_simulation::mutant;
 
 use super::task::Task;
 use crate::ChangeError;

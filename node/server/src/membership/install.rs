@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_gossip::decisions::Decided;
-use rondo_ring::simulation::mutant;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, PartitionId, Topology};
+use rondo_simulation::mutant;
 use rondo_storage::store::{EarlierWrites, Fence};
 
 use super::MembershipEvent;

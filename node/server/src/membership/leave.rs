@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use rondo_ring::Topology;
-use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, Role};
+use rondo_simulation::mutant;
 
 use super::ProcessEnd;
 use super::task::Task;

@@ -9,9 +9,9 @@ use arc_swap::ArcSwap;
 use rondo_gossip::bootstrap::{Candidates, Request};
 use rondo_gossip::decisions::AcceptorState;
 use rondo_gossip::{Bootstrap, Founding, FoundingState, Gossip, GossipOptions, Message, NodeInfo};
-use rondo_ring::simulation::reached;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
+use rondo_simulation::reached;
 use rondo_storage::store::{Start, StartHistory, Store, WallClock};
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -14,9 +14,9 @@ use rondo_gossip::decisions::{
     AcceptorState, Conflict, Decisions, Outcome, Position, RecoverRefused, Reports, Request, RequestedChange,
 };
 use rondo_gossip::{Founding, Message};
-use rondo_ring::simulation::mutant;
 use rondo_ring::topology::{Change, Facts, Recovery};
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Topology};
+use rondo_simulation::mutant;
 use rondo_storage::store::{DirectoryError, StartHistory};
 use tokio::sync::oneshot;
 

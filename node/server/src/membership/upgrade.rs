@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rondo_gossip::Message;
 use rondo_gossip::upgrade::{Question, Stage, Status, Upgrade, UpgradeOptions};
-use rondo_ring::simulation::mutant;
 use rondo_ring::{ClusterVersion, NodeId};
+use rondo_simulation::mutant;
 use tokio::sync::oneshot;
 
 use super::task::Task;

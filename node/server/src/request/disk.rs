@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use rondo_coordinator::Now;
-use rondo_ring::simulation;
+use rondo_simulation as simulation;
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{Store, StoreError};
 use tokio::runtime::Handle;

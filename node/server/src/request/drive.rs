@@ -15,8 +15,8 @@ use rondo_coordinator::{
     WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
-use rondo_ring::simulation::{reached, tell};
 use rondo_ring::{Epoch, NodeId, View};
+use rondo_simulation::{reached, tell};
 use rondo_storage::Key;
 use rondo_storage::store::{KeyHints, StoreError};
 use smallvec::smallvec;

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::{mutant, reached};
 use rondo_ring::{Epoch, ReplicationFactor};
+use rondo_simulation::{mutant, reached};
 use smallvec::SmallVec;
 
 use crate::Key;

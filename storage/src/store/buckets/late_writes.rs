@@ -2,7 +2,7 @@
 //! kept in [`Keyspace::Meta`] until this node has stored them where an operator finds them (S10).
 
 use bytes::Bytes;
-use rondo_ring::simulation::{mutant, reached};
+use rondo_simulation::{mutant, reached};
 use smallvec::smallvec;
 
 use crate::Key;

@@ -68,7 +68,7 @@ impl DiskGuard {
     /// The available and the total number of bytes.
     fn space(&self) -> Option<(u64, u64)> {
         // A simulation must not depend on the machine that runs it.
-        let path = self.path.as_ref().filter(|_| !rondo_ring::simulation::is_running())?;
+        let path = self.path.as_ref().filter(|_| !rondo_simulation::is_running())?;
         let space = rustix::fs::statvfs(path).ok()?;
         Some((space.f_bavail.saturating_mul(space.f_frsize), space.f_blocks.saturating_mul(space.f_frsize)))
     }

@@ -37,7 +37,7 @@ pub(in crate::store) fn replace(path: &Path, content: &[u8]) -> Result<(), Direc
 
 /// Reserves space in the directory for replacing its files.
 pub(in crate::store) fn reserve(directory: &Path) {
-    if !rondo_ring::simulation::is_running() {
+    if !rondo_simulation::is_running() {
         keep_reserve(&directory.join(RESERVE_FILE));
     }
 }

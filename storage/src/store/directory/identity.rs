@@ -1,7 +1,7 @@
 //! The content of `node.json`: the identity of this node, and which of its data can be trusted.
 
 use rondo_ring::NodeId;
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::starts::{Start, StartHistory};
@@ -59,7 +59,7 @@ pub(in crate::store) fn new_instance() -> Result<ActorId, DirectoryError> {
 }
 
 fn random() -> Result<u64, DirectoryError> {
-    rondo_ring::simulation::random()
+    rondo_simulation::random()
         .map_or_else(getrandom::u64, Ok)
         .map_err(|error| DirectoryError::Random(error.to_string()))
 }

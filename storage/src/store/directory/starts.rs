@@ -5,7 +5,7 @@
 //! directory that does not reach these numbers did not make those writes. `docs/decisions/0004-storage-instances.md`
 //! explains the reasons.
 
-use rondo_ring::simulation::{mutant, reached};
+use rondo_simulation::{mutant, reached};
 use serde::{Deserialize, Serialize};
 
 use crate::versions::ActorId;

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_ring::simulation::mutant;
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, Token, Topology};
+use rondo_simulation::mutant;
 
 use crate::Key;
 use crate::store::rows::in_flight::EarlierWrites;

@@ -89,7 +89,7 @@ impl Trees {
         let (low, high) = PARTITION_LEAVES_LOG2;
         let leaves_log2 = LEAVES_LOG2.saturating_sub(partitions.get().trailing_zeros()).clamp(low, high);
         // A simulation has few keys, and would spend its time on empty leaves.
-        let leaves_log2 = if rondo_ring::simulation::is_running() { low } else { leaves_log2 };
+        let leaves_log2 = if rondo_simulation::is_running() { low } else { leaves_log2 };
         let state = || if empty { State::Ready } else { State::Unbuilt };
         let tree = |_| Mutex::new(Tree { state: state(), ..Tree::default() });
         Self { partitions, leaves_log2, trees: (0..partitions.get()).map(tree).collect() }

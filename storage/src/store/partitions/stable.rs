@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use rondo_ring::simulation::mutant;
 use rondo_ring::{PartitionCount, PartitionId, Token};
+use rondo_simulation::mutant;
 use serde::{Deserialize, Serialize};
 
 use crate::Key;

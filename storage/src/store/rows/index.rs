@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rondo_ring::Token;
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
 use crate::engine::{Batch, Keyspace, Write};

@@ -8,7 +8,7 @@
 //!   the receipts is void, and its amount does not count.
 //! - An increment takes over the tallies of runs that have ended, with a receipt, because other instances may do the same.
 
-use rondo_ring::simulation::{mutant, reached};
+use rondo_simulation::{mutant, reached};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::DocumentError;

@@ -1,6 +1,6 @@
 //! Carries out an edit: which entries go, and which are added.
 
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 
 use super::counter::Tally;
 use super::entries::{self, Entries, Entry, Kind};

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::simulation::mutant;
+use rondo_simulation::mutant;
 
 use super::entries::{self, Entry, Kind};
 use super::life::Head;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::{ConsistencyLevel, ListRequest, Now, Origin, QuorumKind, ReadRequest, WriteRequest};
-use rondo_ring::simulation::mutant;
 use rondo_ring::{ClusterVersion, Random, ReplicationFactor};
+use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, Ttl, WallClock};

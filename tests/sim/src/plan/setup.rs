@@ -17,7 +17,7 @@ pub struct Setup {
     pub kind: &'static str,
     /// The seed that all of this comes from.
     pub seed: u64,
-    /// The name of a defect that all nodes have, or an empty one ([`rondo_ring::simulation::mutant`]).
+    /// The name of a defect that all nodes have, or an empty one ([`rondo_simulation::mutant`]).
     pub mutant: &'static str,
     /// The name of an invariant whose violation ends the run at once, or an empty one.
     pub ends_with: &'static str,

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use rondo_gossip::decisions::AcceptorState;
-use rondo_ring::{Topology, simulation};
+use rondo_ring::Topology;
+use rondo_simulation as simulation;
 use rondo_storage::Key;
 use rondo_storage::store::{BlindPut, Change, Condition, Updated};
 use rondo_storage::versions::{CausalContext, Conflict, Object};

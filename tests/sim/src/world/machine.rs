@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rondo_host::simulated::{BoxFuture, DiskWork, Host, Link};
-use rondo_ring::{ClusterVersion, Random, simulation};
+use rondo_ring::{ClusterVersion, Random};
+use rondo_simulation as simulation;
 use rondo_storage::store::WallClock;
 
 use crate::world::World;

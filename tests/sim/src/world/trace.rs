@@ -2,7 +2,8 @@
 
 use std::io;
 
-use rondo_ring::{Random, simulation};
+use rondo_ring::Random;
+use rondo_simulation as simulation;
 use tracing::subscriber::DefaultGuard;
 
 use crate::history::At;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;
-use rondo_ring::simulation::reached;
+use rondo_simulation::reached;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rondo_coordinator::{Bucket, BucketState, FieldError};
 use rondo_gossip::catalogue::{Entries, Writes};
-use rondo_ring::simulation::{self, mutant, reached};
 use rondo_ring::{Replication, ReplicationFactor};
+use rondo_simulation::{self as simulation, mutant, reached};
 use serde_json::{Map, Value};
 
 use super::BucketError;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rondo_coordinator::register::{LeaseVotes, is_first};
 use rondo_coordinator::{ReadAnswer, RegisterAnswer, RegisterRequest};
 use rondo_ring::View;
-use rondo_ring::simulation::{mutant, reached};
+use rondo_simulation::{mutant, reached};
 use rondo_storage::store::{Group, LEASE, Operation};
 use rondo_storage::versions::Round;
 use tokio::sync::mpsc::unbounded_channel;

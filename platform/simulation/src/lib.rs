@@ -7,7 +7,9 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use crate::Random;
+mod random;
+
+pub use random::Random;
 
 /// The simulation on one thread.
 pub struct Simulation {
