@@ -15,4 +15,4 @@ labels:
 images:
   - name: rondo
     newName: rondo
-    newTag: 0.2.0
+    newTag: 0.3.0
