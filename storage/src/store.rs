@@ -90,9 +90,9 @@ use directory::disk_space;
 use directory::lifecycle::Lifecycle;
 use partitions::merkle::Trees;
 use partitions::{fence, stable};
-use reclaim::{expiry, reap, sweep};
+use reclaim::sweep::Sweep;
 use recovery::read_eligibility::{ReadEligibility, UntrustedPartitions};
-use recovery::{backoff, name_index, peer_disks, quarantine, rebuild};
+use recovery::{backoff, peer_disks, rebuild};
 use rows::in_flight::InFlightWrites;
 use rows::session::Session;
 use rows::{clock, session, stripes, sync_progress, value_cache};
@@ -146,15 +146,9 @@ struct Inner {
     latest_versions: rounds::LatestVersions,
     sync_progress: sync_progress::SyncProgress,
     in_flight: InFlightWrites,
-    rebuild: Mutex<Option<rebuild::PendingScan>>,
-    expiry: Mutex<expiry::ExpiryPass>,
     buckets: arc_swap::ArcSwap<BucketRules>,
-    sweep: sweep::Sweep,
-    reaping: Mutex<reap::ReapPass>,
     /// See [`Store::set_agreed_time`].
     agreed_us: AtomicU64,
-    name_index_repair: Mutex<name_index::NameIndexRepair>,
-    quarantine_reader: Mutex<quarantine::QuarantineReader>,
     seconds: backoff::SecondsClock,
     eligibility: ReadEligibility,
     guard: disk_space::DiskGuard,
@@ -174,6 +168,8 @@ struct WriteLimits {
 /// The storage of one node. Share it through an `Arc`. It reads and writes objects itself, and lends out its other parts.
 pub struct Store {
     inner: Arc<Inner>,
+    passes: Mutex<rebuild::Passes>,
+    sweep: Sweep,
 }
 
 impl Store {
@@ -275,15 +271,9 @@ impl Store {
             latest_versions: rounds::LatestVersions::default(),
             sync_progress: sync_progress::SyncProgress::new(),
             in_flight: InFlightWrites::default(),
-            rebuild: Mutex::new(None),
-            expiry: Mutex::default(),
             buckets: arc_swap::ArcSwap::default(),
-            sweep: sweep::Sweep::default(),
-            reaping: Mutex::default(),
             // A store without a directory has no members to agree with.
             agreed_us: AtomicU64::new(if lifecycle.is_some() { 0 } else { u64::MAX }),
-            name_index_repair: Mutex::default(),
-            quarantine_reader: Mutex::default(),
             seconds: backoff::SecondsClock::default(),
             eligibility: ReadEligibility::new(untrusted),
             guard,
@@ -293,7 +283,8 @@ impl Store {
             lifecycle,
             observer: OnceLock::new(),
         };
-        Self { inner: Arc::new(inner) }
+        let sweep = Sweep::default();
+        Self { inner: Arc::new(inner), passes: Mutex::new(rebuild::Passes::new(sweep.clone())), sweep }
     }
 
     /// Carries out the verdict on this start, durably, and begins to serve. A second call does nothing.
@@ -437,6 +428,7 @@ pub struct Merkle<'a> {
 
 /// Which partitions may lack writes, and the work that finds and mends damage.
 pub struct Recovery<'a> {
+    store: &'a Store,
     inner: &'a Arc<Inner>,
 }
 
@@ -447,6 +439,7 @@ pub struct Partitions<'a> {
 
 /// The buckets on this disk: their names, rules and late writes (S10).
 pub struct Buckets<'a> {
+    sweep: &'a Sweep,
     inner: &'a Arc<Inner>,
 }
 
@@ -478,7 +471,7 @@ impl Store {
 
     /// See [`Recovery`].
     pub fn recovery(&self) -> Recovery<'_> {
-        Recovery { inner: &self.inner }
+        Recovery { store: self, inner: &self.inner }
     }
 
     /// See [`Partitions`].
@@ -488,6 +481,6 @@ impl Store {
 
     /// See [`Buckets`].
     pub fn buckets(&self) -> Buckets<'_> {
-        Buckets { inner: &self.inner }
+        Buckets { sweep: &self.sweep, inner: &self.inner }
     }
 }

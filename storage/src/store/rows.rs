@@ -4,6 +4,7 @@ pub(super) mod clock;
 pub(super) mod in_flight;
 pub(super) mod index;
 pub(super) mod observer;
+pub(super) mod pass;
 pub(super) mod session;
 pub(super) mod stripes;
 pub(super) mod sync_progress;

@@ -107,7 +107,7 @@ impl Buckets<'_> {
         for (bucket, rule) in rules.by_bucket.iter().filter(|_| rules.are_decided) {
             let earlier = before.by_bucket.get(bucket).filter(|_| before.are_decided).copied().unwrap_or_default();
             if mode(&earlier) != mode(rule) {
-                self.inner.sweep.request(bucket);
+                self.sweep.request(bucket);
                 if earlier.registers.is_some() {
                     self.inner.latest_versions.clear();
                 }

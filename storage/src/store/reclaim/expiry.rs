@@ -12,76 +12,53 @@ use rondo_ring::Epoch;
 use smallvec::{SmallVec, smallvec};
 
 use crate::Key;
-use crate::engine::{Durability, Keyspace, Write};
+use crate::engine::{Batch, Durability, Keyspace, Write};
 use crate::store::directory::disk_space::AllowedWrites;
-use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::{IndexChange, IndexEntries, expiry_row, row_expiring};
+use crate::store::rows::pass::{Cursor, Job};
 use crate::store::scan::IoMode;
 use crate::store::write::{Cause, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, Rebuild, StoreError};
+use crate::store::{Inner, StoreError};
 
 /// A value is dropped this long after it has expired. Until then, a node whose clock is behind may still return it.
 const KEPT_FOR_US: u64 = 60_000_000;
-/// The number of values dropped per step.
-const PAGE_ROWS: usize = 256;
-/// Pause in seconds after everything is dropped, or after a failure.
+/// Pause in seconds after everything is dropped.
 const PAUSE_SECONDS: u64 = 10;
 
-/// The progress through the values that have expired.
-#[derive(Debug, Default)]
-pub(in crate::store) struct ExpiryPass {
-    /// The page whose writes are queued, and the engine's generation before them.
-    queued: Option<(EarlierWrites, u64)>,
-    /// The entry after which the next page begins. Entries before it are being removed.
-    after: Option<Bytes>,
+/// Goes through the index of expiry times, up to the present.
+#[derive(Default)]
+pub(in crate::store) struct Expiry {
     /// The next pass begins at this second.
     next_pass: u64,
 }
 
-impl Inner {
-    /// Drops the next values that have expired.
-    pub(in crate::store) fn expiry_step(self: &Arc<Self>) -> Rebuild {
-        let Some(mut pass) = self.expiry.try_lock() else { return Rebuild::Waiting };
-        let now = self.seconds.now();
-        if now < pass.next_pass {
-            return Rebuild::Finished;
-        }
-        if pass.queued.is_some_and(|(earlier, _)| !self.in_flight.are_done(earlier)) {
-            return Rebuild::Waiting;
-        }
-        let has_failed = pass.queued.take().is_some_and(|(_, generation)| generation != self.engine.generation());
-        match self.drop_expired(&mut pass) {
-            Ok(true) if !has_failed => Rebuild::Advanced,
-            result => {
-                if let Err(error) = result {
-                    tracing::debug!(%error, "expired values are dropped later");
-                }
-                *pass = ExpiryPass { next_pass: now + PAUSE_SECONDS, ..ExpiryPass::default() };
-                Rebuild::Finished
-            }
-        }
+impl Job for Expiry {
+    type Subject = ();
+
+    fn take_due(&mut self, store: &Inner) -> Option<()> {
+        (store.seconds.now() >= self.next_pass).then_some(())
     }
 
+    fn page(&mut self, store: &Arc<Inner>, (): &(), cursor: &mut Cursor) -> Result<(), StoreError> {
+        self.next_pass = store.seconds.now() + PAUSE_SECONDS;
+        store.check_space(AllowedWrites::Deletes)?;
+        let until_us = store.dropped_until_us();
+        let expired = cursor.read(store, Keyspace::Meta, &expiry_row(0, &[]), Some(&expiry_row(until_us, &[])))?;
+        expired.iter().try_for_each(|(expiry, _)| match Key::from_row(row_expiring(expiry)) {
+            Ok(key) => store.drop_values(&key, expiry, until_us),
+            Err(_) => store.remove_entry(expiry, cursor.generation),
+        })
+    }
+
+    fn postpone(&mut self, _: &Inner, (): (), error: &StoreError) {
+        tracing::debug!(%error, "expired values are dropped later");
+    }
+}
+
+impl Inner {
     /// Values that had expired at this time, in µs since 1970, are dropped.
     pub(in crate::store) fn dropped_until_us(&self) -> u64 {
         self.clock.now_us().min(self.agreed_us.load(Ordering::Relaxed)).saturating_sub(KEPT_FOR_US)
-    }
-
-    /// Queues the next page. Returns whether there was one.
-    fn drop_expired(self: &Arc<Self>, pass: &mut ExpiryPass) -> Result<bool, StoreError> {
-        self.check_space(AllowedWrites::Deletes)?;
-        let (until_us, generation) = (self.dropped_until_us(), self.engine.generation());
-        let from = pass.after.as_ref().map_or_else(|| expiry_row(0, &[]), |after| [after, &[0][..]].concat().into());
-        let expired = self.engine.scan(Keyspace::Meta, &from, Some(&expiry_row(until_us, &[])), PAGE_ROWS)?;
-        let Some((last, _)) = expired.last() else { return Ok(false) };
-        for (expiry, _) in &expired {
-            match Key::from_row(row_expiring(expiry)) {
-                Ok(key) => self.drop_values(&key, expiry, until_us)?,
-                Err(_) => self.remove_entry(expiry, generation)?,
-            }
-        }
-        (pass.after, pass.queued) = (Some(last.clone()), Some((self.in_flight.earlier(), generation)));
-        Ok(true)
     }
 
     fn drop_values(self: &Arc<Self>, key: &Key, expiry: &Bytes, until_us: u64) -> Result<(), StoreError> {
@@ -108,9 +85,19 @@ impl Inner {
     /// Removes an entry of the index for which there is no row any more. `generation`: from before that was known (E6).
     pub(in crate::store) fn remove_entry(self: &Arc<Self>, entry: &Bytes, generation: u64) -> Result<(), StoreError> {
         let row = Write { keyspace: Keyspace::Meta, key: entry.clone(), value: None };
+        self.write_entries(smallvec![row], generation, Durability::Interval)
+    }
+
+    /// Queues changes of an index. They count as writes in flight, so a pass waits for them.
+    pub(in crate::store) fn write_entries(
+        self: &Arc<Self>,
+        entries: Batch,
+        generation: u64,
+        durability: Durability,
+    ) -> Result<(), StoreError> {
         let (turn, inner) = (self.in_flight.begin(), self.clone());
         let done = Box::new(move |_| inner.in_flight.leave(turn));
-        let submitted = self.engine.submit(generation, smallvec![row], Durability::Interval, done);
+        let submitted = self.engine.submit(generation, entries, durability, done);
         submitted.inspect_err(|_| self.in_flight.leave(turn)).map_err(StoreError::from)
     }
 }

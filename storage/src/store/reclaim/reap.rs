@@ -15,81 +15,45 @@ use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::buckets::generations::Writer;
 use crate::store::directory::disk_space::AllowedWrites;
-use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::{IndexChange, IndexEntries, dead_row, row_of_dead};
+use crate::store::rows::pass::{Cursor, Job};
 use crate::store::scan::{IoMode, bounds};
 use crate::store::status::add_one;
 use crate::store::write::{Cause, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, Rebuild, StoreError};
+use crate::store::{Inner, StoreError};
 
-/// The number of rows per step.
-const PAGE_ROWS: usize = 256;
-/// Pause in seconds after a failure.
-const PAUSE_SECONDS: u64 = 10;
+/// Goes through the dead rows of one partition.
+pub(in crate::store) struct Reaping;
 
-/// The progress through the dead rows of one partition.
-#[derive(Debug, Default)]
-pub(in crate::store) struct ReapPass {
-    partition: Option<PartitionId>,
-    /// The dead row after which the next page begins.
-    after: Option<Bytes>,
-    /// The page whose writes are queued, and the engine's generation before them.
-    queued: Option<(EarlierWrites, u64)>,
-    /// After a failure, the next pass begins at this second.
-    next_pass: u64,
+impl Job for Reaping {
+    type Subject = PartitionId;
+
+    fn take_due(&mut self, store: &Inner) -> Option<PartitionId> {
+        store.serving.get()?.stable.take_due()
+    }
+
+    fn page(&mut self, store: &Arc<Inner>, partition: &PartitionId, cursor: &mut Cursor) -> Result<(), StoreError> {
+        store.check_space(AllowedWrites::Deletes)?;
+        let (first, last) = store.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions().tokens(*partition);
+        let (from, to) = bounds(first, last, None);
+        // All tokens are followed by the end of the index.
+        let to = dead_row(to.as_deref().unwrap_or(&[u8::MAX; 9]));
+        let dead = cursor.read(store, Keyspace::Meta, &dead_row(&from), Some(&to))?;
+        dead.iter().try_for_each(|(entry, _)| match Key::from_row(row_of_dead(entry)) {
+            Ok(key) => store.reap(&key, entry),
+            Err(_) => store.remove_entry(entry, cursor.generation),
+        })
+    }
+
+    fn postpone(&mut self, store: &Inner, partition: PartitionId, error: &StoreError) {
+        tracing::debug!(%error, "dead rows are removed later");
+        if let Some(serving) = store.serving.get() {
+            serving.stable.set_due(partition);
+        }
+    }
 }
 
 impl Inner {
-    /// Looks through the next page of dead rows.
-    pub(in crate::store) fn reap_step(self: &Arc<Self>) -> Rebuild {
-        let (Some(serving), Some(mut pass)) = (self.serving.get(), self.reaping.try_lock()) else {
-            return Rebuild::Waiting;
-        };
-        if pass.queued.is_some_and(|(earlier, _)| !self.in_flight.are_done(earlier)) {
-            return Rebuild::Waiting;
-        }
-        let now = self.seconds.now();
-        if now < pass.next_pass {
-            return Rebuild::Finished;
-        }
-        let Some(partition) = pass.partition.or_else(|| serving.stable.take_due()) else { return Rebuild::Finished };
-        pass.partition = Some(partition);
-        let has_failed = pass.queued.take().is_some_and(|(_, generation)| generation != self.engine.generation());
-        match self.reap_page(&mut pass, partition) {
-            Ok(true) if !has_failed => {}
-            Ok(false) if !has_failed => *pass = ReapPass::default(),
-            result => {
-                if let Err(error) = result {
-                    tracing::debug!(%error, "dead rows are removed later");
-                }
-                serving.stable.set_due(partition);
-                *pass = ReapPass { next_pass: now + PAUSE_SECONDS, ..ReapPass::default() };
-            }
-        }
-        Rebuild::Advanced
-    }
-
-    /// Queues the removals of the next page. Returns whether there was one.
-    fn reap_page(self: &Arc<Self>, pass: &mut ReapPass, partition: PartitionId) -> Result<bool, StoreError> {
-        self.check_space(AllowedWrites::Deletes)?;
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
-        let (first, last) = serving.trees.partitions().tokens(partition);
-        let (from, to) = bounds(first, last, pass.after.as_deref());
-        let (from, generation) = (dead_row(&from), self.engine.generation());
-        // All tokens are followed by the end of the index.
-        let to = to.map_or_else(|| dead_row(&[u8::MAX; 9]), |to| dead_row(&to));
-        let dead = self.engine.scan(Keyspace::Meta, &from, Some(&to), PAGE_ROWS)?;
-        let Some((last, _)) = dead.last() else { return Ok(false) };
-        for (entry, _) in &dead {
-            match Key::from_row(row_of_dead(entry)) {
-                Ok(key) => self.reap(&key, entry)?,
-                Err(_) => self.remove_entry(entry, generation)?,
-            }
-        }
-        (pass.after, pass.queued) = (Some(row_of_dead(last)), Some((self.in_flight.earlier(), generation)));
-        Ok(true)
-    }
-
     fn reap(self: &Arc<Self>, key: &Key, entry: &Bytes) -> Result<(), StoreError> {
         let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Found { envelope, object, .. } = state else {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The longest pause in seconds.
-const SECONDS_MAX: u64 = 64;
+pub(super) const SECONDS_MAX: u64 = 64;
 
 /// The store's clock in seconds, advanced by each [`tick`](crate::store::Store::tick).
 #[derive(Debug, Default)]
@@ -29,7 +29,11 @@ pub(in crate::store) struct Backoff {
 impl Backoff {
     /// The next, longer pause after another failure.
     pub(in crate::store) fn longer(self, now: u64) -> Self {
-        let seconds = (self.seconds * 2).clamp(1, SECONDS_MAX);
+        self.longer_up_to(now, SECONDS_MAX)
+    }
+
+    pub(in crate::store) fn longer_up_to(self, now: u64, seconds_max: u64) -> Self {
+        let seconds = (self.seconds * 2).clamp(1, seconds_max);
         Self { until: now + seconds, seconds }
     }
 

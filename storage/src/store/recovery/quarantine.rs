@@ -19,7 +19,7 @@ use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace};
 use crate::store::directory::lifecycle::Lifecycle;
 use crate::store::scan::IoMode;
-use crate::store::{Hints, Inner, Rebuild, Recovery, Store, StoreError, hints};
+use crate::store::{Rebuild, Recovery, Store, StoreError, hints};
 
 /// The number of rows merged per step.
 const PAGE_ROWS: usize = 256;
@@ -75,29 +75,27 @@ impl Recovery<'_> {
     }
 }
 
-impl Inner {
+impl QuarantineReader {
     /// Merges the next page of an engine that was moved aside. Returns [`Rebuild::Finished`] if there is none, or
     /// during the pause after a failure.
-    pub(in crate::store) fn read_back_step(self: &Arc<Self>) -> Rebuild {
-        let (Some(lifecycle), Some(mut reading)) = (&self.lifecycle, self.quarantine_reader.try_lock()) else {
-            return Rebuild::Finished;
-        };
-        let now = self.seconds.now();
-        if !reading.backoff.is_over(now) {
+    pub(in crate::store) fn step(&mut self, store: &Store) -> Rebuild {
+        let Some(lifecycle) = &store.inner.lifecycle else { return Rebuild::Finished };
+        let now = store.inner.seconds.now();
+        if !self.backoff.is_over(now) {
             return Rebuild::Finished;
         }
         let Some(path) = lifecycle.directory.unread_quarantined().into_iter().next() else { return Rebuild::Finished };
-        let pass = reading.pass.take().filter(|pass| pass.path == path);
+        let pass = self.pass.take().filter(|pass| pass.path == path);
         let pass = pass.map_or_else(|| QuarantinePass::begin(lifecycle, &path), Ok);
-        match pass.and_then(|pass| self.continue_pass(pass, lifecycle)) {
+        match pass.and_then(|pass| pass.advance(store, lifecycle)) {
             Ok((step, pass)) => {
-                *reading = QuarantineReader { pass, backoff: Backoff::default() };
+                *self = Self { pass, backoff: Backoff::default() };
                 step
             }
             Err(error) => {
                 tracing::warn!(aside = %path.display(), %error, "an engine that was moved aside cannot be read completely");
-                *reading = QuarantineReader { pass: None, backoff: reading.backoff.longer(now) };
-                if self.eligibility.is_whole() {
+                *self = Self { pass: None, backoff: self.backoff.longer(now) };
+                if store.inner.eligibility.is_whole() {
                     // The other owners had all writes. If this fails, it is tried again after the next pause.
                     let _ = lifecycle.directory.forget_quarantined(&path);
                 }
@@ -105,62 +103,63 @@ impl Inner {
             }
         }
     }
+}
 
-    fn continue_pass(
-        self: &Arc<Self>,
-        mut pass: QuarantinePass,
-        lifecycle: &Lifecycle,
-    ) -> Result<(Rebuild, Option<QuarantinePass>), StoreError> {
-        if let Some(ending) = &pass.ending {
+impl QuarantinePass {
+    fn advance(mut self, store: &Store, lifecycle: &Lifecycle) -> Result<(Rebuild, Option<Self>), StoreError> {
+        if let Some(ending) = &self.ending {
             match ending.try_recv() {
-                Err(TryRecvError::Empty) => return Ok((Rebuild::Waiting, Some(pass))),
-                Ok(Ok(())) if pass.failures.load(Ordering::SeqCst) == 0 => {}
+                Err(TryRecvError::Empty) => return Ok((Rebuild::Waiting, Some(self))),
+                Ok(Ok(())) if self.failures.load(Ordering::SeqCst) == 0 => {}
                 _ => return Err(EngineError::Write("some of the rows could not be written".into()).into()),
             }
-            pass.engine.close()?;
+            self.engine.close()?;
             lifecycle
                 .directory
-                .forget_quarantined(&pass.path)
+                .forget_quarantined(&self.path)
                 .map_err(|error| EngineError::Write(error.to_string()))?;
-            tracing::warn!(aside = %pass.path.display(), "the readable rows of this engine were merged");
+            tracing::warn!(aside = %self.path.display(), "the readable rows of this engine were merged");
             return Ok((Rebuild::Advanced, None));
         }
-        let rows = pass.page()?;
+        let rows = self.page()?;
         let Some((last, _)) = rows.last() else {
-            match pass.keyspace {
-                Keyspace::Objects => (pass.keyspace, pass.from) = (Keyspace::Hints, Vec::new()),
-                _ => pass.ending = Some(self.begin_sync()?),
+            match self.keyspace {
+                Keyspace::Objects => (self.keyspace, self.from) = (Keyspace::Hints, Vec::new()),
+                _ => {
+                    let (sender, synced) = sync_channel(1);
+                    store.sync(Box::new(move |result| drop(sender.try_send(result))))?;
+                    self.ending = Some(synced);
+                }
             }
-            return Ok((Rebuild::Advanced, Some(pass)));
+            return Ok((Rebuild::Advanced, Some(self)));
         };
         let from = [last, &[0][..]].concat();
         for (row, value) in &rows {
-            match self.merge_row(&pass, row, value) {
+            match self.merge_row(store, row, value) {
                 // The engine's queue is full. The page is read again later.
-                Err(StoreError::Engine(EngineError::Busy)) => return Ok((Rebuild::Waiting, Some(pass))),
+                Err(StoreError::Engine(EngineError::Busy)) => return Ok((Rebuild::Waiting, Some(self))),
                 merged => merged?,
             }
         }
-        pass.from = from;
-        Ok((Rebuild::Advanced, Some(pass)))
+        self.from = from;
+        Ok((Rebuild::Advanced, Some(self)))
     }
 
     /// Merges one row. A damaged row is skipped.
-    fn merge_row(self: &Arc<Self>, pass: &QuarantinePass, row: &Bytes, value: &Bytes) -> Result<(), StoreError> {
-        let failures = pass.failures.clone();
+    fn merge_row(&self, store: &Store, row: &Bytes, value: &Bytes) -> Result<(), StoreError> {
+        let failures = self.failures.clone();
         let claim = || -> Option<crate::store::WriteCallback> {
             Some(Box::new(move |result| {
                 failures.fetch_add(usize::from(result.is_err()), Ordering::SeqCst);
             }))
         };
-        let merged = match pass.keyspace {
+        let merged = match self.keyspace {
             Keyspace::Hints => {
                 let Some((target, key, envelope)) = hints::parts_of(row, value) else { return Ok(()) };
-                Hints { account: &self.hints, inner: self }.keep(target, &key, &envelope, Durability::Interval, claim)
+                store.hints().keep(target, &key, &envelope, Durability::Interval, claim)
             }
             _ => {
                 let Ok(key) = Key::from_row(row.clone()) else { return Ok(()) };
-                let store = Store { inner: self.clone() };
                 store.merge(&key, value, Durability::Interval, Epoch::ANY, IoMode::Blocking, |_| claim()).map(drop)
             }
         };
@@ -171,15 +170,6 @@ impl Inner {
         }
     }
 
-    fn begin_sync(self: &Arc<Self>) -> Result<Receiver<Result<(), EngineError>>, EngineError> {
-        let (sender, synced) = sync_channel(1);
-        let store = Store { inner: self.clone() };
-        store.sync(Box::new(move |result| drop(sender.try_send(result))))?;
-        Ok(synced)
-    }
-}
-
-impl QuarantinePass {
     fn begin(lifecycle: &Lifecycle, path: &Path) -> Result<Self, StoreError> {
         let engine = (lifecycle.open_engine)(path)?;
         let (keyspace, from, failures) = (Keyspace::Objects, Vec::new(), Arc::default());

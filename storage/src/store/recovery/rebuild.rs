@@ -2,12 +2,15 @@
 //! aside, rewriting names, building Merkle trees, dropping expired values, and reaping dead rows.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use super::name_index::NameIndexRepair;
+use super::quarantine::QuarantineReader;
 use crate::store::partitions::merkle::ScannedPage;
 use crate::store::partitions::summary::Summary;
+use crate::store::reclaim::{expiry::Expiry, reap::Reaping, sweep::Sweep};
 use crate::store::rows::in_flight::EarlierWrites;
-use crate::store::{Inner, Recovery, scan};
+use crate::store::rows::pass::PagedPass;
+use crate::store::{Inner, Recovery, Store, scan};
 use crate::versions::ActorId;
 
 /// The maximum number of rows per page. The engine may end a page earlier because of its size.
@@ -26,9 +29,32 @@ pub enum Rebuild {
 
 /// A page that waits for the writes that began before it was read.
 #[derive(Debug)]
-pub(in crate::store) struct PendingScan {
+struct PendingScan {
     page: ScannedPage,
     earlier: EarlierWrites,
+}
+
+/// The progress of all background work. Requests never touch it.
+pub(in crate::store) struct Passes {
+    quarantine: QuarantineReader,
+    names: PagedPass<NameIndexRepair>,
+    sweep: PagedPass<Sweep>,
+    digests: Option<PendingScan>,
+    expiry: PagedPass<Expiry>,
+    reaping: PagedPass<Reaping>,
+}
+
+impl Passes {
+    pub(in crate::store) fn new(sweep: Sweep) -> Self {
+        Self {
+            quarantine: QuarantineReader::default(),
+            names: PagedPass::new(NameIndexRepair),
+            sweep: PagedPass::new(sweep),
+            digests: None,
+            expiry: PagedPass::new(Expiry::default()),
+            reaping: PagedPass::new(Reaping),
+        }
+    }
 }
 
 impl Recovery<'_> {
@@ -36,29 +62,23 @@ impl Recovery<'_> {
     /// aside, then rewrites damaged names, builds missing Merkle trees, drops expired values, and reaps dead rows. Call
     /// it after [`begin`](crate::store::Store::begin) until it is finished, and from time to time later.
     pub fn rebuild(&self) -> Rebuild {
-        let steps = [
-            Inner::read_back_step,
-            Inner::name_index_step,
-            Inner::sweep_step,
-            Inner::digest_step,
-            Inner::expiry_step,
-            Inner::reap_step,
+        let Some(mut passes) = self.store.passes.try_lock() else { return Rebuild::Waiting };
+        let steps: [fn(&mut Passes, &Store) -> Rebuild; 6] = [
+            |passes, store| passes.quarantine.step(store),
+            |passes, store| passes.names.step(&store.inner),
+            |passes, store| passes.sweep.step(&store.inner),
+            |passes, store| store.inner.digest_step(&mut passes.digests),
+            |passes, store| passes.expiry.step(&store.inner),
+            |passes, store| passes.reaping.step(&store.inner),
         ];
-        for step in steps {
-            match step(self.inner) {
-                Rebuild::Finished => {}
-                unfinished => return unfinished,
-            }
-        }
-        Rebuild::Finished
+        let mut results = steps.iter().map(|step| step(&mut passes, self.store));
+        results.find(|result| *result != Rebuild::Finished).unwrap_or(Rebuild::Finished)
     }
 }
 
 impl Inner {
-    fn digest_step(self: &Arc<Self>) -> Rebuild {
-        let (Some(serving), Some(mut waiting)) = (self.serving.get(), self.rebuild.try_lock()) else {
-            return Rebuild::Waiting;
-        };
+    fn digest_step(&self, waiting: &mut Option<PendingScan>) -> Rebuild {
+        let Some(serving) = self.serving.get() else { return Rebuild::Waiting };
         if waiting.is_none() {
             let now = self.seconds.now();
             let Some((partition, after)) = serving.trees.begin_page(now) else { return Rebuild::Finished };
