@@ -181,7 +181,7 @@ fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> 
     // Check this last, so that data lost while the page was read is taken into account.
     let is_whole = |span: &Span| pair.store.recovery().sync_status(span.partition) == PartitionSyncStatus::Complete;
     match page {
-        Ok(page) if spans.iter().all(is_whole) => Answer::Rows(page),
+        Ok((page, 0)) if spans.iter().all(is_whole) => Answer::Rows(page),
         Ok(_) | Err(StoreError::Damaged) => Answer::Recovering,
         Err(_) => Answer::Refused,
     }

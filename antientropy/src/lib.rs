@@ -25,6 +25,8 @@
 //! - **A8** A copy is complete when the receiver has, durably, everything that each source held after the source had
 //!   installed the topology in which the copy began.
 //! - **A9** A node removes a partition that it owns no longer only after an owner has acknowledged all that it lacked.
+//! - **A10** A refusal, or what cannot be read, never counts as "nothing". A row that a node has seen and does not show
+//!   counts as deleted, so the other owners would remove their copies.
 
 pub mod answer;
 mod compare;

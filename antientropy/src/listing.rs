@@ -69,6 +69,10 @@ impl Listing {
                 }
                 page => page?,
             };
+            if page.damaged > 0 {
+                // These rows must not look deleted (A10). They never become readable, so a refill need not wait for them.
+                self.sync_status = self.sync_status.max(PartitionSyncStatus::Recovered);
+            }
             for (row, envelope) in page.rows {
                 if upto.is_some_and(|upto| row > *upto) {
                     return Ok(false);

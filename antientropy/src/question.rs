@@ -99,7 +99,7 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Like [`Rows`](Self::Rows), for a larger page. A node with clients refuses it, as does one of an earlier release.
+    /// Like [`Rows`](Self::Rows), for a larger page. A node with clients refuses it.
     ManyRows {
         /// The leaves.
         spans: Vec<Span>,

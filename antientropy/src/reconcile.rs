@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;
-use rondo_storage::store::{PartitionSyncStatus, StableContext};
+use rondo_storage::store::{PartitionSyncStatus, StableContext, StoreError};
 use rondo_storage::versions::Object;
 
 use crate::compare::Pair;
@@ -139,8 +139,10 @@ impl Reconciliation {
         }
         self.to_send = ours.into_keys().collect();
         if theirs.sync_status == PartitionSyncStatus::Complete {
-            let replaced = |row: &Bytes| Some((row.clone(), self.with_replaced(row, &Object::default(), pair)?));
-            self.to_drop = self.to_send.iter().filter_map(replaced).collect();
+            for row in &self.to_send {
+                let Ok(replaced) = self.with_replaced(row, Object::default(), pair) else { return Step::Failed };
+                self.to_drop.extend(replaced.map(|object| (row.clone(), object)));
+            }
         }
         self.keys_differing += (self.to_fetch.len() + self.to_send.len()) as u64;
         let view = pair.view;
@@ -155,11 +157,16 @@ impl Reconciliation {
 
     /// Returns what the other node has of a row, extended by the versions here that it has seen replaced. Merged here,
     /// that removes them. `None` if there are none.
-    fn with_replaced(&self, row: &Bytes, theirs: &Object, pair: &Pair<'_>) -> Option<Bytes> {
-        let stable = self.stable.get(&pair.view.partition_of(token_of(row))).filter(|_| pair.is_owned_by_peer(row))?;
-        let held = Object::decode(&pair.store.row(row).ok()??).ok()?;
-        let mut theirs = theirs.clone();
-        theirs.cover_replaced(&held, &stable.seen).then(|| theirs.encode())
+    fn with_replaced(&self, row: &Bytes, mut theirs: Object, pair: &Pair<'_>) -> Result<Option<Bytes>, StoreError> {
+        let stable = self.stable.get(&pair.view.partition_of(token_of(row)));
+        let Some(stable) = stable.filter(|_| pair.is_owned_by_peer(row)) else { return Ok(None) };
+        let held = match pair.store.row(row) {
+            Ok(Some(envelope)) => Object::decode(&envelope)?,
+            // A damaged row is replaced as a whole.
+            Ok(None) | Err(StoreError::Damaged) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        Ok(theirs.cover_replaced(&held, &stable.seen).then(|| theirs.encode()))
     }
 
     fn advance(&mut self, pair: &Pair<'_>) -> Step {
@@ -179,9 +186,9 @@ impl Reconciliation {
     fn fetch(&mut self, pair: &Pair<'_>) -> Step {
         let asked: Vec<DifferingRow> = self.to_fetch.drain(..self.to_fetch.len().min(ROWS_MAX)).collect();
         // If the other node may have seen something replaced that is here, its whole object is needed.
-        let summary = |pull: &DifferingRow| match self.with_replaced(&pull.row, &Object::default(), pair) {
-            Some(_) => Bytes::new(),
-            None => summary_of(pair, pull),
+        let summary = |pull: &DifferingRow| match self.with_replaced(&pull.row, Object::default(), pair) {
+            Ok(Some(_)) | Err(_) => Bytes::new(),
+            Ok(None) => summary_of(pair, pull),
         };
         let wanted = |pull: &DifferingRow| ValueRequest { row: pull.row.clone(), summary: summary(pull) };
         let question = Question::Values(asked.iter().map(wanted).collect());
@@ -205,9 +212,11 @@ impl Reconciliation {
         let keys: BTreeSet<&Bytes> = asked.iter().map(|pull| &pull.row).collect();
         rows.retain(|(row, _)| keys.contains(row));
         for (row, object) in rows.iter_mut().filter(|_| !self.stable.is_empty()) {
-            let theirs = Object::decode(object).ok();
-            if let Some(extended) = theirs.and_then(|theirs| self.with_replaced(row, &theirs, pair)) {
-                *object = extended;
+            let Ok(theirs) = Object::decode(object) else { return Step::Failed };
+            match self.with_replaced(row, theirs, pair) {
+                Ok(Some(extended)) => *object = extended,
+                Ok(None) => {}
+                Err(_) => return Step::Failed,
             }
         }
         rows.extend(asked.iter().filter(|pull| pull.is_held).filter_map(|pull| outdated(pair, &pull.row)));

@@ -196,8 +196,6 @@ impl Round {
         match (std::mem::replace(&mut self.state, State::Idle), event) {
             (State::Idle, Event::Begin) => self.begin(pair),
             (State::AskingStable, Event::Answered(Answer::StableContexts(contexts))) => self.on_stable(contexts, pair),
-            // A node of an earlier release does not know the question.
-            (State::AskingStable, Event::Answered(Answer::Refused)) => self.on_stable(Vec::new(), pair),
             (State::Comparing(ours), Event::Answered(answer)) => self.on_roots(&ours, answer, pair),
             (State::Descending { asked, frontier }, Event::Answered(Answer::Digests(theirs)))
                 if theirs.len() == asked.len() =>
@@ -233,6 +231,9 @@ impl Round {
     /// Takes what the other node has seen. In a refill, what was replaced must not come back while the rows arrive.
     fn on_stable(&mut self, contexts: Vec<StableContext>, pair: &Pair<'_>) -> Action {
         let RoundPurpose::Complete { partitions, is_refill } = &self.purpose else { return self.finish(false) };
+        if contexts.len() != partitions.len() {
+            return self.finish(false);
+        }
         self.stable = partitions.iter().copied().zip(contexts).collect();
         if *is_refill {
             let contexts = self.stable.iter();
@@ -330,7 +331,7 @@ impl Round {
         let mut all = Vec::with_capacity(asked.len());
         for (group, theirs) in asked.iter().zip(theirs) {
             match (theirs, digests(pair.store, group)) {
-                (Some(theirs), Some(ours)) => {
+                (Some(theirs), Some(ours)) if theirs.len() == size_of_val(&ours[..]) => {
                     let differing = differences(group, &ours, theirs);
                     if !self.is_explained(group, &differing) {
                         all.push((group, differing));

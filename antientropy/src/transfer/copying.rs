@@ -18,7 +18,7 @@ pub(super) struct Copying {
     since: Epoch,
     /// Whether this is the last source of the partition.
     is_last: bool,
-    /// Whether this node has asked what the source has seen.
+    /// Whether this node knows what the source has seen.
     knows_seen: bool,
     /// Whether this node has made the promises of the source, whose place it takes.
     knows_rounds: bool,
@@ -80,6 +80,7 @@ impl Copying {
         let question = self.question(pair);
         self.is_asking = question.is_some();
         if question.is_none() && self.rows.is_empty() {
+            assert!(self.knows_rounds && self.knows_seen, "A8: a copy includes the promises and the stable context");
             return Action::Sync;
         }
         Action::Move { question, rows: self.rows.clone() }
@@ -87,12 +88,14 @@ impl Copying {
 
     fn question(&self, pair: &Pair<'_>) -> Option<Question> {
         let since = self.since;
+        // The promises come first. A source that is being refilled answers that question with `Recovering`, but the next
+        // one with an empty context.
+        if !self.knows_rounds {
+            return Some(Question::Rounds { partition: self.partition, since });
+        }
         if !self.knows_seen {
             let (partitions, replication) = (vec![self.partition], pair.replication);
             return Some(Question::StableContexts { partitions, replication });
-        }
-        if !self.knows_rounds {
-            return Some(Question::Rounds { partition: self.partition, since });
         }
         let Some(left) = &self.left else { return Some(Question::Leaves { partition: self.partition, since }) };
         let (spans, after) = left.next_page();
@@ -106,14 +109,13 @@ impl Copying {
                 pair.store.stability().expect_copy(self.partition, &contexts[0]);
                 self.knows_seen = true;
             }
-            // A node of an earlier release does not know the question.
-            (None, Some(Answer::Refused)) if !self.knows_seen => self.knows_seen = true,
             (None, Some(Answer::Rounds(rounds))) if !self.knows_rounds => {
                 self.promise(rounds, pair)?;
                 self.knows_rounds = true;
             }
-            (None, Some(Answer::Refused)) if !self.knows_rounds => self.knows_rounds = true,
-            (left @ None, Some(Answer::Digests(leaves))) if leaves.len() == 1 => {
+            (left @ None, Some(Answer::Digests(leaves)))
+                if self.knows_rounds && self.knows_seen && leaves.len() == 1 =>
+            {
                 *left = Some(Pass::new(pair.store, self.partition, leaves[0].as_ref()));
             }
             (Some(left), Some(Answer::Rows(page))) => {
@@ -124,8 +126,8 @@ impl Copying {
             }
             (_, Some(Answer::NotInstalled)) => return Err(Obstacle::NotInstalled),
             (left, Some(Answer::Recovering)) => {
-                // The source may have lacked rows in the pages before, too.
-                *left = None;
+                // The source may have lacked rows in the pages before, too. Its refill also brings promises and a context.
+                (*left, self.knows_rounds, self.knows_seen) = (None, false, false);
                 return Err(Obstacle::Recovering);
             }
             _ => return Err(Obstacle::NoAnswer),

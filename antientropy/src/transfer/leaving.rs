@@ -67,7 +67,8 @@ impl Leaving {
         while let Some(left) = self.left.as_mut().filter(|left| !left.is_over()) {
             let (spans, after) = left.next_page();
             let page = pass::read(pair.store, &spans, after, 1, |row| is_row_of(pair, self.partition, row));
-            let page = page.ok().filter(|page| left.advance(page)).ok_or(Obstacle::Disk)?;
+            // A damaged row is of no use to the owner, and nothing repairs it here.
+            let (page, _damaged) = page.ok().filter(|(page, _)| left.advance(page)).ok_or(Obstacle::Disk)?;
             if !page.rows.is_empty() {
                 let offer: Option<Vec<_>> = page.rows.iter().map(summarized).collect();
                 return Ok(self.ask(Stage::Offering(page.rows), Question::Offer(offer.ok_or(Obstacle::Disk)?)));

@@ -93,16 +93,16 @@ fn differing(partition: PartitionId, ours: &[u64], theirs: &[u8]) -> VecDeque<Sp
 }
 
 /// Reads the next page of rows in the spans, as far as they are wanted. `after` is in the first span. The page is
-/// as large as `pages` usual ones.
+/// as large as `pages` usual ones. Also returns the number of rows that were left out because they are damaged.
 pub(crate) fn read(
     store: &Store,
     spans: &[Span],
     after: Option<Bytes>,
     pages: usize,
     is_wanted: impl Fn(&[u8]) -> bool,
-) -> Result<RowPage, StoreError> {
+) -> Result<(RowPage, usize), StoreError> {
     let (rows_max, bytes_max) = (pages * ROWS_MAX, pages * VALUES_BYTES_MAX);
-    let (mut page, mut bytes) = (RowPage { after, ..RowPage::default() }, 0);
+    let (mut page, mut bytes, mut damaged) = (RowPage { after, ..RowPage::default() }, 0, 0);
     for _ in 0..SCANS_MAX {
         let Some(span) = spans.get(page.spans as usize) else { break };
         if page.rows.len() >= rows_max || bytes >= bytes_max {
@@ -113,6 +113,7 @@ pub(crate) fn read(
             Some(tokens) => {
                 let after = page.after.as_deref().filter(|after| token_of(after) >= tokens.0);
                 let scan = store.scan_tokens(tokens, after, rows_max - page.rows.len(), bytes_max - bytes)?;
+                damaged += scan.damaged;
                 let rows = scan.rows.into_iter().filter(|(row, _)| is_wanted(row));
                 rows.for_each(|(row, envelope)| {
                     bytes += row.len() + envelope.len();
@@ -125,7 +126,7 @@ pub(crate) fn read(
         page.spans += u32::from(last.is_none());
         page.after = last;
     }
-    Ok(page)
+    Ok((page, damaged))
 }
 
 #[cfg(test)]

@@ -19,12 +19,12 @@ use rondo_storage::engine::EngineError;
 use rondo_storage::versions::Round;
 
 /// The node that joins in these tests.
-const NEW: usize = 4;
+pub(crate) const NEW: usize = 4;
 /// The number of large values in a page.
 const LARGE_PER_PAGE: u64 = 64;
 
 /// Four members with data, and a fifth node that can join.
-fn filled(partitions: u16, keys: u64) -> Cluster {
+pub(crate) fn filled(partitions: u16, keys: u64) -> Cluster {
     filled_with(partitions, keys, &[7; 100])
 }
 
@@ -39,12 +39,12 @@ fn filled_with(partitions: u16, keys: u64, value: &[u8]) -> Cluster {
     cluster
 }
 
-fn all_well(_: &mut Cluster, _: &Question) -> Fault {
+pub(crate) fn all_well(_: &mut Cluster, _: &Question) -> Fault {
     Fault::None
 }
 
 /// The partitions that a node copies now, each with its source for buckets with N = 3.
-fn copies(cluster: &Cluster, receiver: usize) -> Vec<(PartitionId, usize)> {
+pub(crate) fn copies(cluster: &Cluster, receiver: usize) -> Vec<(PartitionId, usize)> {
     let topology = &cluster.topology;
     let source = |p: PartitionId| {
         let placement = topology.placement(p, topology.n());

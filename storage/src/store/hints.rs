@@ -199,6 +199,11 @@ impl Hints<'_> {
     pub fn counts(&self) -> Vec<(NodeId, HintCount)> {
         self.account.counts()
     }
+
+    /// All nodes for which there are hints. `None` while some hints could not be read, and so are not counted.
+    pub fn targets(&self) -> Option<Vec<NodeId>> {
+        self.account.is_certain().then(|| self.counts().into_iter().map(|(target, _)| target).collect())
+    }
 }
 
 impl Inner {

@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     QuestionLost,
     AnswerLost,
     MergeFailed,
+    /// The other node is starting, and refuses every question.
+    Refused,
 }
 
 /// The transfers of a node.
@@ -197,6 +199,9 @@ impl Cluster {
         meanwhile: &mut impl FnMut(&mut Self, &Question) -> Fault,
     ) -> Event {
         let fault = question.as_ref().map_or(Fault::None, |question| meanwhile(self, question));
+        if fault == Fault::Refused {
+            return Event::Moved { answer: Some(Answer::Refused), merged: self.world.merge_all(at, rows).is_some() };
+        }
         let before = self.world.values;
         let answer = question.filter(|_| fault != Fault::QuestionLost).and_then(|question| self.ask(at, to, &question));
         let answer = answer.filter(|_| fault != Fault::AnswerLost);

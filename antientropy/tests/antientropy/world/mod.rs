@@ -219,7 +219,7 @@ impl World {
         self.run(round, from, to, &mut meanwhile)
     }
 
-    fn run(
+    pub(crate) fn run(
         &mut self,
         mut round: Round,
         from: usize,

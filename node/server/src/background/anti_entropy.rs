@@ -400,7 +400,9 @@ impl AntiEntropy {
             _ => None,
         };
         let answer = match self.on_disk(view, from, move |pair| reply_installed(pair, installed, question)).await {
-            Reply::Answer(Answer::StableContexts(_)) if mutant("tells nothing") => Answer::Refused,
+            Reply::Answer(Answer::StableContexts(all)) if mutant("tells nothing") => {
+                Answer::StableContexts(vec![Default::default(); all.len()])
+            }
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => merged(self.merge_offered(rows).await.is_some()),
             Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),

@@ -221,7 +221,7 @@ impl TransferDriver {
         if let Some(larger) = larger {
             answered = self.anti_entropy.ask(peer, &larger).await.filter(|(answer, _)| *answer != Answer::Refused);
         }
-        // The source may have clients or be of an earlier release. Or the larger page is too large for a message.
+        // The source may have clients. Or the larger page is too large for a message.
         let (answer, pause) = match answered {
             Some(answered) => answered,
             None => self.anti_entropy.ask(peer, &question).await?,

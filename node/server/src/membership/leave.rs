@@ -93,6 +93,6 @@ impl Task {
 
     fn has_given_everything(&self, topology: &Topology) -> bool {
         (self.is_given_up() || self.transfers.has_left(topology.epoch()))
-            && (self.are_hints_given_up() || self.store.hints().counts().is_empty())
+            && (self.are_hints_given_up() || self.store.hints().targets().is_some_and(|targets| targets.is_empty()))
     }
 }

@@ -119,7 +119,8 @@ impl HintAccount {
 
     /// The time when the oldest hint of the partition, or of all partitions, was stored.
     pub(super) fn oldest(&self, partitions: PartitionCount, partition: Option<PartitionId>) -> Option<u64> {
-        self.ledger.lock().oldest(partitions, partition)
+        // A hint that could not be counted may be of any partition and any age.
+        if self.is_certain() { self.ledger.lock().oldest(partitions, partition) } else { Some(0) }
     }
 
     /// Takes back a row that was admitted but not written.

@@ -213,7 +213,7 @@ fn behind(token: Token) -> Bytes {
 }
 
 fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>) -> Result<HintedRows, StoreError> {
-    let mut targets: Vec<NodeId> = store.hints().counts().into_iter().map(|(target, _)| target).collect();
+    let mut targets = store.hints().targets().ok_or(StoreError::Damaged)?;
     targets.sort_unstable();
     let begin = first.0.checked_sub(1).map(|before| behind(Token(before)));
     for target in targets {

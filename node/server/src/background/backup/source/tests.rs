@@ -142,3 +142,18 @@ fn all_hints_of_a_partition_are_found_page_by_page() {
     }
     assert_eq!(found.len(), 2 * count);
 }
+
+#[test]
+fn hints_that_could_not_be_counted_are_not_left_out() {
+    let engine = Arc::new(MemoryEngine::new());
+    let open = |actor| Store::over(engine.clone(), Arc::new(SystemClock), actor, PartitionCount::new(Q).unwrap());
+    let object = write(&store(), &key(1), "v");
+    open(ActorId(2)).hints().keep(NodeId(7), &key(1), &object, Durability::Fsync, || Some(Box::new(drop))).unwrap();
+    engine.refuse_reads();
+    let store = open(ActorId(3));
+    engine.answer_reads();
+    let found = || hints(&store, (Token(0), Token(u64::MAX)), None).map(|page| page.rows.len());
+    assert_eq!(found(), Err(StoreError::Damaged));
+    store.tick();
+    assert_eq!(found(), Ok(1));
+}
