@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream;
 use jiff::{SignedDuration, Timestamp};
@@ -116,7 +117,7 @@ impl Catalogue {
         while let Some(name) = next {
             let manifest = match self.backups.get(&name) {
                 Some(State::Complete(manifest)) => Some(Manifest::clone(manifest)),
-                _ => copy(&self.target, &name).await,
+                _ => copy(&self.target, &name).await.ok().flatten(),
             };
             next = manifest.as_ref().and_then(|manifest| manifest.builds_on.clone()).filter(|next| *next < name);
             chain.extend(manifest);
@@ -170,10 +171,18 @@ impl Catalogue {
     }
 }
 
-/// The copy of a backup's manifest, if it can be read.
-async fn copy(target: &Target, name: &BackupName) -> Option<Manifest> {
-    let bytes = target.read(&format!("{name}/{}", manifest::COPY), manifest::BYTES_MAX).await.ok()?;
-    Manifest::decode(manifest::COPY, &bytes).ok().filter(|manifest| manifest.name == *name)
+/// Reads a file. `None` if it is missing or damaged. A target that fails says nothing about the file.
+async fn unless_lost(target: &Target, path: &str, bytes_max: u64) -> Result<Option<Bytes>, Error> {
+    match target.read(path, bytes_max).await {
+        Err(error) if error.is_damage() => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// The copy of a backup's manifest, unless it is missing or damaged.
+async fn copy(target: &Target, name: &BackupName) -> Result<Option<Manifest>, Error> {
+    let bytes = unless_lost(target, &format!("{name}/{}", manifest::COPY), manifest::BYTES_MAX).await?;
+    Ok(bytes.and_then(|bytes| Manifest::decode(manifest::COPY, &bytes).ok()).filter(|manifest| manifest.name == *name))
 }
 
 async fn state(target: &Target, name: &BackupName) -> Result<State, Error> {
@@ -181,14 +190,14 @@ async fn state(target: &Target, name: &BackupName) -> Result<State, Error> {
     let manifest = match target.read(&path, manifest::BYTES_MAX).await {
         Ok(bytes) => Manifest::decode(&target.shown(&path), &bytes),
         // The copy is written after the manifest, which may have appeared just now.
-        Err(Error::Missing { .. }) if copy(target, name).await.is_some() => {
+        Err(Error::Missing { .. }) if copy(target, name).await?.is_some() => {
             match target.read(&path, manifest::BYTES_MAX).await {
                 Err(error) if !error.is_damage() => return Err(error),
                 read => read.and_then(|bytes| Manifest::decode(&target.shown(&path), &bytes)),
             }
         }
         Err(Error::Missing { .. }) => {
-            let begun = target.read(&format!("{name}/{}", plan::FILE), plan::BYTES_MAX).await.ok();
+            let begun = unless_lost(target, &format!("{name}/{}", plan::FILE), plan::BYTES_MAX).await?;
             let begun: Option<Begun> = begun.and_then(|bytes| serde_json::from_slice(&bytes).ok());
             return Ok(State::Interrupted(begun.map(|begun| begun.plan)));
         }
@@ -278,6 +287,21 @@ mod tests {
         assert_eq!(all.to_continue(&other, now), None);
         assert_eq!(all.to_continue(&plan(), now + SignedDuration::from_hours(24)), None);
         assert_eq!(catalogue(&[(3, None)], &[2]).to_continue(&plan(), now), None);
+    }
+
+    /// An interrupted backup is removed after a day.
+    #[tokio::test]
+    async fn a_backup_does_not_count_as_interrupted_because_the_target_fails() {
+        for file in [manifest::COPY, plan::FILE] {
+            let dir = tempfile::tempdir().unwrap();
+            let (folder, target) = (dir.path().join(name(1).to_string()), dir.path().to_str().unwrap());
+            let target = Target::open(target).unwrap();
+            std::fs::create_dir(&folder).unwrap();
+            assert!(matches!(state(&target, &name(1)).await, Ok(State::Interrupted(None))));
+            // A link to itself cannot be opened.
+            std::os::unix::fs::symlink(file, folder.join(file)).unwrap();
+            assert!(matches!(state(&target, &name(1)).await, Err(Error::Storage { .. })));
+        }
     }
 
     #[test]

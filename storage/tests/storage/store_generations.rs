@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor};
-use rondo_storage::engine::{Durability, MemoryEngine};
+use rondo_storage::engine::{Batch, Durability, Engine, Keyspace, MemoryEngine, Write};
 use rondo_storage::store::{BucketRule, BucketRules, Fence, IoMode, Store, StoreError, Stored};
 use rondo_storage::versions::{Generation, Metadata, Object, Round, Sibling};
 
@@ -120,4 +120,18 @@ fn the_later_generation_wins_every_merge() {
             assert_eq!(&one, later);
         }
     }
+}
+
+#[test]
+fn a_damaged_late_write_does_not_hide_the_next() {
+    let engine = Arc::new(MemoryEngine::new());
+    let store = store_over(&engine, 1);
+    write(&store, &key("k"), put("v"));
+    follow(&store, rule(1, 3));
+    seconds(&store, 2);
+    let damaged = Write { keyspace: Keyspace::Meta, key: "late/".into(), value: Some("garbage".into()) };
+    engine
+        .submit(engine.generation(), Batch::from_iter([damaged]), Durability::Fsync, Box::new(Result::unwrap))
+        .unwrap();
+    assert_eq!(store.buckets().late_writes(None, 1).unwrap().len(), 1);
 }

@@ -32,7 +32,7 @@ const PAGE_OBJECTS: usize = 4;
 pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (moved, failed) = worker.work(move_all(&driver)).await;
+        let (moved, failed) = worker.work(move_all(&driver, &worker)).await;
         for (bucket, keys) in moved {
             let detail =
                 format!("{keys} keys of {bucket} from before its mode changed are now in {LATE_WRITES_BUCKET}");
@@ -48,12 +48,15 @@ pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) 
 }
 
 /// Returns the number of keys that were moved for each bucket, and the number of the others.
-async fn move_all(driver: &Arc<Driver>) -> (BTreeMap<String, usize>, usize) {
+async fn move_all(driver: &Arc<Driver>, worker: &Worker) -> (BTreeMap<String, usize>, usize) {
     let (mut moved, mut failed, mut after) = (BTreeMap::new(), 0, None);
     loop {
         let store = driver.local.store().clone();
         let page = rondo_host::spawn_blocking(move || store.buckets().late_writes(after.as_ref(), PAGE_OBJECTS)).await;
-        let mut page = page.ok().and_then(Result::ok).unwrap_or_default();
+        let Ok(Ok(mut page)) = page else {
+            worker.failed("late writes could not be read");
+            return (moved, failed);
+        };
         for late in &page {
             match move_one(driver, late).await {
                 Some(()) => *moved.entry(late.key.bucket().to_owned()).or_default() += 1,

@@ -28,14 +28,23 @@ pub struct LateWrite {
 impl Buckets<'_> {
     /// Returns the late writes that follow `after`, up to `count`. May wait for the disk.
     pub fn late_writes(&self, after: Option<&LateWrite>, count: usize) -> Result<Vec<LateWrite>, StoreError> {
-        let from = after.map_or_else(|| LATE.to_vec(), |after| [&after.row[..], &[0]].concat());
+        let mut from = after.map_or_else(|| LATE.to_vec(), |after| [&after.row[..], &[0]].concat());
         let read = |(row, envelope): (Bytes, Bytes)| {
             let key = Key::from_row(row.slice_ref(row.get(LATE.len() + size_of::<u64>()..)?)).ok()?;
             let mut object = Object::decode(&envelope).ok()?;
             object.render();
             Some(LateWrite { key, object, row })
         };
-        Ok(self.inner.engine.scan(Keyspace::Meta, &from, Some(LATE_END), count)?.into_iter().filter_map(read).collect())
+        // An empty page is the end for the caller, so one with only damaged rows is passed.
+        loop {
+            let rows = self.inner.engine.scan(Keyspace::Meta, &from, Some(LATE_END), count)?;
+            let Some((last, _)) = rows.last() else { return Ok(Vec::new()) };
+            from = [last, &[0][..]].concat();
+            let page: Vec<_> = rows.into_iter().filter_map(read).collect();
+            if !page.is_empty() {
+                return Ok(page);
+            }
+        }
     }
 
     /// Removes a late write that is safe elsewhere.
