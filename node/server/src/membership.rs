@@ -7,8 +7,10 @@ mod catalogue;
 mod changes;
 mod clocks;
 mod durable;
+mod forming;
 mod install;
 mod leave;
+mod member;
 mod registry;
 mod task;
 mod topology;
@@ -24,7 +26,7 @@ use arc_swap::ArcSwap;
 use rondo_gossip::bootstrap::{FoundingOptions, Request};
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange};
 use rondo_gossip::upgrade::{Status, UpgradeOptions};
-use rondo_gossip::{Bootstrap, Founding, FoundingState, GossipOptions, Message, NodeInfo, Registry};
+use rondo_gossip::{Bootstrap, Founding, GossipOptions, Message, NodeInfo, Registry};
 use rondo_ring::topology::Recovery;
 use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
@@ -38,10 +40,13 @@ use crate::observe::events::EventLog;
 use crate::time::Clock;
 use crate::{ChangeError, ServerError};
 use durable::Writes;
-use registry::Properties;
+use forming::Forming;
+use member::Member;
 use task::Task;
-use topology::RecoveryReply;
 pub use upgrade::{UpgradeCommand, UpgradeError};
+
+/// Interval of the task's timer.
+const TICK: Duration = Duration::from_millis(50);
 
 /// Sends membership messages, and knows the addresses and the health of nodes. Implemented over the peer port.
 pub(crate) trait Network: Send + Sync + 'static {
@@ -70,8 +75,12 @@ pub(crate) trait Network: Send + Sync + 'static {
 /// Callback for a reply. It is dropped if no reply comes.
 pub(crate) type OnReply = Box<dyn FnOnce(NodeId, Message) + Send>;
 
+/// Work that another thread hands to the task.
+type Continuation<O> = Box<dyn FnOnce(&mut O) + Send>;
+
 /// Messages to the membership task.
 enum MembershipEvent {
+    Tick,
     Message {
         from: NodeId,
         message: Message,
@@ -83,34 +92,13 @@ enum MembershipEvent {
         message: Message,
     },
     Edit(catalogue::PendingEdit),
-    /// This disk is an old copy. The sender is told once that is noted durably.
-    DistrustDisk(oneshot::Sender<Result<(), String>>),
-    Serve {
-        start: Start,
-        starts: StartHistory,
-    },
-    /// A change of the members, as an operator requests it.
-    Request {
-        requested: RequestedChange,
-        reply: oneshot::Sender<Result<(), ChangeError>>,
-    },
-    /// This node has all data again that it should have. The text says what was missing.
-    Repaired(String),
-    Recover {
-        lost: BTreeSet<NodeId>,
-        by: String,
-        reply: RecoveryReply,
-    },
-    Upgrade {
-        command: UpgradeCommand,
-        reply: upgrade::UpgradeReply,
-    },
     Disk {
         used_bytes: u64,
         available_bytes: u64,
     },
-    /// A file access has ended. The function continues from there.
-    Written(Box<dyn FnOnce(&mut Task) + Send>),
+    FoundingWritten(Continuation<Task>),
+    /// Dropped if this node is no member yet.
+    ForMember(Continuation<Member>),
 }
 
 /// A handle to the membership task.
@@ -170,6 +158,10 @@ impl Published {
 }
 
 impl Membership {
+    fn as_member(&self, work: impl FnOnce(&mut Member) + Send + 'static) {
+        let _ = self.events.send(MembershipEvent::ForMember(Box::new(work)));
+    }
+
     /// The published state. Takes no lock, because every request needs it.
     pub(crate) fn now(&self) -> arc_swap::Guard<Arc<Published>> {
         self.published.load()
@@ -206,34 +198,34 @@ impl Membership {
     /// returns.
     pub(crate) async fn distrust_disk(&self) -> io::Result<()> {
         let (done, noted) = oneshot::channel();
-        let _ = self.events.send(MembershipEvent::DistrustDisk(done));
+        self.as_member(move |member| member.distrust_disk(done));
         noted.await.unwrap_or_else(|_| Err("shutting down".into())).map_err(io::Error::other)
     }
 
     /// Announces this start and publishes a view, so that this node takes requests. `starts`: those of the disk, as they
     /// were when it was judged.
     pub(crate) fn serve(&self, start: Start, starts: StartHistory) {
-        let _ = self.events.send(MembershipEvent::Serve { start, starts });
+        self.as_member(move |member| member.serve(start, starts));
     }
 
     /// Passes a change of the members on to the voters, or refuses it.
     pub(crate) async fn request(&self, requested: RequestedChange) -> Result<(), ChangeError> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.events.send(MembershipEvent::Request { requested, reply });
-        // Without an answer the process is ending, and the request with it.
+        self.as_member(move |member| drop(reply.send(member.request_change(requested))));
+        // Without an answer this node is no member yet, or the process is ending.
         answer.await.unwrap_or(Err(ChangeError::NotServing))
     }
 
     /// Lets the event histories of all members know that this node has all its data again.
     pub(crate) fn repaired(&self, detail: String) {
-        let _ = self.events.send(MembershipEvent::Repaired(detail));
+        self.as_member(move |member| member.tell_repaired(&detail));
     }
 
     /// Continues the cluster without members that are lost for good (G16). All others must agree. This takes a few
     /// seconds.
     pub(crate) async fn recover(&self, lost: BTreeSet<NodeId>, by: String) -> Result<Recovery, RecoverRefused> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.events.send(MembershipEvent::Recover { lost, by, reply });
+        self.as_member(move |member| member.recover(&lost, &by, reply));
         answer.await.unwrap_or(Err(RecoverRefused::Interrupted))
     }
 
@@ -278,9 +270,9 @@ pub(crate) fn start(
 ) -> Result<Membership, ServerError> {
     let state = config.files.founding().clone();
     let registry = Registry::restore(config.files.registry()?);
-    let stored_catalogue = config.files.catalogue()?;
+    let catalogue = config.files.catalogue()?;
     let remembered = config.files.members()?;
-    let stored_topology = config.files.topology().cloned();
+    let votes = config.files.topology().cloned();
     // An earlier node of this directory had a cluster, with which clients may still work. This one must not found another.
     let former_cluster = config.files.former_cluster()?;
     let founding = config.founding.filter(|_| former_cluster.is_empty());
@@ -292,23 +284,12 @@ pub(crate) fn start(
     let (events, received) = mpsc::unbounded_channel();
     let (changed, changes) = watch::channel(());
     let published = Arc::new(ArcSwap::from_pointee(Published::default()));
-    let mut task = Task {
+    let task = Task {
         this: config.this,
         seeds: config.seeds,
-        options: config.options,
         files: FileWriter::start(config.files)?,
         bootstrap,
-        founding_writes: Writes::new(None),
-        founding: None,
-        gossip: None,
-        chain: None,
-        upgrade,
-        is_new: stored_topology.is_none(),
-        stored_topology,
-        catalogue: None,
-        stored_catalogue,
-        remembered,
-        properties: Properties::new(registry),
+        founding_writes: Writes::new(Some(state)),
         buckets: config.buckets,
         access: config.access,
         network,
@@ -319,20 +300,43 @@ pub(crate) fn start(
         published: published.clone(),
         changed,
         events: events.clone(),
-        start: None,
-        serving: false,
-        clocks: clocks::MemberClocks::default(),
-        departure: leave::Departure::default(),
-        end: None,
-        states: std::collections::HashMap::new(),
-        members_unsaved: false,
-        next_save: Duration::ZERO,
-        next_invitation: Duration::ZERO,
     };
-    if let FoundingState::Formed(founding) = &state {
-        task.on_formed(founding);
-    }
-    task.publish();
-    rondo_host::spawn(task.run(received));
+    let forming = Forming { task, options: config.options, upgrade, votes, remembered, catalogue, registry };
+    forming.publish();
+    rondo_host::spawn(State::of(Box::new(forming)).run(received));
     Ok(Membership { events, published, changes })
+}
+
+/// The two states of the task. There is no way back: a node that has left begins anew in another process.
+enum State {
+    Forming(Box<Forming>),
+    Member(Box<Member>),
+}
+
+impl State {
+    fn of(forming: Box<Forming>) -> Self {
+        match forming.task.founding().cloned() {
+            Some(founding) => Self::Member(Box::new(forming.into_member(founding))),
+            None => Self::Forming(forming),
+        }
+    }
+
+    async fn run(mut self, mut events: mpsc::UnboundedReceiver<MembershipEvent>) {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let event = tokio::select! {
+                biased;
+                Some(event) = events.recv() => event,
+                _ = ticks.tick() => MembershipEvent::Tick,
+            };
+            match self {
+                Self::Member(ref mut member) => member.on_event(event),
+                Self::Forming(mut forming) => {
+                    forming.on_event(event);
+                    self = Self::of(forming);
+                }
+            }
+        }
+    }
 }

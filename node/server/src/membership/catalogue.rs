@@ -14,7 +14,9 @@ use rondo_simulation::mutant;
 use rondo_storage::store::EarlierWrites;
 use tokio::sync::oneshot;
 
-use super::task::{Task, random_id};
+use super::durable::{self, Durable, Owner, Save};
+use super::member::Member;
+use super::task::random_id;
 use super::{Membership, MembershipEvent};
 use crate::BucketError;
 use crate::catalogue::buckets::is_linearizable;
@@ -22,12 +24,7 @@ use crate::lifecycle::files::StoredCatalogue;
 
 /// Time limit for an edit. Only an edit of the registry can take so long, on a disk that hangs.
 const EDIT_MAX: Duration = Duration::from_secs(13);
-/// Maximum number of answers that wait for the disk. Further requests are declined.
-const WAITING_MAX: usize = 256;
-/// Pause after a failed write.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-type Then = Box<dyn FnOnce(&mut Task, Result<(), String>) + Send>;
 type Apply = Box<dyn FnMut(&dyn Entries) -> Writes + Send>;
 
 /// An edit for which a client waits.
@@ -69,15 +66,11 @@ impl Membership {
     }
 }
 
-/// This node's part in the decisions about the catalogue. One write is in progress at a time.
+/// This node's part in the decisions about the catalogue.
 pub(super) struct CatalogueChain {
     pub(super) machine: Catalogue,
-    /// What is on disk, and in force. `None` before the first write.
-    durable: Option<StoredCatalogue>,
-    is_writing: bool,
-    /// What waits for the next write.
-    waiting: Vec<Then>,
-    next_attempt: Duration,
+    /// What is on disk is in force.
+    writes: durable::Writes<StoredCatalogue, Member>,
     /// The edition whose revocations are in force.
     revoked: Epoch,
     /// The writes that began before the fences of the buckets were in force.
@@ -86,7 +79,7 @@ pub(super) struct CatalogueChain {
 
 impl CatalogueChain {
     fn in_force(&self) -> Option<&Edition> {
-        self.durable.as_ref().map(|durable| &durable.votes.known)
+        self.writes.durable.as_ref().map(|durable| &durable.votes.known)
     }
 
     /// Whether the latest edition that this node has heard of is in force.
@@ -98,73 +91,66 @@ impl CatalogueChain {
     pub(super) fn is_complete(&self) -> bool {
         self.in_force().is_some_and(Edition::is_complete)
     }
-
-    fn is_durable(&self) -> bool {
-        !self.is_writing && self.durable.as_ref().is_some_and(|durable| durable.votes == *self.machine.state())
-    }
 }
 
-impl Task {
-    /// Begins to take part in the decisions, once the cluster version allows it.
-    pub(super) fn begin_catalogue(&mut self) {
-        let (None, Some(chain), Some(founding)) = (&self.catalogue, &self.chain, &self.founding) else { return };
-        let version = chain.durable().unwrap_or(&chain.in_force).cluster_version();
-        if version < ClusterVersion::CATALOGUE && self.stored_catalogue.is_none() || mutant("gossips the catalogue") {
+impl Member {
+    /// Begins to take part in the decisions, once the cluster version allows it. `durable`: what the data directory has.
+    pub(super) fn begin_catalogue(&mut self, durable: Option<StoredCatalogue>) {
+        let version = self.chain.durable().unwrap_or(&self.chain.in_force).cluster_version();
+        let is_early = version < ClusterVersion::CATALOGUE && durable.is_none();
+        if is_early || self.catalogue.is_some() || mutant("gossips the catalogue") {
             return;
         }
-        let durable = self.stored_catalogue.take();
         let StoredCatalogue { votes, base } = durable.clone().unwrap_or_else(|| {
-            let founded = founding.topology().expect("invariant: no node accepts a founding without a valid topology");
+            let founded =
+                self.founding.topology().expect("invariant: no node accepts a founding without a valid topology");
             // An old copy of the disk may be from before the first vote.
-            let lacks_votes = chain.decisions.state().lacks_votes;
+            let lacks_votes = self.chain.decisions.state().lacks_votes;
             let votes = AcceptorState { lacks_votes, ..AcceptorState::new(Edition::first(&founded)) };
             StoredCatalogue { votes, base: Arc::new(Base::default()) }
         });
         self.catalogue = Some(CatalogueChain {
-            machine: Catalogue::new(self.this.id, votes, base, is_linearizable, random_id() as u64),
-            durable,
-            is_writing: false,
-            waiting: Vec::new(),
-            next_attempt: Duration::ZERO,
+            machine: Catalogue::new(self.task.this.id, votes, base, is_linearizable, random_id() as u64),
+            writes: durable::Writes::new(durable),
             revoked: Epoch(0),
             before_fences: None,
         });
         self.put_catalogue_in_force(None);
-        self.store_catalogue();
+        self.store::<StoredCatalogue>();
     }
 
     /// Takes the edit of a client.
     pub(super) fn edit(&mut self, edit: PendingEdit) {
         let Some(catalogue) = &mut self.catalogue else { return self.edit_registry(edit) };
-        catalogue.machine.edit(Box::new(edit), self.clock.now());
+        catalogue.machine.edit(Box::new(edit), self.task.now());
         self.tick_catalogue();
     }
 
     /// Proposes what is due, sends requests, and stores what was learnt. Must be called often.
     pub(super) fn tick_catalogue(&mut self) {
-        let Some(topology) = self.chain.as_ref().map(|chain| chain.decisions.known()) else { return };
+        let topology = self.chain.decisions.known();
         let has_edits = self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.has_edits());
         let members = topology.members().iter().map(|member| member.id).filter(|_| has_edits);
         let silent = members.filter(|&member| self.liveness(member) != Liveness::Up).collect();
         let mut situation = Situation { topology, down: self.down_members(topology), silent, is_serving: self.serving };
         let Some(catalogue) = &mut self.catalogue else { return };
         // With a disk that fails, this node cannot vote.
-        situation.down.extend((self.clock.now() < catalogue.next_attempt).then_some(self.this.id));
-        let requests = catalogue.machine.tick(&situation, self.clock.now());
+        situation.down.extend((self.task.now() < catalogue.writes.paused_until).then_some(self.task.this.id));
+        let requests = catalogue.machine.tick(&situation, self.task.now());
         let known = &catalogue.machine.state().known;
         if known.is_complete() && std::mem::replace(&mut catalogue.revoked, known.epoch()) != known.epoch() {
-            self.access.revoke_missing(&catalogue.machine.table());
+            self.task.access.revoke_missing(&catalogue.machine.table());
         }
         requests.into_iter().for_each(|(to, request)| self.ask_about_catalogue(to, request));
-        self.store_catalogue();
+        self.store::<StoredCatalogue>();
     }
 
     fn ask_about_catalogue(&mut self, to: NodeId, request: Request) {
-        if to != self.this.id {
+        if to != self.task.this.id {
             return self.call_member(to, Message::Catalogue(Box::new(request)));
         }
         let asked = request.clone();
-        self.answer_catalogue(to, request, move |task, answer| task.on_catalogue_answer(to, &asked, answer));
+        self.answer_catalogue(to, request, move |member, answer| member.on_catalogue_answer(to, &asked, answer));
     }
 
     /// Answers a request. A vote is durable first. An edition counts as learnt once it is in force, and no write that its
@@ -180,16 +166,18 @@ impl Task {
         };
         let only_reads = !matches!(&request, Request::Decision(asked) if *asked != decisions::Request::Ask);
         let is_told = matches!(request, Request::Decision(decisions::Request::Learn(_)));
-        let answer = catalogue.machine.handle(from, request, self.properties.newest(), self.clock.now());
+        let answer = catalogue.machine.handle(from, request, self.properties.newest(), self.task.now());
         let answer = Message::CatalogueAnswer(Box::new(answer));
         if only_reads {
             return then(self, answer);
         }
-        self.once_catalogue_is_durable(move |task, written| {
-            let earlier = task.catalogue.as_ref().and_then(|catalogue| catalogue.before_fences).filter(|_| is_told);
-            match earlier.is_none_or(|earlier| task.store.are_done(earlier)) {
-                true => then(task, written.map_or_else(Message::Declined, |()| answer)),
-                false => then(task, Message::CatalogueAnswer(Box::new(Answer::Decision(decisions::Answer::Abstained)))),
+        self.once_durable::<StoredCatalogue>(move |member, written| {
+            let earlier = member.catalogue.as_ref().and_then(|catalogue| catalogue.before_fences).filter(|_| is_told);
+            match earlier.is_none_or(|earlier| member.task.store.are_done(earlier)) {
+                true => then(member, written.map_or_else(Message::Declined, |()| answer)),
+                false => {
+                    then(member, Message::CatalogueAnswer(Box::new(Answer::Decision(decisions::Answer::Abstained))))
+                }
             }
         });
     }
@@ -197,77 +185,53 @@ impl Task {
     /// Takes the answer to a request.
     pub(super) fn on_catalogue_answer(&mut self, from: NodeId, request: &Request, answer: Message) {
         let (Some(catalogue), Message::CatalogueAnswer(answer)) = (&mut self.catalogue, answer) else { return };
-        catalogue.machine.reply(from, request, *answer, self.clock.now());
+        catalogue.machine.reply(from, request, *answer, self.task.now());
         self.tick_catalogue();
-    }
-
-    /// Continues with `then` once the known edition and this node's votes are durable, or could not be written.
-    pub(super) fn once_catalogue_is_durable(
-        &mut self,
-        then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static,
-    ) {
-        let Some(catalogue) = self.catalogue.as_mut().filter(|catalogue| !catalogue.is_durable()) else {
-            return then(self, Ok(()));
-        };
-        if catalogue.waiting.len() >= WAITING_MAX {
-            return then(self, Err("the disk is too slow to store what the answer depends on".into()));
-        }
-        catalogue.waiting.push(Box::new(then));
-        self.store_catalogue();
-    }
-
-    fn store_catalogue(&mut self) {
-        let Some(catalogue) = self.catalogue.as_mut().filter(|catalogue| !catalogue.is_writing) else { return };
-        let waiting = std::mem::take(&mut catalogue.waiting);
-        if catalogue.is_durable() || waiting.is_empty() && self.clock.now() < catalogue.next_attempt {
-            return waiting.into_iter().for_each(|then| then(self, Ok(())));
-        }
-        catalogue.is_writing = true;
-        let state =
-            StoredCatalogue { votes: catalogue.machine.state().clone(), base: catalogue.machine.base().clone() };
-        let is_first_base = || *state.base == Base::default();
-        let has_base = catalogue.in_force().map_or_else(is_first_base, |edition| edition.rests_on(&state.base));
-        self.write(
-            move |files| {
-                if !has_base {
-                    files.save_catalogue_base(&state)?;
-                }
-                files.save_catalogue_votes(&state).map(|()| state)
-            },
-            |task, written| {
-                let written = task.on_catalogue_written(written.map_err(|error| error.to_string()));
-                waiting.into_iter().for_each(|then| then(task, written.clone()));
-                task.store_catalogue();
-            },
-        );
-    }
-
-    fn on_catalogue_written(&mut self, written: Result<StoredCatalogue, String>) -> Result<(), String> {
-        let Some(catalogue) = &mut self.catalogue else { return Ok(()) };
-        catalogue.is_writing = false;
-        let state = written.inspect_err(|error| {
-            tracing::error!(error, "bucket properties, tokens and this node's votes on them could not be stored");
-            catalogue.next_attempt = self.clock.now() + RETRY_PAUSE;
-        })?;
-        let before = catalogue.durable.replace(state).map(|before| before.votes.known);
-        if catalogue.in_force() != before.as_ref() {
-            self.put_catalogue_in_force(before.filter(Edition::is_complete));
-        }
-        Ok(())
     }
 
     /// `before`: the edition that is in force until now.
     fn put_catalogue_in_force(&mut self, before: Option<Edition>) {
         let Some(catalogue) = self.catalogue.as_mut().filter(|catalogue| catalogue.is_complete()) else { return };
-        let (Some(durable), Some(gossip)) = (&catalogue.durable, &mut self.gossip) else { return };
+        let Some(durable) = &catalogue.writes.durable else { return };
         let table = durable.votes.known.table(&durable.base);
         match before.and_then(|before| durable.votes.known.changed_since(&before)) {
-            Some(names) => self.buckets.change(&table, &names, &self.store),
-            None => self.buckets.take(&table, &self.store),
+            Some(names) => self.task.buckets.change(&table, &names, &self.task.store),
+            None => self.task.buckets.take(&table, &self.task.store),
         }
-        self.access.take(&table);
-        gossip.set_catalogue(durable.votes.known.epoch());
-        catalogue.before_fences = (!self.buckets.fences().is_empty()).then(|| self.store.earlier_writes());
+        self.task.access.take(&table);
+        self.gossip.set_catalogue(durable.votes.known.epoch());
+        catalogue.before_fences = (!self.task.buckets.fences().is_empty()).then(|| self.task.store.earlier_writes());
         self.end_registry();
+    }
+}
+
+impl Durable<Member> for StoredCatalogue {
+    const NAME: &str = "bucket properties, tokens and this node's votes on them";
+
+    fn writes(member: &mut Member) -> &mut durable::Writes<Self, Member> {
+        &mut member.catalogue.as_mut().expect("invariant: only a catalogue that has begun is stored").writes
+    }
+
+    fn unsaved(member: &mut Member) -> Option<Save<Self>> {
+        let catalogue @ CatalogueChain { machine, writes, .. } = member.catalogue.as_ref()?;
+        if writes.durable.as_ref().is_some_and(|durable| durable.votes == *machine.state()) {
+            return None;
+        }
+        let state = Self { votes: machine.state().clone(), base: machine.base().clone() };
+        let is_first_base = || *state.base == Base::default();
+        let has_base = catalogue.in_force().map_or_else(is_first_base, |edition| edition.rests_on(&state.base));
+        Some(Box::new(move |files| {
+            if !has_base {
+                files.save_catalogue_base(&state)?;
+            }
+            files.save_catalogue_votes(&state).map(|()| state)
+        }))
+    }
+
+    fn on_stored(member: &mut Member, before: Option<Self>) {
+        let before = before.map(|before| before.votes.known);
+        if member.catalogue.as_ref().and_then(CatalogueChain::in_force) != before.as_ref() {
+            member.put_catalogue_in_force(before.filter(Edition::is_complete));
+        }
     }
 }

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_gossip::bootstrap::Admission;
-use rondo_gossip::decisions::{Decided, Report, RequestedChange};
+use rondo_gossip::decisions::{Decided, RequestedChange};
 use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
 use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
 
-use super::task::Task;
+use super::durable::Owner;
+use super::member::Member;
 use crate::ChangeError;
 use crate::membership::admin::check_liveness;
 use crate::observe::events::{EventKind, EventLog, changes_between, resizes_between};
@@ -20,39 +21,38 @@ use crate::observe::events::{EventKind, EventLog, changes_between, resizes_betwe
 /// Interval at which a node checks whether it has something to report or to propose.
 const STEP: Duration = Duration::from_millis(100);
 
-impl Task {
+impl Member {
     /// Notes a change that was requested at this node, unless it is refused. The next report takes it to the driver.
     pub(super) fn request_change(&mut self, requested: RequestedChange) -> Result<(), ChangeError> {
-        let (now, view) = (self.clock.now(), self.published.load().view.clone());
-        let (Some(chain), Some(view)) = (&mut self.chain, view) else { return Err(ChangeError::NotServing) };
-        chain.reports.check(view.topology(), &requested.change)?;
+        let (now, view) = (self.now(), self.task.published.load().view.clone().ok_or(ChangeError::NotServing)?);
+        self.chain.reports.check(view.topology(), &requested.change)?;
         check_liveness(&view, &requested.change)?;
-        view.topology().check_majorities(chain.reports.changes(), &requested.change, &self.buckets.in_force())?;
+        view.topology().check_majorities(
+            self.chain.reports.changes(),
+            &requested.change,
+            &self.task.buckets.in_force(),
+        )?;
         tracing::info!(change = ?requested.change, by = requested.by, "a change of the members was requested");
-        chain.reports.request(requested, now);
-        chain.next_step = now;
+        self.chain.reports.request(requested, now);
+        self.chain.next_step = now;
         Ok(())
     }
 
     /// Passes on the request of an empty node, until the topology names it as a member.
     pub(super) fn answer_join(&mut self, from: NodeId, info: NodeInfo, highest: ClusterVersion) -> Message {
-        let (Some(topology), Some(founding), Some(gossip)) = (self.topology(), &self.founding, &self.gossip) else {
-            return Message::Declined("not a member of a formed cluster".into());
-        };
+        let (topology, gossip) = (self.topology(), &self.gossip);
         if !self.serving || info.id != from {
-            return Message::Declined(format!("{} is starting", self.this.name));
+            return Message::Declined(format!("{} is starting", self.task.this.name));
         }
         if let Some(why) = refuse_join(topology, highest) {
             return Message::Declined(why);
         }
         if topology.member(from).is_some_and(|member| member.role != Role::Lost) {
-            let (founding, topology, members) =
-                (founding.as_ref().clone(), topology.as_ref().clone(), gossip.members());
-            let members = members.infos();
-            return Message::Admitted(Box::new(Admission { founding, topology, members }));
+            let (founding, topology) = (self.founding.as_ref().clone(), topology.as_ref().clone());
+            return Message::Admitted(Box::new(Admission { founding, topology, members: gossip.members().infos() }));
         }
         let is_down = |node| self.liveness(node) == Liveness::Down;
-        let is_safe = |change| topology.check_majorities([], &change, &self.buckets.in_force()).map(|()| change);
+        let is_safe = |change| topology.check_majorities([], &change, &self.task.buckets.in_force()).map(|()| change);
         match topology.admission(info.topology_member(), is_down).and_then(is_safe) {
             Ok(change) => {
                 let why = obstacle(topology, is_down);
@@ -72,100 +72,88 @@ impl Task {
 
     /// Like [`request_change`](Self::request_change), for a request that is repeated all the time.
     pub(super) fn request_once(&mut self, change: Change, by: String) {
-        let now = self.clock.now();
-        if let Some(chain) = &mut self.chain {
-            chain.reports.request(RequestedChange { change, by }, now);
-        }
-    }
-
-    /// Takes what another member reports, in case this node drives the moves.
-    pub(super) fn take_report(&mut self, from: NodeId, report: Report) -> Message {
-        let now = self.clock.now();
-        match &mut self.chain {
-            Some(chain) => chain.reports.take(from, report, now),
-            None => return Message::Declined("not a member of a formed cluster".into()),
-        }
-        Message::Ok
+        let now = self.now();
+        self.chain.reports.request(RequestedChange { change, by }, now);
     }
 
     /// Reports to the driver, or proposes what is due if this node is the driver.
     pub(super) fn tick_changes(&mut self, now: Duration) {
-        let Some(topology) = self.chain.as_ref().filter(|chain| chain.is_due(now)).map(|chain| chain.in_force.clone())
-        else {
+        if !self.chain.is_due(now) {
             return;
-        };
+        }
+        let topology = self.topology().clone();
         let members = || topology.members().iter().map(|member| member.id);
         self.agree_on_time();
         let down = self.down_members(&topology);
         let is_reached = self.out_of_reach().all(|node| down.contains(&node));
-        let reported = members().filter(|&node| self.store.peer_disks().has_reported_all(node)).collect();
-        let (starts, complete) = (self.store.peer_disks().starts(), self.transfers.copied());
-        let Some(chain) = &mut self.chain else { return };
-        chain.next_step = now + STEP;
-        chain.note_down(&down, now);
-        chain.note_reached(is_reached, now);
-        chain.fit_table(self.buckets.n_max(), now);
-        let installed = chain.installation.installed;
-        let (mut report, late) = chain.reports.report(&topology, installed, complete, now);
-        (report.abstains, report.shed) = (!chain.decisions.votes(), self.transfers.shed());
+        let reported = members().filter(|&node| self.task.store.peer_disks().has_reported_all(node)).collect();
+        let (starts, complete) = (self.task.store.peer_disks().starts(), self.task.transfers.copied());
+        self.chain.next_step = now + STEP;
+        self.chain.note_down(&down, now);
+        self.chain.note_reached(is_reached, now);
+        self.chain.fit_table(self.task.buckets.n_max(), now);
+        let installed = self.chain.installation.installed;
+        let (mut report, late) = self.chain.reports.report(&topology, installed, complete, now);
+        (report.abstains, report.shed) = (!self.chain.decisions.votes(), self.task.transfers.shed());
         for requested in late {
-            note_dropped(&self.history, &topology, &requested, &self.buckets.in_force());
+            note_dropped(&self.task.history, &topology, &requested, &self.task.buckets.in_force());
         }
-        let driver = chain.decisions.driver(&down);
+        let driver = self.chain.decisions.driver(&down);
         let mut facts = Facts { down, ..Facts::default() };
-        if driver == Some(self.this.id) {
-            if chain.reports_to_driver {
-                chain.reports.take(self.this.id, report, now);
+        if driver == Some(self.task.this.id) {
+            if self.chain.reports_to_driver {
+                self.chain.reports.take(self.task.this.id, report, now);
             }
-            facts = chain.reports.facts(chain.decisions.known(), facts.down, now);
+            facts = self.chain.reports.facts(self.chain.decisions.known(), facts.down, now);
             facts.complete.retain(|_| !mutant("waits for everybody") || facts.down.is_empty());
-            facts.factors_in_force = self.buckets.in_force();
+            facts.factors_in_force = self.task.buckets.in_force();
             // A member that leaves stays until the catalogue has other voters.
             let voters = self.catalogue.iter().flat_map(|catalogue| catalogue.machine.state().known.voters());
             for voter in voters.filter(|voter| topology.member(**voter).is_some_and(|m| m.role == Role::Leaving)) {
                 facts.installed.remove(voter);
             }
-            if chain.knows_buckets(now) {
-                facts.factors = self.buckets.wanted(chain.decisions.known());
+            if self.chain.knows_buckets(now) {
+                facts.factors = self.task.buckets.wanted(self.chain.decisions.known());
             }
         } else if let Some(driver) = driver
-            && chain.reports_to_driver
+            && self.chain.reports_to_driver
             && (topology.is_changing() || !report.requested.is_empty() || report.abstains)
-            && chain.reports.is_due(driver, &report, now)
+            && self.chain.reports.is_due(driver, &report, now)
         {
             self.call_member(driver, Message::Report(Box::new(report)));
         }
-        if let Some(chain) = &mut self.chain {
-            chain.judge_disk(starts, reported, self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine));
-            chain.step(&facts, now);
-        }
+        self.chain.judge_disk(starts, reported, self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine));
+        self.chain.step(&facts, now);
     }
 
     /// The members that this node believes to be down now.
     pub(super) fn down_members(&self, topology: &Topology) -> BTreeSet<NodeId> {
         let members = topology.members().iter().map(|member| member.id);
-        members.filter(|&node| self.gossip.as_ref().is_none_or(|gossip| gossip.is_down(node))).collect()
+        members.filter(|&node| self.gossip.is_down(node)).collect()
     }
 
     /// Records what a new topology has changed about the members. A new member does not know when that was.
     pub(super) fn note_changes(&self, before: &Topology) {
-        let Some(topology) = self.topology().filter(|_| self.serving || !self.is_new) else { return };
+        if self.is_new && !self.serving {
+            return;
+        }
+        let topology = self.topology();
         // Only the last of several decisions says who requested it.
         let (old, new) = (before.epoch(), topology.epoch());
         let is_next = old.next_version() == Some(new) || old.recovery() < new.recovery();
         let by = if is_next { topology.requested_by() } else { "" };
         for (kind, subject, detail) in changes_between(before, topology) {
             tracing::info!(%kind, subject, detail, by, "the members have changed");
-            self.history.note(kind, &subject, &detail, by);
+            self.task.history.note(kind, &subject, &detail, by);
         }
         for (kind, detail) in resizes_between(before, topology) {
             tracing::info!(%kind, detail, "the N of a bucket changes");
-            self.history.note(kind, "", &detail, "");
+            self.task.history.note(kind, "", &detail, "");
         }
         if topology.cluster_version() > before.cluster_version() {
             let detail = format!("cluster version {}", topology.cluster_version());
             tracing::info!(detail, "the upgrade is finished: earlier releases cannot run in this cluster any more");
-            self.history.note(EventKind::Upgraded, "", &detail, "");
+            self.task.history.note(EventKind::Upgraded, "", &detail, "");
         }
         match (self.serving && before.next().is_some(), topology.next().is_some()) {
             (false, true) => tracing::info!("partitions begin to move"),
@@ -176,17 +164,17 @@ impl Task {
 
     /// Lets the event histories of all members know that this node has all its data again.
     pub(super) fn tell_repaired(&self, detail: &str) {
-        self.history.note_own(EventKind::Repaired, detail);
-        let others = self.topology().into_iter().flat_map(|topology| topology.members()).map(|member| member.id);
-        for member in others.filter(|&id| id != self.this.id) {
+        self.task.history.note_own(EventKind::Repaired, detail);
+        let others = self.topology().members().iter().map(|member| member.id);
+        for member in others.filter(|&id| id != self.task.this.id) {
             self.call_member(member, Message::Repaired(detail.into()));
         }
     }
 
     /// Records that another member has all its data again.
     pub(super) fn note_repaired(&self, from: NodeId, detail: &str) -> Message {
-        if let Some(member) = self.topology().and_then(|topology| topology.member(from)) {
-            self.history.note(EventKind::Repaired, &member.name, detail, "");
+        if let Some(member) = self.topology().member(from) {
+            self.task.history.note(EventKind::Repaired, &member.name, detail, "");
         }
         Message::Ok
     }
@@ -194,17 +182,17 @@ impl Task {
     /// Records that this node has joined, and compares its settings, which count only then. Must be called with the first
     /// topology that the node serves.
     pub(super) fn note_first(&self) {
-        let Some(member) = self.topology().and_then(|topology| topology.member(self.this.id)) else { return };
+        let Some(member) = self.topology().member(self.task.this.id) else { return };
         let (name, zone, weight) = (&member.name, &member.zone, member.weight);
         if self.is_new {
-            self.history.note_own(EventKind::Joined, &format!("zone {zone}, weight {weight}"));
+            self.task.history.note_own(EventKind::Joined, &format!("zone {zone}, weight {weight}"));
         }
-        if *zone != self.this.zone {
-            let set = &self.this.zone;
+        if *zone != self.task.this.zone {
+            let set = &self.task.this.zone;
             tracing::warn!("this member is in zone {zone}, not {set} as set: `rondo zone {name} {set}` moves it");
         }
-        if weight != self.this.weight {
-            let set = self.this.weight;
+        if weight != self.task.this.weight {
+            let set = self.task.this.weight;
             tracing::warn!("this member has weight {weight}, not {set} as set: `rondo weight {name} {set}` changes it");
         }
     }

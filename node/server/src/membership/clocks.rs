@@ -8,7 +8,8 @@ use std::time::Duration;
 use rondo_ring::NodeId;
 use rondo_storage::store::WallClock;
 
-use super::task::Task;
+use super::durable::Owner;
+use super::member::Member;
 use crate::time::SystemClock;
 
 /// A late message looks like a clock that was set back. So an earlier origin counts only if it lasts this long.
@@ -64,17 +65,16 @@ impl MemberClocks {
     }
 }
 
-impl Task {
+impl Member {
     /// Puts the time of most members into force.
     pub(super) fn agree_on_time(&mut self) {
-        let Some(chain) = &self.chain else { return };
-        let members = chain.in_force.members().iter().map(|member| member.id);
-        let others = Vec::from_iter(members.filter(|&id| id != self.this.id));
-        if let Some(agreed_us) = self.clocks.agree(&others, SystemClock.now_us(), self.clock.now()) {
-            self.store.set_agreed_time(agreed_us);
+        let members = self.chain.in_force.members().iter().map(|member| member.id);
+        let others = Vec::from_iter(members.filter(|&id| id != self.task.this.id));
+        if let Some(agreed_us) = self.clocks.agree(&others, SystemClock.now_us(), self.now()) {
+            self.task.store.set_agreed_time(agreed_us);
         }
-        let by_now = |origin_us: u64| origin_us.saturating_add(self.clock.now().as_micros() as u64);
-        self.store.clock().follow(self.clocks.followed_us.map(by_now));
+        let by_now = |origin_us: u64| origin_us.saturating_add(self.now().as_micros() as u64);
+        self.task.store.clock().follow(self.clocks.followed_us.map(by_now));
     }
 }
 

@@ -1,133 +1,125 @@
 //! Stores state before the membership task acts on it. The disk may hang, so the file thread does the writing.
+//!
+//! Each state has one write under way at a time. All changes that arrive meanwhile go together in the next one.
 
-use rondo_gossip::FoundingState;
-use rondo_gossip::decisions::AcceptorState;
+use std::time::Duration;
+
 use rondo_storage::store::DirectoryError;
 
-use super::MembershipEvent;
-use super::task::Task;
+use super::Continuation;
 use crate::lifecycle::files::Files;
 
-/// Maximum number of messages that wait for the disk. Further ones are declined, and sent again.
-const WAITING_MAX: usize = 64;
+/// Maximum number of answers that wait for the next write of a state. Further requests are declined, and sent again.
+const WAITING_MAX: usize = 256;
+/// Pause after a failed write.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Writes a state on the file thread, and returns it.
+pub(super) type Save<T> = Box<dyn FnOnce(&mut Files) -> Result<T, DirectoryError> + Send>;
+type Then<O> = Box<dyn FnOnce(&mut O, Result<(), String>) + Send>;
+
+/// A state that `O` must not forget.
+pub(super) trait Durable<O>: Send + Sized + 'static {
+    /// Names the state in the log.
+    const NAME: &str;
+
+    fn writes(owner: &mut O) -> &mut Writes<Self, O>;
+
+    /// The write of the present state. `None` if that is on disk.
+    fn unsaved(owner: &mut O) -> Option<Save<Self>>;
+
+    /// Acts on the state that is now on disk, before any answer is sent.
+    fn on_stored(_owner: &mut O, _before: Option<Self>) {}
+
+    /// Returns true if the owner goes back to the stored state after a failed write. Otherwise the write is repeated.
+    fn withdraw(_owner: &mut O) -> bool {
+        false
+    }
+}
 
 /// Progress of a state on its way to the disk.
-pub(super) struct Writes<T> {
-    /// The state last written. `None` if it is not known.
-    durable: Option<T>,
-    under_way: usize,
+pub(super) struct Writes<T, O> {
+    /// The state on disk, if there is one.
+    pub(super) durable: Option<T>,
+    pub(super) is_writing: bool,
+    /// Until this time, only a state for which an answer waits is written, because the last write has failed.
+    pub(super) paused_until: Duration,
+    waiting: Vec<Then<O>>,
 }
 
-impl<T: Clone + PartialEq> Writes<T> {
-    /// `durable`: the state on disk, if it is known.
+impl<T, O> Writes<T, O> {
     pub(super) fn new(durable: Option<T>) -> Self {
-        Self { durable, under_way: 0 }
+        Self { durable, is_writing: false, paused_until: Duration::ZERO, waiting: Vec::new() }
     }
 
-    /// The state on disk, if it is known.
-    pub(super) fn durable(&self) -> Option<&T> {
-        self.durable.as_ref()
+    /// A copy of the state, unless it is the one on disk.
+    pub(super) fn changed(&self, state: &T) -> Option<T>
+    where
+        T: Clone + PartialEq,
+    {
+        (self.durable.as_ref() != Some(state)).then(|| state.clone())
     }
 
-    pub(super) fn are_under_way(&self) -> bool {
-        self.under_way > 0
-    }
-
-    /// Whether to write a state on which no answer waits. One such write at a time is enough: on a disk that is slower than
-    /// the ticks of the task, the node would otherwise always write, and never report or propose anything.
-    pub(super) fn is_due(&self, state: &T) -> bool {
-        !self.are_under_way() && self.durable.as_ref() != Some(state)
-    }
-
-    /// Returns the state if it has to be written before anything follows from it. `None` if it is durable already.
-    pub(super) fn begin(&mut self, state: &T) -> Result<Option<T>, String> {
-        if !self.are_under_way() && self.durable.as_ref() == Some(state) {
-            return Ok(None);
-        }
-        if self.under_way == WAITING_MAX {
-            return Err("the disk is too slow to store what the answer depends on".into());
-        }
-        self.under_way += 1;
-        Ok(Some(state.clone()))
-    }
-
-    /// Notes that a write has ended, with the state that is now on disk, or with an error.
-    pub(super) fn end(&mut self, written: &Result<T, DirectoryError>) {
-        self.under_way -= 1;
-        if let Ok(state) = written {
-            self.durable = Some(state.clone());
-        }
+    pub(super) fn is_full(&self) -> bool {
+        self.waiting.len() >= WAITING_MAX
     }
 }
 
-impl Task {
-    /// Runs `write` on the file thread, in the order of the calls. Then continues with `then` on the task.
-    pub(super) fn write<T: Send + 'static>(
+/// A part of the task that has durable states.
+pub(super) trait Owner: Sized + 'static {
+    fn now(&self) -> Duration;
+
+    /// Runs a job on the file thread, in the order of the calls. The task continues with what the job returns.
+    fn on_file_thread(&self, job: impl FnOnce(&mut Files) -> Continuation<Self> + Send + 'static);
+
+    /// Runs `write` on the file thread. Then continues with `then` on the task.
+    fn write<T: Send + 'static>(
         &self,
         write: impl FnOnce(&mut Files) -> Result<T, DirectoryError> + Send + 'static,
         then: impl FnOnce(&mut Self, Result<T, DirectoryError>) + Send + 'static,
     ) {
-        let events = self.events.clone();
-        self.files.run(move |files| {
+        self.on_file_thread(move |files| {
             let written = write(files);
-            // Sending fails only when the process ends.
-            let _ = events.send(MembershipEvent::Written(Box::new(move |task| then(task, written))));
+            Box::new(move |owner| then(owner, written))
         });
     }
 
-    /// Continues with `then` once the current founding state is durable or could not be written; at once if it is
-    /// unchanged.
-    pub(super) fn once_founding_is_durable(
-        &mut self,
-        then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static,
-    ) {
-        let state = match self.founding_writes.begin(self.bootstrap.state()) {
-            Ok(Some(state)) => state,
-            Ok(None) => return then(self, Ok(())),
-            Err(slow) => return then(self, Err(slow)),
-        };
-        let admission = self.bootstrap.admission().filter(|_| self.founding.is_none()).cloned();
-        let write = move |files: &mut Files| {
-            admission.as_ref().map_or(Ok(()), |admission| files.save_admission(admission))?;
-            files.save_founding(&state).map(|()| state)
-        };
-        self.write(write, |task, written| {
-            task.founding_writes.end(&written);
-            let written = written.map(|state| task.founding_is_durable(&state)).map_err(|error| {
-                tracing::error!(%error, "the founding state could not be stored");
-                error.to_string()
-            });
-            then(task, written);
-        });
-    }
-
-    fn founding_is_durable(&mut self, state: &FoundingState) {
-        let FoundingState::Formed(founding) = state else { return };
-        if let Some(admission) = self.bootstrap.admission().filter(|_| self.founding.is_none()) {
-            self.stored_topology = Some(AcceptorState::new(admission.topology.clone()));
-            self.remembered.clone_from(&admission.members);
+    /// Continues with `then` once the present state is durable, or could not be written; at once if it is unchanged.
+    fn once_durable<T: Durable<Self>>(&mut self, then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static) {
+        if T::writes(self).is_full() {
+            return then(self, Err("the disk is too slow to store what the answer depends on".into()));
         }
-        self.on_formed(founding);
+        T::writes(self).waiting.push(Box::new(then));
+        self.store::<T>();
+    }
+
+    /// Writes the present state, if that is due.
+    fn store<T: Durable<Self>>(&mut self) {
+        let (now, writes) = (self.now(), T::writes(self));
+        if writes.is_writing || writes.waiting.is_empty() && now < writes.paused_until {
+            return;
+        }
+        let mut waiting = std::mem::take(&mut writes.waiting);
+        let Some(save) = T::unsaved(self) else { return waiting.into_iter().for_each(|then| then(self, Ok(()))) };
+        T::writes(self).is_writing = true;
+        self.write(save, move |owner, written| {
+            let (now, writes) = (owner.now(), T::writes(owner));
+            writes.is_writing = false;
+            writes.paused_until = if written.is_ok() { now } else { now + RETRY_PAUSE };
+            let before = written.map(|state| writes.durable.replace(state));
+            let written = before.map(|before| T::on_stored(owner, before)).map_err(|error| error.to_string());
+            if let Err(error) = &written {
+                tracing::error!(%error, "{} could not be stored", T::NAME);
+                // Later changes build on those that are withdrawn, so they fail with them.
+                if T::withdraw(owner) {
+                    waiting.append(&mut T::writes(owner).waiting);
+                }
+            }
+            waiting.into_iter().for_each(|then| then(owner, written.clone()));
+            owner.store::<T>();
+        });
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A write takes as long as three ticks.
-    #[test]
-    fn a_disk_that_is_slower_than_the_ticks_writes_a_state_once() {
-        let (mut writes, mut begun, state) = (Writes::new(Some("old")), 0, "new");
-        for tick in 1..=30 {
-            if writes.is_due(&state) {
-                writes.begin(&state).unwrap();
-                begun += 1;
-            }
-            if tick % 3 == 0 && writes.are_under_way() {
-                writes.end(&Ok(state));
-            }
-        }
-        assert_eq!((begun, writes.are_under_way(), writes.durable()), (1, false, Some(&state)));
-    }
-}
+mod tests;

@@ -16,10 +16,9 @@ use rondo_simulation::mutant;
 use rondo_storage::store::{EarlierWrites, Fence};
 
 use super::MembershipEvent;
-use super::task::Task;
+use super::durable::{Owner, RETRY_PAUSE};
+use super::member::Member;
 
-/// Pause after a failed write.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the connections to a member that has left stay open. Requests may still wait for its replies.
 const LAST_REPLIES: Duration = Duration::from_secs(1);
 
@@ -34,39 +33,39 @@ pub(super) struct Installation {
     pub(super) installed: Epoch,
 }
 
-impl Task {
+impl Member {
     /// Begins to put the latest durable topology into force, unless that is under way. Must be called often. A node that
     /// does not serve yet only takes names and addresses from it.
     pub(super) fn install_topology(&mut self) {
-        let now = self.clock.now();
-        let Some(chain) = &mut self.chain else { return };
-        let latest = chain.durable().filter(|latest| latest.epoch() > chain.in_force.epoch()).cloned().map(Arc::new);
-        let has_catalogue = self.catalogue.as_ref().is_none_or(|catalogue| chain.has_waited_for(catalogue, now));
-        let is_informed = chain.is_informed(self.this.id, now) && has_catalogue;
+        let now = self.now();
+        let latest =
+            self.chain.durable().filter(|latest| latest.epoch() > self.chain.in_force.epoch()).cloned().map(Arc::new);
+        let has_catalogue = self.catalogue.as_ref().is_none_or(|catalogue| self.chain.has_waited_for(catalogue, now));
+        let is_informed = self.chain.is_informed(self.task.this.id, now) && has_catalogue;
         if !self.serving && !is_informed {
             if let Some(latest) = latest {
-                let before = std::mem::replace(&mut chain.in_force, latest);
+                let before = std::mem::replace(&mut self.chain.in_force, latest);
                 self.announce_topology();
                 self.note_changes(&before);
                 self.forget_departed(&before);
             }
             return;
         }
-        let first = || (!self.serving).then(|| chain.in_force.clone());
+        let first = || (!self.serving).then(|| self.chain.in_force.clone());
         let Some(topology) = latest.or_else(first) else { return };
-        if !chain.installation.is_preparing && now >= chain.installation.next_attempt {
-            chain.installation.is_preparing = true;
+        if !self.chain.installation.is_preparing && now >= self.chain.installation.next_attempt {
+            self.chain.installation.is_preparing = true;
             self.prepare(topology);
         }
     }
 
     fn prepare(&self, topology: Arc<Topology>) {
-        let (transfers, events) = (self.transfers.clone(), self.events.clone());
-        let n_min = self.buckets.never_resized().pop_first().unwrap_or(topology.n());
+        let (transfers, events) = (self.task.transfers.clone(), self.task.events.clone());
+        let n_min = self.task.buckets.never_resized().pop_first().unwrap_or(topology.n());
         rondo_host::spawn(async move {
             transfers.prepare(&topology, n_min).await;
             // Sending fails only when the process ends.
-            let _ = events.send(MembershipEvent::Written(Box::new(move |task| task.on_prepared(topology))));
+            let _ = events.send(MembershipEvent::ForMember(Box::new(move |member| member.on_prepared(topology))));
         });
     }
 
@@ -74,15 +73,13 @@ impl Task {
         let epoch = topology.epoch();
         self.write(
             move |files| files.save_installed(epoch),
-            move |task, written| {
-                let now = task.clock.now();
-                let Some(chain) = &mut task.chain else { return };
-                chain.installation.is_preparing = false;
+            move |member, written| {
+                member.chain.installation.is_preparing = false;
                 match written {
-                    Ok(()) => task.put_topology_in_force(topology),
+                    Ok(()) => member.put_topology_in_force(topology),
                     Err(error) => {
                         tracing::error!(%error, "a topology could not be installed");
-                        chain.installation.next_attempt = now + RETRY_PAUSE;
+                        member.chain.installation.next_attempt = member.now() + RETRY_PAUSE;
                     }
                 }
             },
@@ -92,10 +89,9 @@ impl Task {
     /// Lets the rest of the node use the topology, and the other members know that it does. The first one makes this node
     /// take requests.
     fn put_topology_in_force(&mut self, topology: Arc<Topology>) {
-        let Some(chain) = &mut self.chain else { return };
-        self.buckets.follow_topology(&topology, &self.store);
-        self.store.follow_cluster_version(topology.cluster_version());
-        let before = std::mem::replace(&mut chain.in_force, topology);
+        self.task.buckets.follow_topology(&topology, &self.task.store);
+        self.task.store.follow_cluster_version(topology.cluster_version());
+        let before = std::mem::replace(&mut self.chain.in_force, topology);
         self.announce_topology();
         self.note_changes(&before);
         if !self.serving {
@@ -103,9 +99,9 @@ impl Task {
         }
         self.note_own_role(&before);
         if !std::mem::replace(&mut self.serving, true)
-            && let (Some(gossip), Some(start)) = (&mut self.gossip, &self.start)
+            && let Some(start) = &self.start
         {
-            gossip.begin(start.instance.0, start.counter);
+            self.gossip.begin(start.instance.0, start.counter);
         }
         self.publish_view();
         self.publish();
@@ -116,14 +112,13 @@ impl Task {
 
     /// Frees what this node keeps of the members of an earlier topology that are none any more.
     fn forget_departed(&self, before: &Topology) {
-        let Some(chain) = &self.chain else { return };
-        let departed = before.members().iter().filter(|member| chain.in_force.member(member.id).is_none());
+        let departed = before.members().iter().filter(|member| self.chain.in_force.member(member.id).is_none());
         for (node, role) in departed.map(|member| (member.id, member.role)) {
             if role != Role::Leaving || mutant("forgets leavers at once") {
-                self.network.forget(node);
+                self.task.network.forget(node);
                 continue;
             }
-            let network = self.network.clone();
+            let network = self.task.network.clone();
             rondo_host::spawn(async move {
                 tokio::time::sleep(LAST_REPLIES).await;
                 network.forget(node);
@@ -133,35 +128,33 @@ impl Task {
 
     /// Tells gossip and the connections to other nodes which topology this node uses.
     pub(super) fn announce_topology(&mut self) {
-        let (Some(chain), Some(gossip)) = (&self.chain, &mut self.gossip) else { return };
-        let topology = &chain.in_force;
+        let topology = &self.chain.in_force;
         tracing::debug!(epoch = topology.epoch().0, "a topology is in force");
         let members = topology.members().iter().filter(|member| member.role != Role::Lost);
-        gossip.set_topology(topology.position(), members.map(|member| (member.id, member.zone.clone())).collect());
-        self.network.set_topology(topology);
+        self.gossip.set_topology(topology.position(), members.map(|member| (member.id, member.zone.clone())).collect());
+        self.task.network.set_topology(topology);
         self.publish();
     }
 
     /// Lets this node's store refuse operations that were planned for other owners than the topology in force names.
     fn raise_fences(&mut self) {
-        let Some(chain) = &mut self.chain else { return };
-        let (topology, this) = (&chain.in_force, self.this.id);
+        let (topology, this) = (&self.chain.in_force, self.task.this.id);
         let partitions = (0..topology.current().partitions().get()).map(PartitionId);
         let fences = partitions.map(|partition| (partition, Fence::of(topology, partition, this)));
-        self.store.stability().follow_places(topology.places_of(this));
-        let earlier = self.store.partitions().raise_fences(topology.epoch(), fences);
+        self.task.store.stability().follow_places(topology.places_of(this));
+        let earlier = self.task.store.partitions().raise_fences(topology.epoch(), fences);
         let earlier = earlier.expect("invariant: a node installs topologies only after its store has begun");
-        chain.installation.earlier = Some((topology.epoch(), earlier));
+        self.chain.installation.earlier = Some((topology.epoch(), earlier));
         self.tick_installation();
     }
 
     /// Notes once everything that was accepted under older topologies is done. Must be called often.
     pub(super) fn tick_installation(&mut self) {
-        let Some(installation) = self.chain.as_mut().map(|chain| &mut chain.installation) else { return };
-        if let Some((epoch, _)) = installation.earlier.take_if(|(_, earlier)| self.store.are_done(*earlier)) {
+        let installation = &mut self.chain.installation;
+        if let Some((epoch, _)) = installation.earlier.take_if(|(_, earlier)| self.task.store.are_done(*earlier)) {
             installation.installed = epoch;
             self.publish();
-            self.transfers.wake();
+            self.task.transfers.wake();
         }
     }
 }

@@ -8,10 +8,8 @@ use rondo_ring::topology::{Change, Role};
 use rondo_simulation::mutant;
 
 use super::ProcessEnd;
-use super::task::Task;
-
-/// Pause after a failed write.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+use super::durable::{Owner, RETRY_PAUSE};
+use super::member::Member;
 
 /// Whether this node is on its way out.
 #[derive(Default)]
@@ -25,11 +23,11 @@ pub(super) struct Departure {
     next_attempt: Duration,
 }
 
-impl Task {
+impl Member {
     /// Notes what a new topology means for this node.
     pub(super) fn note_own_role(&mut self, before: &Topology) {
-        let role = |topology: &Topology| topology.member(self.this.id).map(|member| member.role);
-        match self.topology().and_then(|topology| role(topology)) {
+        let role = |topology: &Topology| topology.member(self.task.this.id).map(|member| member.role);
+        match role(self.topology()) {
             Some(Role::Leaving) if self.serving && role(before) == Some(Role::Normal) => {
                 tracing::info!("leaving the cluster: the other members take over what this node owns");
                 self.departure.is_asked = true;
@@ -41,26 +39,25 @@ impl Task {
 
     /// Whether the cluster has given this node up with its data.
     pub(super) fn is_given_up(&self) -> bool {
-        let member = self.topology().and_then(|topology| topology.member(self.this.id));
+        let member = self.topology().member(self.task.this.id);
         !self.departure.is_asked && member.is_none_or(|member| member.role == Role::Lost)
     }
 
     /// Whether this node's hints are given up with it. Those of a node that was leaving are not, even if an earlier process
     /// was asked to leave: they can be the only copies of acknowledged writes.
     pub(super) fn are_hints_given_up(&self) -> bool {
-        let role = self.topology().and_then(|topology| topology.member(self.this.id)).map(|member| member.role);
+        let role = self.topology().member(self.task.this.id).map(|member| member.role);
         let has_left = role.or(self.departure.last_role).is_none_or(|role| role == Role::Leaving);
         self.is_given_up() && (!has_left || mutant("forgets a leave in a restart"))
     }
 
     /// Ends this process once it is no member any more and has nothing that others need. Must be called often.
     pub(super) fn tick_departure(&mut self, now: Duration) {
-        let this = self.this.id;
-        let Some(chain) = &self.chain else { return };
-        let topology = &chain.in_force;
+        let this = self.task.this.id;
+        let topology = &self.chain.in_force;
         let role = topology.member(this).map(|member| member.role);
         self.departure.last_role = role.or(self.departure.last_role);
-        if !chain.is_informed(this, now) {
+        if !self.chain.is_informed(this, now) {
             return;
         }
         if role == Some(Role::Leaving) && !self.departure.is_asked {
@@ -73,26 +70,28 @@ impl Task {
             return;
         }
         self.departure.is_marking = true;
-        let others = self.gossip.iter().flat_map(|gossip| gossip.members().infos());
-        let others: Vec<String> = others.filter(|info| info.id != self.this.id).map(|info| info.peer_addr).collect();
+        let others = self.gossip.members().infos().into_iter();
+        let others: Vec<String> =
+            others.filter(|info| info.id != self.task.this.id).map(|info| info.peer_addr).collect();
         self.write(
             move |files| files.leave(&others),
-            move |task, marked| match marked {
+            move |member, marked| match marked {
                 Ok(()) => {
-                    let end = if task.departure.is_asked { ProcessEnd::Left } else { ProcessEnd::Removed };
-                    task.end = Some(end);
-                    task.publish();
+                    let end = if member.departure.is_asked { ProcessEnd::Left } else { ProcessEnd::Removed };
+                    member.end = Some(end);
+                    member.publish();
                 }
                 Err(error) => {
                     tracing::error!(%error, "this node is no member any more, but cannot note that");
-                    (task.departure.is_marking, task.departure.next_attempt) = (false, task.clock.now() + RETRY_PAUSE);
+                    (member.departure.is_marking, member.departure.next_attempt) = (false, member.now() + RETRY_PAUSE);
                 }
             },
         );
     }
 
     fn has_given_everything(&self, topology: &Topology) -> bool {
-        (self.is_given_up() || self.transfers.has_left(topology.epoch()))
-            && (self.are_hints_given_up() || self.store.hints().targets().is_some_and(|targets| targets.is_empty()))
+        (self.is_given_up() || self.task.transfers.has_left(topology.epoch()))
+            && (self.are_hints_given_up()
+                || self.task.store.hints().targets().is_some_and(|targets| targets.is_empty()))
     }
 }

@@ -6,53 +6,40 @@ use std::collections::BTreeSet;
 use rondo_gossip::catalogue::{Edit, EditError};
 use rondo_gossip::registry::RegistryError;
 use rondo_gossip::{Entry, Registry};
-use rondo_storage::store::{DirectoryError, WallClock};
+use rondo_storage::store::WallClock;
 
 use super::catalogue::{CatalogueChain, PendingEdit};
-use super::task::Task;
+use super::durable::{Durable, Owner, Save, Writes};
+use super::member::Member;
 use crate::BucketError;
 use crate::catalogue::access;
 use crate::time::SystemClock;
 
 /// Maximum number of buckets that have or had properties. The rest of the registry is for access tokens.
 const BUCKETS_MAX: usize = Registry::ENTRIES_MAX - access::TOKENS_MAX;
-/// Maximum number of changes that clients wait for at once.
-const WAITING_MAX: usize = 256;
 
-/// The registry, and their changes on the way to the disk. One write is in progress at a time. Changes that
-/// arrive meanwhile go together in the next one.
+/// The registry, and its changes on the way to the disk.
 pub(super) struct Properties {
     /// The registry with every change, including those that are not durable yet.
     newest: Registry,
     /// Changes since the last write began.
     next: Changes,
-    is_writing: bool,
+    writes: Writes<RegistryChanges, Member>,
 }
 
-/// Changes that are written together.
-#[derive(Default)]
+/// Names of the entries that other nodes have changed, and of those that clients have set here.
+#[derive(Default, PartialEq)]
 struct Changes {
-    /// Names of entries that another node changed.
     from_peers: BTreeSet<String>,
-    /// Entries that clients set here.
-    set: Vec<SetEntries>,
+    set: Vec<String>,
 }
 
-/// Entries that a client has set.
-struct SetEntries {
-    names: Vec<String>,
-    edit: PendingEdit,
-}
-
-impl Changes {
-    fn is_empty(&self) -> bool {
-        self.from_peers.is_empty() && self.set.is_empty()
-    }
-}
+/// A registry, and what is new in it.
+pub(super) struct RegistryChanges(Registry, Changes);
 
 impl Properties {
     pub(super) fn new(registry: Registry) -> Self {
-        Self { newest: registry, next: Changes::default(), is_writing: false }
+        Self { newest: registry, next: Changes::default(), writes: Writes::new(None) }
     }
 
     pub(super) fn newest(&self) -> &Registry {
@@ -60,16 +47,19 @@ impl Properties {
     }
 }
 
-impl Task {
+impl Member {
     /// Applies an edit to the newest entries. The client is answered when it is durable and in force here.
     pub(super) fn edit_registry(&mut self, mut edit: PendingEdit) {
         let writes = edit.apply(&self.properties.newest);
         let set = writes.into_iter().map(|(name, value)| self.set_entry(&name, value).map(|()| name));
         match set.collect::<Result<Vec<_>, _>>() {
-            Ok(names) if !names.is_empty() => self.properties.next.set.push(SetEntries { names, edit }),
-            result => drop(edit.reply.send(result.map(|_| BTreeSet::new()))),
+            Ok(names) if !names.is_empty() => self.properties.next.set.extend(names),
+            result => return drop(edit.reply.send(result.map(|_| BTreeSet::new()))),
         }
-        self.write_properties();
+        self.task.access.revoke_missing(&self.properties.newest);
+        self.once_durable::<RegistryChanges>(|_, written| {
+            let _ = edit.reply.send(written.map(|()| BTreeSet::new()).map_err(BucketError::Storage));
+        });
     }
 
     /// Empties the registry once the catalogue is in force, so that its tokens can never count again.
@@ -85,7 +75,7 @@ impl Task {
     }
 
     fn set_entry(&mut self, name: &str, value: Option<String>) -> Result<(), BucketError> {
-        if self.properties.next.set.len() >= WAITING_MAX {
+        if self.properties.writes.is_full() {
             return Err(BucketError::Undecided(EditError::Busy));
         }
         let registry = &mut self.properties.newest;
@@ -93,7 +83,7 @@ impl Task {
         if buckets >= BUCKETS_MAX && registry.get(name).is_none() && !access::is_token(name) {
             return Err(BucketError::TooMany(BUCKETS_MAX));
         }
-        let set = registry.set(name, value, self.this.id, SystemClock.now_us());
+        let set = registry.set(name, value, self.task.this.id, SystemClock.now_us());
         set.map(drop).map_err(|error| match error {
             RegistryError::Full(most) => BucketError::TooMany(most),
             RegistryError::TooLarge(_) => BucketError::Storage(error.to_string()),
@@ -107,58 +97,37 @@ impl Task {
         }
         let changed = self.properties.newest.merge(entries, SystemClock.now_us());
         self.properties.next.from_peers.extend(changed);
-        self.write_properties();
+        self.task.access.revoke_missing(&self.properties.newest);
+        self.store::<RegistryChanges>();
+    }
+}
+
+impl Durable<Member> for RegistryChanges {
+    const NAME: &str = "bucket properties";
+
+    fn writes(member: &mut Member) -> &mut Writes<Self, Member> {
+        &mut member.properties.writes
     }
 
-    fn write_properties(&mut self) {
-        let has_ended = self.has_registry_ended();
-        let properties = &mut self.properties;
-        if properties.next.is_empty() {
-            return;
-        }
-        if !has_ended {
-            self.access.revoke_missing(&properties.newest);
-        }
-        if properties.is_writing {
-            return;
-        }
-        properties.is_writing = true;
-        let (registry, changes) = (properties.newest.clone(), std::mem::take(&mut properties.next));
-        self.write(
-            move |files| files.save_registry(&registry.entries().collect::<Vec<_>>()).map(|()| registry),
-            move |task, written| {
-                task.properties.is_writing = false;
-                match written {
-                    Ok(registry) => task.put_in_force(&registry, changes),
-                    Err(error) => task.withdraw(changes, &error),
-                }
-                task.write_properties();
-            },
-        );
+    fn unsaved(member: &mut Member) -> Option<Save<Self>> {
+        let changes = Some(std::mem::take(&mut member.properties.next)).filter(|next| *next != Changes::default())?;
+        let state = Self(member.properties.newest.clone(), changes);
+        Some(Box::new(move |files| files.save_registry(&Vec::from_iter(state.0.entries())).map(|()| state)))
     }
 
-    fn put_in_force(&mut self, registry: &Registry, changes: Changes) {
-        if !self.has_registry_ended()
-            && let Some(gossip) = &mut self.gossip
-        {
-            self.buckets.take(registry, &self.store);
-            self.access.take(registry);
-            gossip.adopt(registry.clone(), changes.from_peers.into_iter().collect());
-            gossip.publish(registry.clone(), changes.set.iter().flat_map(|set| set.names.clone()).collect());
-        }
-        changes.set.into_iter().for_each(|set| drop(set.edit.reply.send(Ok(BTreeSet::new()))));
+    /// From here on, gossip keeps the registry that is on disk.
+    fn on_stored(member: &mut Member, _: Option<Self>) {
+        let stored = member.properties.writes.durable.take();
+        let Some(Self(registry, changes)) = stored.filter(|_| !member.has_registry_ended()) else { return };
+        member.task.buckets.take(&registry, &member.task.store);
+        member.task.access.take(&registry);
+        member.gossip.adopt(registry.clone(), changes.from_peers.into_iter().collect());
+        member.gossip.publish(registry, changes.set);
     }
 
-    /// Withdraws changes that could not be written, and later ones, which build on them. Other nodes send theirs again.
-    fn withdraw(&mut self, changes: Changes, error: &DirectoryError) {
-        tracing::warn!(%error, "bucket properties could not be stored");
-        let properties = &mut self.properties;
-        let later = std::mem::take(&mut properties.next);
-        if let Some(gossip) = &self.gossip {
-            properties.newest = gossip.registry().clone();
-        }
-        for set in changes.set.into_iter().chain(later.set) {
-            drop(set.edit.reply.send(Err(BucketError::Storage(error.to_string()))));
-        }
+    /// Other nodes send their changes again.
+    fn withdraw(member: &mut Member) -> bool {
+        (member.properties.newest, member.properties.next) = (member.gossip.registry().clone(), Changes::default());
+        true
     }
 }

@@ -17,16 +17,16 @@ use rondo_gossip::{Founding, Message};
 use rondo_ring::topology::{Change, Facts, Recovery};
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
-use rondo_storage::store::{DirectoryError, StartHistory};
+use rondo_storage::store::StartHistory;
 use tokio::sync::oneshot;
 
 use super::catalogue::CatalogueChain;
-use super::durable::Writes;
+use super::durable::{Durable, Owner, Save, Writes};
 use super::install::Installation;
-use super::task::{Task, random_id};
+use super::member::Member;
+use super::task::random_id;
+use crate::lifecycle::files::StoredCatalogue;
 
-/// Pause after a failed write.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after the first proposal without a majority. A voter may only have been busy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum pause after a proposal without a majority. Each proposal costs the voters that are left an fsync.
@@ -51,13 +51,15 @@ const NARROW_AFTER: Duration = Duration::from_secs(60);
 /// A node resizes no bucket before it has served for this time. It may have missed changes of their properties.
 const RESIZE_AFTER: Duration = Duration::from_secs(3);
 
+/// The latest topology that this node knows, and its votes on the next one.
+pub(super) type Votes = AcceptorState<Topology>;
 /// Answers the operator who recovers the cluster.
 pub(super) type RecoveryReply = oneshot::Sender<Result<Recovery, RecoverRefused>>;
 
 /// This node's part in the decisions about the topology.
 pub(super) struct TopologyChain {
     pub(super) decisions: Decisions<Topology>,
-    writes: Writes<AcceptorState<Topology>>,
+    writes: Writes<Votes, Member>,
     /// The topology that this node uses.
     pub(super) in_force: Arc<Topology>,
     pub(super) installation: Installation,
@@ -91,7 +93,7 @@ pub(super) struct TopologyChain {
 
 impl TopologyChain {
     /// `stored`: what the data directory has. If it has nothing, this node has never voted.
-    pub(super) fn new(this: NodeId, founding: &Founding, stored: Option<AcceptorState<Topology>>) -> Self {
+    pub(super) fn new(this: NodeId, founding: &Founding, stored: Option<Votes>) -> Self {
         let founded = || founding.topology().expect("invariant: no node accepts a founding without a valid topology");
         let writes = Writes::new(stored.clone());
         let state = stored.unwrap_or_else(|| AcceptorState::new(founded()));
@@ -119,7 +121,7 @@ impl TopologyChain {
 
     /// The latest topology that is durable here. `None` as long as this node has only the founding.
     pub(super) fn durable(&self) -> Option<&Topology> {
-        self.writes.durable().map(|state| &state.known)
+        self.writes.durable.as_ref().map(|state| &state.known)
     }
 
     /// Begins to vote and to propose. `starts`: those of the disk, once it was judged.
@@ -159,7 +161,7 @@ impl TopologyChain {
 
     /// Whether it is time for the next step. While the disk hangs, this node proposes nothing.
     pub(super) fn is_due(&self, now: Duration) -> bool {
-        now >= self.next_step && !self.writes.are_under_way()
+        now >= self.next_step.max(self.writes.paused_until) && !self.writes.is_writing
     }
 
     /// Takes the position of the topology that another member uses.
@@ -247,19 +249,19 @@ impl TopologyChain {
     }
 }
 
-impl Task {
-    /// The topology that this node uses. `None` before the cluster is formed.
-    pub(super) fn topology(&self) -> Option<&Arc<Topology>> {
-        self.chain.as_ref().map(|chain| &chain.in_force)
+impl Member {
+    /// The topology that this node uses.
+    pub(super) fn topology(&self) -> &Arc<Topology> {
+        &self.chain.in_force
     }
 
     /// Proposes what is due, and sends requests. Must be called often.
     pub(super) fn tick_topology(&mut self) {
-        let now = self.clock.now();
+        let now = self.now();
         if self.serving {
             self.tick_changes(now);
             self.tick_upgrade(now);
-            self.store_topology();
+            self.store::<Votes>();
         }
         self.ask_for_topology(now);
         self.tick_installation();
@@ -271,15 +273,14 @@ impl Task {
     /// Asks the others for the latest topology until the first one has answered, and until this node serves. The seeds are
     /// asked too, because all members that this node knows may have been replaced.
     fn ask_for_topology(&mut self, now: Duration) {
-        let Some(chain) = &mut self.chain else { return };
-        if now < chain.next_ask || self.serving && !chain.informants.is_empty() {
+        if now < self.chain.next_ask || self.serving && !self.chain.informants.is_empty() {
             return;
         }
-        chain.next_ask = now + ASK_INTERVAL;
-        chain.ask(self.this.id);
-        for address in self.seeds.iter().filter(|address| **address != self.this.peer_addr) {
+        self.chain.next_ask = now + ASK_INTERVAL;
+        self.chain.ask(self.task.this.id);
+        for address in self.task.seeds.iter().filter(|address| **address != self.task.this.peer_addr) {
             let message = Message::Decision(Box::new(Request::Ask));
-            self.call(bootstrap::Request { address: address.clone(), node: None, message });
+            self.task.call(bootstrap::Request { address: address.clone(), node: None, message });
         }
     }
 
@@ -289,31 +290,27 @@ impl Task {
         request: Request<Topology>,
         then: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
-        let Some(chain) = &mut self.chain else {
-            return then(self, Message::Declined("not a member of a formed cluster".into()));
-        };
-        let answer = Message::DecisionAnswer(Box::new(chain.decisions.handle(request)));
-        self.once_topology_is_durable(|task, written| then(task, written.map_or_else(Message::Declined, |()| answer)));
+        let answer = Message::DecisionAnswer(Box::new(self.chain.decisions.handle(request)));
+        self.once_durable::<Votes>(|member, written| then(member, written.map_or_else(Message::Declined, |()| answer)));
     }
 
     /// Takes the answer to a request about a decision.
     pub(super) fn on_decision_answer(&mut self, from: NodeId, request: &Request<Topology>, answer: Message) {
-        let (Some(chain), Message::DecisionAnswer(answer)) = (&mut self.chain, answer) else { return };
-        chain.informants.insert(from);
-        let taken = chain.decisions.reply(from, request, *answer, self.clock.now());
-        chain.log_conflict(taken);
-        self.store_topology();
+        let Message::DecisionAnswer(answer) = answer else { return };
+        self.chain.informants.insert(from);
+        let taken = self.chain.decisions.reply(from, request, *answer, self.now());
+        self.chain.log_conflict(taken);
+        self.store::<Votes>();
         self.send_decision_requests();
     }
 
     /// Sends the requests that are due, those to this node itself included. Reports the end of a recovery.
     fn send_decision_requests(&mut self) {
-        let now = self.clock.now();
-        let Some(chain) = &mut self.chain else { return };
-        let (requests, outcome) = (chain.decisions.tick(now), chain.decisions.take_outcome());
-        outcome.iter().for_each(|outcome| chain.on_outcome(outcome, now));
+        let now = self.now();
+        let (requests, outcome) = (self.chain.decisions.tick(now), self.chain.decisions.take_outcome());
+        outcome.iter().for_each(|outcome| self.chain.on_outcome(outcome, now));
         if let Some(outcome) = outcome
-            && let Some((recovery, reply)) = chain.recovery.take()
+            && let Some((recovery, reply)) = self.chain.recovery.take()
         {
             self.end_recovery(recovery, outcome, reply);
         }
@@ -321,85 +318,37 @@ impl Task {
     }
 
     fn ask_about_decision(&mut self, to: NodeId, request: Request<Topology>) {
-        if to == self.this.id {
+        if to == self.task.this.id {
             let asked = request.clone();
-            return self.answer_decision(request, move |task, answer| task.on_decision_answer(to, &asked, answer));
+            return self.answer_decision(request, move |member, answer| member.on_decision_answer(to, &asked, answer));
         }
         self.call_member(to, Message::Decision(Box::new(request)));
     }
 
     /// Sends a message to a member whose address is known.
     pub(super) fn call_member(&self, to: NodeId, message: Message) {
-        if let Some(info) = self.gossip.as_ref().and_then(|gossip| gossip.members().info(to)) {
-            self.call(bootstrap::Request { address: info.peer_addr.clone(), node: Some(to), message });
+        if let Some(info) = self.gossip.members().info(to) {
+            self.task.call(bootstrap::Request { address: info.peer_addr.clone(), node: Some(to), message });
         }
-    }
-
-    /// Stores the known topology and this node's votes, if that is due.
-    fn store_topology(&mut self) {
-        if self.chain.as_ref().is_some_and(|chain| chain.writes.is_due(chain.decisions.state())) {
-            self.once_topology_is_durable(|_, _| {});
-        }
-    }
-
-    /// Continues with `then` once the known topology and this node's votes are durable, or could not be written; at once
-    /// if they are unchanged.
-    pub(super) fn once_topology_is_durable(
-        &mut self,
-        then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static,
-    ) {
-        let Some(chain) = &mut self.chain else { return };
-        let state = match chain.writes.begin(chain.decisions.state()) {
-            Ok(Some(state)) => state,
-            Ok(None) => return then(self, Ok(())),
-            Err(slow) => return then(self, Err(slow)),
-        };
-        self.write(
-            move |files| files.save_topology(&state).map(|()| state),
-            |task, written| {
-                let written = task.on_topology_written(&written).map_err(|error| error.to_string());
-                then(task, written);
-            },
-        );
-    }
-
-    fn on_topology_written<'a>(
-        &mut self,
-        written: &'a Result<AcceptorState<Topology>, DirectoryError>,
-    ) -> Result<(), &'a DirectoryError> {
-        let Some(chain) = &mut self.chain else { return Ok(()) };
-        chain.writes.end(written);
-        if let Err(error) = written {
-            tracing::error!(%error, "the topology and this node's votes could not be stored");
-            chain.next_step = self.clock.now() + RETRY_PAUSE;
-            return Err(error);
-        }
-        self.begin_catalogue();
-        self.install_topology();
-        self.store_topology();
-        Ok(())
     }
 
     /// Notes that this disk is an old copy, so that it may lack votes of this node. `done` is told when that is durable.
     pub(super) fn distrust_disk(&mut self, done: oneshot::Sender<Result<(), String>>) {
-        if let Some(chain) = &mut self.chain {
-            chain.decisions.distrust_disk();
-        }
+        self.chain.decisions.distrust_disk();
         if let Some(catalogue) = &mut self.catalogue {
             catalogue.machine.distrust_disk();
         }
-        self.once_topology_is_durable(|task, first| {
-            task.once_catalogue_is_durable(|_, second| drop(done.send(first.and(second))));
+        self.once_durable::<Votes>(|member, first| match member.catalogue {
+            Some(_) => member.once_durable::<StoredCatalogue>(|_, second| drop(done.send(first.and(second)))),
+            None => drop(done.send(first)),
         });
     }
 
     /// Begins to recover the cluster without these members.
     pub(super) fn recover(&mut self, lost: &BTreeSet<NodeId>, by: &str, reply: RecoveryReply) {
-        let (now, topology) = (self.clock.now(), self.topology().cloned());
-        let down = topology.map(|topology| self.down_members(&topology)).unwrap_or_default();
-        let Some(chain) = &mut self.chain else { return };
-        match chain.decisions.recover_without(lost, &down, random_id() as u64, by, now) {
-            Ok(recovery) => chain.recovery = Some((recovery, reply)),
+        let (now, down) = (self.now(), self.down_members(self.topology()));
+        match self.chain.decisions.recover_without(lost, &down, random_id() as u64, by, now) {
+            Ok(recovery) => self.chain.recovery = Some((recovery, reply)),
             Err(refused) => drop(reply.send(Err(refused))),
         }
         self.send_decision_requests();
@@ -407,10 +356,28 @@ impl Task {
 
     /// Reports the end of a recovery, once its result is durable here.
     fn end_recovery(&mut self, recovery: Recovery, outcome: Outcome<Topology>, reply: RecoveryReply) {
-        self.once_topology_is_durable(|_, written| {
+        self.once_durable::<Votes>(|_, written| {
             if written.is_ok() {
                 let _ = reply.send(outcome.of_recovery(recovery));
             }
         });
+    }
+}
+
+impl Durable<Member> for Votes {
+    const NAME: &str = "the topology and this node's votes";
+
+    fn writes(member: &mut Member) -> &mut Writes<Self, Member> {
+        &mut member.chain.writes
+    }
+
+    fn unsaved(member: &mut Member) -> Option<Save<Self>> {
+        let state = member.chain.writes.changed(member.chain.decisions.state())?;
+        Some(Box::new(move |files| files.save_topology(&state).map(|()| state)))
+    }
+
+    fn on_stored(member: &mut Member, _: Option<Self>) {
+        member.begin_catalogue(None);
+        member.install_topology();
     }
 }

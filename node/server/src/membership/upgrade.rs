@@ -8,13 +8,13 @@ use rondo_ring::{ClusterVersion, NodeId};
 use rondo_simulation::mutant;
 use tokio::sync::oneshot;
 
-use super::task::Task;
-use super::{Membership, MembershipEvent};
+use super::Membership;
+use super::durable::{Durable, Owner, Save, Writes};
+use super::member::Member;
+use super::topology::Votes;
 
 /// Time limit for a command. It is reached only if the disk hangs.
 const COMMAND_MAX: Duration = Duration::from_secs(25);
-/// Pause after a failed write.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// What an operator can do about an upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,15 +39,15 @@ pub enum UpgradeError {
     Unconfirmed,
 }
 
+/// The highest version at which an operator has held the cluster.
+type Hold = Option<ClusterVersion>;
 /// Answers the operator.
-pub(super) type UpgradeReply = oneshot::Sender<Result<(), UpgradeError>>;
+type UpgradeReply = oneshot::Sender<Result<(), UpgradeError>>;
 
 /// This node's part in upgrades.
 pub(super) struct UpgradeDriver {
     pub(super) machine: Upgrade,
-    /// The hold on disk.
-    held: Option<ClusterVersion>,
-    next_write: Duration,
+    writes: Writes<Hold, Member>,
     /// The commands for which clients wait, one each.
     commands: Vec<(UpgradeCommand, UpgradeReply)>,
 }
@@ -55,7 +55,7 @@ pub(super) struct UpgradeDriver {
 impl UpgradeDriver {
     pub(super) fn new(this: NodeId, options: UpgradeOptions, held: Option<ClusterVersion>) -> Self {
         let machine = Upgrade::new(this, rondo_host::highest_version(), options, held);
-        Self { machine, held, next_write: Duration::ZERO, commands: Vec::new() }
+        Self { machine, writes: Writes::new(Some(held)), commands: Vec::new() }
     }
 }
 
@@ -63,25 +63,24 @@ impl Membership {
     /// Holds or finishes an upgrade.
     pub(crate) async fn command_upgrade(&self, command: UpgradeCommand) -> Result<(), UpgradeError> {
         let (reply, answer) = oneshot::channel();
-        let _ = self.events.send(MembershipEvent::Upgrade { command, reply });
+        self.as_member(move |member| member.command_upgrade(command, reply));
         let answer = tokio::time::timeout(COMMAND_MAX, answer).await;
         answer.ok().and_then(Result::ok).unwrap_or(Err(UpgradeError::Unconfirmed))
     }
 }
 
-impl Task {
+impl Member {
     /// Asks the members, proposes what is due, and answers operators. Must be called often.
     pub(super) fn tick_upgrade(&mut self, now: Duration) {
-        let down = self.topology().map(|topology| self.down_members(topology)).unwrap_or_default();
-        let Some(chain) = &mut self.chain else { return };
-        for (to, question) in self.upgrade.machine.tick(&mut chain.decisions, &down, now) {
-            if to == self.this.id {
-                self.answer_version(question, move |task, answer| task.upgrade.machine.reply(to, &answer));
+        let down = self.down_members(self.topology());
+        for (to, question) in self.upgrade.machine.tick(&mut self.chain.decisions, &down, now) {
+            if to == self.task.this.id {
+                self.answer_version(question, move |member, answer| member.upgrade.machine.reply(to, &answer));
             } else {
                 self.call_member(to, Message::AskVersion(question));
             }
         }
-        self.store_hold(now);
+        self.store::<Hold>();
         for (command, reply) in std::mem::take(&mut self.upgrade.commands) {
             if let Some(result) = self.result_of(command) {
                 self.publish();
@@ -98,44 +97,38 @@ impl Task {
         question: Question,
         then: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
-        let Some(chain) = &mut self.chain else {
-            return then(self, Message::Declined("not a member of a formed cluster".into()));
-        };
-        let answer = Message::Version(self.upgrade.machine.handle(question, &mut chain.decisions));
+        let answer = Message::Version(self.upgrade.machine.handle(question, &mut self.chain.decisions));
         if mutant("pledges too early") {
             return then(self, answer);
         }
-        self.once_topology_is_durable(|task, written| then(task, written.map_or_else(Message::Declined, |()| answer)));
+        self.once_durable::<Votes>(|member, written| then(member, written.map_or_else(Message::Declined, |()| answer)));
     }
 
     /// Begins to carry out an operator's command.
-    pub(super) fn command_upgrade(&mut self, command: UpgradeCommand, reply: UpgradeReply) {
-        let Some(chain) = &self.chain else { return };
+    fn command_upgrade(&mut self, command: UpgradeCommand, reply: UpgradeReply) {
         if command == UpgradeCommand::Finish {
-            self.upgrade.machine.finish(self.clock.now());
-        } else if self.is_version_on_its_way() || !self.upgrade.machine.hold(&chain.decisions) {
+            self.upgrade.machine.finish(self.now());
+        } else if self.is_version_on_its_way() || !self.upgrade.machine.hold(&self.chain.decisions) {
             return drop(reply.send(Err(UpgradeError::Finishing)));
         }
         self.upgrade.commands.push((command, reply));
     }
 
     pub(super) fn upgrade_status(&self) -> Status {
-        let Some(topology) = self.topology() else { return Status::default() };
-        self.upgrade.machine.status(topology, &self.down_members(topology), self.clock.now())
+        self.upgrade.machine.status(self.topology(), &self.down_members(self.topology()), self.now())
     }
 
     /// Whether a higher version is decided, but not in force here yet.
     fn is_version_on_its_way(&self) -> bool {
-        let chain = self.chain.as_ref();
-        chain.is_some_and(|chain| chain.decisions.known().cluster_version() > chain.in_force.cluster_version())
+        self.chain.decisions.known().cluster_version() > self.chain.in_force.cluster_version()
     }
 
     /// `None` while the command is being carried out.
     fn result_of(&self, command: UpgradeCommand) -> Option<Result<(), UpgradeError>> {
         if command == UpgradeCommand::Hold {
-            return (self.upgrade.held == self.upgrade.machine.held()).then_some(Ok(()));
+            return (self.upgrade.writes.durable == Some(self.upgrade.machine.held())).then_some(Ok(()));
         }
-        let topology = self.topology()?;
+        let topology = self.topology();
         match self.upgrade_status().stage {
             Stage::Finished => Some(Ok(())),
             _ if self.upgrade.machine.is_ordered() || self.is_version_on_its_way() => None,
@@ -145,23 +138,17 @@ impl Task {
             _ => Some(Err(UpgradeError::Unconfirmed)),
         }
     }
+}
 
-    fn store_hold(&mut self, now: Duration) {
-        let held = self.upgrade.machine.held();
-        if held == self.upgrade.held || now < self.upgrade.next_write {
-            return;
-        }
-        // The next write begins only after this one has ended.
-        self.upgrade.next_write = Duration::MAX;
-        self.write(
-            move |files| files.save_held(held),
-            move |task, written| {
-                task.upgrade.next_write = task.clock.now() + RETRY_PAUSE;
-                match written {
-                    Ok(()) => task.upgrade.held = held,
-                    Err(error) => tracing::error!(%error, "the hold of the upgrade could not be stored"),
-                }
-            },
-        );
+impl Durable<Member> for Hold {
+    const NAME: &str = "the hold of the upgrade";
+
+    fn writes(member: &mut Member) -> &mut Writes<Self, Member> {
+        &mut member.upgrade.writes
+    }
+
+    fn unsaved(member: &mut Member) -> Option<Save<Self>> {
+        let held = member.upgrade.writes.changed(&member.upgrade.machine.held())?;
+        Some(Box::new(move |files| files.save_held(held).map(|()| held)))
     }
 }
