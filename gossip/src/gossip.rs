@@ -28,11 +28,10 @@ use std::time::Duration;
 use rondo_ring::{Epoch, NodeId, Random};
 
 use crate::arrivals::Arrivals;
-use crate::bootstrap::Request;
 use crate::decisions::Position;
 use crate::health::LocalHealth;
 use crate::members::Members;
-use crate::message::Message;
+use crate::message::{Message, Request};
 use crate::node_info::NodeInfo;
 use crate::options::{FAN_OUT, GossipOptions};
 use crate::queue::UpdateQueue;

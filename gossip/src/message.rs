@@ -3,19 +3,21 @@
 //!
 //! The cluster versions in a message follow it, one byte each, where release 0.1.0 ignores them.
 
+pub(crate) mod founding;
+pub(crate) mod upgrade;
 mod versions;
 
 use rondo_ring::{ClusterVersion, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
-use crate::bootstrap::{Admission, Candidates, Founding, ProposalOutcome};
 use crate::catalogue;
 use crate::compact;
-use crate::decisions::{Answer, Position, Report, Request};
+use crate::decisions::{self, Answer, Position, Report};
 use crate::node_info::{NodeInfo, Stamp};
 use crate::registry::{Entry, EntryDigest};
 use crate::update::{Digest, Update};
-use crate::upgrade::{Question, Standing};
+use founding::{Admission, Candidates, Founding, ProposalOutcome};
+use upgrade::{Question, Standing};
 
 /// First byte of an encoded message: the version of the format.
 const FORMAT: u8 = 8;
@@ -125,7 +127,7 @@ pub enum Message {
     /// The receiver is a member.
     Admitted(Box<Admission>),
     /// A request about the decision on a topology. The reply is `DecisionAnswer`.
-    Decision(Box<Request<Topology>>),
+    Decision(Box<decisions::Request<Topology>>),
     /// The answer to a request about a decision.
     DecisionAnswer(Box<Answer<Topology>>),
     /// What the driver of the topology needs to know of the sender (G17). The reply is `Ok`.
@@ -140,6 +142,17 @@ pub enum Message {
     Catalogue(Box<catalogue::Request>),
     /// The answer to a request about the catalogue.
     CatalogueAnswer(Box<catalogue::Answer>),
+}
+
+/// A request to send.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// The address, host:port.
+    pub address: String,
+    /// The receiver's id, if it is known. Any other node at the address must be refused.
+    pub node: Option<NodeId>,
+    /// The message to send.
+    pub message: Message,
 }
 
 /// Why bytes could not be decoded as a message.

@@ -10,7 +10,6 @@ use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::catalogue::Entries;
 use crate::summary::Summary;
 
 /// Number of parts that are compared separately.
@@ -228,20 +227,6 @@ impl Registry {
             bytes <= ENTRIES_BYTES_MAX
         };
         names.iter().filter_map(|name| self.entries.get(name)).take_while(fits).cloned().collect()
-    }
-}
-
-impl Entries for Registry {
-    fn value(&self, name: &str) -> Option<&str> {
-        self.get(name)?.value.as_deref()
-    }
-
-    fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
-        Box::new(self.entries().filter_map(|entry| Some((entry.name.as_str(), entry.value.as_deref()?))))
-    }
-
-    fn are_decided(&self) -> bool {
-        false
     }
 }
 

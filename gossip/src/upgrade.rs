@@ -7,7 +7,6 @@
 //! [`Upgrade::tick`] returns the questions to send, [`Upgrade::handle`] answers one, and [`Upgrade::reply`] takes an answer.
 //! The driver makes [`Decisions::state`] durable before it sends an answer. A question to the node itself takes the same way.
 
-mod message;
 mod options;
 mod status;
 
@@ -18,7 +17,7 @@ use rondo_ring::{ClusterVersion, NodeId, Topology};
 
 use crate::decisions::{Decided, Decisions, Position};
 use crate::message::Message;
-pub use message::{Pledge, Question, Standing};
+pub use crate::message::upgrade::{Pledge, Question, Standing};
 pub use options::UpgradeOptions;
 pub use status::{Obstacle, Stage, Status};
 

@@ -6,26 +6,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rondo_ring::Topology;
-use serde::{Deserialize, Serialize};
-
-use super::{Bootstrap, Founding, FoundingState, Request};
+use super::{Admission, Bootstrap, Founding, FoundingState, Request};
 use crate::message::Message;
 use crate::node_info::NodeInfo;
 
 /// Interval between two rounds of requests.
 const INTERVAL: Duration = Duration::from_millis(500);
-
-/// What a new member needs to know of its cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
-    /// The cluster.
-    pub founding: Founding,
-    /// A topology that names the new member.
-    pub topology: Topology,
-    /// The records of the members, with their current addresses.
-    pub members: Vec<NodeInfo>,
-}
 
 /// The request of this node to join a cluster.
 #[derive(Clone, Debug)]

@@ -72,3 +72,17 @@ impl Takeover {
 pub(super) fn page(registry: &Registry, after: &str) -> Page<Entry> {
     Page::of(registry.entries().skip_while(|entry| entry.name.as_str() <= after).cloned(), Entry::bytes)
 }
+
+impl Entries for Registry {
+    fn value(&self, name: &str) -> Option<&str> {
+        self.get(name)?.value.as_deref()
+    }
+
+    fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        Box::new(self.entries().filter_map(|entry| Some((entry.name.as_str(), entry.value.as_deref()?))))
+    }
+
+    fn are_decided(&self) -> bool {
+        false
+    }
+}

@@ -3,10 +3,10 @@
 use rondo_ring::NodeId;
 
 use super::Gossip;
-use crate::bootstrap::Request;
 use crate::members::UpdateEffect;
-use crate::message::{Exchange, Message};
-use crate::registry::Entry;
+use crate::message::{Exchange, Message, Request};
+use crate::node_info::NodeInfo;
+use crate::registry::{Entry, Registry};
 use crate::update::Update;
 
 /// Maximum size of the updates about members in one exchange, in bytes.
@@ -20,7 +20,7 @@ impl Gossip {
     pub(super) fn answer_exchange(&mut self, from: NodeId, exchange: Exchange) -> Message {
         let mut asked = exchange.wants.clone();
         // A later record of the sender may be that of another process. Then one of the two must exit (G11).
-        let outdated = |held: &crate::NodeInfo| held.stamp() > exchange.stamp;
+        let outdated = |held: &NodeInfo| held.stamp() > exchange.stamp;
         asked.extend(self.members.info(from).filter(|held| outdated(held)).map(|held| held.id));
         let wants = self.apply_exchange(from, exchange);
         if !self.members.this().serves() {
@@ -48,7 +48,7 @@ impl Gossip {
     fn apply_exchange(&mut self, from: NodeId, exchange: Exchange) -> Vec<NodeId> {
         let mut wants = self.apply_updates(exchange.updates);
         self.take_entries(exchange.entries);
-        match self.members.info(from).map(crate::NodeInfo::stamp) {
+        match self.members.info(from).map(NodeInfo::stamp) {
             Some(held) if held >= exchange.stamp => {}
             _ if wants.contains(&from) || !self.members.allows(from) => {}
             _ => wants.push(from),
@@ -125,7 +125,7 @@ impl Gossip {
     pub(super) fn take_entries(&mut self, entries: Vec<Entry>) {
         let Self { registry, incoming, .. } = self;
         let newer = entries.into_iter().filter(|entry| registry.lacks(entry));
-        incoming.extend(newer.take(crate::Registry::ENTRIES_MAX));
+        incoming.extend(newer.take(Registry::ENTRIES_MAX));
     }
 
     /// Creates the exchange to send to a node, with the records that it asked for. `to` is `None` if the address is

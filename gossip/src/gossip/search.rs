@@ -6,9 +6,8 @@ use std::time::Duration;
 use rondo_ring::{Liveness, NodeId};
 
 use super::Gossip;
-use crate::bootstrap::Request;
 use crate::members::UpdateEffect;
-use crate::message::Message;
+use crate::message::{Message, Request};
 use crate::node_info::NodeInfo;
 use crate::update::Update;
 
