@@ -23,7 +23,7 @@ pub use crate::message::Request;
 pub use crate::message::founding::{
     Admission, CandidateAddress, Candidates, Founding, FoundingOptions, ProposalOutcome,
 };
-use crate::node_info::NodeInfo;
+use crate::records::node_info::NodeInfo;
 use join::JoinRequest;
 
 /// A candidate is removed after this time without a message from it.

@@ -14,10 +14,15 @@
 //! | `gossip/differences.rs` | makes tables equal that differ |
 //! | `gossip/search.rs` | asks the seeds when no other member is heard from |
 
+pub mod arrivals;
 mod differences;
 mod exchange;
+pub mod health;
+pub mod members;
 mod observed_clock;
+pub mod options;
 mod probe;
+mod queue;
 mod search;
 mod suspect;
 
@@ -27,17 +32,17 @@ use std::time::Duration;
 
 use rondo_ring::{Epoch, NodeId, Random};
 
-use crate::arrivals::Arrivals;
-use crate::decisions::Position;
-use crate::health::LocalHealth;
-use crate::members::Members;
+use crate::consensus::decisions::Position;
 use crate::message::{Message, Request};
-use crate::node_info::NodeInfo;
-use crate::options::{FAN_OUT, GossipOptions};
-use crate::queue::UpdateQueue;
-use crate::registry::{Entry, Registry};
+use crate::records::node_info::NodeInfo;
+use crate::records::registry::{Entry, Registry};
+use arrivals::Arrivals;
+use health::LocalHealth;
+use members::Members;
 use observed_clock::ObservedClock;
+use options::{FAN_OUT, GossipOptions};
 use probe::Probe;
+use queue::UpdateQueue;
 use suspect::Accusation;
 
 /// Maximum number of members that get a change of the registry directly from the node where it was made.

@@ -6,6 +6,9 @@
 //! health (Dadgar et al., 2018), and the φ failure detector of Hayashibara et al. (2004). `docs/gossip.md` describes the
 //! protocol and has measurements.
 //!
+//! A folder uses only those before it: `records`, `consensus` (what the voters decide), `message` (the wire format), and
+//! then `gossip` (failure detection and news), `bootstrap` (the founding) and `upgrade`.
+//!
 //! - **G1** A node accepts one founding at a time, durably. Only the node that proposed the founding can release it. So
 //!   of two foundings that share a member, at most one is ever committed.
 //! - **G2** A founding is committed only after all of its members have accepted it.
@@ -53,28 +56,20 @@
 //!   The catalogue also recovers, with the agreement of all members, if most of its voters lack votes (G14).
 //! - **G24** The catalogue replaces the registries only after it has the entries of every member.
 
-pub mod arrivals;
 pub mod bootstrap;
-pub mod catalogue;
-mod compact;
-pub mod decisions;
+mod consensus;
 pub mod gossip;
-pub mod health;
-pub mod members;
 pub mod message;
-pub mod node_info;
-pub mod options;
-mod queue;
-pub mod registry;
-mod summary;
-pub mod update;
+mod records;
 pub mod upgrade;
 
 pub use bootstrap::{Bootstrap, Founding, FoundingState};
-pub use gossip::Gossip;
+pub use consensus::{catalogue, decisions};
+pub use gossip::{Gossip, arrivals, health, members, options};
 pub use members::Members;
 pub use message::{Exchange, Message, MessageError, ProbeReport};
 pub use node_info::{NodeInfo, Stamp};
 pub use options::GossipOptions;
+pub use records::{node_info, registry, update};
 pub use registry::{Entry, EntryVersion, Registry};
 pub use update::Update;

@@ -10,12 +10,12 @@ mod versions;
 use rondo_ring::{ClusterVersion, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
-use crate::catalogue;
-use crate::compact;
-use crate::decisions::{self, Answer, Position, Report};
-use crate::node_info::{NodeInfo, Stamp};
-use crate::registry::{Entry, EntryDigest};
-use crate::update::{Digest, Update};
+use crate::consensus::catalogue;
+use crate::consensus::decisions::{self, Answer, Position, Report};
+use crate::records::compact;
+use crate::records::node_info::{NodeInfo, Stamp};
+use crate::records::registry::{Entry, EntryDigest};
+use crate::records::update::{Digest, Update};
 use founding::{Admission, Candidates, Founding, ProposalOutcome};
 use upgrade::{Question, Standing};
 

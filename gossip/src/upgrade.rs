@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rondo_ring::{ClusterVersion, NodeId, Topology};
 
-use crate::decisions::{Decided, Decisions, Position};
+use crate::consensus::decisions::{Decided, Decisions, Position};
 use crate::message::Message;
 pub use crate::message::upgrade::{Pledge, Question, Standing};
 pub use options::UpgradeOptions;

@@ -7,7 +7,7 @@ use rondo_ring::NodeId;
 
 use super::{Bootstrap, CANDIDATES_MAX, Candidate, CandidateAddress, Candidates, FoundingState, Request};
 use crate::message::Message;
-use crate::node_info::NodeInfo;
+use crate::records::node_info::NodeInfo;
 
 impl Bootstrap {
     pub(super) fn on_introduction(&mut self, from: NodeId, candidates: Candidates, now: Duration) -> Message {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::{Admission, Bootstrap, Founding, FoundingState, Request};
 use crate::message::Message;
-use crate::node_info::NodeInfo;
 
 /// Interval between two rounds of requests.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use super::{
     others, request_to,
 };
 use crate::message::Message;
-use crate::node_info::NodeInfo;
+use crate::records::node_info::NodeInfo;
 
 impl Bootstrap {
     /// Proposes a founding if enough candidates are known, and no formed cluster is (G3). Only the node with the

@@ -9,7 +9,7 @@ use rondo_ring::NodeId;
 
 use super::{Bootstrap, Candidates, Request};
 use crate::message::Message;
-use crate::node_info::NodeInfo;
+use crate::records::node_info::NodeInfo;
 
 /// How long a founder waits for seeds that do not answer.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -9,8 +9,8 @@ use rondo_ring::NodeId;
 use super::Gossip;
 use super::exchange::RECORDS_MAX;
 use crate::message::Message;
-use crate::registry::EntryDigest;
-use crate::update::Digest;
+use crate::records::registry::EntryDigest;
+use crate::records::update::Digest;
 
 /// Minimum interval between two comparisons of members by this node. Most differences are updates in transit.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,11 +3,11 @@
 use rondo_ring::NodeId;
 
 use super::Gossip;
-use crate::members::UpdateEffect;
+use super::members::UpdateEffect;
 use crate::message::{Exchange, Message, Request};
-use crate::node_info::NodeInfo;
-use crate::registry::{Entry, Registry};
-use crate::update::Update;
+use crate::records::node_info::NodeInfo;
+use crate::records::registry::{Entry, Registry};
+use crate::records::update::Update;
 
 /// Maximum size of the updates about members in one exchange, in bytes.
 const UPDATES_BYTES_MAX: usize = 1_024;

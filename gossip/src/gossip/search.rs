@@ -6,10 +6,10 @@ use std::time::Duration;
 use rondo_ring::{Liveness, NodeId};
 
 use super::Gossip;
-use crate::members::UpdateEffect;
+use super::members::UpdateEffect;
 use crate::message::{Message, Request};
-use crate::node_info::NodeInfo;
-use crate::update::Update;
+use crate::records::node_info::NodeInfo;
+use crate::records::update::Update;
 
 /// Interval between two searches of a node that hears from no other member.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use rondo_ring::{Liveness, NodeId};
 
 use super::Gossip;
-use crate::members::ACCUSERS_MIN;
-use crate::node_info::Stamp;
-use crate::options::FAN_OUT;
+use super::members::ACCUSERS_MIN;
+use super::options::FAN_OUT;
+use crate::records::node_info::Stamp;
 
 /// Number of further accusers beyond which the time as a suspect does not get shorter.
 const CONFIRMATIONS: usize = 2;

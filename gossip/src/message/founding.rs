@@ -8,7 +8,7 @@ use rondo_ring::topology::TopologyError;
 use rondo_ring::{Layout, NodeId, PartitionCount, ReplicationFactor, Topology};
 use serde::{Deserialize, Serialize};
 
-use crate::node_info::NodeInfo;
+use crate::records::node_info::NodeInfo;
 
 /// Settings that all founders must share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use rondo_ring::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
-use crate::decisions::Position;
+use crate::consensus::decisions::Position;
 
 /// A member's promise to run no release without `version` until it knows the successor of a topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

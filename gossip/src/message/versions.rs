@@ -3,7 +3,7 @@
 use rondo_ring::ClusterVersion;
 
 use super::Message;
-use crate::decisions::{Answer, Request};
+use crate::consensus::decisions::{Answer, Request};
 
 impl Message {
     /// Whether a node may ignore the versions. It needs these messages to find its cluster, and stores nothing of them.

@@ -1,4 +1,4 @@
-//! Drives the decisions about bucket properties and access tokens (`gossip/src/catalogue.rs`). An edition is durable here
+//! Drives the decisions about bucket properties and access tokens (`gossip/src/consensus/catalogue.rs`). An edition is durable here
 //! before it is in force. Only the revocation of a token takes effect at once.
 
 use std::collections::BTreeSet;

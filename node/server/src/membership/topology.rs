@@ -1,5 +1,5 @@
 //! The decisions about the topology of the cluster: answers questions about them, and proposes what is due.
-//! `gossip/src/decisions.rs` has the rules, `install.rs` puts what was decided into force, and `changes.rs` collects what
+//! `gossip/src/consensus/decisions.rs` has the rules, `install.rs` puts what was decided into force, and `changes.rs` collects what
 //! is requested.
 //!
 //! A vote is durable before it is sent, and a topology before this node uses it.

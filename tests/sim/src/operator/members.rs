@@ -20,7 +20,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const DECIDED_WITHIN: Duration = Duration::from_secs(4);
 /// Most attempts at a request. A member that is lost counts as down only after some seconds.
 const ATTEMPTS_MAX: u32 = 400;
-/// How long a node remembers a request that is not carried out (`gossip/src/decisions/reports.rs`).
+/// How long a node remembers a request that is not carried out (`gossip/src/consensus/decisions/reports.rs`).
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(61);
 
 impl World {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rondo_ring::NodeId;
 
 use super::{Base, Catalogue, Edition, Page, Request};
-use crate::decisions::{self, Decided};
+use crate::consensus::decisions::{self, Decided};
 
 /// A fetch ends if a page takes this long. The next node that tells of a later edition is asked instead.
 const PAGE_MAX: Duration = Duration::from_secs(1);

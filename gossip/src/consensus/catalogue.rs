@@ -21,8 +21,8 @@ use std::time::Duration;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId, Random, Topology};
 
-use crate::decisions::{self, AcceptorState, Decided, Decisions};
-use crate::registry::{Entry, Registry};
+use crate::consensus::decisions::{self, AcceptorState, Decided, Decisions};
+use crate::records::registry::{Entry, Registry};
 pub use edition::{Base, Edition, Entries, Table, Writes};
 use edits::Edits;
 pub use edits::{Edit, EditError, Edited};

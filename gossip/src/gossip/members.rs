@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondo_ring::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::node_info::{NodeInfo, Stamp};
-use crate::summary::Summary;
-use crate::update::{Digest, Update};
+use crate::records::node_info::{NodeInfo, Stamp};
+use crate::records::summary::Summary;
+use crate::records::update::{Digest, Update};
 
 /// Maximum number of other members (G6).
 pub const MEMBERS_MAX: usize = 4_096;

@@ -7,7 +7,7 @@ use rondo_ring::{Epoch, NodeId};
 
 use super::edition::Draft;
 use super::{Catalogue, Request, Situation};
-use crate::decisions::{Decided, Position, driver, is_majority};
+use crate::consensus::decisions::{Decided, Position, driver, is_majority};
 
 /// Interval at which a node repeats its questions to all members.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);

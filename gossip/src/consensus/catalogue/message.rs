@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::Edition;
-use crate::decisions::{self, Position};
-use crate::registry::Entry;
+use crate::consensus::decisions::{self, Position};
+use crate::records::registry::Entry;
 
 /// A page ends once it has this many bytes.
 const PAGE_BYTES: usize = 256 << 10;

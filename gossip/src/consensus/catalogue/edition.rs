@@ -9,7 +9,7 @@ use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use serde::{Deserialize, Serialize};
 
 use super::Page;
-use crate::decisions::{Decided, Position, RecoveryId};
+use crate::consensus::decisions::{Decided, Position, RecoveryId};
 
 /// Recent changes go into a new base when they have this many bytes for each entry of the old one.
 const RECENT_BYTES_PER_ENTRY: usize = 16;

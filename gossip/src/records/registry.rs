@@ -10,7 +10,7 @@ use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::summary::Summary;
+use crate::records::summary::Summary;
 
 /// Number of parts that are compared separately.
 const BUCKETS: usize = 64;

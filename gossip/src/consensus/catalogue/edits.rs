@@ -7,7 +7,7 @@ use rondo_ring::{Epoch, NodeId};
 
 use super::edition::Draft;
 use super::{Catalogue, Edition, Entries, REPEAT_AFTER, Request, Situation, Writes};
-use crate::decisions::{self, Ballot, Decided, Outcome};
+use crate::consensus::decisions::{self, Ballot, Decided, Outcome};
 
 /// Maximum number of edits that wait to be proposed.
 const WAITING_MAX: usize = 256;

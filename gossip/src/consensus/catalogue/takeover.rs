@@ -7,7 +7,7 @@ use rondo_simulation::mutant;
 
 use super::edition::Draft;
 use super::{Entries, Page, Request, Writes};
-use crate::registry::{Entry, Registry};
+use crate::records::registry::{Entry, Registry};
 
 /// The registries of all members, merged.
 pub(super) struct Takeover {

@@ -3,8 +3,8 @@
 use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::compact;
-use crate::node_info::{NodeInfo, Stamp};
+use crate::records::compact;
+use crate::records::node_info::{NodeInfo, Stamp};
 
 /// An update about a member: its record, or the accusations against it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
