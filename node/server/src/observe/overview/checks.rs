@@ -128,7 +128,7 @@ fn in_words(obstacle: Obstacle, this: &str, peer: Option<String>) -> String {
     match obstacle {
         Obstacle::NoAnswer => format!("{peer} does not answer {this}"),
         Obstacle::NotInstalled => format!("{peer} has not put the change into force"),
-        Obstacle::Recovering => format!("{peer} waits for its own refill"),
+        Obstacle::Recovering => format!("{peer} waits for its own refill, or has damaged rows"),
         Obstacle::Disk => format!("{this} cannot read or write its disk"),
     }
 }
