@@ -9,6 +9,7 @@
 
 mod busy;
 mod moves;
+mod repair;
 mod replica;
 mod slow;
 
@@ -24,14 +25,14 @@ use std::time::Duration;
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::hints::Fallbacks;
 use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
 use crate::options::CoordinatorOptions;
 use crate::plan::{Owner, Plan, Purpose};
+use crate::put::hints::Fallbacks;
 use crate::put::unavailable;
 use crate::quorum::Decision;
-use crate::repair::{Held, MergedReplies};
 use crate::{Action, Actions, Event, Now};
+use repair::{Held, MergedReplies};
 
 /// A client's read.
 #[derive(Clone, Debug)]

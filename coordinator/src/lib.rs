@@ -39,23 +39,16 @@
 
 pub mod answer;
 pub mod bucket;
-mod catch_up;
-mod codec;
 pub mod consistency_level;
-mod forward;
 pub mod get;
 pub mod hedge;
-mod hints;
 pub mod list;
 pub mod message;
-mod moves;
 pub mod options;
 mod plan;
 pub mod put;
 pub mod quorum;
 pub mod register;
-mod repair;
-mod replica;
 pub mod staleness;
 pub mod trace;
 mod traffic_limits;

@@ -1,5 +1,9 @@
 //! Messages from coordinators to replicas, and their replies. Their encoding is in `codec.rs`.
 
+mod codec;
+pub(crate) mod register;
+mod replica;
+
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, Phase, Replication, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -9,7 +13,7 @@ use rondo_storage::versions::Concurrent;
 
 use crate::answer::{Failure, WriteAnswer};
 use crate::bucket::QuorumKind;
-use crate::register::{RegisterMessage, RegisterReply};
+use register::{RegisterMessage, RegisterReply};
 
 /// One operation on one replica.
 #[derive(Clone, Debug)]

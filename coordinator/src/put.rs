@@ -7,7 +7,11 @@
 //! it. `hints.rs` handles owners that miss the write, `catch_up.rs` versions that the coordinator lacks, and `moves.rs`
 //! owners that change meanwhile.
 
+mod catch_up;
 mod coordination;
+mod forward;
+pub(crate) mod hints;
+mod moves;
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -22,14 +26,14 @@ use smallvec::SmallVec;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::forward::Forwarding;
-use crate::hints::Fallbacks;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
 use crate::plan::{Owner, Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
 use crate::{Action, Actions, Event, Now};
 pub(crate) use coordination::{Coordination, LocalState};
+use forward::Forwarding;
+use hints::Fallbacks;
 
 /// Assumed minimum time that a client waits before it gives up without closing its connection.
 const CLIENT_PATIENCE_MIN: Now = Now::from_secs(2);

@@ -25,7 +25,6 @@ mod election;
 mod forwarding;
 mod leading;
 mod lease;
-mod messages;
 mod witnesses;
 
 use std::sync::Arc;
@@ -50,9 +49,9 @@ use agreement::Agreement;
 use forwarding::Forwarding;
 use leading::Leading;
 
+pub use crate::message::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 pub use election::{Election, ElectionAction, ElectionActions, ElectionEvent};
 pub use lease::{LeaseVotes, is_first};
-pub use messages::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 
 /// The pause before a request is planned anew.
 const PAUSE: Now = Now::from_millis(10);

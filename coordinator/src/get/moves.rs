@@ -7,10 +7,10 @@
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
 
+use super::repair::Held;
 use super::{Pending, Read, Replica};
 use crate::Now;
 use crate::message::MovedOwners;
-use crate::repair::Held;
 
 impl Read {
     /// Returns the epoch that the driver sends with every operation of this read. It changes when the read continues with

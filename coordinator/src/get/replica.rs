@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rondo_ring::{Liveness, NodeId};
 
+use super::repair::Held;
 use crate::Now;
-use crate::repair::Held;
 
 /// An owner that may be asked, or a fallback that was asked.
 #[derive(Clone, Copy, Debug)]

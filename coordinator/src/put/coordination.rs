@@ -4,9 +4,9 @@ use rondo_ring::NodeId;
 use rondo_storage::store::Updated;
 use smallvec::SmallVec;
 
+use super::catch_up::Overwriting;
+use super::hints::Retries;
 use crate::answer::Outcome;
-use crate::catch_up::Overwriting;
-use crate::hints::Retries;
 use crate::message::{Refusal, ReplicaError, ReplicaReply};
 
 /// The state of the write in this node's store.

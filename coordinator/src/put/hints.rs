@@ -19,9 +19,9 @@ use std::time::Duration;
 use rondo_ring::{Liveness, NodeId, Replication, Token, View};
 use smallvec::SmallVec;
 
+use super::{Coordination, LocalState, Role, Write, vote};
 use crate::bucket::QuorumKind;
 use crate::message::ReplicaRequest;
-use crate::put::{Coordination, LocalState, Role, Write, vote};
 use crate::quorum::{Decision, Quorum};
 use crate::{Action, Actions, Now};
 

@@ -29,14 +29,14 @@ use rondo_storage::store::{BlindPut, Change, StoreError, Updated};
 use rondo_storage::versions::{CausalContext, Conflict};
 use smallvec::SmallVec;
 
+use super::hints::Fallbacks;
+use super::{Coordination, LocalState, Write};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::get::{Read, ReadRequest};
-use crate::hints::Fallbacks;
 use crate::message::ReplicaReply;
 use crate::plan::{Owner, Plan, Purpose};
-use crate::put::{Coordination, LocalState, Write};
 use crate::{Action, Actions, Now};
 
 /// The versions that owners kept beside the write.

@@ -26,11 +26,11 @@ use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, Liveness, NodeId};
 use smallvec::SmallVec;
 
+use super::catch_up::documents::is_repeatable;
+use super::{Coordination, LocalState, Origin, Role, Write, WriteRequest, unavailable};
 use crate::answer::{Failure, Outcome, WriteAnswer};
-use crate::catch_up::documents::is_repeatable;
 use crate::message::{ForwardedWrite, MovedOwners, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
-use crate::put::{Coordination, LocalState, Origin, Role, Write, WriteRequest, unavailable};
 use crate::quorum::Quorum;
 use crate::{Action, Actions, Event, Now};
 

@@ -13,11 +13,11 @@ use rondo_ring::{Epoch, NodeId, Phase};
 use rondo_storage::store::StoreError;
 use smallvec::SmallVec;
 
+use super::hints::Fallbacks;
+use super::{Coordination, LocalState, Role, Write};
 use crate::answer::Outcome;
-use crate::hints::Fallbacks;
 use crate::message::{MovedOwners, Refusal, ReplicaError, ReplicaReply};
 use crate::plan::{Owner, Plan};
-use crate::put::{Coordination, LocalState, Role, Write};
 use crate::{Actions, Now};
 
 impl Write {

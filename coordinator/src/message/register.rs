@@ -9,11 +9,11 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::{Candidacy, Group, Operation};
 use rondo_storage::versions::Round;
 
-use super::RegisterRequest;
 use crate::Now;
 use crate::answer::{Failure, ReadAnswer, WriteAnswer};
 use crate::message::Refusal;
 use crate::put::Origin;
+use crate::register::RegisterRequest;
 
 /// One operation on a register at another owner.
 #[derive(Clone, Debug)]

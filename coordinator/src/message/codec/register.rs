@@ -10,7 +10,7 @@ use super::{
     take_failure,
 };
 use crate::answer::ReadAnswer;
-use crate::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
+use crate::message::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use crate::wire::{
     OBJECT_BYTES_MAX, WireError, put_bytes, put_key, take_bytes, take_key, take_u8, take_u16, take_u32, take_u64,
 };
