@@ -5,7 +5,8 @@ use std::time::Duration;
 use rondo_storage::versions::document::DocumentError;
 use rondo_storage::versions::{CausalContext, Dot, ETag, Generation, Object};
 
-use crate::message::MovedOwners;
+use crate::owners::MovedOwners;
+use crate::quorum::Quorum;
 
 /// The result of a write that has W durable acknowledgements.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,4 +133,16 @@ pub enum Failure {
     /// This node may not coordinate the write, because the key has these owners. Nothing was begun. The answer to a
     /// node that forwarded the write, never to a client.
     Moved(Box<MovedOwners>),
+}
+
+impl Quorum {
+    /// Returns the failure of a request that cannot get these votes.
+    pub(crate) fn unavailable(&self, outcome: Outcome) -> Failure {
+        Failure::Unavailable { required: self.required(), acked: self.acked(), n: self.n(), outcome }
+    }
+
+    /// Returns the failure of a request that did not get these votes by its deadline.
+    pub(crate) fn timed_out(&self, outcome: Outcome) -> Failure {
+        Failure::TimedOut { required: self.required(), acked: self.acked(), n: self.n(), outcome }
+    }
 }

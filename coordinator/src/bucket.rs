@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use crate::consistency_level::{ConsistencyLevel, LevelUse};
-use crate::traffic_limits::TrafficLimits;
+use crate::traffic_limits::{TrafficLimits, integer};
 
 /// The nodes that may count towards R and W.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,16 +284,6 @@ impl Bucket {
 fn number(value: &Value, min: u16, max: u16) -> Result<u16, String> {
     let inside = |n: &u64| (u64::from(min)..=u64::from(max)).contains(n);
     integer(value).filter(inside).map(|n| n as u16).ok_or_else(|| format!("{min} to {max}"))
-}
-
-/// Reads a whole number. It accepts 3.0 as 3, because JSON does not distinguish them and some clients write 3.0.
-/// Templates and forms write "3".
-pub(crate) fn integer(value: &Value) -> Option<u64> {
-    if let Some(text) = value.as_str() {
-        return rondo_text::whole(text);
-    }
-    let is_whole = |n: &f64| n.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(n);
-    value.as_u64().or_else(|| value.as_f64().filter(is_whole).map(|n| n as u64))
 }
 
 fn boolean(value: &Value) -> Option<bool> {

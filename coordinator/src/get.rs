@@ -27,9 +27,7 @@ use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
 use crate::options::CoordinatorOptions;
-use crate::plan::{Owner, Plan, Purpose};
-use crate::put::hints::Fallbacks;
-use crate::put::unavailable;
+use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::quorum::Decision;
 use crate::{Action, Actions, Event, Now};
 use repair::{Held, MergedReplies};
@@ -235,13 +233,13 @@ impl Read {
             let reached = self.request.at_least.as_ref().is_none_or(|context| self.merged.covers(context));
             match self.plan.quorum.decision() {
                 Decision::Satisfied if reached && self.found_nothing() => {
-                    self.answer(Err(unavailable(&self.plan.quorum, Outcome::NotApplied)), actions);
+                    self.answer(Err(self.plan.quorum.unavailable(Outcome::NotApplied)), actions);
                 }
                 Decision::Satisfied if reached => self.answer(Ok(self.read_answer()), actions),
                 Decision::Satisfied => self.ask_all(now, actions),
                 Decision::Impossible if self.ask_fallbacks(now, actions) || self.waits_for_busy(now) => {}
                 Decision::Impossible => {
-                    self.answer(Err(unavailable(&self.plan.quorum, Outcome::NotApplied)), actions);
+                    self.answer(Err(self.plan.quorum.unavailable(Outcome::NotApplied)), actions);
                 }
                 Decision::Undecided => {
                     self.ask_as_needed(now, actions);
@@ -451,8 +449,7 @@ impl Read {
         if self.plan.quorum.decision() == Decision::Satisfied {
             return self.answer(Err(Failure::ContextNotReached), actions);
         }
-        let (required, acked, n) = (self.plan.quorum.required(), self.plan.quorum.acked(), self.plan.quorum.n());
-        self.answer(Err(Failure::TimedOut { required, acked, n, outcome: Outcome::NotApplied }), actions);
+        self.answer(Err(self.plan.quorum.timed_out(Outcome::NotApplied)), actions);
     }
 
     /// Answers the client, exactly once (C6).

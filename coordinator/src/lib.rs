@@ -45,6 +45,7 @@ pub mod hedge;
 pub mod list;
 pub mod message;
 pub mod options;
+mod owners;
 mod plan;
 pub mod put;
 pub mod quorum;

@@ -4,15 +4,20 @@ mod codec;
 pub(crate) mod register;
 mod replica;
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
-use rondo_ring::{Epoch, NodeId, Phase, Replication, ReplicationFactor, View};
+use rondo_ring::{Epoch, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Change, ListPage, ListRange};
 use rondo_storage::versions::Concurrent;
 
+use crate::Now;
 use crate::answer::{Failure, WriteAnswer};
 use crate::bucket::QuorumKind;
+use crate::consistency_level::ConsistencyLevel;
+pub use crate::owners::{MovedOwners, ZonedNode};
 use register::{RegisterMessage, RegisterReply};
 
 /// One operation on one replica.
@@ -108,6 +113,23 @@ impl ListQuery {
     }
 }
 
+/// The sender of a write request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A client of this node. The random id names the request if it is forwarded.
+    Client {
+        /// See [`Metadata::write_id`](rondo_storage::versions::Metadata::write_id).
+        write_id: NonZeroU64,
+    },
+    /// Another node, which forwarded the write. This node coordinates it or refuses, and never forwards it again (C1).
+    Peer {
+        /// Until this time no other node is asked to carry out the same request.
+        exclusive_until: Now,
+        /// The latest time to begin. A later write could replace what the client has written since.
+        begin_until: Now,
+    },
+}
+
 /// A client's write on its way to the owner that coordinates it. The node that the client asked has already applied the
 /// bucket's properties and the request's headers.
 #[derive(Clone, Debug)]
@@ -119,7 +141,7 @@ pub struct ForwardedWrite {
     /// The N with which the bucket began. The topology has it once it was resized.
     pub n: ReplicationFactor,
     /// W as a choice, because the owner resolves it in its own view.
-    pub w: crate::ConsistencyLevel,
+    pub w: ConsistencyLevel,
     /// The nodes that count towards W. With `Sloppy` a node that is not an owner coordinates the write too: it receives
     /// the write only if no owner can be reached.
     pub quorum: QuorumKind,
@@ -153,34 +175,6 @@ pub enum ReplicaReply {
     Moved(Box<MovedOwners>),
     /// The reply to `Register`, if it is none of the above.
     Register(RegisterReply),
-}
-
-/// The present owners of a partition. A replica sends them if it refuses an operation because the partition has changed
-/// hands, or because it does not know yet that it will.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MovedOwners {
-    /// The epoch with which the refused operation was planned.
-    pub refused: Epoch,
-    /// The epoch that last changed who serves the partition. Operations that are planned with it are accepted.
-    pub since: Epoch,
-    /// How far the partition has moved.
-    pub phase: Phase,
-    /// The owners that reads ask, in the order of the table. Buckets with a smaller N use the first ones.
-    pub read_set: Vec<ZonedNode>,
-    /// The owners whose acknowledgements a write needs as well, in the order of the table. Empty unless the partition
-    /// moves.
-    pub other_set: Vec<ZonedNode>,
-    /// The N of the bucket in this partition. `None` if it still has the N with which it began.
-    pub n: Option<Replication>,
-}
-
-/// A node, and its zone for a receiver that does not know the node yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ZonedNode {
-    /// The id of the node.
-    pub node: NodeId,
-    /// Failure domain, 1 to 255 bytes.
-    pub zone: String,
 }
 
 /// What a replica holds of a key.

@@ -3,6 +3,8 @@
 //! While a partition moves, it has owners that take its writes, but are not asked by reads. They lack older writes, or
 //! give the partition up. So they never coordinate a write or judge a condition.
 
+mod fallbacks;
+
 use std::sync::Arc;
 
 use rondo_ring::view::NodeList;
@@ -12,6 +14,7 @@ use smallvec::SmallVec;
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{MovedOwners, ZonedNode};
 use crate::quorum::Quorum;
+pub(crate) use fallbacks::Fallbacks;
 
 /// The maximum number of moves that a request follows. A partition changes hands in three steps.
 const MOVES_MAX: u8 = 4;

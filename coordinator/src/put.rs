@@ -10,10 +10,9 @@
 mod catch_up;
 mod coordination;
 mod forward;
-pub(crate) mod hints;
+mod hints;
 mod moves;
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,34 +25,17 @@ use smallvec::SmallVec;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
+pub use crate::message::Origin;
+use crate::message::{ForwardedWrite, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
-use crate::plan::{Owner, Plan, Purpose};
+use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
 use crate::{Action, Actions, Event, Now};
 pub(crate) use coordination::{Coordination, LocalState};
 use forward::Forwarding;
-use hints::Fallbacks;
 
 /// Assumed minimum time that a client waits before it gives up without closing its connection.
 const CLIENT_PATIENCE_MIN: Now = Now::from_secs(2);
-
-/// The sender of a write request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// A client of this node. The random id names the request if it is forwarded.
-    Client {
-        /// See [`Metadata::write_id`](rondo_storage::versions::Metadata::write_id).
-        write_id: NonZeroU64,
-    },
-    /// Another node, which forwarded the write. This node coordinates it or refuses, and never forwards it again (C1).
-    Peer {
-        /// Until this time no other node is asked to carry out the same request.
-        exclusive_until: Now,
-        /// The latest time to begin. A later write could replace what the client has written since.
-        begin_until: Now,
-    },
-}
 
 /// A write from a client or from another node.
 #[derive(Clone, Debug)]
@@ -72,6 +54,27 @@ pub struct WriteRequest {
     pub deadline: Now,
     /// The sender of the request.
     pub origin: Origin,
+}
+
+impl ForwardedWrite {
+    /// Turns a forwarded write into the request that this node coordinates. `age` is the time since the write was sent,
+    /// as far as this node knows. The deadline is a little before the client's, so that this node's report of a failure
+    /// arrives in time.
+    ///
+    /// # Errors
+    /// [`Refusal::Expired`] if it is too late to begin. Nothing was done.
+    pub fn into_request(self, age: Now, now: Now) -> Result<WriteRequest, Refusal> {
+        const MARGIN_MAX: Now = Now::from_millis(20);
+        let within = |ms: u32| Now::from_millis(ms.into()).checked_sub(age).filter(|left| !left.is_zero());
+        let (Some(left), Some(alone)) = (within(self.remaining_ms), within(self.start_within_ms)) else {
+            return Err(Refusal::Expired);
+        };
+        let Self { key, change, n, w, quorum, is_first, .. } = self;
+        let begin_until = now + alone;
+        let origin = Origin::Peer { exclusive_until: if is_first { begin_until } else { Now::ZERO }, begin_until };
+        let deadline = now + left - (left / 10).min(MARGIN_MAX);
+        Ok(WriteRequest { key, change, n, w, quorum, deadline, origin })
+    }
 }
 
 /// The state machine of one write. Feed it events until it [is finished](Self::is_finished).
@@ -301,7 +304,7 @@ impl Write {
                 self.answer(Ok(answer), actions);
             }
             (Decision::Satisfied | Decision::Impossible, _) => {
-                self.answer(Err(self.unavailable(outcome)), actions);
+                self.answer(Err(self.plan.quorum.unavailable(outcome)), actions);
             }
         }
     }
@@ -340,15 +343,15 @@ impl Write {
                 }
                 // The sender learns that it may ask again.
                 if was_slow && !is_from_client {
-                    self.timed_out(Outcome::NotApplied)
+                    self.plan.quorum.timed_out(Outcome::NotApplied)
                 } else {
-                    self.unavailable(Outcome::NotApplied)
+                    self.plan.quorum.unavailable(Outcome::NotApplied)
                 }
             }
         };
         // A node that was asked before this one may have carried out the write.
         let outcome = self.coordination().outcome();
-        let failure = if outcome == Outcome::Unknown { self.unavailable(outcome) } else { failure };
+        let failure = if outcome == Outcome::Unknown { self.plan.quorum.unavailable(outcome) } else { failure };
         self.answer(Err(failure), actions);
     }
 
@@ -360,17 +363,7 @@ impl Write {
                 None => f.outcome(),
             },
         };
-        self.answer(Err(self.timed_out(outcome)), actions);
-    }
-
-    fn timed_out(&self, outcome: Outcome) -> Failure {
-        let quorum = &self.plan.quorum;
-        Failure::TimedOut { required: quorum.required(), acked: quorum.acked(), n: quorum.n(), outcome }
-    }
-
-    /// Returns the failure of a write whose quorum cannot be met.
-    pub(crate) fn unavailable(&self, outcome: Outcome) -> Failure {
-        unavailable(&self.plan.quorum, outcome)
+        self.answer(Err(self.plan.quorum.timed_out(outcome)), actions);
     }
 
     pub(crate) fn wake_at_deadline(&self, actions: &mut Actions) {
@@ -406,9 +399,4 @@ impl Write {
 
 pub(crate) fn vote(quorum: &mut Quorum, node: NodeId, acknowledged: bool) {
     if acknowledged { quorum.ack(node) } else { quorum.fail(node) }
-}
-
-/// Returns the failure of a quorum that cannot be met.
-pub(crate) fn unavailable(quorum: &Quorum, outcome: Outcome) -> Failure {
-    Failure::Unavailable { required: quorum.required(), acked: quorum.acked(), n: quorum.n(), outcome }
 }

@@ -40,10 +40,9 @@ use smallvec::SmallVec;
 use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
-use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
+use crate::message::{Origin, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
 use crate::plan::{Plan, Purpose};
-use crate::put::Origin;
 use crate::quorum::{Decision, Quorum};
 use agreement::Agreement;
 use forwarding::Forwarding;
@@ -80,6 +79,20 @@ pub struct RegisterRequest {
     pub deadline: Now,
     /// The sender of the request.
     pub origin: Origin,
+}
+
+impl ForwardedProposal {
+    /// Returns the request for the node that received this after `age`, or the refusal if it is too late to begin.
+    pub fn into_request(self, age: Now, now: Now) -> Result<RegisterRequest, Refusal> {
+        let Self { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms } = self;
+        let left = |ms: u32| Now::from_millis(ms.into()).checked_sub(age).filter(|left| !left.is_zero());
+        let (Some(to_begin), Some(remaining)) = (left(start_within_ms), left(remaining_ms)) else {
+            return Err(Refusal::Expired);
+        };
+        let origin = Origin::Peer { exclusive_until: now + to_begin, begin_until: now + to_begin };
+        let deadline = now + remaining;
+        Ok(RegisterRequest { key, n, operation, reached, was_attempted, is_leased: false, deadline, origin })
+    }
 }
 
 /// A step of a request. An event answers one step, and means nothing in a later one.

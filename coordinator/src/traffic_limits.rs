@@ -5,8 +5,6 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::bucket::integer;
-
 /// How much traffic a node takes. Each node counts for itself. `None` stands for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -56,6 +54,16 @@ impl TrafficLimits {
     pub fn are_set(&self) -> bool {
         *self != Self::default()
     }
+}
+
+/// Reads a whole number. It accepts 3.0 as 3, because JSON does not distinguish them and some clients write 3.0.
+/// Templates and forms write "3".
+pub(crate) fn integer(value: &Value) -> Option<u64> {
+    if let Some(text) = value.as_str() {
+        return rondo_text::whole(text);
+    }
+    let is_whole = |n: &f64| n.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(n);
+    value.as_u64().or_else(|| value.as_f64().filter(is_whole).map(|n| n as u64))
 }
 
 #[cfg(test)]

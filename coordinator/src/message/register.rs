@@ -1,7 +1,5 @@
 //! Messages about registers, between the nodes.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
@@ -9,11 +7,7 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::{Candidacy, Group, Operation};
 use rondo_storage::versions::Round;
 
-use crate::Now;
 use crate::answer::{Failure, ReadAnswer, WriteAnswer};
-use crate::message::Refusal;
-use crate::put::Origin;
-use crate::register::RegisterRequest;
 
 /// One operation on a register at another owner.
 #[derive(Clone, Debug)]
@@ -88,20 +82,6 @@ pub struct ForwardedProposal {
     pub start_within_ms: u32,
 }
 
-impl ForwardedProposal {
-    /// Returns the request for the node that received this after `age`, or the refusal if it is too late to begin.
-    pub fn into_request(self, age: Duration, now: Now) -> Result<RegisterRequest, Refusal> {
-        let Self { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms } = self;
-        let left = |ms: u32| Duration::from_millis(ms.into()).checked_sub(age).filter(|left| !left.is_zero());
-        let (Some(to_begin), Some(remaining)) = (left(start_within_ms), left(remaining_ms)) else {
-            return Err(Refusal::Expired);
-        };
-        let origin = Origin::Peer { exclusive_until: now + to_begin, begin_until: now + to_begin };
-        let deadline = now + remaining;
-        Ok(RegisterRequest { key, n, operation, reached, was_attempted, is_leased: false, deadline, origin })
-    }
-}
-
 /// The reply to a [`RegisterMessage`].
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "one value lives on the stack for a short time")]
@@ -116,6 +96,7 @@ pub enum RegisterReply {
 
 /// The answer to a request on a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a box would cost each read an allocation")]
 pub enum RegisterAnswer {
     /// The answer to a read.
     Read(ReadAnswer),

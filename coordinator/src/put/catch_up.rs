@@ -29,30 +29,14 @@ use rondo_storage::store::{BlindPut, Change, StoreError, Updated};
 use rondo_storage::versions::{CausalContext, Conflict};
 use smallvec::SmallVec;
 
-use super::hints::Fallbacks;
-use super::{Coordination, LocalState, Write};
+use super::{LocalState, Write};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::get::{Read, ReadRequest};
 use crate::message::ReplicaReply;
-use crate::plan::{Owner, Plan, Purpose};
+use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::{Action, Actions, Now};
-
-/// The versions that owners kept beside the write.
-#[derive(Debug, Default)]
-pub(crate) struct Overwriting {
-    /// The versions to cover.
-    uncovered: CausalContext,
-    /// True once the second round has begun. There is no third.
-    has_begun: bool,
-    /// The object to keep for owners that missed the write, if only the first round is durable here.
-    first_object: Bytes,
-    /// True if the version of the first round is durable here.
-    is_first_durable: bool,
-    /// True if this node's store has refused the second round, or has failed to make it durable.
-    has_failed: bool,
-}
 
 impl Write {
     pub(crate) fn is_conditional(&self) -> bool {
@@ -117,7 +101,7 @@ impl Write {
                 self.coordination().local = LocalState::NotStored;
                 // An owner that was asked before this node may have carried out the write.
                 let outcome = self.coordination().outcome();
-                self.answer(Err(self.unavailable(outcome)), actions);
+                self.answer(Err(self.plan.quorum.unavailable(outcome)), actions);
             }
         }
     }
@@ -211,7 +195,7 @@ impl Write {
             // acknowledged before must not hide this one.
             let fails = is_delete || may_be_hidden && is_earlier;
             if fails {
-                self.answer(Err(self.unavailable(Outcome::Unknown)), actions);
+                self.answer(Err(self.plan.quorum.unavailable(Outcome::Unknown)), actions);
             }
             return fails;
         }
@@ -279,15 +263,6 @@ impl Write {
             self.request.change.context = updated.as_ref().map(|updated| updated.context.clone());
         }
         self.update(actions);
-    }
-}
-
-impl Coordination {
-    /// Returns the object that is durable here.
-    pub(crate) fn durable_object(&self) -> Option<Bytes> {
-        let updated = self.updated.as_ref().filter(|_| self.local == LocalState::Durable)?;
-        let first = self.overwriting.as_ref().filter(|overwriting| overwriting.has_failed);
-        Some(first.map_or(&updated.object, |overwriting| &overwriting.first_object).clone())
     }
 }
 

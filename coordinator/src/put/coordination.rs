@@ -1,11 +1,11 @@
 //! What the node that coordinates a write knows of it.
 
+use bytes::Bytes;
 use rondo_ring::NodeId;
 use rondo_storage::store::Updated;
+use rondo_storage::versions::CausalContext;
 use smallvec::SmallVec;
 
-use super::catch_up::Overwriting;
-use super::hints::Retries;
 use crate::answer::Outcome;
 use crate::message::{Refusal, ReplicaError, ReplicaReply};
 
@@ -49,6 +49,30 @@ pub(crate) struct Coordination {
     pub(crate) overwriting: Option<Box<Overwriting>>,
 }
 
+/// The owners to ask again.
+#[derive(Debug, Default)]
+pub(crate) struct Retries {
+    pub(super) owners: Vec<NodeId>,
+    /// True if this node's own store is to be asked again.
+    pub(super) here: bool,
+    pub(super) rounds: u8,
+}
+
+/// The versions that owners kept beside the write.
+#[derive(Debug, Default)]
+pub(crate) struct Overwriting {
+    /// The versions to cover.
+    pub(super) uncovered: CausalContext,
+    /// True once the second round has begun. There is no third.
+    pub(super) has_begun: bool,
+    /// The object to keep for owners that missed the write, if only the first round is durable here.
+    pub(super) first_object: Bytes,
+    /// True if the version of the first round is durable here.
+    pub(super) is_first_durable: bool,
+    /// True if this node's store has refused the second round, or has failed to make it durable.
+    pub(super) has_failed: bool,
+}
+
 impl Coordination {
     pub(crate) fn new(local: LocalState) -> Self {
         Self {
@@ -90,6 +114,13 @@ impl Coordination {
             _ => 0,
         };
         in_own_batch + self.hinted
+    }
+
+    /// Returns the object that is durable here.
+    pub(crate) fn durable_object(&self) -> Option<Bytes> {
+        let updated = self.updated.as_ref().filter(|_| self.local == LocalState::Durable)?;
+        let first = self.overwriting.as_ref().filter(|overwriting| overwriting.has_failed);
+        Some(first.map_or(&updated.object, |overwriting| &overwriting.first_object).clone())
     }
 
     /// Returns `NotApplied` only if no store has queued the write, or can still do so (C3).

@@ -27,7 +27,7 @@ use rondo_ring::{Epoch, Liveness, NodeId};
 use smallvec::SmallVec;
 
 use super::catch_up::documents::is_repeatable;
-use super::{Coordination, LocalState, Origin, Role, Write, WriteRequest, unavailable};
+use super::{Coordination, LocalState, Origin, Role, Write, WriteRequest};
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::message::{ForwardedWrite, MovedOwners, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
@@ -317,10 +317,10 @@ impl Forwarding {
                 if refusal == Refusal::Expired {
                     self.expired.push(from);
                 }
-                self.last_refusal = Some(unavailable(context.quorum, Outcome::NotApplied));
+                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
             }
             Err(ReplicaError::NotSent) => {
-                self.last_refusal = Some(unavailable(context.quorum, Outcome::NotApplied));
+                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
             }
             Err(ReplicaError::Lost | ReplicaError::TimedOut) => self.lost_replies += 1,
             // This does not answer a forwarded write, so it is unknown what the node did.
@@ -387,14 +387,14 @@ impl Forwarding {
     fn on_failure(&mut self, failure: Failure, context: &ForwardContext<'_>) {
         match failure {
             Failure::LowDisk | Failure::Moved(_) => {
-                self.last_refusal = Some(unavailable(context.quorum, Outcome::NotApplied));
+                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
             }
             Failure::Busy | Failure::Unavailable { outcome: Outcome::NotApplied, .. } => {
                 self.last_refusal = Some(failure)
             }
             Failure::TimedOut { outcome: Outcome::NotApplied, .. } => {
                 self.was_slow = true;
-                self.last_refusal = Some(unavailable(context.quorum, Outcome::NotApplied));
+                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
             }
             Failure::TooManySiblings { .. }
             | Failure::ConditionFailed { .. }
@@ -469,7 +469,7 @@ impl Forwarding {
             self.next_ask_at = again_at;
             return actions.push(Action::WakeAt(again_at));
         }
-        let unknown = || unavailable(context.quorum, Outcome::Unknown);
+        let unknown = || context.quorum.unavailable(Outcome::Unknown);
         // "Nothing was written" is true only of the owner that refused.
         let refused_by_one = self.is_refused() && self.lost_replies > 0;
         let failure = match (self.final_failure.take(), self.last_refusal.take()) {
@@ -477,7 +477,7 @@ impl Forwarding {
             (Some(settled), _) => settled,
             (None, _) if self.lost_replies > 0 => unknown(),
             (None, Some(refused)) => refused,
-            (None, None) => unavailable(context.quorum, Outcome::NotApplied),
+            (None, None) => context.quorum.unavailable(Outcome::NotApplied),
         };
         actions.push(Action::AnswerWrite(Err(failure)));
     }

@@ -13,11 +13,10 @@ use rondo_ring::{Epoch, NodeId, Phase};
 use rondo_storage::store::StoreError;
 use smallvec::SmallVec;
 
-use super::hints::Fallbacks;
 use super::{Coordination, LocalState, Role, Write};
 use crate::answer::Outcome;
 use crate::message::{MovedOwners, Refusal, ReplicaError, ReplicaReply};
-use crate::plan::{Owner, Plan};
+use crate::plan::{Fallbacks, Owner, Plan};
 use crate::{Actions, Now};
 
 impl Write {
@@ -158,7 +157,7 @@ impl Write {
         match self.coordination().outcome() {
             Outcome::NotApplied => self.begin(now, actions),
             Outcome::Unknown if self.plan.owns() => self.coordinate(now, actions),
-            Outcome::Unknown => self.answer(Err(self.unavailable(Outcome::Unknown)), actions),
+            Outcome::Unknown => self.answer(Err(self.plan.quorum.unavailable(Outcome::Unknown)), actions),
         }
     }
 }

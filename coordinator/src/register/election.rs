@@ -195,11 +195,9 @@ impl Election {
     }
 
     fn fail(&self, actions: &mut ElectionActions) {
-        let quorum = &self.plan.quorum;
-        let (required, acked, n) = (quorum.required(), quorum.acked(), quorum.n());
         let failure = match self.has_moved || !self.plan.takes_writes(self.plan.this) {
             true => Failure::Moved(Box::new(self.plan.owners())),
-            false => Failure::Unavailable { required, acked, n, outcome: Outcome::NotApplied },
+            false => self.plan.quorum.unavailable(Outcome::NotApplied),
         };
         actions.push(ElectionAction::Finish(Err(failure)));
     }

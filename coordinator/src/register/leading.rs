@@ -16,8 +16,7 @@ use super::{
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
-use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaValue};
-use crate::put::Origin;
+use crate::message::{Origin, Refusal, ReplicaError, ReplicaReply, ReplicaValue};
 use crate::quorum::{Decision, Quorum};
 
 /// Further pauses before a source that has failed is consulted again.

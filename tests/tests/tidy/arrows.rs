@@ -54,6 +54,23 @@ pub(crate) fn complaints(drawn: &Arrows, real: &Arrows) -> Vec<String> {
     differing.map(|name| format!("{name}: drawn {:?}, real {:?}", drawn.get(name), real.get(name))).collect()
 }
 
+/// Returns the names that a module takes from its crate although they do not come before it in `order`.
+pub(crate) fn upward(order: &str, module: &str, text: &str) -> Vec<String> {
+    let below: Vec<&str> = order.split_whitespace().take_while(|name| *name != module).chain([module]).collect();
+    let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let names = code.flat_map(|line| line.split("crate::").skip(1)).flat_map(|path| {
+        let words = path.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty());
+        words.take(if path.starts_with('{') { usize::MAX } else { 1 })
+    });
+    names.filter(|name| !below.contains(name)).map(|name| format!("{name} is not below {module}")).collect()
+}
+
+#[test]
+fn an_import_from_above_is_found() {
+    let text = "//! See [`crate::c`].\nuse crate::a::A;\nuse crate::b::B;\nuse crate::c::C;\nuse crate::{a, D};";
+    assert_eq!(upward("a b c", "b", text), ["c is not below b", "D is not below b"]);
+}
+
 #[test]
 fn a_wrong_arrow_is_found() {
     let document = "text\n| crate | what | arrows to |\n|---|---|---|\n| `a` | x | – |\n| `b` | y | `a` |\n\

@@ -35,6 +35,17 @@ fn crates_depend_on_each_other_as_drawn() {
 }
 
 #[test]
+fn the_coordinators_machines_stand_above_its_messages_and_plans() {
+    // The names with capitals are defined in `lib.rs`.
+    let order = "Now options wire trace consistency_level traffic_limits bucket quorum owners answer message plan \
+                 list register Action Actions Event get put";
+    is_tidy(&each(Kind::Rust, |path, text| {
+        let module = path.strip_prefix("coordinator/src/").and_then(|path| path.split(['/', '.']).next());
+        module.map_or_else(Vec::new, |module| arrows::upward(order, module, text))
+    }));
+}
+
+#[test]
 fn the_client_builds_no_crate_of_the_server() {
     let real = arrows::real(Files::of_repository().of(Kind::Manifest));
     let used = arrows::reached(&real, "node/client");

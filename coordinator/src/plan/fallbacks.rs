@@ -1,0 +1,163 @@
+//! The fallbacks of one request, a write or a read.
+//!
+//! All nodes ask them in the order of the preference list: nodes of other zones first. Suspect nodes are asked last.
+//! Each fallback replaces one owner of a request. An owner, the coordinating node included, is never a fallback,
+//! because a node counts once.
+
+use rondo_ring::{Liveness, NodeId, Replication, Token, View};
+use smallvec::SmallVec;
+
+use crate::bucket::QuorumKind;
+use crate::quorum::Quorum;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Fallbacks {
+    /// Fallbacks that were not asked yet, the best last.
+    available: SmallVec<[NodeId; 4]>,
+    /// Fallbacks that were asked, each with the owner that it replaces.
+    asked: SmallVec<[(NodeId, NodeId); 2]>,
+}
+
+impl Fallbacks {
+    /// Selects the fallbacks that are not down. This node can be one of them. A strict quorum has none.
+    pub(crate) fn new(view: &View, token: Token, n: impl Into<Replication>, kind: QuorumKind) -> Self {
+        if kind == QuorumKind::Strict {
+            return Self::default();
+        }
+        let mut available: SmallVec<[NodeId; 4]> =
+            view.fallbacks(token, n).into_iter().filter(|node| view.liveness(*node) != Liveness::Down).collect();
+        // The sort is stable: the preference list decides among equals.
+        available.sort_by_key(|&node| view.liveness(node));
+        available.reverse();
+        Self { available, asked: SmallVec::new() }
+    }
+
+    /// Returns the fallbacks that were not asked yet, the best last.
+    pub(crate) fn available(&self) -> &[NodeId] {
+        &self.available
+    }
+
+    /// Removes nodes that this request must not ask.
+    pub(crate) fn exclude(&mut self, nodes: &[NodeId]) {
+        self.available.retain(|node| !nodes.contains(node));
+    }
+
+    /// Assigns the next fallback to an owner. Returns `None` if none is left.
+    pub(crate) fn assign(&mut self, owner: NodeId, quorum: &mut Quorum) -> Option<NodeId> {
+        let fallback = self.available.pop()?;
+        self.assign_to(fallback, owner, quorum);
+        Some(fallback)
+    }
+
+    /// Assigns this fallback to an owner.
+    pub(crate) fn assign_to(&mut self, fallback: NodeId, owner: NodeId, quorum: &mut Quorum) {
+        self.asked.push((fallback, owner));
+        quorum.add_fallback(owner, fallback);
+    }
+
+    /// Returns the owner that the fallback replaces.
+    pub(crate) fn replaced_owner(&self, node: NodeId) -> Option<NodeId> {
+        self.asked.iter().find(|(fallback, _)| *fallback == node).map(|&(_, owner)| owner)
+    }
+
+    /// Returns the fallbacks that were asked, each with the owner that it replaces.
+    pub(crate) fn asked(&self) -> &[(NodeId, NodeId)] {
+        &self.asked
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consistency_level::ConsistencyLevel;
+    use crate::plan::{Plan, Purpose};
+    use crate::quorum::Decision;
+    use rondo_ring::ReplicationFactor;
+    use rondo_ring::{Layout, Member, PartitionCount};
+    use std::sync::Arc;
+
+    /// Seven nodes in three zones.
+    fn view(liveness: impl Fn(NodeId) -> Liveness) -> Arc<View> {
+        let zone = |id: u128| ["a", "b", "c"][id as usize % 3].to_owned();
+        let members = (1..=7).map(|id| Member { id: NodeId(id), zone: zone(id), weight: 1 }).collect();
+        let n = ReplicationFactor::new(3).unwrap();
+        let layout = Layout::found(members, PartitionCount::new(8).unwrap(), n).unwrap();
+        Arc::new(View::of_layout(NodeId(1), Arc::new(layout), liveness))
+    }
+
+    fn n() -> ReplicationFactor {
+        ReplicationFactor::new(3).unwrap()
+    }
+
+    #[test]
+    fn they_come_in_the_order_of_the_preference_list_and_suspects_last() {
+        let up = view(|_| Liveness::Up);
+        let token = Token(0);
+        let order = up.fallbacks(token, n()).to_vec();
+        let taken = |view: &View| {
+            let mut left = Fallbacks::new(view, token, n(), QuorumKind::Sloppy).available().to_vec();
+            left.reverse();
+            left
+        };
+        assert_eq!((order.len(), taken(&up)), (4, order.clone()));
+        let second = order.iter().copied().find(|&node| node != NodeId(1) && node != order[0]).unwrap();
+        let first = order[0];
+        let believed = view(|node| match node {
+            node if node == first => Liveness::Suspect,
+            node if node == second => Liveness::Down,
+            _ => Liveness::Up,
+        });
+        let rest = order.iter().copied().filter(|&node| node != second && (node != first || first == NodeId(1)));
+        let mut expected: Vec<_> = rest.collect();
+        if first != NodeId(1) {
+            expected.push(first);
+        }
+        assert_eq!(taken(&believed), expected);
+        assert!(Fallbacks::new(&up, token, n(), QuorumKind::Strict).available().is_empty());
+    }
+
+    /// A fallback counts once, and its owner adds no second vote when it comes back.
+    #[test]
+    fn a_stand_in_counts_for_one_owner() {
+        let view = view(|_| Liveness::Up);
+        let mut plan = Plan::new(&view, Token(0), n(), Purpose::Write(ConsistencyLevel::Count(2)));
+        let owners: Vec<NodeId> = plan.read_set.iter().map(|owner| owner.node).collect();
+        let mut fallbacks = Fallbacks::new(&view, Token(0), n(), QuorumKind::Sloppy);
+        let quorum = &mut plan.quorum;
+        quorum.fail(owners[0]);
+        quorum.fail(owners[1]);
+        assert_eq!(quorum.decision(), Decision::Impossible);
+        let by = fallbacks.assign(owners[0], quorum).unwrap();
+        assert_eq!((quorum.decision(), fallbacks.replaced_owner(by)), (Decision::Undecided, Some(owners[0])));
+        quorum.ack(by);
+        quorum.ack(by);
+        quorum.ack(owners[0]);
+        assert_eq!((quorum.acked(), quorum.decision(), quorum.counts_fallbacks()), (1, Decision::Undecided, true));
+        quorum.ack(owners[2]);
+        assert_eq!((quorum.acked(), quorum.decision()), (2, Decision::Satisfied));
+    }
+
+    /// The first vote of the two counts. If one of them fails, the other can still vote.
+    #[test]
+    fn an_owner_and_its_stand_in_are_one_vote() {
+        let view = view(|_| Liveness::Up);
+        let fresh = || Plan::new(&view, Token(0), n(), Purpose::Write(ConsistencyLevel::All));
+        let (owner, by) = (fresh().read_set[1].node, NodeId(99));
+        let mut plan = fresh();
+        plan.quorum.add_fallback(owner, by);
+        assert!(!plan.quorum.awaits(owner));
+        plan.quorum.fail(by);
+        assert!(plan.quorum.awaits(owner) && plan.quorum.decision() == Decision::Undecided);
+        plan.quorum.ack(owner);
+        assert_eq!((plan.quorum.acked(), plan.quorum.counts_fallbacks()), (1, false));
+        let mut plan = fresh();
+        plan.quorum.add_fallback(owner, by);
+        plan.quorum.fail(owner);
+        assert_eq!(plan.quorum.decision(), Decision::Undecided);
+        plan.quorum.fail(by);
+        assert!(plan.quorum.decision() == Decision::Impossible && plan.quorum.has_failed(owner));
+        plan.quorum.add_fallback(owner, NodeId(98));
+        plan.quorum.ack(NodeId(98));
+        assert_eq!((plan.quorum.acked(), plan.quorum.decision()), (1, Decision::Undecided));
+    }
+}
