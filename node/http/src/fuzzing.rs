@@ -15,6 +15,7 @@ use crate::connection::head;
 use crate::problem::Problem;
 use crate::request::conditions::{Preconditions, PreferredReturn};
 use crate::request::content_negotiation::{self, ResponseFormat};
+use crate::request::metadata::metadata;
 use crate::request::params::RondoHeaders;
 use crate::request::path::{self, PathTarget};
 use crate::request::query::{Query, SupportedParams};
@@ -23,7 +24,6 @@ use crate::router::json_text;
 use crate::routes::admin::{buckets, tokens};
 use crate::routes::bulk::batch;
 use crate::routes::kv::get::Unchanged;
-use crate::routes::kv::put;
 use crate::telemetry::request_id::{IdempotencyKey, RequestIds};
 use crate::telemetry::trace::TraceParent;
 
@@ -80,7 +80,7 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         Preconditions::read(headers).and_then(|sent| sent.of_change()).map(drop),
         Preconditions::read(headers).and_then(|sent| Unchanged::read(&sent)).map(drop),
         IdempotencyKey::read(headers).map(drop),
-        put::metadata(headers).map(drop),
+        metadata(headers).map(drop),
         if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },
     ];
     results.into_iter().filter_map(Result::err).map(|problem| problem.respond(&id)).collect()

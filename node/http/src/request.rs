@@ -6,6 +6,7 @@ pub(crate) mod content_negotiation;
 pub(crate) mod cursor;
 pub(crate) mod digests;
 pub(crate) mod json_body;
+pub(crate) mod metadata;
 pub(crate) mod params;
 pub(crate) mod path;
 pub(crate) mod query;
