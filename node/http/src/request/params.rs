@@ -35,6 +35,13 @@ pub(crate) struct RequestOptions {
     pub(crate) ttl: Option<Lifetime>,
 }
 
+/// Whether a request is a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKind {
+    Write,
+    Read,
+}
+
 impl<'a> RondoHeaders<'a> {
     /// Refuses a `Rondo-…` header that is unknown or repeated, so that a misspelt option is not ignored.
     pub(crate) fn read(headers: &'a HeaderMap) -> Result<Self, Problem> {

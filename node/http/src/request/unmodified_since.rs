@@ -10,8 +10,9 @@ use http::header::IF_UNMODIFIED_SINCE;
 use rondo_storage::store::Condition;
 
 use crate::problem::Problem;
+use crate::request::params::RequestKind;
 use crate::routes::kv::get;
-use crate::routes::kv::objects::{ObjectRequest, RequestKind, failed};
+use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 

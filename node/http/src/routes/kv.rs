@@ -1,13 +1,13 @@
 //! Requests on one key.
 
 pub(crate) mod absence;
-pub(crate) mod delete;
+pub(crate) mod change;
 pub(crate) mod documents;
 pub(crate) mod get;
 pub(crate) mod multipart;
 pub(crate) mod objects;
-pub(crate) mod patch;
-pub(crate) mod put;
+pub(crate) mod operation;
 pub(crate) mod registers;
 pub(crate) mod siblings;
 pub(crate) mod terraform;
+pub(crate) mod write;

@@ -14,7 +14,7 @@ use crate::router::Body;
 use crate::routes::admin::{Leave, Remove, Replace, Stay, Weight, Zone, backup, buckets, log, repair, tokens, upgrade};
 use crate::routes::bulk::{batch, delete_many, listing, watch};
 use crate::routes::cluster::{events, health, hints, local, nodes, partitions, replicas, ring, staleness, transfers};
-use crate::routes::kv::{delete, documents, get, patch, put, terraform};
+use crate::routes::kv::{change, get, terraform};
 use crate::routes::route::{IntoBody, Path, Route};
 use crate::routes::{Call, admin, cluster, console, index, openapi};
 use crate::telemetry::metrics::Operation;
@@ -54,15 +54,15 @@ routes! {
     //  method operation              handler                     scope                   audit   metric      class
     "/v1/kv/{bucket}"
         GET    listKeys               listing::answer,            Bucket(&[Read]),        No,     List,       Listing;
-        POST   postObject             put::post,                  Bucket(&[Write]),       No,     Post,       Request;
+        POST   postObject             change::post,               Bucket(&[Write]),       No,     Post,       Request;
         DELETE deleteObjects          delete_many::answer,        Bucket(&[Write]),       No,     DeleteMany, Listing;
     "/v1/kv/{bucket}/{key}"
         GET    getObject              get::get,                   Bucket(&[Read]),        No,     Get,        Request;
         // An addition returns the sum, and a PATCH can return the value.
-        POST   addToObject            documents::post,            Bucket(&[Read, Write]), No,     Post,       Request;
-        PUT    putObject              put::put,                   Bucket(&[Write]),       No,     Put,        Request;
-        PATCH  patchObject            patch::patch,               Bucket(&[Read, Write]), No,     Patch,      Request;
-        DELETE deleteObject           delete::delete,             Bucket(&[Write]),       No,     Delete,     Request;
+        POST   addToObject            change::add,                Bucket(&[Read, Write]), No,     Post,       Request;
+        PUT    putObject              change::put,                Bucket(&[Write]),       No,     Put,        Request;
+        PATCH  patchObject            change::patch,              Bucket(&[Read, Write]), No,     Patch,      Request;
+        DELETE deleteObject           change::delete,             Bucket(&[Write]),       No,     Delete,     Request;
     "/v1/batch"
         // Each line is checked for its own bucket.
         POST   batch                  batch::answer,              Token,                  No,     Batch,      Request;

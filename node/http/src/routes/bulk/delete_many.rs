@@ -7,7 +7,6 @@ use http::Response;
 use rondo_coordinator::{ListAnswer, ListItem, Trace};
 use rondo_server::panics::contained;
 use rondo_storage::Key;
-use rondo_storage::versions::Metadata;
 use serde::Serialize;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::task::JoinSet;
@@ -25,7 +24,8 @@ use crate::routes::Call;
 use crate::routes::bulk::listing::ListingRequest;
 use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
 use crate::routes::kv::objects::ObjectRequest;
-use crate::routes::kv::put::{self, WriteContent};
+use crate::routes::kv::operation::{Operation, Write};
+use crate::routes::kv::write;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -159,8 +159,8 @@ async fn delete(
     retried(|| async {
         let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
         let _admitted = state.admit(Class::Request, &client)?;
-        let removal = WriteContent { value: None, metadata: Metadata::default(), condition: None };
-        put::coordinate(&state, &asked, removal, &mut RequestTiming::of(trace.clone())).await.map(drop)
+        let removal = Write::new(&state, &asked, Operation::Delete, None)?;
+        write::carry_out(&state, removal, &mut RequestTiming::of(trace.clone())).await.map(drop)
     })
     .await
 }

@@ -17,13 +17,13 @@ use tokio::task::JoinHandle;
 use crate::admission::Class;
 use crate::auth::access::Client;
 use crate::problem::Problem;
-use crate::request::params::RequestOptions;
+use crate::request::params::{RequestKind, RequestOptions};
 use crate::request::path;
 use crate::request::retry::retried;
 use crate::routes::bulk::listing::ListingRequest;
 use crate::routes::bulk::stream::{BodySender, Stopped};
 use crate::routes::kv::get;
-use crate::routes::kv::objects::{ObjectRequest, RequestKind, failed};
+use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 

@@ -4,7 +4,7 @@ use rondo_coordinator::Bucket;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, Replication, ReplicationFactor, Token, TopologyMember, View};
 
-use crate::routes::kv::objects::RequestKind;
+use crate::request::params::RequestKind;
 
 /// Maximum number of reasons in a response.
 const REASONS_MAX: usize = 10;

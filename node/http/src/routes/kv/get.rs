@@ -58,11 +58,13 @@ pub(crate) async fn read(
     let read = fetch(state, asked, timing).await;
     let now = state.service().now();
     turn.complete(&read, now);
-    let mut read = read.map_err(|failure| objects::failed(state, failure, asked, objects::RequestKind::Read))?;
+    let mut read = read.map_err(|failure| objects::failed(state, failure, asked, params::RequestKind::Read))?;
     let now_us = state.service().wall_us();
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
     state.shared.in_flight.note_read(bytes, &asked.client, now);
-    documents::narrow(asked, &mut read, now_us)?;
+    if !asked.document.field.is_empty() || asked.document.wants_conflicts {
+        documents::narrow(asked, only_version(asked, &read, now_us)?.clone(), &mut read.object)?;
+    }
     let mut response = answer(asked, &read, now_us, format, known)?;
     documents::describe(&mut response, asked, &read.object);
     Ok(response)

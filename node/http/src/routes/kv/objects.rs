@@ -11,15 +11,15 @@ use http_body_util::Full;
 use rondo_coordinator::{Bucket, Failure, Now, Outcome};
 use rondo_server::RateLimits;
 use rondo_storage::Key;
+use rondo_storage::versions::document::{DocumentError, Path};
 use rondo_storage::versions::{CausalContext, ContextTokens, ETag};
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
-use crate::request::params::{RequestOptions, RondoHeaders};
+use crate::request::params::{RequestKind, RequestOptions, RondoHeaders};
 use crate::request::query::Query;
 use crate::routes::kv::absence;
-use crate::routes::kv::documents::DocumentOptions;
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 
@@ -31,10 +31,13 @@ pub(crate) const EXPIRES: HeaderName = HeaderName::from_static("rondo-expires");
 pub(crate) const QUORUM: HeaderName = HeaderName::from_static("rondo-quorum");
 pub(crate) const SIBLINGS: HeaderName = HeaderName::from_static("rondo-siblings");
 
+pub(crate) const JSON: &str = "application/json";
+
 /// How often an operation that waits for a limit checks its access token.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The parts of a request that all object handlers need, with the defaults filled in.
+#[derive(Clone)]
 pub(crate) struct ObjectRequest {
     pub(crate) key: Key,
     pub(crate) bucket: Arc<Bucket>,
@@ -82,9 +85,8 @@ impl ObjectRequest {
         state.view().map_err(nothing_begun)?;
         let tokens = state.tokens()?;
         let (context, sight) = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?.unzip();
-        let mut document = DocumentOptions::default();
-        (document.sight, document.sets_lifetime) =
-            (sight.unwrap_or_default(), headers.ttl.is_some() || query.has("ttl"));
+        let (sight, sets_lifetime) = (sight.unwrap_or_default(), headers.ttl.is_some() || query.has("ttl"));
+        let document = DocumentOptions { sight, sets_lifetime, ..DocumentOptions::default() };
         let rate = state.admit_to(key.bucket()).map_err(nothing_begun)?;
         let deadline = state.service().now() + options.timeout;
         Ok(Self { key, bucket, tokens, options, context, idempotency_key: None, deadline, rate, client, document })
@@ -146,6 +148,11 @@ impl ObjectRequest {
         state.value_bytes_max(&self.bucket, &self.client)
     }
 
+    /// Whether a write in this bucket can build on the stored value.
+    pub(crate) fn can_edit(&self) -> bool {
+        self.bucket.holds_documents() || self.bucket.is_linearizable()
+    }
+
     /// Starts the timeout again. Called after an upload, because its time does not count.
     pub(crate) fn restart_timeout(&mut self, state: &HttpState) {
         self.deadline = state.service().now() + self.options.timeout;
@@ -154,6 +161,41 @@ impl ObjectRequest {
     /// Time since the timeout was started.
     pub(crate) fn elapsed(&self, state: &HttpState) -> Duration {
         (state.service().now() + self.options.timeout).saturating_sub(self.deadline)
+    }
+}
+
+/// What a request says about the JSON in a value.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DocumentOptions {
+    /// What came with the context. See [`Object::sight`](rondo_storage::versions::Object::sight).
+    pub(crate) sight: Bytes,
+    /// Whether the request sets the lifetime of a key that exists.
+    pub(crate) sets_lifetime: bool,
+    /// Whether it has asked to keep that.
+    pub(crate) keeps_lifetime: bool,
+    /// The names that lead to the field. None for the whole value.
+    pub(crate) field: Vec<String>,
+    pub(crate) wants_conflicts: bool,
+    /// For an addition that may have been carried out before: what its client had seen before the first attempt.
+    pub(crate) repeats: Option<CausalContext>,
+}
+
+impl DocumentOptions {
+    /// Takes the parameters of a plain request.
+    fn read(&mut self, query: &Query<'_>) -> Result<(), Problem> {
+        self.wants_conflicts = query.has("conflicts");
+        if self.wants_conflicts && query.has("field") {
+            return Err(Problem::parameter("conflicts", "true", "conflicts or field, not both"));
+        }
+        self.set(query.get("field"), query.has("keep_ttl"))
+    }
+
+    pub(crate) fn set(&mut self, pointer: Option<&str>, keeps_lifetime: bool) -> Result<(), Problem> {
+        let pointer = pointer.unwrap_or_default();
+        let refused =
+            || Problem::parameter("field", pointer, "a JSON Pointer such as /items/tea, with ~1 for / and ~0 for ~");
+        (self.field, self.keeps_lifetime) = (Path::names_of(pointer).ok_or_else(refused)?, keeps_lifetime);
+        Ok(())
     }
 }
 
@@ -216,19 +258,29 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
     }
 }
 
+impl From<DocumentError> for Problem {
+    fn from(error: DocumentError) -> Self {
+        let kind = match error {
+            DocumentError::BadJson(_) => Kind::BadJson,
+            DocumentError::StoredNotJson => Kind::NotJson,
+            DocumentError::TooDeep | DocumentError::TooManyFields | DocumentError::PathTooLong => {
+                Kind::DocumentTooLarge
+            }
+            DocumentError::TooLarge => Kind::ValueTooLarge,
+            DocumentError::NotANumber => Kind::NotANumber,
+            DocumentError::Missing => Kind::NoSuchKey,
+            DocumentError::KeyReused => Kind::IdempotencyKeyReused,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
 /// Names the owners that are missing at the moment, if this node misses any.
 fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
     let (view, service) = (state.view().ok()?, state.service());
     let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
     let missing = absence::of_owners(&view, asked.key.token(), n, kind, |node| service.is_failing(node));
     (!missing.is_empty()).then_some(missing)
-}
-
-/// Whether a request is a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestKind {
-    Write,
-    Read,
 }
 
 fn too_many_siblings(count: u32, max: u16, context: &CausalContext, asked: &ObjectRequest) -> Problem {

@@ -1,18 +1,13 @@
 //! Requests on objects of linearizable buckets, where each key is a register (`coordinator/src/register.rs`).
 
-use bytes::Bytes;
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, WriteAnswer};
 use rondo_server::Answered;
-use rondo_storage::store::{BlindPut, Change, Operation};
+use rondo_storage::store::{Change, Operation};
 use rondo_storage::versions::register::NO_VALUE;
-use rondo_storage::versions::{ActorId, CausalContext, Conflict, Metadata};
+use rondo_storage::versions::{ActorId, CausalContext};
 
-use crate::admission::Class;
-use crate::problem::Problem;
-use crate::routes::kv::documents;
-use crate::routes::kv::objects::{ObjectRequest, RequestKind, failed};
-use crate::routes::kv::put::WriteContent;
+use crate::routes::kv::objects::ObjectRequest;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -38,64 +33,28 @@ pub(crate) async fn read(
     }
 }
 
-/// Writes or deletes a register.
-pub(crate) async fn write(
+/// Writes or deletes a register, or adds to the number that it holds as text.
+pub(super) async fn write(
     state: &HttpState,
     asked: &ObjectRequest,
-    writing: WriteContent,
+    change: Box<Change>,
+    summand: Option<i64>,
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
-    let is_delete = writing.value.is_none();
-    let edit = documents::edit(state, asked, writing.value.as_ref()).map_err(Failure::Document)?;
-    let change = Box::new(Change { edit, ..change(state, asked, writing) });
-    let mut write = written(carry_out(state, asked, Operation::Write(change), timing).await?)?;
+    debug_assert_ne!(change.metadata.write_id, 0, "without an id, a second leader would repeat the write");
+    let is_delete = change.value.is_none();
+    let operation = match summand {
+        Some(summand) => Operation::Add(summand, change),
+        None => Operation::Write(change),
+    };
+    let RegisterAnswer::Written { mut write, sum } = carry_out(state, asked, operation, timing).await? else {
+        // No node answers a write like this.
+        return Err(Failure::Busy);
+    };
     if is_delete {
         write.context.insert(NO_VALUE);
     }
-    Ok(write)
-}
-
-/// Adds to the number that a register holds as text.
-pub(crate) async fn add(
-    state: &HttpState,
-    asked: &ObjectRequest,
-    summand: i64,
-    writing: WriteContent,
-    timing: &mut RequestTiming,
-) -> Result<WriteAnswer, Problem> {
-    let bytes = writing.value.as_ref().map_or(0, Bytes::len);
-    let operation = Operation::Add(summand, Box::new(change(state, asked, writing)));
-    let turn = state.admit(Class::Write(bytes), &asked.client)?;
-    let answer = carry_out(state, asked, operation, timing).await;
-    turn.complete(&answer, state.service().now());
-    answer.and_then(written).map_err(|failure| failed(state, failure, asked, RequestKind::Write))
-}
-
-fn written(answer: RegisterAnswer) -> Result<WriteAnswer, Failure> {
-    match answer {
-        RegisterAnswer::Written { write, sum } => Ok(WriteAnswer { sum, ..write }),
-        // No node answers a write like this.
-        RegisterAnswer::Read(_) => Err(Failure::Busy),
-    }
-}
-
-/// The change for a write. Each has an id, so that no owner carries it out a second time.
-fn change(state: &HttpState, asked: &ObjectRequest, writing: WriteContent) -> Change {
-    let WriteContent { value, metadata, condition } = writing;
-    let id = asked.idempotency_key.map(|name| name.of(value.as_ref(), &metadata));
-    let write_id = id.unwrap_or_else(|| state.ids().write_id()).get();
-    Change {
-        context: asked.context.clone(),
-        blind: BlindPut::Overwrite,
-        conflict: Conflict::Siblings,
-        condition,
-        value,
-        metadata: Metadata { write_id, ..metadata },
-        ttl: asked.options.ttl,
-        siblings_max: asked.bucket.max_siblings,
-        edit: None,
-        durability: asked.bucket.durability,
-    }
+    Ok(WriteAnswer { sum, ..write })
 }
 
 async fn carry_out(

@@ -19,10 +19,9 @@ use http::request::Parts;
 use http::{Method, Response};
 use http_body_util::Full;
 use rondo_api::json::{Json, TEXT_BYTES_MAX};
-use rondo_coordinator::{Bucket, Failure, Outcome};
+use rondo_coordinator::{Bucket, Outcome};
 use rondo_storage::Key;
 use rondo_storage::store::Condition;
-use rondo_storage::versions::Metadata;
 
 use crate::admission;
 use crate::admission::{Class, Reason};
@@ -30,12 +29,13 @@ use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::json_body;
-use crate::request::params::{self, RequestOptions, RondoHeaders};
+use crate::request::params::{self, RequestKind, RequestOptions, RondoHeaders};
 use crate::request::path::{self, PathTarget};
 use crate::request::query::{Query, SupportedParams};
-use crate::routes::kv::objects::{ObjectRequest, RequestKind, failed};
-use crate::routes::kv::put::WriteContent;
-use crate::routes::kv::{get, put};
+use crate::routes::kv::get;
+use crate::routes::kv::objects::{JSON, ObjectRequest, failed};
+use crate::routes::kv::operation::{self, Write, of_type};
+use crate::routes::kv::write::carry_out;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -253,13 +253,10 @@ async fn write(
     condition: Condition,
     timing: &mut RequestTiming,
 ) -> Result<bool, Problem> {
-    let content_type = if value.is_some() { "application/json" } else { "" };
-    let metadata = Metadata { content_type: Bytes::from_static(content_type.as_bytes()), ..Metadata::default() };
-    let writing = WriteContent { value, metadata, condition: Some(condition) };
-    match put::attempt(http, asked, writing, timing).await? {
-        Ok(_) => Ok(true),
-        Err(Failure::ConditionFailed { .. }) => Ok(false),
-        Err(failure) => Err(failed(http, failure, asked, RequestKind::Write)),
+    let operation = value.map_or(operation::Operation::Delete, |json| operation::Operation::Put(json, of_type(JSON)));
+    match carry_out(http, Write::new(http, asked, operation, Some(condition))?, timing).await {
+        Err(problem) if problem.kind() == Kind::ConditionFailed => Ok(false),
+        written => written.map(|_| true),
     }
 }
 

@@ -1,4 +1,4 @@
-//! One line of a batch. The handlers of single objects carry it out, so that the same rules apply.
+//! One line of a batch. It becomes the same read or write as a single request, so that the same rules apply.
 
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderName};
@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Full};
 use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX};
 use rondo_config::HttpLimits;
 use rondo_coordinator::Bucket;
-use rondo_lines::batch::{Content, Line, LineError, Operation, Options};
+use rondo_lines::batch::{Content, Line, LineError, Operation as LineOperation, Options};
 use rondo_server::Scope;
 use rondo_storage::Key;
 
@@ -15,17 +15,17 @@ use crate::admission::Class;
 use crate::auth::access;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
-use crate::request::conditions::{Preconditions, PreferredReturn};
+use crate::request::conditions::Preconditions;
 use crate::request::content_negotiation::ResponseFormat;
-use crate::request::params::RondoHeaders;
+use crate::request::params::{RequestKind, RondoHeaders};
 use crate::request::path;
 use crate::request::query::Query;
 use crate::routes::HandlerResult;
 use crate::routes::kv::get::Unchanged;
-use crate::routes::kv::objects::{CONTEXT, EXPIRES, ObjectRequest, RequestKind};
-use crate::routes::kv::put::PutOptions;
+use crate::routes::kv::objects::{CONTEXT, EXPIRES, JSON, ObjectRequest};
+use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::siblings::{DEFAULT_TYPE, push, push_metadata, push_value};
-use crate::routes::kv::{delete, documents, get, put};
+use crate::routes::kv::{documents, get, write};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
@@ -78,8 +78,8 @@ fn headers(options: &Options) -> (RondoHeaders<'_>, Preconditions<'_>) {
     (RondoHeaders { r, w, ttl, context, ..RondoHeaders::default() }, Preconditions { if_match, if_none_match })
 }
 
-fn refuse_ttl(operation: &Operation, headers: &RondoHeaders<'_>) -> Result<(), Problem> {
-    if matches!(operation, Operation::Get | Operation::Delete) { headers.refuse_ttl() } else { Ok(()) }
+fn refuse_ttl(operation: &LineOperation, headers: &RondoHeaders<'_>) -> Result<(), Problem> {
+    if matches!(operation, LineOperation::Get | LineOperation::Delete) { headers.refuse_ttl() } else { Ok(()) }
 }
 
 /// Carries out a line. Returns the line of the response, without its line end.
@@ -93,7 +93,7 @@ pub(super) async fn answer(
 ) -> Vec<u8> {
     let name = name(&line);
     let answer = match line {
-        Ok(None) => Ok(put::empty()),
+        Ok(None) => Ok(write::empty()),
         Ok(Some(line)) => carry_out(state, client, line, idempotency_key, timing).await,
         Err(error) => Err(error.into()),
     };
@@ -134,30 +134,30 @@ async fn carry_out(
     let asked = ObjectRequest::with_options(state, client.clone(), key, kind, &headers, &Query::default())?;
     let mut asked = ObjectRequest { idempotency_key, ..asked };
     asked.document.set(options.field.as_deref(), options.keep_ttl)?;
-    match operation {
-        Operation::Get => {
-            get::read(state, &asked, &ResponseFormat::Value(None), &Unchanged::read(&conditions)?, timing).await
+    let (operation, condition) = match operation {
+        LineOperation::Get => {
+            let known = Unchanged::read(&conditions)?;
+            return get::read(state, &asked, &ResponseFormat::Value(None), &known, timing).await;
         }
-        Operation::Put(Content { value, metadata, expiry }) => {
-            let condition = conditions.of_put()?;
-            let now_us = state.service().wall_us();
+        LineOperation::Replace(versions) => return replace(state, asked, versions, timing).await,
+        LineOperation::Put(Content { value, metadata, expiry }) => {
+            let (condition, now_us) = (conditions.of_put()?, state.service().wall_us());
             if expiry.has_passed(now_us) {
-                return Ok(put::empty());
+                return Ok(write::empty());
             }
             asked.options.ttl = expiry.lifetime(asked.options.ttl, now_us)?;
-            let options = PutOptions { condition, metadata, preferred: PreferredReturn::Nothing };
-            let put = put::store(state, asked, options, value, timing).await;
-            put.map(|put| put.response())
+            (Operation::Put(value, metadata), condition)
         }
-        Operation::Patch(patch) => {
-            documents::patch(state, asked, Some(patch), (conditions.of_put()?, PreferredReturn::Nothing), timing).await
-        }
-        Operation::Add(text) => {
-            documents::add(state, asked, &text, conditions.of_put()?, "application/json", timing).await
-        }
-        Operation::Replace(versions) => replace(state, asked, versions, timing).await,
-        Operation::Delete => delete::remove(state, &asked, conditions.of_change()?, timing).await,
+        LineOperation::Patch(patch) => (Operation::Patch(patch), conditions.of_put()?),
+        LineOperation::Add(ref text) => (Operation::Add(text), conditions.of_put()?),
+        LineOperation::Delete => (Operation::Delete, conditions.of_change()?),
+    };
+    let mut response = write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await?;
+    // Only the total of an addition has a type. In a line it is a number, not text.
+    if let Some(content_type) = response.headers_mut().get_mut(CONTENT_TYPE) {
+        *content_type = HeaderValue::from_static(JSON);
     }
+    Ok(response)
 }
 
 /// Checks a line as far as that is possible without a node, for the fuzz targets. Returns the line of the response if it
@@ -171,10 +171,10 @@ pub(crate) fn refusal(text: &[u8]) -> Option<Vec<u8>> {
         let operation = line.operation(bytes_max)?;
         refuse_ttl(&operation, &headers)?;
         match operation {
-            Operation::Get => Unchanged::read(&conditions).map(drop)?,
-            Operation::Put(_) | Operation::Patch(_) | Operation::Add(_) => conditions.of_put().map(drop)?,
-            Operation::Replace(versions) => versions.iter().try_for_each(|one| one.content(bytes_max).map(drop))?,
-            Operation::Delete => conditions.of_change().map(drop)?,
+            LineOperation::Get => Unchanged::read(&conditions).map(drop)?,
+            LineOperation::Put(_) | LineOperation::Patch(_) | LineOperation::Add(_) => conditions.of_put().map(drop)?,
+            LineOperation::Replace(versions) => versions.iter().try_for_each(|one| one.content(bytes_max).map(drop))?,
+            LineOperation::Delete => conditions.of_change().map(drop)?,
         }
         headers.request_options(&Query::default(), &Bucket::default(), &limits).map(drop)
     };

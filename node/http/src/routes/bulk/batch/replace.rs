@@ -6,10 +6,12 @@ use rondo_lines::batch::{Content, SIBLINGS_MAX, Version};
 use rondo_storage::versions::{Conflict, ETag};
 
 use crate::problem::Problem;
+use crate::request::params::RequestKind;
 use crate::routes::HandlerResult;
 use crate::routes::kv::get;
-use crate::routes::kv::objects::{CONTEXT, ObjectRequest, RequestKind, SIBLINGS, failed, header_text, quoted};
-use crate::routes::kv::put::{WriteContent, coordinate, empty};
+use crate::routes::kv::objects::{CONTEXT, ObjectRequest, SIBLINGS, failed, header_text, quoted};
+use crate::routes::kv::operation::{Operation, Write};
+use crate::routes::kv::write::{carry_out, empty};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -36,14 +38,18 @@ pub(super) async fn replace(
     let (replaced, name) = (read.object.seen().into_owned(), asked.idempotency_key);
     let (mut context, mut dots) = (replaced.clone(), Vec::new());
     for (index, version) in versions.into_iter().enumerate() {
-        let Content { value, metadata, expiry } = version.content(asked.value_bytes_max(state))?;
+        let Content { value, mut metadata, expiry } = version.content(asked.value_bytes_max(state))?;
         asked.context = Some(replaced.clone());
         asked.idempotency_key = name.map(|name| name.of_line(index));
         asked.options.ttl = expiry.lifetime(None, now_us)?;
-        let writing = WriteContent { value: Some(value), metadata, condition: None };
+        if asked.bucket.holds_documents() {
+            // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
+            metadata.content_encoding.clear();
+        }
         // The versions before this one are stored already.
         let partly = |problem: Problem| if index > 0 { problem.outcome(Outcome::Unknown) } else { problem };
-        let written = coordinate(state, &asked, writing, timing).await.map_err(partly)?;
+        let write = Write::new(state, &asked, Operation::Put(value, metadata), None).map_err(partly)?;
+        let written = carry_out(state, write, timing).await.map_err(partly)?.answer;
         if asked.bucket.conflict != Conflict::Siblings {
             dots.clear();
         }

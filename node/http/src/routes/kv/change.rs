@@ -1,0 +1,178 @@
+//! PUT, POST, PATCH and DELETE of one key. Each handler turns its request into an [`Operation`].
+
+use http::StatusCode;
+use http::header::LOCATION;
+use http::request::Parts;
+use rondo_coordinator::Outcome;
+use rondo_storage::Key;
+use rondo_storage::store::{Condition, TtlError};
+
+use crate::admission::Class;
+use crate::connection::unread_body::RequestBody;
+use crate::problem::{Kind, Problem};
+use crate::request::body::{self, BodyLimits};
+use crate::request::conditions::{Preconditions, PreferredReturn};
+use crate::request::metadata::metadata;
+use crate::request::params::{RequestKind, refuse_metadata};
+use crate::request::query::{Query, SupportedParams};
+use crate::request::{path, unmodified_since};
+use crate::router::OBJECTS;
+use crate::routes::kv::objects::{ObjectRequest, failed, header_text};
+use crate::routes::kv::operation::{Operation, Write};
+use crate::routes::kv::{get, write};
+use crate::routes::{Call, HandlerResult};
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+const PUT_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
+const PATCH_PARAMS: SupportedParams = SupportedParams { flags: &["keep_ttl"], ..PUT_PARAMS };
+const ADD_PARAMS: SupportedParams =
+    SupportedParams { values: &["add", "field", "w", "quorum", "timeout", "ttl", "repeats"], flags: &["keep_ttl"] };
+const DELETE_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout"], flags: &[] };
+
+/// `PUT /v1/kv/{bucket}/{key...}`
+pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
+    store(path::key(call.rest)?, Preconditions::read(&call.parts.headers)?.of_put()?, call).await
+}
+
+/// `POST /v1/kv/{bucket}`. The new key begins with the time, so that a listing has such keys in the order of their
+/// creation.
+pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
+    let bucket = &path::bucket(call.rest)?;
+    let chosen = format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number());
+    let mut response = store(Key::new(bucket, &chosen).map_err(path::refused)?, None, call).await?;
+    *response.status_mut() = StatusCode::CREATED;
+    response.headers_mut().insert(LOCATION, header_text(format!("{OBJECTS}{bucket}/{chosen}")));
+    Ok(response)
+}
+
+async fn store(key: Key, condition: Option<Condition>, call: Call<'_>) -> HandlerResult {
+    let Call { state, parts, incoming, timing, .. } = call;
+    let mut asked = ObjectRequest::new(state, key, parts, &Query::parse(parts.uri.query(), &PUT_PARAMS)?)?;
+    let (metadata, preferred) = (metadata(&parts.headers)?, PreferredReturn::read(&parts.headers));
+    let mut held = state.admit(Class::Upload, &asked.client)?;
+    let value = body::collect(incoming, body_limits(state, &asked), &mut held).await;
+    timing.body = Some(asked.elapsed(state));
+    let operation = Operation::Put(value?, metadata);
+    asked.client.confirm(state)?;
+    asked.restart_timeout(state);
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    let write = Write { preferred, ..Write::new(state, &asked, operation, condition)? };
+    write::answer(state, write, timing).await
+}
+
+/// `PATCH /v1/kv/{bucket}/{key...}`. With a body, it is a merge patch. Without one, the value gets a new lifetime.
+pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
+    let query = Query::parse(parts.uri.query(), &PATCH_PARAMS)?;
+    let (conditions, preferred) = (Preconditions::read(&parts.headers)?, PreferredReturn::read(&parts.headers));
+    refuse_metadata(&parts.headers)?;
+    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    let mut held = asked.can_edit().then(|| state.admit(Class::Upload, &asked.client)).transpose()?;
+    let body = if let Some(held) = &mut held {
+        Some(body::collect(incoming, body_limits(state, &asked), held).await?).filter(|body| !body.is_empty())
+    } else {
+        refuse_body(state, incoming).await.map(|()| None)?
+    };
+    let condition = if body.is_some() { conditions.of_put()? } else { check_refresh(&asked, &query, &conditions)? };
+    if body.is_some() || asked.bucket.holds_documents() {
+        refuse_json_patch(parts)?;
+        asked.client.confirm(state)?;
+    }
+    asked.restart_timeout(state);
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    let write = Write::new(state, &asked, body.map_or(Operation::Renew, Operation::Patch), condition)?;
+    write::answer(state, Write { preferred, ..write }, timing).await
+}
+
+/// `POST /v1/kv/{bucket}/{key...}?add=N`
+pub(crate) async fn add(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
+    let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
+    let operation = Operation::Add(query.required("add")?);
+    let condition = Preconditions::read(&parts.headers)?.of_put()?;
+    refuse_metadata(&parts.headers)?;
+    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    if let Some(context) = query.get("repeats") {
+        // Boxed, so that the future of every other request stays small.
+        Box::pin(note_repetition(state, &mut asked, context, timing)).await?;
+    }
+    write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await
+}
+
+/// `DELETE /v1/kv/{bucket}/{key...}`. Answers 204 even if there was no value.
+pub(crate) async fn delete(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
+    let key = path::key(rest)?;
+    let query = Query::parse(parts.uri.query(), &DELETE_PARAMS)?;
+    let condition = Preconditions::read(&parts.headers)?.of_change()?;
+    refuse_metadata(&parts.headers)?;
+    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
+    write::answer(state, Write::new(state, &asked, Operation::Delete, condition)?, timing).await
+}
+
+fn body_limits(state: &HttpState, asked: &ObjectRequest) -> BodyLimits {
+    BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() }
+}
+
+/// Checks a PATCH without a body, and returns its condition.
+fn check_refresh(
+    asked: &ObjectRequest,
+    query: &Query<'_>,
+    sent: &Preconditions<'_>,
+) -> Result<Option<Condition>, Problem> {
+    let condition = sent.of_change()?;
+    if query.has("keep_ttl") {
+        return Err(Problem::parameter("keep_ttl", "true", "keep_ttl on a PATCH with a body"));
+    }
+    if !asked.document.sets_lifetime {
+        let problem = Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH changes the lifetime of a value");
+        return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
+    }
+    Ok(condition)
+}
+
+/// A JSON Patch (RFC 6902) is an array. As a merge patch it would replace the document.
+fn refuse_json_patch(parts: &Parts) -> Result<(), Problem> {
+    let sent = parts.headers.get(http::header::CONTENT_TYPE).map(|sent| sent.as_bytes().to_ascii_lowercase());
+    if sent.is_some_and(|sent| sent.starts_with(b"application/json-patch")) {
+        return Err(Problem::new(Kind::MediaType, "the body must be application/merge-patch+json (RFC 7396)"));
+    }
+    Ok(())
+}
+
+async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<(), Problem> {
+    let limits = BodyLimits { bytes_max: 0, stall: state.limits().body_stall() };
+    let refused = |problem: Problem| match problem.kind() {
+        Kind::ValueTooLarge => Problem::new(
+            Kind::BadRequest,
+            "here a PATCH has no body; a merge patch needs a linearizable bucket, or conflict=merge",
+        ),
+        _ => problem,
+    };
+    body::collect_small(incoming, limits).await.map(drop).map_err(refused)
+}
+
+/// Refuses to repeat an addition that a document may have forgotten. For a register, its leader checks that.
+async fn note_repetition(
+    state: &HttpState,
+    asked: &mut ObjectRequest,
+    context: &str,
+    timing: &mut RequestTiming,
+) -> Result<(), Problem> {
+    let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
+    let (seen, _) = asked.tokens.open_with_sight(&asked.key, context).map_err(refused)?;
+    if asked.bucket.holds_documents() {
+        asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+        let read = get::fetch(state, asked, timing).await;
+        let read =
+            read.map_err(|failure| failed(state, failure, asked, RequestKind::Read).outcome(Outcome::Unknown))?;
+        if read.object.may_forget_increments_after(&seen) {
+            let detail = "it is unknown whether the first attempt has counted, so the addition is not repeated";
+            return Err(Problem::new(Kind::OutcomeForgotten, detail).outcome(Outcome::Unknown));
+        }
+    }
+    asked.document.repeats = Some(seen);
+    Ok(())
+}

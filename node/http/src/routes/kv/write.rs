@@ -1,0 +1,228 @@
+//! Carries out a [`Write`], and makes its response.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Response, StatusCode};
+use http_body_util::Full;
+use rondo_coordinator::{Failure, Origin, Outcome, ReadAnswer, WriteAnswer, WriteRequest};
+use rondo_ring::ClusterVersion;
+use rondo_server::Answered;
+use rondo_storage::store::{Change, Condition};
+use rondo_storage::versions::document::Action;
+use rondo_storage::versions::{ETag, Metadata, Sibling};
+
+use crate::admission::Class;
+use crate::problem::{Kind, Problem};
+use crate::request::conditions::{PREFERENCE_APPLIED, PreferredReturn, REPRESENTATION};
+use crate::request::content_negotiation::ResponseFormat;
+use crate::request::params::RequestKind;
+use crate::routes::HandlerResult;
+use crate::routes::kv::get::{self, Unchanged};
+use crate::routes::kv::objects::{self, CONTEXT, EXPIRES, HINTED, ObjectRequest, SIBLINGS, failed, header_text};
+use crate::routes::kv::operation::{Write, WriteKind};
+use crate::routes::kv::registers;
+use crate::routes::kv::siblings::rfc3339;
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+/// Pause before a read is repeated because the write that it needs cannot be read yet.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// A successful write.
+pub(crate) struct Written {
+    pub(crate) answer: WriteAnswer,
+    /// The value that was sent to the owners, if the client asked for it.
+    content: Option<(Option<Bytes>, Metadata)>,
+}
+
+/// Carries out a write, and returns the response for its client.
+pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> HandlerResult {
+    let Write { asked, kind, preferred, .. } = write;
+    // A client that replaces a document has seen the fields that it sends.
+    let sight = match write.change.edit.as_ref().map(|edit| &edit.action) {
+        Some(Action::Replace(fields)) => fields.sight(),
+        _ => Vec::new(),
+    };
+    let written = carry_out(state, write, timing).await?;
+    // The write has succeeded, so a read that fails only leaves the preference unapplied.
+    if (kind, preferred) == (WriteKind::Patch, PreferredReturn::Representation)
+        && let Ok(response) = Box::pin(read_back(state, asked, &written.answer, timing)).await
+    {
+        return Ok(represented(response));
+    }
+    Ok(response(asked, kind, written, &sight))
+}
+
+/// Carries out a write.
+pub(crate) async fn carry_out(
+    state: &HttpState,
+    write: Write<'_>,
+    timing: &mut RequestTiming,
+) -> Result<Written, Problem> {
+    let asked = write.asked;
+    if write.kind == WriteKind::Renew {
+        // Boxed, so that the future of every other write stays small.
+        return Box::pin(renew(state, write, timing)).await;
+    }
+    attempt(state, write, timing).await?.map_err(|failure| failed(state, failure, asked, RequestKind::Write))
+}
+
+/// Passes a write to the coordinator, and returns its answer. A 429 if too many wait already.
+async fn attempt(
+    state: &HttpState,
+    Write { asked, kind, mut change, preferred }: Write<'_>,
+    timing: &mut RequestTiming,
+) -> Result<Result<Written, Failure>, Problem> {
+    let bytes = change.value.as_ref().map_or(0, Bytes::len);
+    let turn = state.admit(Class::Write(bytes), &asked.client)?;
+    asked.note_bytes(state, || bytes);
+    let content =
+        (preferred == PreferredReturn::Representation).then(|| (change.value.clone(), change.metadata.clone()));
+    let named = asked.idempotency_key.map(|name| name.of(change.value.as_ref(), &change.metadata));
+    let write_id = named.unwrap_or_else(|| state.ids().write_id());
+    let result = if asked.bucket.is_linearizable() {
+        change.metadata.write_id = write_id.get();
+        let summand = if let (WriteKind::Add(amount), None) = (kind, &change.edit) { Some(amount) } else { None };
+        registers::write(state, asked, Box::new(change), summand, timing).await
+    } else {
+        // A random id is stored only if the write is forwarded.
+        change.metadata.write_id = named.map_or(0, NonZeroU64::get);
+        let request = WriteRequest {
+            key: asked.key.clone(),
+            change,
+            n: asked.bucket.first_n(),
+            w: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.w),
+            quorum: asked.options.quorum,
+            deadline: asked.deadline,
+            origin: Origin::Client { write_id },
+        };
+        tracing::trace!(target: "rondo::step", "write {:?}", request.key);
+        let before = asked.elapsed(state);
+        let Answered { result, steps } = state.service().write(request, timing.trace.clone()).await;
+        timing.add_steps(steps);
+        timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
+        result
+    };
+    turn.complete(&result, state.service().now());
+    Ok(result.map(|answer| Written { answer, content }))
+}
+
+/// Reads the value, and has its version renewed on the condition that the key still shows only that one. If another write
+/// came between, it reads again. The version keeps its ETag, and the contexts that cover it.
+///
+/// During an upgrade, the value is written as a new version instead. That can conflict with a concurrent write.
+async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Written, Problem> {
+    // A repeated renewal does no harm, and each attempt may write another value.
+    let mut asked = ObjectRequest { idempotency_key: None, ..write.asked.clone() };
+    // The write needs a majority in any case. With fewer owners, the read could miss the value.
+    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+    let mut held = state.admit(Class::Upload, &asked.client)?;
+    let mut has_met_another = false;
+    while state.service().now() < asked.deadline {
+        let read = match get::fetch(state, &asked, timing).await {
+            Ok(read) => read,
+            // The other write is still in its coordinator's queue.
+            Err(Failure::ContextNotReached) if has_met_another => {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+        };
+        let version = judge(&asked, &read, write.change.condition.as_ref(), state.service().wall_us())?;
+        let unchanged = match ETag::of([version.name()]) {
+            Some(etag) if state.view()?.cluster_version() >= ClusterVersion::OVERWRITES => Condition::Renewing(etag),
+            etag => Condition::AnyOf(etag.into_iter().collect()),
+        };
+        let Sibling { value, metadata, .. } = version.clone();
+        held.grow_to(value.as_ref().map_or(0, Bytes::len))?;
+        let metadata = Metadata { modified_us: 0, expires_us: 0, ..metadata };
+        // The condition names the version that is replaced. A context could leave it as a sibling.
+        let change = Change { value, metadata, condition: Some(unchanged), context: None, ..write.change.clone() };
+        match attempt(state, Write { asked: &asked, change, ..write }, timing).await? {
+            Ok(written) => return Ok(written),
+            Err(Failure::ConditionFailed { context, .. }) => {
+                // Otherwise the next read could miss what the coordinator of the write has.
+                let mut newer = read.object.context.clone();
+                newer.join(&context);
+                (asked.context, has_met_another) = (Some(newer), true);
+            }
+            Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
+        }
+    }
+    let detail = "other writes replaced the value again and again until the deadline; its lifetime has not changed";
+    Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
+}
+
+/// Returns the version that gets the new lifetime.
+fn judge<'a>(
+    asked: &ObjectRequest,
+    read: &'a ReadAnswer,
+    condition: Option<&Condition>,
+    now_us: u64,
+) -> Result<&'a Sibling, Problem> {
+    let version = get::only_version(asked, read, now_us)?;
+    let conflict = asked.bucket.conflict;
+    let etag = read.object.etag(now_us, conflict);
+    if condition.is_some_and(|condition| !condition.holds(&read.object, now_us, conflict)) {
+        let context = read.object.seen().into_owned();
+        return Err(objects::condition_failed(etag.as_ref(), &context, asked));
+    }
+    Ok(version)
+}
+
+/// Reads the result of a patch.
+async fn read_back(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    written: &WriteAnswer,
+    timing: &mut RequestTiming,
+) -> HandlerResult {
+    let asked = ObjectRequest { context: Some(written.context.clone()), ..asked.clone() };
+    get::read(state, &asked, &ResponseFormat::Value(None), &Unchanged::default(), timing).await
+}
+
+fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Response<Full<Bytes>> {
+    let WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum } = written.answer;
+    let mut response = match (kind, written.content) {
+        (WriteKind::Put | WriteKind::Renew, Some((value, metadata))) => {
+            let stored = Sibling { dot, value, metadata: Metadata { modified_us, expires_us, ..metadata } };
+            represented(get::value(&stored, false))
+        }
+        (WriteKind::Add(_), _) => {
+            let mut total = Response::new(Full::from(format!("{}\n", sum.unwrap_or_default())));
+            total.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+            total
+        }
+        _ => empty(),
+    };
+    objects::add_acks(&mut response, acks, n, sloppy);
+    let headers = response.headers_mut();
+    if hinted > 0 {
+        headers.insert(HINTED, HeaderValue::from(u16::from(hinted)));
+    }
+    headers.insert(CONTEXT, header_text(asked.tokens.seal_with_sight(&asked.key, &context, sight)));
+    let leaves_value = kind != WriteKind::Delete;
+    headers.extend(ETag::of(leaves_value.then_some(dot)).map(|etag| objects::quoted(etag.as_str())));
+    if siblings > u32::from(leaves_value) && !matches!(kind, WriteKind::Add(_)) {
+        headers.insert(SIBLINGS, HeaderValue::from(siblings));
+    }
+    if expires_us != 0 && !matches!(kind, WriteKind::Put | WriteKind::Delete) {
+        headers.insert(EXPIRES, header_text(rfc3339(expires_us)));
+    }
+    response
+}
+
+/// A 204 without headers.
+pub(crate) fn empty() -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::new()));
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
+}
+
+fn represented(mut response: Response<Full<Bytes>>) -> Response<Full<Bytes>> {
+    response.headers_mut().insert(PREFERENCE_APPLIED, HeaderValue::from_static(REPRESENTATION));
+    response
+}
