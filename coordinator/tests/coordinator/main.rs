@@ -4,7 +4,5 @@ mod list;
 mod machines;
 mod messages;
 mod pbs;
-mod sim;
-mod simulation;
 mod sloppy;
 mod stores;

@@ -1,5 +1,4 @@
-//! The state machines over the real store with the in-memory engine. This covers what the simulation's store leaves
-//! out.
+//! The state machines over the real store with the in-memory engine.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -20,7 +19,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::engine::memory::MemoryEngine;
 use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, Stored, Ttl, WallClock};
-use rondo_storage::versions::{ActorId, CausalContext, ConcurrentDots, Conflict, ETag, Metadata};
+use rondo_storage::versions::{ActorId, CausalContext, ConcurrentDots, Conflict, ETag, Metadata, Object};
 
 /// A clock that advances by a microsecond each time it is read.
 struct Ticks(Mutex<u64>);
@@ -377,6 +376,31 @@ fn a_blind_write_replaces_what_its_coordinator_has_missed() {
             for node in 1..=3 {
                 assert_eq!(cluster.values(node), expected, "at node {node}, {ahead_us} us ahead");
             }
+        }
+    }
+}
+
+/// C12: one client sends blind writes through any node, and each misses an owner. Every quorum holds only the last one.
+#[test]
+fn a_blind_write_replaces_every_write_that_was_acknowledged_before() {
+    let ways = [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)];
+    let steps: Vec<_> = ways.into_iter().flat_map(|way| [(way, true), (way, false)]).collect();
+    let pairs = steps.iter().flat_map(|first| steps.iter().flat_map(move |second| [first, second]));
+    let mut cluster = Cluster::new();
+    for (turn, &((node, away), is_put)) in pairs.enumerate() {
+        let value = is_put.then(|| turn.to_string());
+        cluster.away = Some(NodeId(away));
+        cluster.put(node, value.as_deref(), None).unwrap();
+        // A read would repair the owner that has missed the write.
+        let held = |owner| match cluster.store(NodeId(owner)).stored(&key()) {
+            Stored::Found(envelope) => Object::decode(&envelope).unwrap(),
+            _ => Object::default(),
+        };
+        for (one, other) in ways {
+            let mut merged = held(one);
+            merged.merge(held(other));
+            let values: Vec<_> = merged.live(0).filter_map(|version| version.value.clone()).collect();
+            assert_eq!(values, value.as_slice(), "owners {one} and {other} in turn {turn}");
         }
     }
 }

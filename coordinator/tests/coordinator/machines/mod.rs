@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod forwards;
+mod latency;
 mod moves;
 mod moving_partition;
 mod reads;
