@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use rondo_api::Ring;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Reach;
@@ -14,6 +15,9 @@ use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result};
 
 /// A timeout leaves time for this many nodes, even if all but the last one hang.
 const NODES_PER_TIMEOUT: usize = 3;
+/// Longest time for which [`Policy::Once`] follows the `Retry-After` of other answers than a 429. A missing quorum
+/// seldom returns soon, and the caller wants to hear of it.
+const OUTAGE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// How long a request is tried.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +27,17 @@ pub(crate) struct Patience {
     pub(crate) silence: Duration,
     /// Whether it is final that no endpoint accepts a connection.
     pub(crate) fails_fast: bool,
+    /// The time for the check of [`Client::checking`].
+    pub(crate) check_within: Option<Duration>,
+}
+
+/// When a request gets a further attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Policy {
+    /// After every failure that may pass. The caller knows that this is safe.
+    Repeat,
+    /// Only if it cannot be carried out twice. Each endpoint gets one attempt, unless a node asks the client to come back.
+    Once,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,13 +71,17 @@ impl Pauses {
 pub struct Attempts {
     client: Client,
     pub(crate) patience: Patience,
+    policy: Policy,
     nodes: Vec<Candidate>,
     current: usize,
     began: Instant,
     /// When the limit began to count, since `began`.
     counted_from: Duration,
     idempotency_key: Option<String>,
-    maybe_applied: bool,
+    /// The failure of the first attempt that may have been carried out.
+    in_doubt: Option<Error>,
+    /// Whether another attempt may follow such a one.
+    is_repeatable: bool,
     /// How far the best attempt has come.
     reach: Reach,
     /// The last failure that a node has described. It says more about the cluster than the silence of another.
@@ -74,6 +93,8 @@ struct Candidate {
     /// From when on it may be asked again, since `began`. `None` until it fails.
     ready_at: Option<Duration>,
     pauses: Pauses,
+    is_checked: bool,
+    failure: Option<Error>,
 }
 
 enum Way {
@@ -86,17 +107,31 @@ impl Attempts {
     pub fn new(client: &Client, request: &Request) -> Self {
         let router = client.shared.router.as_ref().zip(request.token);
         let owners = router.map(|(router, token)| router.owners(client, token)).unwrap_or_default();
+        Self::with(client, owners)
+    }
+
+    /// Begins attempts with [`Policy::Once`]. They wait this long at most for nodes that are busy.
+    pub(crate) fn once(client: &Client, request: &Request, wait: Duration) -> Self {
+        let attempts = Self::with(&client.retrying_for(wait), Vec::new());
+        Self { policy: Policy::Once, is_repeatable: request.sets_key, ..attempts }
+    }
+
+    fn with(client: &Client, owners: Vec<Arc<Member>>) -> Self {
+        let untried =
+            |way| Candidate { way, ready_at: None, pauses: Pauses::default(), is_checked: false, failure: None };
         let mut owners = owners.into_iter().map(Way::Owner);
         let ways = owners.next().into_iter().chain(client.ranking().into_iter().map(Way::Endpoint)).chain(owners);
         Self {
             client: client.clone(),
             patience: client.patience,
-            nodes: ways.map(|way| Candidate { way, ready_at: None, pauses: Pauses::default() }).collect(),
+            policy: Policy::Repeat,
+            nodes: ways.map(untried).collect(),
             current: 0,
             began: Instant::now(),
             counted_from: Duration::ZERO,
             idempotency_key: None,
-            maybe_applied: false,
+            in_doubt: None,
+            is_repeatable: true,
             reach: Reach::Distrusted,
             described: None,
         }
@@ -110,9 +145,11 @@ impl Attempts {
     /// Turns to the next node after a failed attempt, and waits until that may be asked. Returns the error of the whole
     /// request if there is no next attempt.
     pub async fn failed(&mut self, mut error: Error) -> Result<()> {
-        self.maybe_applied |= error.maybe_applied();
-        if !error.may_pass() {
-            return Err(error.after(self.maybe_applied));
+        if error.maybe_applied() {
+            self.in_doubt.get_or_insert_with(|| error.clone());
+        }
+        if !error.may_pass() || self.maybe_applied() && !self.is_repeatable {
+            return Err(error.after(self.maybe_applied()));
         }
         self.reach = self.reach.max(error.0.reach);
         error = error.at(self.endpoint(self.current));
@@ -120,13 +157,13 @@ impl Attempts {
         if error.name().is_some() {
             self.described = Some(error.clone());
         }
-        let in_turn = (1..=self.nodes.len()).map(|step| (self.current + step) % self.nodes.len());
-        self.current = in_turn.min_by_key(|&node| self.nodes[node].ready_at).unwrap_or(0);
+        self.nodes[self.current].failure = Some(error.clone());
+        self.turn();
         let ready_at = self.nodes[self.current].ready_at;
         let pause = ready_at.unwrap_or_default().saturating_sub(self.began.elapsed());
         if self.is_over(ready_at.is_some(), pause) {
             let kind = if self.reach < Reach::Silent { ErrorKind::Unreachable } else { ErrorKind::Unavailable };
-            return Err(self.described.take().unwrap_or(error).with_kind(kind).after(self.maybe_applied));
+            return Err(self.described.take().unwrap_or(error).with_kind(kind).after(self.maybe_applied()));
         }
         self.client.shared.retries.fetch_add(1, Ordering::Relaxed);
         sleep(pause).await;
@@ -155,12 +192,12 @@ impl Attempts {
 
     /// Completes an error that ends the request.
     pub(crate) fn last(&self, error: Error, request: &Request) -> Error {
-        error.of_request(request.is_write).after(self.maybe_applied).at(self.endpoint(self.current))
+        error.of_request(request.is_write).after(self.maybe_applied()).at(self.endpoint(self.current))
     }
 
     /// Whether an attempt so far may have been carried out.
     pub(crate) fn maybe_applied(&self) -> bool {
-        self.maybe_applied
+        self.in_doubt.is_some()
     }
 
     /// Lets the time of [`Client::retrying_for`] begin again.
@@ -178,6 +215,18 @@ impl Attempts {
         failed.for_each(|node| (node.ready_at, node.pauses) = Default::default());
     }
 
+    /// The response or the failure that says most about a request that has had no success.
+    pub(crate) fn explain(&self, last: Error) -> Result<Answer> {
+        // After an attempt in doubt, a refusal may be the effect of that attempt.
+        let error = self.in_doubt.clone().unwrap_or(last);
+        if error.maybe_applied() || !error.may_pass() {
+            return error.0.answer.clone().ok_or(error);
+        }
+        let answer = [&error].into_iter().chain(self.failures()).find_map(|failure| failure.0.answer.clone());
+        let all = Vec::from_iter(self.failures().map(Error::to_string));
+        answer.ok_or_else(|| Error::unanswered(Reach::NotConnected, all.join("\n")))
+    }
+
     async fn until_decided(&mut self, request: &Request, reading: Reading) -> Result<(Answer, Lines)> {
         loop {
             match self.exchange(request, reading).await {
@@ -188,18 +237,51 @@ impl Attempts {
     }
 
     async fn exchange(&mut self, request: &Request, reading: Reading) -> Result<(Answer, Lines)> {
+        assert!(self.is_repeatable || !self.maybe_applied(), "this request must not be carried out twice");
         if request.is_write && self.idempotency_key.is_none() {
             self.idempotency_key = Some(random_name()?);
         }
+        self.check().await?;
+        self.exchange_within(request, self.patience.silence, reading).await
+    }
+
+    /// Turns to a node that answers and sees most members. One that does not see them has not failed, so it still gets the
+    /// request if no other node is better.
+    async fn check(&mut self) -> Result<()> {
+        while let Some(silence) = self.patience.check_within.filter(|_| !self.nodes[self.current].is_checked) {
+            let (answer, _) = self.exchange_within(&Request::get("/v1/partitions"), silence, Reading::Whole).await?;
+            // A refusal has no addresses, and neither has the answer of an earlier release.
+            let members = answer.json().map(|ring: Ring| ring.addresses).unwrap_or_default();
+            let is_cut_off = !members.is_empty() && 2 * members.iter().flatten().count() <= members.len();
+            let node = &mut self.nodes[self.current];
+            node.is_checked = true;
+            if let (Way::Endpoint(index), None, true) = (&node.way, node.ready_at, is_cut_off) {
+                self.client.shared.failed.lock()[*index] = Some(Instant::now());
+                self.turn();
+            }
+        }
+        Ok(())
+    }
+
+    async fn exchange_within(
+        &mut self,
+        request: &Request,
+        silence: Duration,
+        reading: Reading,
+    ) -> Result<(Answer, Lines)> {
         let (silence, left) = match self.patience.limit {
             Limit::Within(all) => {
                 let share = all / self.nodes.len().min(NODES_PER_TIMEOUT) as u32;
-                (self.patience.silence.min(share), all.saturating_sub(self.began.elapsed()))
+                (silence.min(share), all.saturating_sub(self.began.elapsed()))
             }
-            Limit::RetryFor(_) => (self.patience.silence, Duration::MAX),
+            Limit::RetryFor(_) => (silence, Duration::MAX),
         };
         let result = timeout(left, self.ask(request, silence, reading)).await.unwrap_or_else(|_| Err(silent(left)));
         let result = result.and_then(|(answer, lines)| {
+            // The 503 of a probe is its result, and so is a page of the console.
+            if self.policy == Policy::Once && !request.path.starts_with("/v1/") && answer.status.as_u16() != 429 {
+                return Ok((answer, lines));
+            }
             answer.refuse_web_page()?;
             match (!answer.status.is_success()).then(|| answer.error()) {
                 // The fault may be that of one node.
@@ -227,14 +309,20 @@ impl Attempts {
         }
     }
 
+    /// Turns to the next node that has not failed, or else to the one that may be asked first.
+    fn turn(&mut self) {
+        let in_turn = (1..=self.nodes.len()).map(|step| (self.current + step) % self.nodes.len());
+        self.current = in_turn.min_by_key(|&node| self.nodes[node].ready_at).unwrap_or(0);
+    }
+
     /// Puts the present node behind the others, in this request and in later ones. An owner can be an endpoint too.
     fn postpone(&mut self, error: &Error) {
         // A node that hangs must not get the time that others need.
         let has_hung = error.0.reach == Reach::Silent && self.nodes.len() > 1;
-        let wait = if has_hung { self.patience.silence } else { error.0.retry_after };
+        let silence = self.patience.check_within.unwrap_or(self.patience.silence);
+        let wait = if has_hung { silence } else { error.0.retry_after };
         let ready_at = (self.began.elapsed() + self.nodes[self.current].pauses.next()).saturating_add(wait);
-        let (endpoint, is_busy) =
-            (self.endpoint(self.current).clone(), error.problem().is_some_and(|p| p.status == 429));
+        let (endpoint, is_busy) = (self.endpoint(self.current).clone(), error.is_busy());
         let is_endpoint = matches!(self.nodes[self.current].way, Way::Endpoint(_));
         for node in 0..self.nodes.len() {
             // A member can fail for reasons of routing alone, and then still serve as an endpoint.
@@ -257,8 +345,17 @@ impl Attempts {
         match self.patience.limit {
             _ if have_all_failed && is_hopeless => true,
             Limit::Within(all) => next >= all,
+            Limit::RetryFor(time) if self.policy == Policy::Once && !self.failures().any(Error::is_busy) => {
+                let is_asked_back = self.failures().any(|failure| !failure.0.retry_after.is_zero());
+                have_all_failed && (!is_asked_back || next > time.min(OUTAGE_WAIT_MAX))
+            }
             Limit::RetryFor(time) => have_all_failed && next > time,
         }
+    }
+
+    /// The last failure of each node.
+    fn failures(&self) -> impl Iterator<Item = &Error> {
+        self.nodes.iter().filter_map(|node| node.failure.as_ref())
     }
 
     fn endpoint(&self, node: usize) -> &Endpoint {
@@ -269,7 +366,7 @@ impl Attempts {
     }
 }
 
-pub(crate) fn random_name() -> Result<String> {
+fn random_name() -> Result<String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Error::invalid(format!("cannot get random bytes: {error}")))?;
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))

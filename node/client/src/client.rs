@@ -11,11 +11,13 @@ use parking_lot::Mutex;
 use crate::attempts::{Limit, Patience};
 use crate::http::transport::Transport;
 use crate::routing::Router;
-use crate::{Answer, Attempts, Authorities, Endpoint, Error, Request, Result};
+use crate::{Answer, Attempts, Authorities, Endpoint, Error, Lines, Request, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A node's own deadline, and a second.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long [`Client::open_once`] waits for nodes that are busy.
+const STREAM_WAIT: Duration = Duration::from_secs(15);
 /// How long an endpoint that has failed is not preferred.
 const AVOIDED_FOR: Duration = Duration::from_secs(60);
 /// Largest file with a token.
@@ -86,6 +88,14 @@ impl Client {
         self.with(Patience { fails_fast: true, ..self.patience })
     }
 
+    /// Returns a clone that first asks each node which members it sees. A node that does not answer within this time does
+    /// not get the request, and one that is cut off from most members gets it last. That is worth a round trip if the
+    /// request cannot be repeated, may take long, or is answered without a quorum.
+    #[must_use]
+    pub fn checking(&self, within: Duration) -> Self {
+        self.with(Patience { check_within: Some(within), ..self.patience })
+    }
+
     /// Returns a clone that prefers an endpoint, unless that has failed in the last minute. `index` counts round and
     /// round, so that workers can spread over the endpoints by their numbers.
     #[must_use]
@@ -102,6 +112,26 @@ impl Client {
     /// `Idempotency-Key`, and must be safe to repeat with that.
     pub async fn send(&self, request: &Request) -> Result<Answer> {
         Attempts::new(self, request).send(request).await
+    }
+
+    /// Returns the response of the first endpoint that serves, with any status. An endpoint is passed over only if it
+    /// has certainly changed nothing, or has left a PUT, PATCH or DELETE of a key in doubt. After that, only a success
+    /// replaces its result. No endpoint is asked twice, and the attempt timeout is the only limit.
+    pub async fn send_once(&self, request: &Request) -> Result<Answer> {
+        self.send_once_waiting(request, Duration::ZERO).await
+    }
+
+    /// Like [`send_once`](Self::send_once), but comes back as `Retry-After` says: for this time after a 429, and for at
+    /// most 5 s of it after other answers.
+    pub async fn send_once_waiting(&self, request: &Request, wait: Duration) -> Result<Answer> {
+        let mut attempts = Attempts::once(self, request, wait);
+        attempts.succeed(request).await.or_else(|error| attempts.explain(error))
+    }
+
+    /// The same for a stream, which must be a success. It waits up to 15 s.
+    pub async fn open_once(&self, request: &Request) -> Result<Lines> {
+        let mut attempts = Attempts::once(self, request, STREAM_WAIT);
+        attempts.open(request).await.or_else(|error| Err(attempts.explain(error)?.error()))
     }
 
     pub(crate) fn with(&self, patience: Patience) -> Self {
@@ -189,7 +219,8 @@ impl Builder {
         let transport = Transport::new(reqwest::Client::builder(), authorities.or_else(of_system).unwrap_or_default())?;
         let (failed, router) = (vec![None; endpoints.len()].into(), is_routing.then(Router::default));
         let shared = Shared { endpoints, failed, transport: transport.into(), router, retries: 0.into(), tokens };
-        let patience = Patience { limit: Limit::Within(TIMEOUT), silence: ATTEMPT_TIMEOUT, fails_fast: false };
+        let patience =
+            Patience { limit: Limit::Within(TIMEOUT), silence: ATTEMPT_TIMEOUT, fails_fast: false, check_within: None };
         Ok(Client { shared: shared.into(), patience, preferred: None })
     }
 }

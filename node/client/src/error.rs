@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Endpoint, Problem};
+use crate::{Answer, Endpoint, Problem};
 
 /// The result of a call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -45,6 +45,8 @@ pub(crate) struct Details {
     message: String,
     pub(crate) endpoint: Option<Endpoint>,
     problem: Option<Problem>,
+    /// The response that has described the problem.
+    pub(crate) answer: Option<Answer>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
     pub(crate) maybe_applied: bool,
     pub(crate) reach: Reach,
@@ -89,9 +91,9 @@ impl Error {
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl ToString) -> Self {
-        let (endpoint, problem, source, maybe_applied, retry_after) = Default::default();
+        let (endpoint, problem, answer, source, maybe_applied, retry_after) = Default::default();
         let (message, reach) = (message.to_string(), Reach::Sent);
-        Self(Box::new(Details { kind, message, endpoint, problem, source, maybe_applied, reach, retry_after }))
+        Self(Box::new(Details { kind, message, endpoint, problem, answer, source, maybe_applied, reach, retry_after }))
     }
 
     pub(crate) fn invalid(message: impl ToString) -> Self {
@@ -121,6 +123,7 @@ impl Error {
     /// Notes whether a request that fails like this may have changed something.
     pub(crate) fn of_request(mut self, is_write: bool) -> Self {
         let is_unknown = match self.problem() {
+            Some(problem) if problem.outcome.is_none() && problem.name() == Some("not-ready") => false,
             Some(problem) => problem.outcome.as_ref().map_or(problem.status >= 500, |outcome| outcome == "unknown"),
             None => self.kind() != ErrorKind::Invalid && self.0.reach >= Reach::Silent,
         };
@@ -142,6 +145,10 @@ impl Error {
     pub(crate) fn after(mut self, maybe_applied: bool) -> Self {
         self.0.maybe_applied |= maybe_applied;
         self
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.problem().is_some_and(|problem| problem.status == 429)
     }
 
     /// The name of the node's problem, such as `not-ready`.

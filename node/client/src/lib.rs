@@ -15,7 +15,6 @@ mod calls;
 mod client;
 mod error;
 mod http;
-mod once;
 mod routing;
 mod value;
 

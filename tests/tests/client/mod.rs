@@ -1,6 +1,7 @@
 //! The Rust client against real nodes. The scenarios of `calls` and `faults` are those of the Python client.
 
 mod calls;
+mod commands;
 mod faults;
 mod proxy;
 mod routing;

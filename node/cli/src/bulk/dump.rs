@@ -8,21 +8,18 @@ mod file;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_client::Request;
 use serde_json::json;
 
 use self::file::{Contents, DumpFile};
 use crate::arguments::DumpArgs;
 use crate::catalogue::buckets::Buckets;
-use crate::connection::client::{STREAM_PATIENCE, call, connect};
+use crate::connection::client::{fetch, for_streams};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_bytes, print_json, say};
 use crate::terminal::progress::Progress;
 
 /// How long to look for a node that continues the dump.
 const RETRY_FOR: Duration = Duration::from_secs(60);
-/// Time limit for the questions before a dump.
-const COUNT_PATIENCE: Duration = Duration::from_secs(5);
 /// Size at which lines are written to stdout. They are also written before waiting for more.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -72,7 +69,7 @@ pub(crate) async fn run(args: &DumpArgs) -> Result<(), Failure> {
 
 /// Returns the id of the cluster.
 async fn cluster(args: &DumpArgs) -> Result<String, Failure> {
-    let answer = call(&args.target.endpoint, Request::get("/v1/cluster"), COUNT_PATIENCE).await?.successful()?;
+    let answer = fetch(&args.target.endpoint, "/v1/cluster").await?;
     Ok(answer.json::<serde_json::Value>()?["cluster_id"].as_str().unwrap_or_default().to_owned())
 }
 
@@ -88,7 +85,7 @@ async fn expected(args: &DumpArgs) -> Option<u64> {
 impl Dump<'_> {
     /// Copies all lines but the last one.
     async fn copy(&mut self) -> Result<(), Failure> {
-        let client = connect(&self.args.target.endpoint)?.retrying_for(RETRY_FOR).with_attempt_timeout(STREAM_PATIENCE);
+        let client = for_streams(&self.args.target.endpoint)?.retrying_for(RETRY_FOR);
         let listing = client.list(&self.args.bucket, &self.args.prefix);
         let listing = self.written.last_key.iter().fold(listing, |listing, key| listing.after(key));
         let mut lines = self.args.r.iter().fold(listing, |listing, r| listing.r(r)).dump();

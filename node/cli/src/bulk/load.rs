@@ -16,7 +16,6 @@ mod table;
 
 use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
-use std::time::Duration;
 
 use rondo_client::Request;
 use serde_json::json;
@@ -26,12 +25,9 @@ use self::lines::{Lines, Totals};
 use self::record::DEFAULT_BUCKET;
 use self::send::{LoadPlan, Summary};
 use crate::bulk::input;
-use crate::connection::client::call;
+use crate::connection::client::{PATIENCE, call};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json};
-
-/// Time limit for a node to answer `/livez`.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     let (mut lines, totals) = open(args)?;

@@ -3,7 +3,6 @@
 mod drop;
 
 use std::io::{IsTerminal, stdout};
-use std::time::Duration;
 
 use http::Method;
 use rondo_api::buckets::ListedBucket;
@@ -12,13 +11,9 @@ use serde_json::{Map, Value, json};
 
 use crate::arguments::{BucketCommand, Target};
 use crate::catalogue::buckets::Buckets;
-use crate::connection::client::call;
+use crate::connection::client::{PATIENCE, call, fetch};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_bytes, print_json, say, table};
-
-/// Time limit for a response. The node sets properties without a quorum, and waits 5 s at most for the counts of
-/// others.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
     match command {
@@ -33,7 +28,7 @@ pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
 }
 
 async fn ls(target: &Target) -> Result<(), Failure> {
-    let answer = call(&target.endpoint, Request::get("/v1/buckets"), PATIENCE).await?.successful()?;
+    let answer = fetch(&target.endpoint, "/v1/buckets").await?;
     if target.output == Output::Json {
         return print_json(&answer.json()?);
     }

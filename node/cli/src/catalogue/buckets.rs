@@ -6,12 +6,11 @@ use std::ops::Deref;
 use rondo_api::backup::LiveCount;
 use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_backup::BackupBucket;
-use rondo_client::{Endpoint, Request};
+use rondo_client::Endpoint;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 
 /// The response to `GET /v1/buckets`.
@@ -28,7 +27,7 @@ impl Deref for Buckets {
 
 impl Buckets {
     pub(crate) async fn read(endpoints: &[Endpoint]) -> Result<Self, Failure> {
-        Ok(call(endpoints, Request::get("/v1/buckets"), PATIENCE).await?.successful()?.json()?)
+        Ok(fetch(endpoints, "/v1/buckets").await?.json()?)
     }
 
     /// What all buckets hold.

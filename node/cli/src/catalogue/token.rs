@@ -9,9 +9,9 @@ use rondo_client::{Request, encoded};
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::connection::client::call;
+use crate::connection::client::{PATIENCE, call, fetch};
 use crate::connection::credentials;
-use crate::operate::cluster::{PATIENCE, show};
+use crate::operate::cluster::show;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say, table};
 
@@ -100,7 +100,7 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
             create(&target.target, &body.to_string()).await
         }
         TokenCommand::Ls(AdminTarget { target, .. }) => {
-            let answer = call(&target.endpoint, Request::get("/v1/tokens"), PATIENCE).await?.successful()?;
+            let answer = fetch(&target.endpoint, "/v1/tokens").await?;
             let list: AccessTokens = answer.json()?;
             show(target, &answer, || listed(&list.tokens))
         }

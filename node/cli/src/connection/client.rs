@@ -1,5 +1,6 @@
 //! The client with which commands talk to a cluster.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,28 +10,75 @@ use crate::connection::credentials;
 use crate::connection::tls;
 use crate::terminal::failure::Failure;
 
+/// Time limit for a response that needs no quorum.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest wait for more of a stream. The server's own deadlines are up to 600 s.
-pub(crate) const STREAM_PATIENCE: Duration = Duration::from_secs(630);
+const STREAM_PATIENCE: Duration = Duration::from_secs(630);
+/// The time after which a silent node is left for another: its default deadline, and a second.
+const SILENCE: Duration = Duration::from_secs(6);
+/// The same if there is no other.
+const SILENCE_ALONE: Duration = Duration::from_secs(30);
+/// How long a request is repeated.
+const RETRY_FOR: Duration = Duration::from_secs(15);
+
+thread_local! {
+    /// The last client with several endpoints. It knows which have failed, so a command waits only once for a frozen one.
+    static LAST: RefCell<Option<(Vec<Endpoint>, Client)>> = const { RefCell::new(None) };
+}
 
 /// A client with the arguments' token and authorities. Commands talk only to the endpoints that they were given.
 pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
+    if let Some((_, client)) = LAST.with_borrow(Clone::clone).filter(|(known, _)| known == endpoints) {
+        return Ok(client);
+    }
     let builder = Builder::new(endpoints.iter().cloned()).tokens(credentials::token).without_routing();
-    Ok(tls::given().into_iter().fold(builder, Builder::authorities).build()?)
+    let client = tls::given().into_iter().fold(builder, Builder::authorities).build()?;
+    if endpoints.len() > 1 {
+        LAST.set(Some((endpoints.to_vec(), client.clone())));
+    }
+    Ok(client)
 }
 
-/// A client for requests on keys that survive a node.
+/// A client for the library's calls on keys.
 pub(crate) fn for_keys(endpoints: &[Endpoint]) -> Result<Client, Failure> {
-    Ok(connect(endpoints)?.with_timeout(Duration::from_secs(15)).failing_fast())
+    Ok(connect(endpoints)?.with_timeout(RETRY_FOR).failing_fast())
 }
 
-/// Sends a request to the first endpoint that serves. No endpoint is asked twice.
+/// A client for responses that may take minutes. Only its check can tell in time that a node is frozen.
+pub(crate) fn for_streams(endpoints: &[Endpoint]) -> Result<Client, Failure> {
+    Ok(connect(endpoints)?.checking(silence(endpoints)).with_attempt_timeout(STREAM_PATIENCE))
+}
+
+fn silence(endpoints: &[Endpoint]) -> Duration {
+    if endpoints.len() > 1 { SILENCE } else { SILENCE_ALONE }
+}
+
+/// Sends a request about the cluster to the first endpoint that answers and sees most members.
 pub(crate) async fn call(endpoints: &[Endpoint], request: Request, patience: Duration) -> Result<Answer, Failure> {
-    Ok(connect(endpoints)?.with_attempt_timeout(patience).send_once(&request).await?)
+    let client = connect(endpoints)?.with_attempt_timeout(patience);
+    let client = if endpoints.len() > 1 { client.checking(SILENCE) } else { client };
+    Ok(client.send_once_waiting(&request, RETRY_FOR).await?)
 }
 
-/// The same for a response that is read line by line.
+/// The same for a GET that must be a success.
+pub(crate) async fn fetch(endpoints: &[Endpoint], path: &str) -> Result<Answer, Failure> {
+    Ok(call(endpoints, Request::get(path), PATIENCE).await?.successful()?)
+}
+
+/// Sends a request on a key, or about the node that answers. `timeout` is the deadline that it names.
+pub(crate) async fn call_unchecked(
+    endpoints: &[Endpoint],
+    request: Request,
+    timeout: Option<Duration>,
+) -> Result<Answer, Failure> {
+    let patience = silence(endpoints).max(timeout.unwrap_or_default().saturating_add(Duration::from_secs(1)));
+    let client = connect(endpoints)?.with_attempt_timeout(patience);
+    Ok(client.send_once_waiting(&request, timeout.unwrap_or(RETRY_FOR)).await?)
+}
+
+/// Begins a response that is read line by line.
 pub(crate) async fn open(endpoints: &[Endpoint], request: &Request) -> Result<Lines, Failure> {
-    Ok(connect(endpoints)?.with_attempt_timeout(STREAM_PATIENCE).open_once(request).await?)
+    Ok(for_streams(endpoints)?.open_once(request).await?)
 }
 
 /// The next line of a stream that is not continued elsewhere.

@@ -5,7 +5,6 @@ pub(crate) mod name;
 
 use std::io::{IsTerminal, Read};
 use std::path::Path;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,12 +16,9 @@ use serde_json::{Map, Value, json};
 
 use self::arguments::{DelArgs, GetArgs, ObjectArgs, PatchArgs, PutArgs};
 use self::name::ObjectName;
-use crate::connection::client::call;
+use crate::connection::client::call_unchecked;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_bytes, print_json, say, table};
-
-/// Time limit for a response. The server's own deadlines are up to 600 s, so only a server that hangs exceeds it.
-const PATIENCE: Duration = Duration::from_secs(630);
 
 pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
     let name = args.object.name()?;
@@ -31,7 +27,7 @@ pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
         request.path += &format!("?sibling={}", encoded(etag));
     }
     request.path.extend(args.field.iter().map(|field| format!("?field={}", encoded(field))));
-    let answer = call(&args.object.target.endpoint, request, PATIENCE).await?;
+    let answer = send(&args.object, request).await?;
     let json = args.object.target.output == Output::Json;
     match answer.status {
         StatusCode::CONFLICT if json => {
@@ -57,7 +53,7 @@ pub(crate) async fn put(args: &PutArgs) -> Result<(), Failure> {
     let with_metadata = |request: Request, (header, value): &(String, String)| request.header(header.clone(), value);
     let request = args.meta.iter().fold(request, with_metadata);
     let request = request.header("Content-Type", content_type).body(value);
-    written(name, &args.object, call(&args.object.target.endpoint, request, PATIENCE).await?)
+    written(name, &args.object, send(&args.object, request).await?)
 }
 
 pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
@@ -73,7 +69,7 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
         .optional("If-Match", args.if_match.as_deref());
     request.path.extend(args.keep_ttl.then_some("?keep_ttl=true"));
     let request = request.header("Content-Type", "application/merge-patch+json").body(patch);
-    written(name, &args.object, call(&args.object.target.endpoint, request, PATIENCE).await?)
+    written(name, &args.object, send(&args.object, request).await?)
 }
 
 pub(crate) async fn del(args: &DelArgs) -> Result<(), Failure> {
@@ -81,7 +77,7 @@ pub(crate) async fn del(args: &DelArgs) -> Result<(), Failure> {
     let request = request(Method::DELETE, name, &args.object)
         .optional("Rondo-W", args.w.as_deref())
         .optional("If-Match", args.if_match.as_deref());
-    written(name, &args.object, call(&args.object.target.endpoint, request, PATIENCE).await?)
+    written(name, &args.object, send(&args.object, request).await?)
 }
 
 fn request(method: Method, name: ObjectName<'_>, args: &ObjectArgs) -> Request {
@@ -89,6 +85,10 @@ fn request(method: Method, name: ObjectName<'_>, args: &ObjectArgs) -> Request {
         .optional("Rondo-Context", args.context.as_deref())
         .optional("Rondo-Quorum", args.quorum.as_deref())
         .optional("Rondo-Timeout", args.timeout.as_deref())
+}
+
+async fn send(args: &ObjectArgs, request: Request) -> Result<Answer, Failure> {
+    call_unchecked(&args.target.endpoint, request, args.timeout.as_deref().and_then(rondo_text::duration)).await
 }
 
 /// Returns the value to store, and its default media type. It is the argument, or in the file, or on stdin.

@@ -1,7 +1,5 @@
 //! `rondo status | members | ring`.
 
-use std::time::Duration;
-
 use http::StatusCode;
 use jiff::Timestamp;
 use rondo_api::{Advice, Cluster, KeyPlacement, Member, Node, Partitions, Readiness};
@@ -10,14 +8,11 @@ use serde_json::{Value, json};
 
 use crate::arguments::{RingArgs, Target};
 use crate::bulk::backup::LastBackup;
-use crate::connection::client::call;
+use crate::connection::client::{PATIENCE, call, call_unchecked, fetch};
 use crate::operate::members::upgrade;
 use crate::operate::transfers;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say, table};
-
-/// Time limit for a response. Nodes answer these requests without a quorum.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn status(target: &Target) -> Result<(), Failure> {
     let answer = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?;
@@ -58,13 +53,13 @@ async fn moves(target: &Target, members: &[Member]) -> Option<String> {
     if target.output == Output::Json {
         return None;
     }
-    let answer = call(&target.endpoint, Request::get("/v1/transfers"), PATIENCE).await.ok()?.successful().ok()?;
+    let answer = fetch(&target.endpoint, "/v1/transfers").await.ok()?;
     transfers::text(&answer.json().ok()?, members)
 }
 
 /// Shows whether one node accepts requests. Container health checks use it.
 pub(crate) async fn ready(target: &Target) -> Result<(), Failure> {
-    let answer = call(&target.endpoint, Request::get("/readyz?verbose"), PATIENCE).await?;
+    let answer = call_unchecked(&target.endpoint, Request::get("/readyz?verbose"), None).await?;
     let known = [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE].contains(&answer.status);
     let answer = if known { answer } else { answer.successful()? };
     let readiness: Readiness = answer.json()?;
@@ -83,7 +78,7 @@ fn in_words(readiness: &Readiness) -> String {
 
 /// Prints the settings that apply to the whole cluster.
 pub(crate) async fn settings(endpoint: &[Endpoint], output: Output) -> Result<(), Failure> {
-    let answer = call(endpoint, Request::get("/v1/cluster"), PATIENCE).await?.successful()?;
+    let answer = fetch(endpoint, "/v1/cluster").await?;
     let cluster: Cluster = answer.json()?;
     let settings = [("n", u32::from(cluster.n)), ("partitions", cluster.partitions.total)];
     match output {
@@ -98,19 +93,19 @@ pub(crate) async fn settings(endpoint: &[Endpoint], output: Output) -> Result<()
 }
 
 pub(crate) async fn members(target: &Target) -> Result<(), Failure> {
-    let answer = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?.successful()?;
+    let answer = fetch(&target.endpoint, "/v1/cluster").await?;
     let cluster: Cluster = answer.json()?;
     show(target, &answer, || long(&cluster.members))
 }
 
 pub(crate) async fn ring(args: &RingArgs) -> Result<(), Failure> {
     let Some(key) = &args.key else {
-        let answer = call(&args.target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?.successful()?;
+        let answer = fetch(&args.target.endpoint, "/v1/cluster").await?;
         let cluster: Cluster = answer.json()?;
         return show(&args.target, &answer, || ownership(&cluster));
     };
     let path = format!("/v1/ring?bucket={}&key={}", encoded(&args.bucket), encoded(key));
-    let answer = call(&args.target.endpoint, Request::get(path), PATIENCE).await?.successful()?;
+    let answer = fetch(&args.target.endpoint, &path).await?;
     let place: KeyPlacement = answer.json()?;
     show(&args.target, &answer, || placement(&place))
 }

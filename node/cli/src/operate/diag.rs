@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
@@ -15,11 +16,12 @@ use serde_json::Value;
 use tar::{Builder, Header};
 
 use crate::arguments::Target;
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::{PATIENCE, call, connect};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{self, say};
 
+/// Time for one repetition. A node that is not ready refuses most pages, which is a finding and no reason to wait.
+const PAGE_WAIT: Duration = Duration::from_secs(2);
 const LOG: &str = "log.json";
 /// What is collected from each node, and the names of the files.
 const PAGES: [(&str, &str); 11] = [
@@ -78,6 +80,11 @@ async fn members(given: &[Endpoint]) -> Vec<(String, Endpoint)> {
     members.unwrap_or_default().into_iter().filter_map(address).collect()
 }
 
+async fn page(node: &Endpoint, path: &str) -> Result<Answer, Failure> {
+    let client = connect(std::slice::from_ref(node))?.with_attempt_timeout(PATIENCE);
+    Ok(client.send_once_waiting(&Request::get(path), PAGE_WAIT).await?)
+}
+
 /// A compressed archive.
 struct Bundle {
     archive: Builder<GzEncoder<Vec<u8>>>,
@@ -95,7 +102,7 @@ impl Bundle {
     /// Adds everything that one node tells.
     async fn collect(&mut self, name: &str, node: &Endpoint) {
         for (file, path) in PAGES {
-            match call(std::slice::from_ref(node), Request::get(path), PATIENCE).await {
+            match page(node, path).await {
                 Ok(answer) if answer.status.is_success() => {
                     self.files += 1;
                     let content = if file == LOG { without_details(&answer) } else { answer.body };

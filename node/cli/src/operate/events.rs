@@ -3,8 +3,8 @@
 use rondo_api::admin::{Event, Events};
 use rondo_client::Request;
 
-use crate::connection::client::call;
-use crate::operate::cluster::{PATIENCE, show};
+use crate::connection::client::{PATIENCE, call};
+use crate::operate::cluster::show;
 use crate::operate::members::arguments::EventsArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::table;

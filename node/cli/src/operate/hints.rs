@@ -1,16 +1,15 @@
 //! `rondo hints`.
 
 use rondo_api::{HintTarget, Hints};
-use rondo_client::Request;
 
 use crate::arguments::Target;
-use crate::connection::client::call;
-use crate::operate::cluster::{PATIENCE, show};
+use crate::connection::client::fetch;
+use crate::operate::cluster::show;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{bytes, table};
 
 pub(crate) async fn run(target: &Target) -> Result<(), Failure> {
-    let answer = call(&target.endpoint, Request::get("/v1/hints"), PATIENCE).await?.successful()?;
+    let answer = fetch(&target.endpoint, "/v1/hints").await?;
     let hints: Hints = answer.json()?;
     show(target, &answer, || text(&hints))
 }

@@ -2,12 +2,11 @@
 
 use clap::Args;
 use rondo_api::versions::{Dot, Local, LocalVersion, Replica, Replicas};
-use rondo_client::{Request, encoded};
+use rondo_client::encoded;
 use serde_json::Value;
 
 use crate::arguments::Target;
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, table_as_named};
 
@@ -33,7 +32,7 @@ fn name(text: &str) -> Result<(String, String), String> {
 
 pub(crate) async fn run(args: &InspectArgs) -> Result<(), Failure> {
     let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
-    let answer = call(&args.target.endpoint, Request::get(path), PATIENCE).await?.successful()?;
+    let answer = fetch(&args.target.endpoint, &path).await?;
     match args.target.output {
         Output::Table => print(&side_by_side(&answer.json::<Replicas>()?.replicas)),
         Output::Json => print_json(&answer.json::<Value>()?["replicas"]),

@@ -7,8 +7,8 @@ use rondo_client::Request;
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::connection::client::call;
-use crate::operate::cluster::{PATIENCE, show};
+use crate::connection::client::{PATIENCE, call};
+use crate::operate::cluster::show;
 use crate::terminal::failure::Failure;
 
 /// `rondo log`.

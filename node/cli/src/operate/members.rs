@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
 use crate::arguments::Target;
-use crate::connection::client::call;
-use crate::operate::cluster::{PATIENCE, show};
+use crate::connection::client::{PATIENCE, call, call_unchecked};
+use crate::operate::cluster::show;
 use crate::operate::transfers::wait::{Goal, until};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{bytes, say, table};
@@ -29,7 +29,13 @@ const SENDER_CHARS_MAX: usize = 100;
 /// Requests a change. With `--wait`, returns when it is complete.
 pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(), Failure> {
     let ChangeOptions { target, wait } = command.options();
-    let answer = send(target, command.request()).await?;
+    let answer = match command {
+        // The node that answers leaves. That must not become another one because the first is slow or cut off.
+        ChangeCommand::Leave { member: None, .. } => {
+            call_unchecked(&target.endpoint, command.request(), None).await?.successful()?
+        }
+        _ => send(target, command.request()).await?,
+    };
     let accepted: AcceptedChange = answer.json()?;
     let what = format!("{} {}", accepted.change, accepted.node);
     if !wait {
@@ -52,7 +58,7 @@ pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
         PlanCommand::Change(change) => (change.request(), change.options()),
     };
     request.path.push_str("?plan=true");
-    let answer = send(target, request).await?;
+    let answer = send(target, request.only_reading()).await?;
     let planned: PlannedChange = answer.json()?;
     show(target, &answer, || in_words(&planned))
 }

@@ -1,19 +1,14 @@
 //! `rondo repair`.
 
-use std::time::Duration;
-
 use http::Method;
 use rondo_api::{Repair, SyncPeer};
 use rondo_client::Request;
 use serde_json::Value;
 
 use crate::arguments::RepairArgs;
-use crate::connection::client::call;
+use crate::connection::client::{PATIENCE, call, fetch};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say, table};
-
-/// Time limit for a response. Nodes answer these requests without a quorum.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
     let endpoint = &args.target.endpoint;
@@ -28,7 +23,7 @@ pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
     if args.scrub {
         say("rondo: the node now reads and checks everything on its disk");
     }
-    let answer = call(endpoint, Request::get("/v1/repair"), PATIENCE).await?.successful()?;
+    let answer = fetch(endpoint, "/v1/repair").await?;
     match args.target.output {
         Output::Table => print(&shown(&answer.json()?)),
         Output::Json => print_json(&answer.json::<Value>()?),

@@ -1,17 +1,15 @@
 //! `rondo status --staleness`.
 
 use rondo_api::{Staleness, StalenessEstimate, TooFewSamples};
-use rondo_client::Request;
 use serde_json::Value;
 
 use crate::arguments::Target;
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json, table};
 
 pub(crate) async fn staleness(target: &Target) -> Result<(), Failure> {
-    let answer = call(&target.endpoint, Request::get("/v1/staleness"), PATIENCE).await?.successful()?;
+    let answer = fetch(&target.endpoint, "/v1/staleness").await?;
     match target.output {
         Output::Table => print(&text(&answer.json()?)),
         Output::Json => print_json(&answer.json::<Value>()?),

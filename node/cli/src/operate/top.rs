@@ -6,13 +6,11 @@ use std::time::Duration;
 use clap::Args;
 use rondo_api::nodes::{Activity, Job, Nodes, Traffic, Work};
 use rondo_api::{Cluster, Member};
-use rondo_client::{Answer, Request};
 use serde_json::Value;
 
 use crate::arguments::Target;
-use crate::connection::client::call;
+use crate::connection::client::fetch;
 use crate::measure::bench::duration;
-use crate::operate::cluster::PATIENCE;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_raw, table};
 
@@ -62,12 +60,9 @@ pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
 }
 
 async fn ask(target: &Target) -> Result<String, Failure> {
-    let get = async |path: &str| -> Result<Answer, Failure> {
-        Ok(call(&target.endpoint, Request::get(path), PATIENCE).await?.successful()?)
-    };
-    let nodes = get("/v1/nodes").await?;
+    let nodes = fetch(&target.endpoint, "/v1/nodes").await?;
     match target.output {
-        Output::Table => Ok(screen(&get("/v1/cluster").await?.json()?, &nodes.json()?)),
+        Output::Table => Ok(screen(&fetch(&target.endpoint, "/v1/cluster").await?.json()?, &nodes.json()?)),
         Output::Json => Ok(nodes.json::<Value>()?.to_string()),
     }
 }

@@ -8,10 +8,9 @@ use std::time::Duration;
 use indicatif::HumanDuration;
 use rondo_api::Member;
 use rondo_api::transfers::{MemberObstacle, MemberProgress, Transfers};
-use rondo_client::Request;
 
-use crate::connection::client::call;
-use crate::operate::cluster::{PATIENCE, show};
+use crate::connection::client::fetch;
+use crate::operate::cluster::show;
 use crate::operate::members::arguments::TransfersArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, say, table};
@@ -25,7 +24,7 @@ pub(crate) async fn run(args: &TransfersArgs) -> Result<(), Failure> {
         wait::until(endpoint, wait::Goal::Rest).await?;
     }
     if args.target.output == Output::Json {
-        let answer = call(endpoint, Request::get("/v1/transfers"), PATIENCE).await?.successful()?;
+        let answer = fetch(endpoint, "/v1/transfers").await?;
         return show(&args.target, &answer, String::new);
     }
     let now = wait::observe(endpoint).await?;

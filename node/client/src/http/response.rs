@@ -49,6 +49,7 @@ impl Answer {
     pub fn error(&self) -> Error {
         let mut error = Error::from(problem(self.status, self.json().unwrap_or_default()));
         error.0.retry_after = self.header("Retry-After").and_then(retry_after).unwrap_or_default();
+        error.0.answer = Some(self.clone());
         error
     }
 

@@ -5,14 +5,12 @@ use std::time::{Duration, Instant};
 
 use rondo_api::Cluster;
 use rondo_backup::{CopyOptions, Manifest, Pruned, Target, Verifier, copy};
-use rondo_client::Request;
 use serde_json::json;
 
 use super::arguments::BackupArgs;
 use super::source::Nodes;
 use super::{last, verifier};
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
 
@@ -21,7 +19,7 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
     // The parser of arguments would repeat a private key that was given by mistake.
     let encrypt_to = (!args.encrypt_to.is_empty()).then(|| args.encrypt_to.join(",").parse()).transpose();
     let encrypt_to = encrypt_to.map_err(|why| Failure::Usage(format!("--encrypt-to: {why}")))?;
-    let cluster: Cluster = call(endpoints, Request::get("/v1/cluster"), PATIENCE).await?.successful()?.json()?;
+    let cluster: Cluster = fetch(endpoints, "/v1/cluster").await?.json()?;
     let options = CopyOptions {
         cluster: cluster.cluster_id,
         partitions: u16::try_from(cluster.partitions.total).unwrap_or(u16::MAX),

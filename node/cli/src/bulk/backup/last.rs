@@ -3,12 +3,11 @@
 use jiff::Timestamp;
 use rondo_api::backup::FinishedBackup;
 use rondo_backup::Manifest;
-use rondo_client::{Endpoint, Request};
+use rondo_client::Endpoint;
 use serde_json::json;
 
 use super::age::age;
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::{PATIENCE, call, fetch};
 use crate::operate::members::admin;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::bytes;
@@ -23,7 +22,7 @@ pub(crate) struct LastBackup(Option<FinishedBackup>);
 impl LastBackup {
     /// Asks a node. `None` if it cannot say, as one of an earlier release.
     pub(crate) async fn read(endpoints: &[Endpoint]) -> Option<Self> {
-        let answer = call(endpoints, Request::get(PATH), PATIENCE).await.ok()?.successful().ok()?;
+        let answer = fetch(endpoints, PATH).await.ok()?;
         Some(Self(answer.json::<rondo_api::backup::LastBackup>().ok()?.last))
     }
 

@@ -10,7 +10,7 @@ use rondo_backup::Source;
 use rondo_client::{Attempts, Client, Endpoint, Error, Request};
 
 use crate::catalogue::buckets::Buckets;
-use crate::connection::client::{call, connect};
+use crate::connection::client::{call, for_streams};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 use crate::terminal::progress::Progress;
@@ -31,15 +31,14 @@ pub(super) struct Nodes<'a> {
 impl<'a> Nodes<'a> {
     pub(super) async fn new(endpoints: &'a [Endpoint]) -> Result<Self, Failure> {
         let progress = Progress::new(Some(Buckets::read(endpoints).await?.live().keys), "keys");
-        let client = connect(endpoints)?.retrying_for(RETRY_FOR);
+        let client = for_streams(endpoints)?.retrying_for(RETRY_FOR);
         Ok(Self { endpoints, client, shown: Mutex::new((LiveCount::default(), progress)) })
     }
 }
 
 /// The bucket properties and the tokens of a cluster.
 pub(crate) async fn definitions(endpoints: &[Endpoint]) -> Result<Definitions, Failure> {
-    let answer =
-        call(endpoints, Request::get("/v1/admin/backup/definitions"), crate::operate::cluster::PATIENCE).await?;
+    let answer = call(endpoints, Request::get("/v1/admin/backup/definitions"), PATIENCE).await?;
     // Release 0.1.0 takes this for the path of a partition.
     if answer.status == StatusCode::METHOD_NOT_ALLOWED {
         return Ok(Definitions { buckets: Buckets::read(endpoints).await?.own_properties(), tokens: None });

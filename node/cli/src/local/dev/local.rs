@@ -7,13 +7,12 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use rondo_api::Cluster;
-use rondo_client::{Endpoint, Request};
+use rondo_client::Endpoint;
 use tokio::time::{Instant, sleep};
 
 use super::ports::{NODES_MAX, Ports, node_name};
 use super::process::{LocalNode, Shared};
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::table;
 
@@ -126,8 +125,7 @@ impl LocalCluster {
         let others: Vec<Endpoint> =
             self.nodes.iter().filter(|node| node.name != *name).map(|node| node.endpoint.clone()).collect();
         loop {
-            let answer =
-                call(&others, Request::get("/v1/cluster"), PATIENCE).await.and_then(|answer| Ok(answer.successful()?));
+            let answer = fetch(&others, "/v1/cluster").await;
             let cluster = answer.and_then(|answer| Ok(answer.json::<Cluster>()?));
             if cluster.is_ok_and(|cluster| cluster.members.iter().all(|member| member.name != *name)) {
                 return true;

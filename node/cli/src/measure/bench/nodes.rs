@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use rondo_api::{Cluster, Member};
 use rondo_client::{Endpoint, Request};
 
 use super::generator::Target;
-use crate::connection::client::call;
+use crate::connection::client::{PATIENCE, call};
 use crate::terminal::failure::Failure;
 
-const PATIENCE: Duration = Duration::from_secs(5);
 const CPU: &str = "process_cpu_seconds_total ";
 
 /// A node whose metrics can be read.

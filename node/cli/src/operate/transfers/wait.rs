@@ -4,13 +4,11 @@ use std::time::{Duration, Instant};
 
 use rondo_api::transfers::Transfers;
 use rondo_api::{Cluster, Member};
-use rondo_client::{Endpoint, Request};
-use serde::de::DeserializeOwned;
+use rondo_client::Endpoint;
 use tokio::time::sleep;
 
 use super::progress::Progress;
-use crate::connection::client::call;
-use crate::operate::cluster::PATIENCE;
+use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -66,24 +64,9 @@ pub(crate) async fn until(endpoints: &[Endpoint], goal: Goal<'_>) -> Result<(), 
     }
 }
 
-/// Asks the first node that answers both requests.
 pub(crate) async fn observe(endpoints: &[Endpoint]) -> Result<Observation, Failure> {
-    let mut result = Err(Failure::Unreachable("no endpoint is given".into()));
-    for endpoint in endpoints {
-        result = observe_at(endpoint).await;
-        if result.is_ok() {
-            break;
-        }
-    }
-    result
-}
-
-async fn observe_at(endpoint: &Endpoint) -> Result<Observation, Failure> {
-    Ok(Observation { cluster: get(endpoint, "/v1/cluster").await?, transfers: get(endpoint, "/v1/transfers").await? })
-}
-
-async fn get<T: DeserializeOwned>(endpoint: &Endpoint, path: &str) -> Result<T, Failure> {
-    Ok(call(std::slice::from_ref(endpoint), Request::get(path), PATIENCE).await?.successful()?.json()?)
+    let cluster = fetch(endpoints, "/v1/cluster").await?.json()?;
+    Ok(Observation { cluster, transfers: fetch(endpoints, "/v1/transfers").await?.json()? })
 }
 
 /// The client addresses of the members that stay. They are reached like this endpoint.

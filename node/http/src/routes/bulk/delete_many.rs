@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Response;
-use rondo_coordinator::{ListAnswer, ListItem, Trace};
+use rondo_coordinator::{ListAnswer, ListItem, Outcome, Trace};
 use rondo_server::panics::contained;
 use rondo_storage::Key;
 use serde::Serialize;
@@ -74,7 +74,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     state.admit_to(&bucket)?;
     let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
     let listing = listing.with_a_majority(state);
-    let first = listing.first_page(state, true, timing).await?;
+    let first =
+        listing.first_page(state, true, timing).await.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
     let (pieces, response) = stream::lines();
     let next_line = Instant::now() + LINE_INTERVAL;
     let deletes = Deletes { state: state.clone(), listing, pieces, deleted: 0, reported: 0, next_line };
