@@ -19,6 +19,7 @@ pub mod reports;
 mod ring;
 pub mod schema;
 pub mod transfers;
+mod value;
 pub mod versions;
 pub mod workers;
 
@@ -31,6 +32,7 @@ pub use checks::{Advice, Check};
 pub use fields::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
 pub use problem::Problem;
 pub use ring::Ring;
+pub use value::{HeaderText, ValueForm};
 
 /// `GET /v1/cluster`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -1,5 +1,5 @@
 //! The versions of a key, as a reader gets them. A node writes them member by member, so that it holds no second copy of
-//! the values.
+//! the values. [`Content`] rounds numbers that do not fit a double, so a reader can give its own type `V` for a version.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::schema;
 
 /// All versions of a key.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct SiblingList {
+pub struct SiblingList<V = Sibling> {
     /// A write with this context replaces them.
     #[schemars(with = "schema::Context")]
     pub context: String,
     /// The versions.
     #[schemars(length(min = 1))]
-    pub siblings: Vec<Sibling>,
+    pub siblings: Vec<V>,
 }
 
 /// A version of a key. Its value is in `value`, `text` or `base64`.
@@ -68,25 +68,25 @@ pub struct Content {
 
 /// What the disk of each member holds of a key.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Replicas {
+pub struct Replicas<V = LocalVersion> {
     /// The owners in their order, then other members that hold something.
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<Replica<V>>,
 }
 
 /// What one member holds of a key.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Replica {
+pub struct Replica<V = LocalVersion> {
     /// Name of the member.
     pub node: String,
     /// Whether it owns the key.
     pub owner: bool,
     /// `null` if it does not answer.
-    pub copy: Option<Local>,
+    pub copy: Option<Local<V>>,
 }
 
 /// What the disk of a node holds of a key.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Local {
+pub struct Local<V = LocalVersion> {
     /// Whether it holds anything.
     pub found: bool,
     /// Whether this node owns the key.
@@ -104,7 +104,7 @@ pub struct Local {
     /// The last write of each actor that this copy has seen.
     pub clock: Vec<ClockEntry>,
     /// All versions, including tombstones.
-    pub versions: Vec<LocalVersion>,
+    pub versions: Vec<V>,
 }
 
 /// A version on a disk.

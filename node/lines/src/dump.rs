@@ -2,14 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use rondo_api::{DEFAULT_TYPE, is_json, push, rfc3339};
+use rondo_api::{DEFAULT_TYPE, HeaderText, ValueForm, push, rfc3339};
 use rondo_storage::Key;
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::{Conflict, Metadata, Object, Sibling};
-use serde::Serialize;
-use serde::de::IgnoredAny;
 
 /// Writes the line that stores the versions of a key again. Empty if there is none. `conflict` and `blind_put` are
 /// properties of the key's bucket.
@@ -47,7 +43,7 @@ pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling]) {
 /// Appends the fields of a version. Only those that it has, except for the content type.
 pub fn push_version(out: &mut Vec<u8>, version: &Sibling) {
     let Metadata { content_encoding, user, expires_us, .. } = &version.metadata;
-    push_exact(out, version.value.as_deref().unwrap_or_default(), &content_type(&version.metadata));
+    ValueForm::exact(version.value.as_deref().unwrap_or_default(), &content_type(&version.metadata)).push(out);
     out.push(b',');
     let stored_type: &[u8] = &version.metadata.content_type;
     push(
@@ -74,46 +70,6 @@ pub fn push_version(out: &mut Vec<u8>, version: &Sibling) {
     // Without the field, the version would get the lifetime of the bucket into which it is loaded.
     out.push(b',');
     push(out, "expires", &(*expires_us != 0).then(|| rfc3339(*expires_us)));
-}
-
-/// The value of a header: a text, or `{"base64":…}` if it is not UTF-8.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum HeaderText<'a> {
-    Text(&'a str),
-    Encoded { base64: String },
-}
-
-impl<'a> HeaderText<'a> {
-    fn new(bytes: &'a [u8]) -> Self {
-        let encoded = |_| Self::Encoded { base64: STANDARD.encode(bytes) };
-        std::str::from_utf8(bytes).map_or_else(encoded, Self::Text)
-    }
-}
-
-/// Appends the value so that a batch stores the same bytes: `"value":…` for JSON that can stand in a line as it is,
-/// `"text":…` for other UTF-8, `"base64":…` otherwise.
-fn push_exact(out: &mut Vec<u8>, value: &[u8], content_type: &str) {
-    let begin = out.len();
-    match std::str::from_utf8(value) {
-        Ok(json) if is_json(content_type) && is_one_line_of_json(json) => {
-            out.extend_from_slice(b"\"value\":");
-            out.extend_from_slice(value);
-            return;
-        }
-        Ok(text) => push(out, "text", &text),
-        Err(_) => return push(out, "base64", &STANDARD.encode(value)),
-    }
-    // Control characters take six bytes in a JSON text.
-    if out.len() - begin > 2 * value.len() + 16 {
-        out.truncate(begin);
-        push(out, "base64", &STANDARD.encode(value));
-    }
-}
-
-/// Whether the text is JSON without line ends, and without white space around it, which a parser would skip.
-fn is_one_line_of_json(text: &str) -> bool {
-    !text.contains(['\n', '\r']) && text.trim_ascii() == text && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
 /// The content type as it was sent, or the default.
@@ -184,7 +140,7 @@ mod tests {
     fn a_value_comes_back_byte_for_byte() {
         let field = |value: &[u8], content_type: &str| {
             let mut out = vec![b'{'];
-            push_exact(&mut out, value, content_type);
+            ValueForm::exact(value, content_type).push(&mut out);
             out.push(b'}');
             String::from_utf8(out).unwrap()
         };

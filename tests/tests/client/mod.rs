@@ -3,6 +3,7 @@
 mod calls;
 mod commands;
 mod faults;
+mod numbers;
 mod proxy;
 mod routing;
 

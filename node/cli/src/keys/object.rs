@@ -6,19 +6,20 @@ pub(crate) mod name;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
-use rondo_api::versions::{Sibling, SiblingList};
+use rondo_api::ValueForm;
+use rondo_api::versions::SiblingList;
 use rondo_client::{Answer, Request, encoded};
+use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
 use self::arguments::{DelArgs, GetArgs, ObjectArgs, PatchArgs, PutArgs};
 use self::name::ObjectName;
 use crate::connection::client::call_unchecked;
+use crate::operate::inspect::Version;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, print, print_bytes, print_json, say, table};
+use crate::terminal::output::{Output, print, print_bytes, print_exact, print_json, say, table};
 
 pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
     let name = args.object.name()?;
@@ -31,12 +32,12 @@ pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
     let json = args.object.target.output == Output::Json;
     match answer.status {
         StatusCode::CONFLICT if json => {
-            print_json(&answer.json()?)?;
+            print_exact(&answer.json::<Box<RawValue>>()?)?;
             Err(Failure::Conflict("the key has siblings; write with the context to resolve them".into()))
         }
         StatusCode::CONFLICT => Err(siblings(&answer)),
         StatusCode::NOT_FOUND if answer.header("Rondo-Acks").is_some() => Err(missing(name, &answer)),
-        _ if json => print_json(&as_json(name, &answer.successful()?)),
+        _ if json => print_exact(&as_json(name, &answer.successful()?)),
         _ => print_bytes(&answer.successful()?.body),
     }
 }
@@ -183,32 +184,21 @@ fn metadata(answer: &Answer) -> Map<String, Value> {
 }
 
 /// Returns the value in the JSON form of the API (as `value`, `text` or `base64`), with everything stored beside it.
-fn as_json(name: ObjectName<'_>, answer: &Answer) -> Value {
+fn as_json(name: ObjectName<'_>, answer: &Answer) -> Box<RawValue> {
     let mut facts = facts(name, answer);
     facts.insert("meta".into(), metadata(answer).into());
-    let is_json = answer.header("Content-Type").is_some_and(|kind| kind.split(';').next().is_some_and(is_json_type));
-    let parsed = is_json.then(|| serde_json::from_slice::<Value>(&answer.body).ok()).flatten();
-    let (name, value) = match (parsed, std::str::from_utf8(&answer.body)) {
-        (Some(value), _) => ("value", value),
-        (None, Ok(text)) => ("text", json!(text)),
-        (None, Err(_)) => ("base64", json!(STANDARD.encode(&answer.body))),
-    };
-    facts.insert(name.into(), value);
-    Value::Object(facts)
-}
-
-fn is_json_type(kind: &str) -> bool {
-    let kind = kind.trim().to_ascii_lowercase();
-    kind == "application/json" || kind.ends_with("+json")
+    let mut out = vec![b'{'];
+    ValueForm::readable(&answer.body, answer.header("Content-Type").unwrap_or_default()).push(&mut out);
+    out.extend(Value::Object(facts).to_string().replacen('{', ",", 1).bytes());
+    serde_json::from_slice(&out).expect("members within braces are JSON")
 }
 
 /// Returns an error that lists the concurrent versions of a key, and the context that resolves them.
 fn siblings(answer: &Answer) -> Failure {
-    let Ok(found) = serde_json::from_slice::<SiblingList>(&answer.body) else { return answer.error().into() };
-    let row = |sibling: &Sibling| {
-        let value = sibling.content.value.as_ref().map(ToString::to_string).or_else(|| sibling.content.text.clone());
-        let start: String = value.unwrap_or_else(|| "(binary)".into()).chars().take(40).collect();
-        vec![sibling.etag.clone(), sibling.content.modified.clone(), sibling.bytes.to_string(), start]
+    let Ok(found) = serde_json::from_slice::<SiblingList<Version>>(&answer.body) else { return answer.error().into() };
+    let row = |sibling: &Version| {
+        let start = sibling.shown().chars().take(40).collect();
+        vec![sibling.etag.clone(), sibling.modified.clone(), sibling.bytes.unwrap_or_default().to_string(), start]
     };
     let rows: Vec<_> = found.siblings.iter().map(row).collect();
     let versions = table(&["etag", "modified", "bytes", "value"], &rows);
@@ -233,6 +223,10 @@ mod tests {
     use super::*;
 
     const NAME: ObjectName<'_> = ObjectName { bucket: "b", key: "k" };
+
+    fn as_json(name: ObjectName<'_>, answer: &Answer) -> Value {
+        serde_json::from_str(super::as_json(name, answer).get()).unwrap()
+    }
 
     fn answer(status: u16, headers: &[(&'static str, &'static str)], body: &'static [u8]) -> Answer {
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();

@@ -1,14 +1,15 @@
 //! `rondo inspect`: what each node holds of a key, side by side.
 
 use clap::Args;
-use rondo_api::versions::{Dot, Local, LocalVersion, Replica, Replicas};
+use rondo_api::versions::{self, Dot, Local, Replicas};
 use rondo_client::encoded;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use crate::arguments::Target;
 use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, bytes, print, print_json, table_as_named};
+use crate::terminal::output::{Output, bytes, compact, print, print_exact, table_as_named};
 
 /// Maximum number of characters of a value in the table.
 const VALUE_CHARS_MAX: usize = 30;
@@ -25,6 +26,38 @@ pub(crate) struct InspectArgs {
     target: Target,
 }
 
+type Replica = versions::Replica<Version>;
+
+#[derive(Deserialize)]
+struct Unread {
+    replicas: Box<RawValue>,
+}
+
+/// What tables show of a version. Only one on a disk has a dot, and a tombstone has no size.
+#[derive(Deserialize)]
+pub(crate) struct Version {
+    dot: Option<Dot>,
+    pub(crate) etag: String,
+    pub(crate) modified: String,
+    pub(crate) bytes: Option<u64>,
+    expires: Option<String>,
+    value: Option<Box<RawValue>>,
+    text: Option<String>,
+    base64: Option<String>,
+}
+
+impl Version {
+    /// The value, with all digits of its numbers.
+    pub(crate) fn shown(&self) -> String {
+        match self {
+            Self { text: Some(text), .. } => text.clone(),
+            Self { base64: Some(_), .. } => "(binary)".into(),
+            Self { bytes: None, .. } => "(deleted)".into(),
+            Self { value, .. } => compact(value.as_deref().unwrap_or(RawValue::NULL)),
+        }
+    }
+}
+
 fn name(text: &str) -> Result<(String, String), String> {
     let (bucket, key) = text.split_once('/').ok_or("expected BUCKET/KEY")?;
     Ok((bucket.into(), key.into()))
@@ -34,8 +67,8 @@ pub(crate) async fn run(args: &InspectArgs) -> Result<(), Failure> {
     let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
     let answer = fetch(&args.target.endpoint, &path).await?;
     match args.target.output {
-        Output::Table => print(&side_by_side(&answer.json::<Replicas>()?.replicas)),
-        Output::Json => print_json(&answer.json::<Value>()?["replicas"]),
+        Output::Table => print(&side_by_side(&answer.json::<Replicas<Version>>()?.replicas)),
+        Output::Json => print_exact(&answer.json::<Unread>()?.replicas),
     }
 }
 
@@ -45,11 +78,12 @@ fn side_by_side(replicas: &[Replica]) -> String {
         let cells = replicas.iter().map(|replica| cell(replica).unwrap_or_else(|| "-".into()));
         [title.to_owned()].into_iter().chain(cells).collect()
     };
-    let clock =
-        |copy: &Local| copy.clock.iter().map(|entry| dot_text(&entry.0)).reduce(|all, dot| format!("{all}\n{dot}"));
+    let clock = |copy: &Local<Version>| {
+        copy.clock.iter().map(|entry| dot_text(&entry.0)).reduce(|all, dot| format!("{all}\n{dot}"))
+    };
     let mut rows = vec![row("role", &|one| Some(role(one))), row("clock", &|one| clock(one.copy.as_ref()?))];
     for dot in dots(replicas) {
-        let held = |replica: &Replica| versions(replica).find(|version| version.dot == *dot).map(text);
+        let held = |replica: &Replica| versions(replica).find(|version| version.dot.as_ref() == Some(dot)).map(text);
         rows.push(row(&format!("version\n{}", dot_text(dot)), &held));
     }
     let header = row("node", &|replica| Some(replica.node.clone()));
@@ -58,7 +92,7 @@ fn side_by_side(replicas: &[Replica]) -> String {
 
 /// The dots of all versions, each of them once.
 fn dots(replicas: &[Replica]) -> Vec<&Dot> {
-    let mut dots: Vec<&Dot> = replicas.iter().flat_map(versions).map(|version| &version.dot).collect();
+    let mut dots: Vec<&Dot> = replicas.iter().flat_map(versions).flat_map(|version| &version.dot).collect();
     dots.sort_by_key(|dot| (dot.counter, &dot.actor));
     dots.dedup();
     dots
@@ -67,7 +101,8 @@ fn dots(replicas: &[Replica]) -> Vec<&Dot> {
 fn verdict(replicas: &[Replica]) -> &'static str {
     let owners = || replicas.iter().filter(|replica| replica.owner);
     let answered = owners().filter(|owner| owner.copy.is_some());
-    let held: Vec<Vec<&Dot>> = answered.map(|owner| versions(owner).map(|version| &version.dot).collect()).collect();
+    let held: Vec<Vec<&Dot>> =
+        answered.map(|owner| versions(owner).flat_map(|version| &version.dot).collect()).collect();
     match held.len() {
         0 => "no owner answers",
         _ if held.iter().any(|dots| *dots != held[0]) => "the owners differ: a read or anti-entropy repairs that",
@@ -86,7 +121,7 @@ fn role(replica: &Replica) -> String {
     }
 }
 
-fn versions(replica: &Replica) -> impl Iterator<Item = &LocalVersion> {
+fn versions(replica: &Replica) -> impl Iterator<Item = &Version> {
     replica.copy.iter().flat_map(|copy| &copy.versions)
 }
 
@@ -94,18 +129,13 @@ fn dot_text(dot: &Dot) -> String {
     format!("{}:{}", dot.actor.get(..ACTOR_DIGITS).unwrap_or(&dot.actor), dot.counter)
 }
 
-fn text(version: &LocalVersion) -> String {
-    let value = match (version.deleted, &version.content.value, &version.content.text) {
-        (true, ..) => "(deleted)".into(),
-        (_, Some(json), _) => json.to_string(),
-        (_, _, Some(text)) => text.escape_debug().to_string(),
-        _ => "(binary)".into(),
-    };
+fn text(version: &Version) -> String {
+    let value = version.text.as_ref().map_or_else(|| version.shown(), |text| text.escape_debug().to_string());
     let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
     let dots = if shown.len() < value.len() { "…" } else { "" };
     let size = version.bytes.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
     let expires = version.expires.as_ref().map(|time| format!("\nexpires {time}")).unwrap_or_default();
-    format!("{shown}{dots}\n{}{size}{expires}", version.content.modified)
+    format!("{shown}{dots}\n{}{size}{expires}", version.modified)
 }
 
 #[cfg(test)]

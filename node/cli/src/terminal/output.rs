@@ -1,13 +1,19 @@
 //! Writes results to stdout and messages to stderr. Control characters in them reach a terminal as text.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use rondo_text::{printable, printable_lines};
+use serde::{Serialize, Serializer};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::terminal::failure::Failure;
+
+/// JSON below this depth is shown as it was written. Each level reads its text again.
+const LEVELS_MAX: u8 = 32;
 
 /// Format of a result on stdout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -45,6 +51,32 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
 /// Writes one JSON value with indentation.
 pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
     print(&format!("{value:#}"))
+}
+
+/// The same for JSON with values of users. A [`Value`] would round their numbers.
+pub(crate) fn print_exact(json: &RawValue) -> Result<(), Failure> {
+    print(&serde_json::to_string_pretty(&Exact(json, 0)).expect("the parts of JSON are JSON"))
+}
+
+/// JSON at a depth. It gets sorted members and the layout of its serializer, and keeps its numbers and strings as written.
+struct Exact<'a>(&'a RawValue, u8);
+
+impl Serialize for Exact<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = Some(self.0.get()).filter(|text| self.1 < LEVELS_MAX && text.starts_with(['{', '[']));
+        if let Some(Ok(members)) = text.map(serde_json::from_str::<BTreeMap<String, &RawValue>>) {
+            serializer.collect_map(members.into_iter().map(|(name, member)| (name, Exact(member, self.1 + 1))))
+        } else if let Some(Ok(items)) = text.map(serde_json::from_str::<Vec<&RawValue>>) {
+            serializer.collect_seq(items.into_iter().map(|item| Exact(item, self.1 + 1)))
+        } else {
+            self.0.serialize(serializer)
+        }
+    }
+}
+
+/// Returns the JSON of a user without white space.
+pub(crate) fn compact(json: &RawValue) -> String {
+    serde_json::to_string(&Exact(json, 0)).expect("the parts of JSON are JSON")
 }
 
 /// Writes a line to stderr. An error is ignored, because there is no other place to report it.

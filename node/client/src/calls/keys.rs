@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use serde_json::value::to_raw_value;
 use tokio::time::sleep;
 
 use self::kinds::{Add, Delete, Edits, Get, HasField, Patch, Put, Replaces, Stores, Writes};
@@ -70,7 +71,7 @@ impl Client {
     /// needs `conflict=merge` or `mode=linearizable`.
     pub fn patch(&self, bucket: &str, key: &str, changes: impl Serialize) -> Call<Patch> {
         let operation =
-            serde_json::to_value(changes).map_err(Error::of_value).and_then(|patch| match patch.is_object() {
+            to_raw_value(&changes).map_err(Error::of_value).and_then(|patch| match patch.get().starts_with('{') {
                 true => Ok(Operation { patch: Some(patch), ..Operation::default() }),
                 // Any other JSON would replace the whole document.
                 false => Err(Error::invalid("a patch is a JSON object")),

@@ -1,11 +1,11 @@
 //! An operation on one key, as a request of its own or as a line of a batch.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::Method;
+use rondo_api::{HeaderText, ValueForm};
 use serde::Serialize;
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use crate::{Request, Value};
 
@@ -35,8 +35,8 @@ pub(crate) struct Operation {
     pub(crate) if_none_match: Option<&'static str>,
     pub(crate) field: Option<String>,
     pub(crate) add: Option<i64>,
-    #[serde(rename = "value")]
-    pub(crate) patch: Option<serde_json::Value>,
+    #[serde(skip)]
+    pub(crate) patch: Option<Box<RawValue>>,
     #[serde(skip)]
     pub(crate) value: Option<Value>,
     /// Whether a value without a time of expiry stays for good, whatever lifetime its bucket has.
@@ -92,22 +92,24 @@ impl Operation {
             fields.retain(|_, value| !value.is_null() && *value != false);
         }
         if let Some(value) = &self.value {
-            line["base64"] = STANDARD.encode(&value.data).into();
-            line["content_type"] = header_text(&value.content_type);
-            value.content_encoding.iter().for_each(|text| line["content_encoding"] = header_text(text));
-            value.meta.iter().for_each(|(name, text)| line["meta"][name] = header_text(text));
+            line["content_type"] = json!(HeaderText::new(&value.content_type));
+            value.content_encoding.iter().for_each(|text| line["content_encoding"] = json!(HeaderText::new(text)));
+            value.meta.iter().for_each(|(name, text)| line["meta"][name] = json!(HeaderText::new(text)));
             if self.has_expiry(value) {
                 line["expires"] = value.expires.map(|time| time.to_string()).into();
             }
         }
-        line.to_string().into()
+        let (mut line, data) = (line.to_string().into_bytes(), self.value.as_ref().map(|value| &value.data[..]));
+        if let Some(form) = data.map(ValueForm::Base64).or(self.patch.as_deref().map(ValueForm::Json)) {
+            line.pop();
+            line.push(b',');
+            form.push(&mut line);
+            line.push(b'}');
+        }
+        line.into()
     }
 
     fn has_expiry(&self, value: &Value) -> bool {
         self.ttl.is_none() && (self.is_expiry_exact || value.expires.is_some())
     }
-}
-
-fn header_text(text: &Bytes) -> serde_json::Value {
-    str::from_utf8(text).map_or_else(|_| json!({"base64": STANDARD.encode(text)}), Into::into)
 }

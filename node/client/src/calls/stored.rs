@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use rondo_api::HeaderText;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -24,18 +23,11 @@ pub(crate) struct Stored {
     value: Option<Box<RawValue>>,
     text: Option<String>,
     base64: Option<String>,
-    content_type: Option<HeaderText>,
-    content_encoding: Option<HeaderText>,
+    content_type: Option<HeaderText<'static>>,
+    content_encoding: Option<HeaderText<'static>>,
     #[serde(alias = "metadata")]
-    meta: BTreeMap<String, HeaderText>,
+    meta: BTreeMap<String, HeaderText<'static>>,
     expires: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(untagged)]
-enum HeaderText {
-    Text(String),
-    Encoded { base64: String },
 }
 
 /// `null` is a value like any other.
@@ -53,22 +45,18 @@ impl Stored {
 
     fn value(self) -> Result<Option<Value>> {
         let text = self.value.map(|json| String::from(Box::<str>::from(json))).or(self.text);
-        let data = self.base64.map(|base64| HeaderText::Encoded { base64 }).or(text.map(HeaderText::Text));
+        let data =
+            self.base64.map(|base64| HeaderText::Encoded { base64 }).or(text.map(|text| HeaderText::Text(text.into())));
         let Some(data) = data else { return Ok(None) };
-        let content_type = self.content_type.map(HeaderText::bytes).transpose()?;
-        let mut value = Value::new(data.bytes()?, content_type.unwrap_or_default());
-        value.content_encoding = self.content_encoding.map(HeaderText::bytes).transpose()?;
-        value.meta = self.meta.into_iter().map(|(name, text)| Ok((name, text.bytes()?))).collect::<Result<_>>()?;
+        let content_type = self.content_type.map(bytes).transpose()?;
+        let mut value = Value::new(bytes(data)?, content_type.unwrap_or_default());
+        value.content_encoding = self.content_encoding.map(bytes).transpose()?;
+        value.meta = self.meta.into_iter().map(|(name, text)| Ok((name, bytes(text)?))).collect::<Result<_>>()?;
         value.expires = self.expires.map(|time| time.parse()).transpose().map_err(Error::not_rondo)?;
         Ok(Some(value))
     }
 }
 
-impl HeaderText {
-    fn bytes(self) -> Result<Bytes> {
-        match self {
-            Self::Text(text) => Ok(text.into()),
-            Self::Encoded { base64 } => Ok(STANDARD.decode(base64).map_err(Error::not_rondo)?.into()),
-        }
-    }
+fn bytes(text: HeaderText<'_>) -> Result<Bytes> {
+    text.decode().map(Bytes::from).map_err(Error::not_rondo)
 }

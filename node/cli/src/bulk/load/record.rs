@@ -1,9 +1,8 @@
 //! What the readers of all formats produce, and its check with the rules of the nodes.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use jiff::Timestamp;
+use rondo_api::ValueForm;
 use rondo_lines::batch::check_put;
 use rondo_storage::Key;
 
@@ -59,11 +58,8 @@ impl Entry {
     /// The value is a text if it is UTF-8 without other control characters than white space.
     pub(super) fn bytes(key: String, value: &[u8]) -> Self {
         let is_binary = value.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
-        let field = match std::str::from_utf8(value) {
-            Ok(text) if !is_binary => ("text", quoted(text)),
-            _ => ("base64", quoted(&STANDARD.encode(value))),
-        };
-        Self { bucket: None, key, content: vec![field] }
+        let form = if is_binary { ValueForm::Base64(value) } else { ValueForm::readable(value, "") };
+        Self { bucket: None, key, content: vec![(form.name(), serde_json::json!(form).to_string())] }
     }
 
     pub(super) fn check(self, line: u64, options: &ReadOptions) -> Result<Record, String> {

@@ -5,13 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-pub(crate) use rondo_api::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
+use rondo_api::ValueForm;
+pub(crate) use rondo_api::{DEFAULT_TYPE, push, rfc3339, timestamp};
 pub(crate) use rondo_lines::content_type;
 use rondo_storage::versions::{ETag, Metadata, Sibling};
-use serde::de::IgnoredAny;
 
 /// Content type of a list.
 pub(crate) const LIST_TYPE: &str = "application/vnd.rondo.siblings+json";
@@ -84,15 +82,7 @@ pub(crate) fn push_metadata(out: &mut Vec<u8>, metadata: impl Iterator<Item = (S
 
 /// `"value":…` for JSON that parses, `"text":…` for other UTF-8, `"base64":…` otherwise.
 pub(crate) fn push_value(out: &mut Vec<u8>, value: &Bytes, content_type: &str) {
-    match std::str::from_utf8(value) {
-        Ok(text) if is_json(content_type) && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
-            out.extend_from_slice(b"\"value\":");
-            // The response may be a line of NDJSON. JSON has line ends only between its tokens.
-            out.extend(text.trim_ascii().bytes().filter(|byte| !matches!(byte, b'\n' | b'\r')));
-        }
-        Ok(text) => push(out, "text", &text),
-        Err(_) => push(out, "base64", &STANDARD.encode(value)),
-    }
+    ValueForm::readable(value, content_type).push(out);
 }
 
 #[cfg(test)]
