@@ -4,4 +4,5 @@ pub(crate) mod backup;
 pub(crate) mod dump;
 pub(crate) mod input;
 pub(crate) mod load;
+mod nodes;
 pub(crate) mod restore;

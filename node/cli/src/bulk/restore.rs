@@ -2,7 +2,6 @@
 
 mod batch;
 mod compare;
-mod nodes;
 mod plan;
 mod properties;
 mod report;
@@ -12,10 +11,10 @@ mod write;
 
 use std::time::Instant;
 
-use self::nodes::Nodes;
 use self::plan::Plan;
 use self::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
+use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 

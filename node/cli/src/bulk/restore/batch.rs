@@ -6,8 +6,8 @@ use rondo_lines::push_version;
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Sibling;
 
-use super::nodes::{Nodes, given_up};
 use super::plan::{BucketPlan, Writing};
+use crate::bulk::nodes::{Nodes, given_up};
 use crate::terminal::failure::Failure;
 
 /// What became of a line.

@@ -11,9 +11,9 @@ use rondo_lines::content_type;
 use rondo_storage::versions::Sibling;
 use serde::Serialize;
 
-use super::nodes::Nodes;
 use super::plan::BucketPlan;
 use super::selection::{Entry, Selection};
+use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 

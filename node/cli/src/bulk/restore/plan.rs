@@ -11,11 +11,11 @@ use rondo_storage::versions::Conflict;
 use serde_json::{Map, Value};
 
 use super::compare::{self, Comparison};
-use super::nodes::Nodes;
 use super::properties::{self, Properties};
 use super::selection::{Selection, refuse};
 use super::tokens::Tokens;
 use crate::bulk::backup::arguments::RestoreArgs;
+use crate::bulk::nodes::Nodes;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;

@@ -7,7 +7,7 @@ use rondo_client::encoded;
 use rondo_coordinator::{Bucket, TrafficLimits};
 use serde_json::{Map, Value, json};
 
-use super::nodes::Nodes;
+use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 
 /// A limit that is lifted. The odd number shows the next restore that one was interrupted.

@@ -6,8 +6,8 @@ use rondo_backup::{BackupReader, Damage};
 use rondo_client::Endpoint;
 use serde_json::json;
 
-use super::nodes::Nodes;
 use crate::bulk::backup::definitions;
+use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 
 #[derive(Debug, Default)]

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::batch::{self, Outcome};
-use super::nodes::Nodes;
 use super::plan::{Plan, Writing};
 use super::selection::{Entries, Entry, Selection};
+use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
