@@ -8,7 +8,6 @@ mod dynamodb;
 mod exports;
 mod json;
 pub(crate) mod lines;
-mod progress;
 pub(crate) mod record;
 mod rows;
 pub(crate) mod send;
@@ -23,7 +22,7 @@ use serde_json::json;
 use self::arguments::LoadArgs;
 use self::lines::{Lines, Totals};
 use self::record::DEFAULT_BUCKET;
-use self::send::{LoadPlan, Summary};
+use self::send::Summary;
 use crate::bulk::input;
 use crate::connection::client::{PATIENCE, call};
 use crate::terminal::failure::Failure;
@@ -38,14 +37,8 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     }
     // Fail before the progress bar appears if no node is reachable.
     call(&args.target.endpoint, Request::get("/livez"), PATIENCE).await?;
-    let plan = LoadPlan {
-        endpoints: args.target.endpoint.clone(),
-        bucket: args.read.bucket.clone().unwrap_or_else(|| DEFAULT_BUCKET.into()),
-        w: args.write.w.clone(),
-        concurrency: args.write.concurrency,
-        retry_for: args.write.retry_for,
-    };
-    let summary = send::send(lines, totals, plan).await?;
+    let bucket = args.read.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
+    let summary = send::send(lines, totals, bucket, &args.target.endpoint, &args.write).await?;
     show(args, &summary)?;
     let changed = totals.is_some_and(|checked| checked != summary.totals);
     if changed {

@@ -1,40 +1,24 @@
-//! Sends records over all endpoints, several at a time.
+//! Sends the records of a load.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use http::Method;
-use rondo_client::{BatchLine, Client, Endpoint, Request};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::task::JoinSet;
+use rondo_client::{BatchLine, Endpoint, Request};
+use tokio::sync::{mpsc, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::lines::{BadLine, Lines, Totals};
-use super::progress::Progress;
 use super::record::{Record, RecordKind};
-use crate::connection::client::connect;
+use crate::arguments::BulkWrite;
+use crate::bulk::nodes::{Job, Nodes};
 use crate::terminal::failure::Failure;
+use crate::terminal::progress::Progress;
 
-/// Memory limit for values in KiB, at any concurrency.
-const MEMORY_KIB_MAX: usize = 64 << 10;
-/// Number of records that may wait for one worker.
+/// Number of records that are read ahead.
 const WAITING_MAX: usize = 4;
-/// Time limit for a response. A node's own deadline is 5 s, so one that takes longer hangs.
-const PATIENCE: Duration = Duration::from_secs(10);
-
-/// Parameters of a load.
-#[derive(Clone, Debug)]
-pub(crate) struct LoadPlan {
-    pub(crate) endpoints: Vec<Endpoint>,
-    /// The bucket of plain records. The others name theirs.
-    pub(crate) bucket: String,
-    pub(crate) w: Option<String>,
-    pub(crate) concurrency: u16,
-    /// How long to retry one record.
-    pub(crate) retry_for: Duration,
-}
 
 /// Result of a load.
 #[derive(Clone, Debug, Default)]
@@ -44,47 +28,48 @@ pub(crate) struct Summary {
     pub(crate) retries: u64,
     /// Why records of a dump or an export were missing.
     pub(crate) incomplete: Option<String>,
-    /// Whether a record went to another bucket than that of the plan.
+    /// Whether a record went to another bucket than plain records do.
     pub(crate) has_other_buckets: bool,
-}
-
-/// State that the workers share.
-struct Run {
-    plan: LoadPlan,
-    progress: Progress,
-    has_other_buckets: AtomicBool,
-}
-
-/// A record to send, with its part of the memory limit.
-struct Job {
-    record: Record,
-    _memory: OwnedSemaphorePermit,
 }
 
 /// Sends every record. The run ends at the first record that is not acknowledged in time, and at the first one that is
 /// refused. Records that were acknowledged stay stored.
 ///
-/// Records with the same key go to the same worker, in their order. Two at a time would be concurrent writes.
-/// `expected` is `None` if the lines cannot be read twice.
-pub(crate) async fn send(lines: Lines, expected: Option<Totals>, plan: LoadPlan) -> Result<Summary, Failure> {
-    let started = Instant::now();
-    let client = connect(&plan.endpoints)?.retrying_for(plan.retry_for).with_attempt_timeout(PATIENCE);
-    let run = Arc::new(Run { plan, progress: Progress::new(expected), has_other_buckets: false.into() });
-    let mut workers = JoinSet::new();
-    let mut queues = Vec::new();
-    for index in 0..run.plan.concurrency.into() {
-        let (queue, jobs) = mpsc::channel(WAITING_MAX);
-        queues.push(queue);
-        workers.spawn(Arc::clone(&run).work(client.via(index), jobs));
-    }
-    let done = tokio::try_join!(run.deal(lines, queues), all(&mut workers));
-    run.progress.finish();
-    let totals = run.progress.totals();
-    let stopped = |why| Failure::Failed(format!("{why}\nstopped after {} records were acknowledged", totals.records));
-    let (incomplete, ()) = done.map_err(stopped)?;
-    let retries = client.retries();
-    let has_other_buckets = run.has_other_buckets.load(Ordering::Relaxed);
-    Ok(Summary { totals, has_other_buckets, duration: started.elapsed(), retries, incomplete })
+/// `expected` is `None` if the lines cannot be read twice. `bucket` is that of plain records. The others name theirs.
+pub(crate) async fn send(
+    lines: Lines,
+    expected: Option<Totals>,
+    bucket: &str,
+    endpoints: &[Endpoint],
+    options: &BulkWrite,
+) -> Result<Summary, Failure> {
+    let (started, nodes) = (Instant::now(), Nodes::new(endpoints, options)?);
+    let so_far = RefCell::new((Summary::default(), Progress::new(expected.map(|all| all.records), "records")));
+    let (mut records, end) = read(lines);
+    let jobs = stream::poll_fn(|context| records.poll_recv(context)).map(|record| {
+        let content = record.map_err(|error| Failure::Failed(error.to_string()))?;
+        Ok(Job { bytes: content.value.len() as u64, lane: Some(xxh3_64(content.key.as_bytes()) as u16), content })
+    });
+    let write = async |record: Record| {
+        let began = Instant::now();
+        put(&nodes, bucket, &record).await.map_err(|error| not_stored(&record, &error, began.elapsed()))?;
+        let (Summary { totals, has_other_buckets, .. }, progress) = &mut *so_far.borrow_mut();
+        *totals = Totals { records: totals.records + 1, bytes: totals.bytes + record.bytes };
+        *has_other_buckets |= record.bucket.is_some_and(|named| named != bucket);
+        progress.set(totals.records, Some(totals.bytes));
+        Ok(())
+    };
+    let done = nodes.write_all(jobs, write).await;
+    let (summary, progress) = so_far.into_inner();
+    progress.finish();
+    let stopped = format!("stopped after {} records were acknowledged", summary.totals.records);
+    done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
+    Ok(Summary {
+        duration: started.elapsed(),
+        retries: nodes.retries(),
+        incomplete: end.await.unwrap_or_default(),
+        ..summary
+    })
 }
 
 /// Reads the lines in a thread of its own, because stdin can make it wait. The second value is [`Lines::incomplete`].
@@ -100,60 +85,21 @@ fn read(mut lines: Lines) -> (mpsc::Receiver<Result<Record, BadLine>>, oneshot::
     (received, end)
 }
 
-async fn all(workers: &mut JoinSet<Result<(), String>>) -> Result<(), String> {
-    while let Some(ended) = workers.join_next().await {
-        ended.expect("a worker neither panics nor is cancelled")?;
+async fn put(nodes: &Nodes<'_>, bucket: &str, record: &Record) -> rondo_client::Result<()> {
+    let (client, w) = (nodes.next(), nodes.options.w.as_deref());
+    if record.kind == RecordKind::Operation {
+        return client.batch([BatchLine::raw(with_w(&record.value, w))]).await?.remove(0).map(drop);
     }
-    Ok(())
+    let request = Request::object(Method::PUT, bucket, &record.key).optional("Rondo-W", w);
+    let request = request.header("Content-Type", "application/json").body(record.value.clone());
+    client.send(&request).await?.successful().map(drop)
 }
 
-impl Run {
-    /// Passes each record to the worker of its key. Stops if a worker has ended: that worker returns the error.
-    ///
-    /// Returns [`Lines::incomplete`].
-    async fn deal(&self, lines: Lines, queues: Vec<mpsc::Sender<Job>>) -> Result<Option<String>, String> {
-        let memory = Arc::new(Semaphore::new(MEMORY_KIB_MAX));
-        let (mut records, lines) = read(lines);
-        while let Some(record) = records.recv().await {
-            let record = record.map_err(|error| error.to_string())?;
-            let is_elsewhere = record.bucket.as_ref().is_some_and(|bucket| *bucket != self.plan.bucket);
-            self.has_other_buckets.fetch_or(is_elsewhere, Ordering::Relaxed);
-            let kib = (record.value.len() / 1_024 + 1).min(MEMORY_KIB_MAX) as u32;
-            let permit = Arc::clone(&memory).acquire_many_owned(kib).await.expect("the semaphore is never closed");
-            let worker = xxh3_64(record.key.as_bytes()) as usize % queues.len();
-            if queues[worker].send(Job { record, _memory: permit }).await.is_err() {
-                return Ok(None);
-            }
-        }
-        Ok(lines.await.unwrap_or_default())
-    }
-
-    async fn work(self: Arc<Self>, client: Client, mut jobs: mpsc::Receiver<Job>) -> Result<(), String> {
-        while let Some(job) = jobs.recv().await {
-            let record = &job.record;
-            let place = record.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
-            let describe = |why| format!("line {}: key {:?}{place}: {why}", record.line, record.key);
-            let started = Instant::now();
-            self.put(&client, record).await.map_err(|error| match error.may_pass() {
-                true => {
-                    describe(format!("given up after {:.0} s; last error: {error}", started.elapsed().as_secs_f32()))
-                }
-                false => describe(error.message().into()),
-            })?;
-            self.progress.add(record.bytes);
-        }
-        Ok(())
-    }
-
-    async fn put(&self, client: &Client, record: &Record) -> rondo_client::Result<()> {
-        let w = self.plan.w.as_deref();
-        if record.kind == RecordKind::Operation {
-            return client.batch([BatchLine::raw(with_w(&record.value, w))]).await?.remove(0).map(drop);
-        }
-        let request = Request::object(Method::PUT, &self.plan.bucket, &record.key).optional("Rondo-W", w);
-        let request = request.header("Content-Type", "application/json").body(record.value.clone());
-        client.send(&request).await?.successful().map(drop)
-    }
+fn not_stored(record: &Record, error: &rondo_client::Error, took: Duration) -> Failure {
+    let place = record.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
+    let given_up = format!("given up after {:.0} s; last error: {error}", took.as_secs_f32());
+    let why = if error.may_pass() { &given_up } else { error.message() };
+    Failure::Failed(format!("line {}: key {:?}{place}: {why}", record.line, record.key))
 }
 
 /// Adds W to a line of a batch.
@@ -202,18 +148,14 @@ mod tests {
         String::from_utf8(text).unwrap()
     }
 
-    fn plan(endpoints: Vec<Endpoint>, retry_for: Duration) -> LoadPlan {
-        let (bucket, w) = ("b".into(), Some("2".into()));
-        LoadPlan { endpoints, bucket, w, concurrency: 1, retry_for }
-    }
-
     fn lines(text: &str) -> Lines {
         Lines::over("f", Box::new(Cursor::new(text.to_owned())), Some("b"), 1_000).unwrap()
     }
 
     async fn load(endpoints: Vec<Endpoint>, retry_for: Duration) -> Result<Summary, Failure> {
         let expected = Some(Totals { records: 1, bytes: 1 });
-        send(lines("{\"key\":\"a\",\"value\":1}\n"), expected, plan(endpoints, retry_for)).await
+        let options = BulkWrite { w: Some("2".into()), concurrency: 1, retry_for };
+        send(lines("{\"key\":\"a\",\"value\":1}\n"), expected, "b", &endpoints, &options).await
     }
 
     #[tokio::test]

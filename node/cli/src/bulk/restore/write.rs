@@ -4,14 +4,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::{TryStreamExt, stream};
+use futures_util::stream;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use super::batch::{self, Outcome};
 use super::plan::{Plan, Writing};
 use super::selection::{Entries, Entry, Selection};
-use crate::bulk::nodes::Nodes;
+use crate::bulk::nodes::{Job, Nodes};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
@@ -19,8 +18,6 @@ use crate::terminal::progress::Progress;
 const BATCH_KEYS_MAX: usize = 8;
 /// A batch ends once its values have this many bytes.
 const BATCH_BYTES: u64 = 64 << 10;
-/// Maximum size of the values in flight, at any concurrency.
-const IN_FLIGHT_BYTES_MAX: u64 = 32 << 20;
 /// Number of refused keys that are named. Further ones are only counted.
 const NAMED_MAX: usize = 20;
 
@@ -47,14 +44,12 @@ struct Run<'a> {
 pub(super) async fn all(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -> Result<Written, Failure> {
     let run =
         &Run { plan, nodes, written: Mutex::default(), progress: Progress::new(Some(plan.keys()), "keys").into() };
-    let (memory, mut entries) = (&Semaphore::new(IN_FLIGHT_BYTES_MAX as usize), selection.entries());
+    let mut entries = selection.entries();
     let batches = stream::try_unfold(&mut entries, |entries| async move {
-        let (batch, bytes) = run.next_batch(entries).await?;
-        let permit = memory.acquire_many(bytes.min(IN_FLIGHT_BYTES_MAX) as u32).await;
-        Ok((!batch.is_empty()).then_some(((batch, permit), entries)))
+        let (content, bytes) = run.next_batch(entries).await?;
+        Ok((!content.is_empty()).then_some((Job { content, bytes, lane: None }, entries)))
     });
-    let write = |(batch, permit)| async move { run.write(batch).await.map(|()| drop(permit)) };
-    batches.try_for_each_concurrent(usize::from(nodes.options.concurrency), write).await?;
+    nodes.write_all(batches, async |batch| run.write(batch).await).await?;
     match entries.objects.damage.files.into_iter().find(|file| !plan.damage.files.contains(file)) {
         Some(file) => Err(Failure::Failed(format!("the backup has changed since it was checked: {file}"))),
         None => Ok(std::mem::take(&mut run.written.lock())),

@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::super::local::LocalCluster;
 use super::super::transcript::Curl;
 use super::{BUCKET, packages};
+use crate::arguments::BulkWrite;
 use crate::bulk::load::record::Record;
-use crate::bulk::load::send::{LoadPlan, send};
+use crate::bulk::load::send::send;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
 
@@ -52,10 +53,9 @@ impl Demo<'_> {
         let endpoints: Vec<_> = self.cluster.nodes.iter().map(|node| node.endpoint.clone()).collect();
         let names: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
         print(&format!("  $ rondo load packages.jsonl --bucket {BUCKET} --w 2 --endpoint {}", names.join(",")))?;
-        let (bucket, w, retry_for) = (BUCKET.into(), Some("2".into()), SETTLE_WITHIN);
-        let plan = LoadPlan { endpoints, bucket, w, concurrency: 32, retry_for };
+        let options = BulkWrite { w: Some("2".into()), concurrency: 32, retry_for: SETTLE_WITHIN };
         let totals = packages()?.check()?;
-        let summary = send(packages()?, Some(totals), plan).await?;
+        let summary = send(packages()?, Some(totals), BUCKET, &endpoints, &options).await?;
         let (records, seconds) = (summary.totals.records, summary.duration.as_secs_f64());
         print(&format!("    {records} records in {seconds:.2} s, {:.0} records/s", records as f64 / seconds.max(1e-6)))
     }
