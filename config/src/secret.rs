@@ -1,10 +1,12 @@
 //! The cluster secret, with which nodes prove to each other that they belong to the cluster.
 
 use std::fmt::{self, Write as _};
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
 
 /// The content of a secret file: the secret that nodes prove, without white space around it. While the cluster changes
 /// its secret, a second one that they accept as well follows on a new line. Secrets are never printed.
@@ -186,11 +188,10 @@ fn hexadecimal(random: &[u8; 32]) -> String {
 
 /// Writes the file completely and durably, or not at all.
 fn write_new(path: &Path, random: &[u8; 32]) -> io::Result<()> {
-    let (file, temporary) = write_beside(path, &format!("{}\n", hexadecimal(random)))?;
-    // Unlike a rename, a link never replaces an existing file.
-    let linked = file.sync_all().and_then(|()| fs::hard_link(&temporary, path));
-    fs::remove_file(&temporary)?;
-    linked?;
+    let mut new = NamedTempFile::new_in(folder(path))?;
+    writeln!(new, "{}", hexadecimal(random))?;
+    new.as_file().sync_all()?;
+    new.persist_noclobber(path)?;
     File::open(folder(path))?.sync_all()
 }
 
@@ -198,29 +199,13 @@ fn write_new(path: &Path, random: &[u8; 32]) -> io::Result<()> {
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     // If the path is a link, the link stays.
     let (path, before) = (fs::canonicalize(path)?, fs::metadata(path)?);
-    let (file, temporary) = write_beside(&path, text)?;
-    let replaced = fchown(&file, Some(before.uid()), Some(before.gid()))
-        .and_then(|()| file.set_permissions(before.permissions()))
-        .and_then(|()| file.sync_all())
-        .and_then(|()| fs::rename(&temporary, &path));
-    if replaced.is_err() {
-        fs::remove_file(&temporary)?;
-    }
-    replaced?;
+    let mut new = NamedTempFile::new_in(folder(&path))?;
+    new.write_all(text.as_bytes())?;
+    fchown(&new, Some(before.uid()), Some(before.gid()))?;
+    new.as_file().set_permissions(before.permissions())?;
+    new.as_file().sync_all()?;
+    new.persist(&path)?;
     File::open(folder(&path))?.sync_all()
-}
-
-/// Writes a temporary file in the same folder, for its owner only. Its name contains the process id.
-fn write_beside(path: &Path, text: &str) -> io::Result<(File, PathBuf)> {
-    let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
-    name.push(format!(".{}.new", std::process::id()));
-    let temporary = path.with_file_name(name);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    if let Err(error) = file.write_all(text.as_bytes()) {
-        fs::remove_file(&temporary)?;
-        return Err(error);
-    }
-    Ok((file, temporary))
 }
 
 fn folder(path: &Path) -> &Path {

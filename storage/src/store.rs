@@ -60,6 +60,7 @@ pub use buckets::generations::{BucketRule, BucketRules};
 pub use buckets::late_writes::LateWrite;
 pub use change::{BlindPut, Change, MergeOutcome, Updated};
 pub use condition::Condition;
+pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
 pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, judge_start};
 pub use directory::{DataDirectory, FORMAT, SEEDS_FILE};

@@ -59,18 +59,10 @@ impl Latency {
     }
 
     fn quantile(&self, quantile: f64) -> Option<Duration> {
-        let counts: [u32; BUCKETS] = std::array::from_fn(|index| self.buckets[index].load(Ordering::Relaxed));
-        let total: u32 = counts.iter().sum();
-        if total < SAMPLES_MIN {
-            return None;
-        }
-        let rank = (f64::from(total) * quantile).ceil() as u32;
-        let mut counted = 0;
-        let index = counts.iter().position(|count| {
-            counted += count;
-            counted >= rank
-        });
-        index.map(upper_bound)
+        let mut up_to = self.buckets.each_ref().map(|count| f64::from(count.load(Ordering::Relaxed)));
+        (1..BUCKETS).for_each(|bucket| up_to[bucket] += up_to[bucket - 1]);
+        let (bucket, _) = latency_window::quantile_place(&up_to, quantile)?;
+        (up_to[BUCKETS - 1] >= f64::from(SAMPLES_MIN)).then(|| upper_bound(bucket))
     }
 }
 

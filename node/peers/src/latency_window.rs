@@ -83,13 +83,13 @@ pub(super) fn begin_us(bin: usize) -> f64 {
 #[derive(Clone, Debug)]
 pub struct Latencies {
     /// Cumulative count: operations in this bin and those before it.
-    up_to: [u64; BINS],
+    up_to: [f64; BINS],
 }
 
 impl Latencies {
     /// Times without any operation.
     pub fn none() -> Self {
-        Self { up_to: [0; BINS] }
+        Self { up_to: [0.0; BINS] }
     }
 
     /// The times of all these histograms together.
@@ -98,7 +98,7 @@ impl Latencies {
         let mut up_to = Self::none().up_to;
         let is_recent = |period: &&Period| (current - 1..=current).contains(&period.number.load(Relaxed));
         for period in recents.into_iter().flat_map(|recent| &recent.periods).filter(is_recent) {
-            up_to.iter_mut().zip(&period.bins).for_each(|(count, bin)| *count += u64::from(bin.load(Relaxed)));
+            up_to.iter_mut().zip(&period.bins).for_each(|(count, bin)| *count += f64::from(bin.load(Relaxed)));
         }
         (1..BINS).for_each(|bin| up_to[bin] += up_to[bin - 1]);
         Self { up_to }
@@ -106,21 +106,23 @@ impl Latencies {
 
     /// The number of operations.
     pub fn count(&self) -> u64 {
-        self.up_to[BINS - 1]
+        self.up_to[BINS - 1] as u64
     }
 
     /// The time that this share (0 to 1) of the operations did not exceed, ms. 0 if there are no operations.
     pub fn quantile_ms(&self, share: f64) -> f64 {
-        let rank = share * self.count() as f64;
-        let bin = self.up_to.partition_point(|&count| (count as f64) < rank).min(BINS - 1);
-        let before = bin.checked_sub(1).map_or(0, |before| self.up_to[before]);
-        let inside = (self.up_to[bin] - before) as f64;
-        if inside == 0.0 {
-            return 0.0;
-        }
-        let (begin, end) = (begin_us(bin), begin_us(bin + 1));
-        (begin + (end - begin) * (rank - before as f64).max(0.0) / inside) / 1e3
+        let Some((bin, part)) = quantile_place(&self.up_to, share) else { return 0.0 };
+        (begin_us(bin) + (begin_us(bin + 1) - begin_us(bin)) * part) / 1e3
     }
+}
+
+/// The class of a cumulative histogram that has a quantile, and the part of that class (0 to 1) below it. `None` if the
+/// class is empty.
+pub fn quantile_place(up_to: &[f64], share: f64) -> Option<(usize, f64)> {
+    let rank = share * up_to.last()?;
+    let class = up_to.partition_point(|&count| count < rank).min(up_to.len() - 1);
+    let before = class.checked_sub(1).map_or(0.0, |before| up_to[before]);
+    (up_to[class] > before).then(|| (class, (rank - before) / (up_to[class] - before)))
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub use control::Control;
 pub use error::PeerError;
 pub use handshake::{HANDSHAKE_VERSION, WireVersions};
 pub use identity::{Identity, Secret};
-pub use latency_window::{Latencies, LatencyWindow};
+pub use latency_window::{Latencies, LatencyWindow, quantile_place};
 pub use options::{ClassOptions, PeerOptions, ServerOptions};
 pub use refusal::{Cause, Refused};
 pub use resolver::Resolver;

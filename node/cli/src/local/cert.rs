@@ -1,8 +1,8 @@
 //! `rondo cert`: a private certificate authority, and certificates that it signs.
 
-use std::fs::{self, DirBuilder, OpenOptions};
+use std::fs::{DirBuilder, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -149,10 +149,9 @@ fn refused(of: &Path) -> impl Fn(rcgen::Error) -> Failure + use<> {
 
 /// Replaces a file at once, so that a node never reads half of it.
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let unfinished = path.with_extension("new");
-    let _ = fs::remove_file(&unfinished);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&unfinished)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&unfinished, path)
+    let folder = path.parent().unwrap_or(path);
+    let mut new = tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(folder)?;
+    new.write_all(text.as_bytes())?;
+    new.as_file().sync_all()?;
+    Ok(new.persist(path).map(drop)?)
 }

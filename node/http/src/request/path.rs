@@ -58,24 +58,12 @@ pub(crate) fn decode(raw: &str) -> Result<Cow<'_, str>, Problem> {
     if !raw.contains('%') {
         return Ok(Cow::Borrowed(raw));
     }
-    let mut bytes = Vec::with_capacity(raw.len());
-    let mut rest = raw.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        rest = after;
-        if first != b'%' {
-            bytes.push(first);
-            continue;
-        }
-        let digits = after.first_chunk::<2>().and_then(|[high, low]| Some(hex(*high)? << 4 | hex(*low)?));
-        bytes.push(digits.ok_or_else(|| Problem::new(Kind::BadRequest, bad_encoding(raw)))?);
-        rest = &after[2..];
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !raw.split('%').skip(1).all(is_escape) {
+        return Err(Problem::new(Kind::BadRequest, bad_encoding(raw)));
     }
     let not_text = |_| Problem::new(Kind::BadRequest, "the path or parameter is not valid UTF-8 after decoding");
-    String::from_utf8(bytes).map(Cow::Owned).map_err(not_text)
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).map(|value| value as u8)
+    percent_encoding::percent_decode_str(raw).decode_utf8().map_err(not_text)
 }
 
 fn bad_encoding(raw: &str) -> String {

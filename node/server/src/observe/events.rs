@@ -11,7 +11,7 @@ pub(crate) mod inherit;
 use parking_lot::Mutex;
 use rondo_ring::Topology;
 use rondo_ring::topology::{Role, TopologyMember};
-use rondo_storage::store::WallClock;
+use rondo_storage::store::{WallClock, replace_with_room};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -243,13 +243,8 @@ impl Writer {
     /// Replaces the file. After a crash it has the old or the new content.
     fn replace(&self, text: &[u8]) -> io::Result<File> {
         let path = self.directory.join(FILE);
-        let temporary = path.with_extension("new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(text)?;
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(&self.directory)?.sync_all()?;
-        Ok(file)
+        replace_with_room(&path, text).map_err(io::Error::other)?;
+        File::options().append(true).open(path)
     }
 }
 

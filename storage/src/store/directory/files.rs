@@ -58,7 +58,8 @@ fn keep_reserve(reserve: &Path) {
     }
 }
 
-fn replace_with_room(path: &Path, content: &[u8]) -> Result<(), DirectoryError> {
+/// Replaces a file, durably, without the reserve for a full disk. After a crash it has the old or the new content.
+pub fn replace_with_room(path: &Path, content: &[u8]) -> Result<(), DirectoryError> {
     let temporary = path.with_extension("new");
     // What a failed attempt has written would take the space that the next one needs.
     write_whole(&temporary, content).inspect_err(|_| drop(fs::remove_file(&temporary)))?;

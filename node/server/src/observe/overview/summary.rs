@@ -110,16 +110,11 @@ fn requests(rates: &[f64]) -> Requests {
 
 /// A quantile of a histogram. Within its class it is interpolated, as `histogram_quantile` of Prometheus does.
 fn quantile_ms(rates: &[f64], share: f64) -> Option<f64> {
-    let mut wanted = share * rates.iter().sum::<f64>();
-    for (class, &rate) in rates.iter().enumerate() {
-        if rate > 0.0 && wanted <= rate {
-            let lower_us = class.checked_sub(1).map_or(0, |below| BOUNDS_US[below]);
-            let width_us = BOUNDS_US.get(class).map_or(0, |upper_us| upper_us - lower_us);
-            return Some(rounded((lower_us as f64 + width_us as f64 * wanted / rate) / 1e3));
-        }
-        wanted -= rate;
-    }
-    None
+    let up_to: Vec<f64> = (1..=rates.len()).map(|end| rates[..end].iter().sum()).collect();
+    let (class, part) = rondo_peers::quantile_place(&up_to, share)?;
+    let lower_us = class.checked_sub(1).map_or(0, |below| BOUNDS_US[below]);
+    let width_us = BOUNDS_US.get(class).map_or(0, |upper_us| upper_us - lower_us);
+    Some(rounded((lower_us as f64 + width_us as f64 * part) / 1e3))
 }
 
 fn hot_buckets(reports: &[&NodeReport], is_shown: impl Fn(&str) -> bool) -> Vec<HotBucket> {
