@@ -3,11 +3,8 @@
 //! A tree of `serde_json::Value` can take a hundred times the size of its text, and serde's errors quote a wrong value in
 //! full. The parts of a [`Json`] only point into the text.
 
-use std::fmt;
-
 use bytes::Bytes;
-use serde::Deserializer as _;
-use serde::de::{self, MapAccess, SeqAccess, Visitor};
+use rondo_text::Container;
 use serde_json::value::RawValue;
 
 /// Longest text in a field that is no value, in bytes. It is also the default limit of a request's head.
@@ -99,7 +96,7 @@ impl Json {
         if !self.0.starts_with(b"{") {
             return Err(JsonError::Type("a JSON object"));
         }
-        let parts = self.parts(2 * count_max)?.ok_or(JsonError::Limit(count_max, "fields"))?;
+        let parts = self.parts(Container::Object, 2 * count_max, &JsonError::Limit(count_max, "fields"))?;
         let field = |[name, value]: &[Self; 2]| match name.text(name_bytes_max) {
             Err(JsonError::Limit(..)) => Err(JsonError::Limit(name_bytes_max, "bytes in the name of a field")),
             name => Ok((name?, value.clone())),
@@ -112,17 +109,19 @@ impl Json {
         if !self.0.starts_with(b"[") {
             return Err(JsonError::Type("a list"));
         }
-        self.parts(count_max)?.ok_or(JsonError::Limit(count_max, "items"))
+        self.parts(Container::Array, count_max, &JsonError::Limit(count_max, "items"))
     }
 
-    /// The items of a list, or the names and values of an object in turn. `None` if there are too many.
-    fn parts(&self, count_max: usize) -> Result<Option<Vec<Self>>, JsonError> {
-        let mut reader = serde_json::Deserializer::from_slice(&self.0);
-        match reader.deserialize_any(Parts { count_max }).and_then(|parts| reader.end().map(|()| parts)) {
-            Ok(parts) => Ok(Some(parts.iter().map(|part| Self(self.0.slice_ref(part.get().as_bytes()))).collect())),
-            Err(error) if error.is_data() => Ok(None),
-            Err(error) => Err(JsonError::Syntax(error.to_string())),
-        }
+    /// The items of a list, or the names and values of an object in turn.
+    fn parts<'a>(&'a self, of: Container, count_max: usize, too_many: &JsonError) -> Result<Vec<Self>, JsonError> {
+        let (mut reader, mut parts) = (serde_json::Deserializer::from_slice(&self.0), Vec::new());
+        let keep = |name: Option<&'a RawValue>, value| {
+            parts.extend(name.into_iter().chain([value]).map(|part| Self(self.0.slice_ref(part.get().as_bytes()))));
+            if parts.len() > count_max { Err(too_many.clone()) } else { Ok(()) }
+        };
+        let syntax = |error: serde_json::Error| JsonError::Syntax(error.to_string());
+        of.each(&mut reader, keep, syntax)?;
+        reader.end().map(|()| parts).map_err(syntax)
     }
 }
 
@@ -138,43 +137,6 @@ fn unescaped_bytes_min(escaped: &[u8]) -> usize {
         bytes += 1;
     }
     bytes
-}
-
-/// Collects the parts of a list or an object. Its only error is that there are too many.
-struct Parts {
-    count_max: usize,
-}
-
-impl Parts {
-    fn check<E: de::Error>(&self, parts: &[&RawValue]) -> Result<(), E> {
-        if parts.len() > self.count_max { Err(E::invalid_length(parts.len(), self)) } else { Ok(()) }
-    }
-}
-
-impl<'de> Visitor<'de> for Parts {
-    type Value = Vec<&'de RawValue>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {} parts", self.count_max)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
-        let mut parts = Vec::new();
-        while let Some(item) = items.next_element()? {
-            parts.push(item);
-            self.check(&parts)?;
-        }
-        Ok(parts)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
-        let mut parts = Vec::new();
-        while let Some((name, value)) = fields.next_entry::<&RawValue, &RawValue>()? {
-            parts.extend([name, value]);
-            self.check(&parts)?;
-        }
-        Ok(parts)
-    }
 }
 
 #[cfg(test)]

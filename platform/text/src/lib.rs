@@ -5,12 +5,14 @@
 //! - **T3** Keys, values and names are no words. They keep their letter case and their white space.
 
 mod encoding;
+mod parts;
 mod quantities;
 mod reader;
 mod terminal;
 mod words;
 
 pub use encoding::{Decoder, TextError, decode, without_mark};
+pub use parts::Container;
 pub use quantities::{duration, duration_in, size, whole};
 pub use reader::{Reader, read_file, read_pem};
 pub use terminal::{printable, printable_lines};

@@ -1,10 +1,9 @@
 //! Reads JSON one level at a time, each within the limits. Numbers stay text, so that no digit changes.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
-use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use rondo_text::Container;
 use serde_json::value::RawValue;
 
 use super::entries::{Entries, Entry, Kind};
@@ -152,37 +151,11 @@ fn members(object: &RawValue) -> Result<BTreeMap<String, &RawValue>> {
 }
 
 /// Visits the members of an object with their names, or the items of an array. Other values have no parts.
-fn each<'a>(value: &'a RawValue, mut visit: impl FnMut(Option<String>, &'a RawValue) -> Result<()>) -> Result<()> {
+fn each<'a>(value: &'a RawValue, visit: impl FnMut(Option<String>, &'a RawValue) -> Result<()>) -> Result<()> {
     if !value.get().starts_with(['{', '[']) {
         return Ok(());
     }
-    let mut refusal = None;
-    let parts = Parts(|name, part| visit(name, part).map_err(|error| refusal = Some(error)).is_ok());
-    let read = serde_json::Deserializer::from_str(value.get()).deserialize_any(parts);
-    read.map_err(|_| refusal.unwrap_or_else(|| DocumentError::BadJson("a name has half of a surrogate pair".into())))
-}
-
-/// Passes each part to a function, until that returns false.
-struct Parts<F>(F);
-
-impl<'a, F: FnMut(Option<String>, &'a RawValue) -> bool> Visitor<'a> for Parts<F> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object or an array")
-    }
-
-    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> std::result::Result<(), A::Error> {
-        while let Some((name, member)) = map.next_entry()? {
-            self.0(Some(name), member).then_some(()).ok_or_else(|| Error::custom("refused"))?;
-        }
-        Ok(())
-    }
-
-    fn visit_seq<A: SeqAccess<'a>>(mut self, mut items: A) -> std::result::Result<(), A::Error> {
-        while let Some(item) = items.next_element()? {
-            self.0(None, item).then_some(()).ok_or_else(|| Error::custom("refused"))?;
-        }
-        Ok(())
-    }
+    let container = if value.get().starts_with('{') { Container::Object } else { Container::Array };
+    let invalid = |_| DocumentError::BadJson("a name has half of a surrogate pair".into());
+    container.each(&mut serde_json::Deserializer::from_str(value.get()), visit, invalid)
 }

@@ -1,8 +1,7 @@
 //! The fields of a JSON object, in their order and with their values exactly as they stand there.
 
-use std::fmt;
-
-use serde::de::{Error, MapAccess, Visitor};
+use rondo_text::Container;
+use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -58,25 +57,13 @@ impl<'a> Fields<'a> {
 
 impl<'de> Deserialize<'de> for Fields<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Fields(Vec::new()))
-    }
-}
-
-impl<'de> Visitor<'de> for Fields<'de> {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
-        while let Some(field) = map.next_entry()? {
-            if self.0.len() == FIELDS_MAX {
-                return Err(A::Error::custom(format!("at most {FIELDS_MAX} fields are allowed")));
-            }
-            self.0.push(field);
-        }
-        Ok(self)
+        let mut fields = Vec::new();
+        let keep = |name: Option<String>, value| {
+            fields.push((name.unwrap_or_default(), value));
+            let too_many = || Error::custom(format!("at most {FIELDS_MAX} fields are allowed"));
+            if fields.len() > FIELDS_MAX { Err(too_many()) } else { Ok(()) }
+        };
+        Container::Object.each(deserializer, keep, |error| error).map(|()| Self(fields))
     }
 }
 
@@ -125,6 +112,7 @@ fn cut(text: &str, characters: usize) -> String {
 /// Returns serde's message with its place within the record.
 pub(crate) fn explain(error: &serde_json::Error) -> String {
     match error.line() {
+        0 => cause(error),
         1 => format!("{} (column {})", cause(error), error.column()),
         line => format!("{} (line {line} of the record)", cause(error)),
     }
