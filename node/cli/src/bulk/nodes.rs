@@ -30,7 +30,7 @@ pub(super) struct Job<T> {
 }
 
 pub(super) struct Nodes<'a> {
-    client: Client,
+    pub(super) client: Client,
     pub(super) options: &'a BulkWrite,
     turn: Cell<usize>,
 }

@@ -48,7 +48,7 @@ pub(crate) async fn send(
     let (mut records, end) = read(lines);
     let jobs = stream::poll_fn(|context| records.poll_recv(context)).map(|record| {
         let content = record.map_err(|error| Failure::Failed(error.to_string()))?;
-        Ok(Job { bytes: content.value.len() as u64, lane: Some(xxh3_64(content.key.as_bytes()) as u16), content })
+        Ok(Job { bytes: content.value.len() as u64, lane: Some(lane(&content)), content })
     });
     let write = async |record: Record| {
         let began = Instant::now();
@@ -85,8 +85,13 @@ fn read(mut lines: Lines) -> (mpsc::Receiver<Result<Record, BadLine>>, oneshot::
     (received, end)
 }
 
+fn lane(record: &Record) -> u16 {
+    xxh3_64(record.key.as_bytes()) as u16
+}
+
 async fn put(nodes: &Nodes<'_>, bucket: &str, record: &Record) -> rondo_client::Result<()> {
-    let (client, w) = (nodes.next(), nodes.options.w.as_deref());
+    // The writes of a key go to one node. With W=1, another one might not know the previous write, and make a sibling.
+    let (client, w) = (nodes.client.via(lane(record).into()), nodes.options.w.as_deref());
     if record.kind == RecordKind::Operation {
         return client.batch([BatchLine::raw(with_w(&record.value, w))]).await?.remove(0).map(drop);
     }
@@ -182,7 +187,10 @@ mod tests {
         let (gone, serving) = node(vec![]).await;
         serving.await.unwrap();
         let (alive, _serving) = node(vec!["204 No Content"]).await;
-        let summary = load(vec![gone, alive], Duration::from_secs(30)).await.unwrap();
+        let mut endpoints = vec![gone, alive];
+        // The key decides which is asked first.
+        endpoints.rotate_left(xxh3_64(b"a") as usize % 2);
+        let summary = load(endpoints, Duration::from_secs(30)).await.unwrap();
         assert_eq!((summary.totals.records, summary.retries), (1, 1));
     }
 
