@@ -1,8 +1,9 @@
 //! What only Linux has, with a fallback for other Unix systems. The other crates use only what Linux and macOS share;
 //! `tests/tests/tidy` and `make macos` check that.
 //!
-//! Both modules have the same items, and pass the same tests on Linux.
+//! Both modules have the same items, and pass the same tests on Linux. [`mod@file`] is the same on all systems.
 
+pub mod file;
 #[cfg(all(target_os = "linux", any(test, not(feature = "portable"))))]
 mod linux;
 #[cfg(any(test, feature = "portable", not(target_os = "linux")))]

@@ -1,6 +1,5 @@
 //! Commands that run other programs. These get the user's umask, and not that of `rondo`.
 
-mod file;
 pub(crate) mod follow;
 pub(crate) mod hook;
 pub(crate) mod lock;

@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use rondo_client::{Client, Entry, Error, ErrorKind};
+use rondo_platform::file;
 use tokio::time::sleep;
 
-use super::{file, hook};
+use super::hook;
 use crate::arguments::Target;
 use crate::connection::client::for_keys;
 use crate::keys::object::name::ObjectName;

@@ -13,12 +13,12 @@ const MODE: u32 = 0o660;
 const LINKS_MAX: usize = 40;
 
 /// Fails if [`replace`] cannot succeed, for example because the folder is missing. Changes nothing.
-pub(super) fn check(path: &Path) -> io::Result<()> {
+pub fn check(path: &Path) -> io::Result<()> {
     beside(&resolved(path)?).map(drop)
 }
 
 /// Gives the file this content, durably. A reader sees the old content or the new one. Owner, mode and links to it stay.
-pub(super) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = resolved(path)?;
     let mut new = beside(&path)?;
     new.write_all(content)?;
