@@ -1,9 +1,9 @@
 //! The cluster secret, with which nodes prove to each other that they belong to the cluster.
 
 use std::fmt::{self, Write as _};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
@@ -127,7 +127,8 @@ impl ClusterSecret {
             Some((SecondSecret::Next, next)) => (format!("{next}\nprevious {first}\n"), Some(SecondSecret::Previous)),
             Some((SecondSecret::Previous, _)) => (format!("{first}\n"), None),
         };
-        replace(path, &text).map_err(|source| SecretError::Unchanged { path: path.into(), source })?;
+        rondo_platform::file::replace(path, text.as_bytes())
+            .map_err(|source| SecretError::Unchanged { path: path.into(), source })?;
         Ok(second)
     }
 
@@ -193,19 +194,6 @@ fn write_new(path: &Path, random: &[u8; 32]) -> io::Result<()> {
     new.as_file().sync_all()?;
     new.persist_noclobber(path)?;
     File::open(folder(path))?.sync_all()
-}
-
-/// Replaces the file at once and durably. It keeps its owner, group and mode.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    // If the path is a link, the link stays.
-    let (path, before) = (fs::canonicalize(path)?, fs::metadata(path)?);
-    let mut new = NamedTempFile::new_in(folder(&path))?;
-    new.write_all(text.as_bytes())?;
-    fchown(&new, Some(before.uid()), Some(before.gid()))?;
-    new.as_file().set_permissions(before.permissions())?;
-    new.as_file().sync_all()?;
-    new.persist(&path)?;
-    File::open(folder(&path))?.sync_all()
 }
 
 fn folder(path: &Path) -> &Path {

@@ -9,9 +9,9 @@ use rondo_client::{Request, encoded};
 use serde_json::json;
 
 use crate::arguments::Target;
-use crate::connection::client::{PATIENCE, call, fetch};
+use crate::connection::client::{PATIENCE, call};
 use crate::connection::credentials;
-use crate::operate::cluster::show;
+use crate::operate::cluster::report;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say, table};
 
@@ -99,11 +99,7 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
             let body = json!({"name": name, "scopes": scopes, "buckets": bucket, "expires": expires, "limits": limits});
             create(&target.target, &body.to_string()).await
         }
-        TokenCommand::Ls(AdminTarget { target, .. }) => {
-            let answer = fetch(&target.endpoint, "/v1/tokens").await?;
-            let list: AccessTokens = answer.json()?;
-            show(target, &answer, || listed(&list.tokens))
-        }
+        TokenCommand::Ls(of) => report(&of.target, "/v1/tokens", |list: &AccessTokens| listed(&list.tokens)).await,
         TokenCommand::Revoke { name, target } => {
             let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
             call(&target.target.endpoint, request, PATIENCE).await?.successful()?;

@@ -76,11 +76,6 @@ pub(crate) async fn call_unchecked(
     Ok(client.send_once_waiting(&request, timeout.unwrap_or(RETRY_FOR)).await?)
 }
 
-/// Begins a response that is read line by line.
-pub(crate) async fn open(endpoints: &[Endpoint], request: &Request) -> Result<Lines, Failure> {
-    Ok(for_streams(endpoints)?.open_once(request).await?)
-}
-
 /// The next line of a stream that is not continued elsewhere.
 pub(crate) async fn next_line(lines: &mut Lines) -> Result<Option<Bytes>, Failure> {
     lines.next().await.map_err(|error| Failure::Failed(format!("the response cannot be read: {error}")))

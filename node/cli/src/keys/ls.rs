@@ -7,7 +7,7 @@ use rondo_text::{printable, printable_lines};
 use serde::Deserialize;
 
 use crate::arguments::LsArgs;
-use crate::connection::client::{in_short, next_line, open};
+use crate::connection::client::{for_streams, in_short, next_line};
 use crate::keys::object::name::{not_empty, one_too_many};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print_bytes, say};
@@ -48,7 +48,7 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
         Output::Table if stdout().is_terminal() => Format::Table,
         Output::Table => Format::Keys,
     };
-    let mut lines = open(&args.target.endpoint, &request(args)?).await?;
+    let mut lines = for_streams(&args.target.endpoint)?.open_once(&request(args)?).await?;
     let mut out = String::new();
     if format == Format::Table {
         out.push_str(&row("BYTES", "SIBLINGS", "MODIFIED", "KEY"));

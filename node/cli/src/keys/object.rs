@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use rondo_api::ValueForm;
 use rondo_api::versions::SiblingList;
-use rondo_client::{Answer, Request, encoded};
+use rondo_client::{Answer, Request};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
@@ -23,11 +23,8 @@ use crate::terminal::output::{Output, print, print_bytes, print_exact, print_jso
 
 pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
     let name = args.object.name()?;
-    let mut request = request(Method::GET, name, &args.object).optional("Rondo-R", args.r.as_deref());
-    if let Some(etag) = &args.sibling {
-        request.path += &format!("?sibling={}", encoded(etag));
-    }
-    request.path.extend(args.field.iter().map(|field| format!("?field={}", encoded(field))));
+    let request = request(Method::GET, name, &args.object).optional("Rondo-R", args.r.as_deref());
+    let request = request.query("sibling", args.sibling.as_deref()).query("field", args.field.as_deref());
     let answer = send(&args.object, request).await?;
     let json = args.object.target.output == Output::Json;
     match answer.status {
@@ -150,9 +147,7 @@ const FACTS: [(&str, &str); 8] = [
 /// Returns the value of one of the [`FACTS`]. ETags lose their quotes.
 fn fact<'a>(answer: &'a Answer, name: &str) -> Option<&'a str> {
     let (_, header) = FACTS.into_iter().find(|(known, _)| *known == name)?;
-    answer
-        .header(header)
-        .map(|value| if name == "etag" { value.trim_start_matches("W/").trim_matches('"') } else { value })
+    if name == "etag" { answer.etag() } else { answer.header(header) }
 }
 
 /// Returns all [`FACTS`] that the response has.

@@ -9,9 +9,7 @@ mod ports;
 mod process;
 mod transcript;
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -27,8 +25,6 @@ use crate::terminal::output::print;
 
 /// Number of nodes of a new cluster.
 const NODES: u8 = 3;
-/// Number of random bytes in a new cluster secret. The file holds them as hexadecimal digits.
-const SECRET_BYTES: usize = 32;
 
 pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     match &args.command {
@@ -197,15 +193,7 @@ impl Directory {
 /// Returns the cluster secret file. A file of an earlier run in the same directory is used again.
 fn secret_file(directory: &Path) -> Result<PathBuf, Failure> {
     let path = directory.join("cluster-secret");
-    let failed = |e: &dyn std::fmt::Display| Failure::Failed(format!("{}: {e}", path.display()));
-    let mut random = [0; SECRET_BYTES];
-    getrandom::fill(&mut random).map_err(|e| failed(&e))?;
-    let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
-    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
-        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(path),
-        Err(e) => Err(failed(&e)),
-        Ok(mut file) => file.write_all(text.as_bytes()).map(|()| path.clone()).map_err(|e| failed(&e)),
-    }
+    rondo_config::ClusterSecret::make(&path, &super::secret::random()?).map(|_| path).map_err(super::secret::failed)
 }
 
 #[cfg(test)]
@@ -219,7 +207,7 @@ mod tests {
         let first = rondo_config::ClusterSecret::read(&path).unwrap();
         assert_eq!(secret_file(directory.path()).unwrap(), path);
         assert!(rondo_config::ClusterSecret::read(&path).unwrap() == first);
-        assert_eq!(first.as_bytes().len(), 2 * SECRET_BYTES);
+        assert_eq!(first.as_bytes().len(), 64);
     }
 
     #[test]

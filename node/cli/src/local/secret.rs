@@ -69,12 +69,12 @@ pub(crate) fn make(file: &Path) -> Result<(), Failure> {
     ))
 }
 
-fn random() -> Result<[u8; 32], Failure> {
+pub(super) fn random() -> Result<[u8; 32], Failure> {
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(|error| Failure::Failed(format!("cannot get random bytes: {error}")))?;
     Ok(random)
 }
 
-fn failed(error: SecretError) -> Failure {
+pub(super) fn failed(error: SecretError) -> Failure {
     Failure::Failed(error.to_string())
 }

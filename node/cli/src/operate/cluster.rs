@@ -4,6 +4,7 @@ use http::StatusCode;
 use jiff::Timestamp;
 use rondo_api::{Advice, Cluster, KeyPlacement, Member, Node, Partitions, Readiness};
 use rondo_client::{Answer, Endpoint, Request, encoded};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::arguments::{RingArgs, Target};
@@ -93,21 +94,22 @@ pub(crate) async fn settings(endpoint: &[Endpoint], output: Output) -> Result<()
 }
 
 pub(crate) async fn members(target: &Target) -> Result<(), Failure> {
-    let answer = fetch(&target.endpoint, "/v1/cluster").await?;
-    let cluster: Cluster = answer.json()?;
-    show(target, &answer, || long(&cluster.members))
+    report(target, "/v1/cluster", |cluster: &Cluster| long(&cluster.members)).await
 }
 
 pub(crate) async fn ring(args: &RingArgs) -> Result<(), Failure> {
-    let Some(key) = &args.key else {
-        let answer = fetch(&args.target.endpoint, "/v1/cluster").await?;
-        let cluster: Cluster = answer.json()?;
-        return show(&args.target, &answer, || ownership(&cluster));
-    };
-    let path = format!("/v1/ring?bucket={}&key={}", encoded(&args.bucket), encoded(key));
-    let answer = fetch(&args.target.endpoint, &path).await?;
-    let place: KeyPlacement = answer.json()?;
-    show(&args.target, &answer, || placement(&place))
+    let Some(key) = &args.key else { return report(&args.target, "/v1/cluster", ownership).await };
+    report(&args.target, &format!("/v1/ring?bucket={}&key={}", encoded(&args.bucket), encoded(key)), placement).await
+}
+
+/// Shows the response to a GET, as text or as JSON.
+pub(crate) async fn report<T: DeserializeOwned>(
+    target: &Target,
+    path: &str,
+    text: fn(&T) -> String,
+) -> Result<(), Failure> {
+    let answer = fetch(&target.endpoint, path).await?;
+    if target.output == Output::Json { print_json(&answer.json()?) } else { print(&text(&answer.json()?)) }
 }
 
 pub(crate) fn show(target: &Target, answer: &Answer, text: impl FnOnce() -> String) -> Result<(), Failure> {

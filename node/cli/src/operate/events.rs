@@ -1,19 +1,14 @@
 //! `rondo events`: what happened to the members.
 
 use rondo_api::admin::{Event, Events};
-use rondo_client::Request;
 
-use crate::connection::client::{PATIENCE, call};
-use crate::operate::cluster::show;
+use crate::operate::cluster::report;
 use crate::operate::members::arguments::EventsArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::table;
 
 pub(crate) async fn run(args: &EventsArgs) -> Result<(), Failure> {
-    let request = Request::get(format!("/v1/events?limit={}", args.limit));
-    let answer = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
-    let events: Events = answer.json()?;
-    show(&args.target, &answer, || text(&events))
+    report(&args.target, &format!("/v1/events?limit={}", args.limit), text).await
 }
 
 /// A table with the newest event last, next to the prompt.

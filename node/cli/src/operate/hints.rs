@@ -3,15 +3,12 @@
 use rondo_api::{HintTarget, Hints};
 
 use crate::arguments::Target;
-use crate::connection::client::fetch;
-use crate::operate::cluster::show;
+use crate::operate::cluster::report;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{bytes, table};
 
 pub(crate) async fn run(target: &Target) -> Result<(), Failure> {
-    let answer = fetch(&target.endpoint, "/v1/hints").await?;
-    let hints: Hints = answer.json()?;
-    show(target, &answer, || text(&hints))
+    report(target, "/v1/hints", text).await
 }
 
 fn text(hints: &Hints) -> String {

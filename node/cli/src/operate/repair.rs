@@ -3,31 +3,26 @@
 use http::Method;
 use rondo_api::{Repair, SyncPeer};
 use rondo_client::Request;
-use serde_json::Value;
 
 use crate::arguments::RepairArgs;
-use crate::connection::client::{PATIENCE, call, fetch};
+use crate::connection::client::{PATIENCE, call};
+use crate::operate::cluster::report;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, bytes, print, print_json, say, table};
+use crate::terminal::output::{bytes, say, table};
 
 pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
-    let endpoint = &args.target.endpoint;
     if args.now || args.scrub {
         let mut begin = Request::new(Method::POST, "/v1/admin/repair");
         if args.scrub {
             begin = begin.header("Content-Type", "application/json").body("{\"scrub\":true}");
         }
-        call(endpoint, begin, PATIENCE).await?.successful()?;
+        call(&args.target.endpoint, begin, PATIENCE).await?.successful()?;
         say("rondo: the node now compares its data with all other nodes");
     }
     if args.scrub {
         say("rondo: the node now reads and checks everything on its disk");
     }
-    let answer = fetch(endpoint, "/v1/repair").await?;
-    match args.target.output {
-        Output::Table => print(&shown(&answer.json()?)),
-        Output::Json => print_json(&answer.json::<Value>()?),
-    }
+    report(&args.target, "/v1/repair", shown).await
 }
 
 fn shown(repair: &Repair) -> String {

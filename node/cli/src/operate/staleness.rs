@@ -1,19 +1,14 @@
 //! `rondo status --staleness`.
 
 use rondo_api::{Staleness, StalenessEstimate, TooFewSamples};
-use serde_json::Value;
 
 use crate::arguments::Target;
-use crate::connection::client::fetch;
+use crate::operate::cluster::report;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, print, print_json, table};
+use crate::terminal::output::table;
 
 pub(crate) async fn staleness(target: &Target) -> Result<(), Failure> {
-    let answer = fetch(&target.endpoint, "/v1/staleness").await?;
-    match target.output {
-        Output::Table => print(&text(&answer.json()?)),
-        Output::Json => print_json(&answer.json::<Value>()?),
-    }
+    report(target, "/v1/staleness", text).await
 }
 
 fn text(staleness: &Staleness) -> String {
@@ -51,7 +46,7 @@ fn rows(estimates: &[StalenessEstimate]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn staleness(estimates: &Value) -> Staleness {
         let too_few = json!([{"id": "00", "name": "n2", "samples": 12}]);

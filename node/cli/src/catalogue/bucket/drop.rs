@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::arguments::DropArgs;
-use crate::connection::client::{in_short, next_line, open};
+use crate::connection::client::{for_streams, in_short, next_line};
 use crate::terminal::confirmation::agrees;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json};
@@ -27,7 +27,7 @@ pub(super) async fn run(args: &DropArgs) -> Result<(), Failure> {
     if !is_agreed {
         return Err(Failure::Failed(format!("nothing was deleted; --yes deletes {what}")));
     }
-    let mut lines = open(&args.target.endpoint, &request(args)).await?;
+    let mut lines = for_streams(&args.target.endpoint)?.open_once(&request(args)).await?;
     let mut progress = Progress::new(None, "keys deleted");
     let deleted = follow(&mut lines, &mut progress).await;
     progress.finish();
