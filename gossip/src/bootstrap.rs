@@ -126,7 +126,7 @@ impl Bootstrap {
     /// Sets the highest cluster version that this node knows, and the highest one with which it founds a cluster.
     #[must_use]
     pub fn with_versions(self, highest: ClusterVersion, offered: ClusterVersion) -> Self {
-        Self { highest, offered, ..self }
+        Self { highest, offered: offered.min(highest), ..self }
     }
 
     /// Sets this node's current address.

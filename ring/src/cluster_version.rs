@@ -29,11 +29,15 @@ impl ClusterVersion {
     pub const BACKUP_SCOPE: Self = Self(7);
     /// Release 0.2.0: the storage engine keeps large values apart from their keys.
     pub const VALUE_TABLES: Self = Self(7);
+    /// Release 0.3.0: the formats that keep repeated writes, lifetimes and documents exact.
+    pub const EXACT_WRITES: Self = Self(8);
 
-    /// The lowest version in which this release works: that of the previous release.
+    /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;
+    /// The highest version that the previous release knows.
+    pub const PREVIOUS: Self = Self::UPGRADES;
     /// The highest version that this release knows.
-    pub const HIGHEST: Self = Self::UPGRADES;
+    pub const HIGHEST: Self = Self::EXACT_WRITES;
 
     /// Whether messages and files leave this version out.
     pub fn is_first(&self) -> bool {

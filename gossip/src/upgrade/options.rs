@@ -22,6 +22,6 @@ impl Default for UpgradeOptions {
 impl UpgradeOptions {
     /// The highest cluster version with which this node founds a cluster.
     pub fn founding_version(&self) -> ClusterVersion {
-        if self.hold { ClusterVersion::LOWEST } else { ClusterVersion::HIGHEST }
+        if self.hold { ClusterVersion::PREVIOUS } else { ClusterVersion::HIGHEST }
     }
 }

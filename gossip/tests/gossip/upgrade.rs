@@ -15,7 +15,8 @@ use rondo_ring::{ClusterVersion, NodeId, Topology};
 use crate::join::{founding, info};
 
 const OLD: ClusterVersion = ClusterVersion::FIRST;
-const NEW: ClusterVersion = ClusterVersion::UPGRADES;
+const BETWEEN: ClusterVersion = ClusterVersion::PREVIOUS;
+const NEW: ClusterVersion = ClusterVersion::HIGHEST;
 const SETTLE_S: u32 = 30;
 
 /// Three members whose messages arrive at once. The first one is the driver.
@@ -32,7 +33,11 @@ fn id(index: usize) -> NodeId {
 }
 
 fn new_release(index: usize) -> Option<Upgrade> {
-    Some(Upgrade::new(id(index), NEW, UpgradeOptions { settle_s: SETTLE_S, hold: false }, None))
+    release(index, NEW)
+}
+
+fn release(index: usize, highest: ClusterVersion) -> Option<Upgrade> {
+    Some(Upgrade::new(id(index), highest, UpgradeOptions { settle_s: SETTLE_S, hold: false }, None))
 }
 
 impl Members {
@@ -96,6 +101,16 @@ fn the_version_rises_after_all_members_have_run_the_release_for_the_settle_time(
 }
 
 #[test]
+fn an_upgrade_that_the_next_release_overtakes_stops_at_the_version_that_all_know() {
+    let mut members = Members::upgraded();
+    members.upgrades[0] = release(0, BETWEEN);
+    members.finish(1);
+    assert_eq!((members.run(SETTLE_S), members.run(100)), ([OLD; 3], [BETWEEN; 3]));
+    members.upgrades[0] = new_release(0);
+    assert_eq!((members.run(SETTLE_S), members.run(3)), ([BETWEEN; 3], [NEW; 3]));
+}
+
+#[test]
 fn if_a_member_goes_back_at_the_last_moment_the_others_can_follow() {
     let mut members = Members::upgraded();
     members.run(SETTLE_S + 1);
@@ -139,7 +154,7 @@ fn a_node_that_asked_to_join_before_the_version_rose_must_ask_again() {
 fn a_cluster_is_founded_with_the_version_that_all_founders_offer() {
     let layout = founding(7).layout;
     let options = Some(FoundingOptions { expect: 2, partitions: layout.partitions(), n: layout.n() });
-    for (ours, version, founded) in [(NEW, NEW, NEW), (NEW, OLD, OLD), (OLD, NEW, OLD)] {
+    for (ours, version, founded) in [(NEW, NEW, NEW), (NEW, OLD, OLD), (OLD, NEW, OLD), (NEW, BETWEEN, BETWEEN)] {
         let mut node = Bootstrap::new(info(1), options, Vec::new(), FoundingState::Free).with_versions(NEW, ours);
         let other = Message::Introduce(Candidates { this: info(2), options, known: Vec::new(), formed: None, version });
         node.handle(id(1), Message::decode(&other.encode()).unwrap(), Duration::ZERO);

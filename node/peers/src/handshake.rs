@@ -19,7 +19,7 @@ const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = blake3::OUT_LEN;
 
 /// The versions of batches that a release can read and write. Two nodes use the highest one that both know, so releases
-/// can differ by one while a cluster is upgraded.
+/// can differ while a cluster is upgraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WireVersions {
     /// The lowest version.

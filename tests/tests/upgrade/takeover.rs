@@ -9,10 +9,11 @@ use rondo_tests::{Cluster, Node, request};
 use serde_json::{Value, json};
 
 use super::cluster_version::{run, wait_for};
+use super::releases::cluster_of_version_6;
 
 #[test]
 fn revoked_and_linearizable_win_where_registries_differ() {
-    take_over(Cluster::builder(3).env("RONDO_UPGRADE__HOLD", true).start());
+    take_over(cluster_of_version_6());
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! An operator replaces the releases of nodes, goes back, and holds and finishes the upgrade (G18 to G20). A node of
-//! the previous release is one of this release that offers only the previous cluster version.
+//! an earlier release is one of this release that offers only a lower cluster version.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ impl World {
         self.after(pause, Self::steer_upgrade);
         let here: Vec<usize> =
             (0..self.nodes.len()).filter(|&node| self.nodes[node].presence == Presence::Here).collect();
-        let old: Vec<usize> = here.iter().copied().filter(|&node| self.nodes[node].release.is_first()).collect();
+        let old: Vec<usize> =
+            here.iter().copied().filter(|&node| self.nodes[node].release < ClusterVersion::HIGHEST).collect();
         let Some(&any) = self.random.pick(&here) else { return };
         if self.now + PAUSE_MAX >= self.setup.heals_at {
             old.into_iter().for_each(|node| self.replace_release(node, ClusterVersion::HIGHEST));
@@ -54,10 +55,15 @@ impl World {
         }
     }
 
-    /// Tries the previous release on a member. An old copy of a disk would let it start although it has pledged.
+    /// The release with which a node begins, and to which it goes back.
+    pub(crate) fn earlier_release(&self, node: usize) -> ClusterVersion {
+        self.setup.earlier_releases[node % self.setup.earlier_releases.len()]
+    }
+
+    /// Tries its earlier release on a member. An old copy of a disk would let it start although it has pledged.
     fn go_back(&mut self, node: usize) {
         if self.nodes[node].is_answering(self.now) && !self.setup.plan.has(Fault::OldDisk) {
-            self.replace_release(node, ClusterVersion::FIRST);
+            self.replace_release(node, self.earlier_release(node));
         }
     }
 
@@ -97,7 +103,7 @@ impl World {
         }
     }
 
-    /// Draws a node that knows the upgrade to be finished. Before that, buckets and tokens are gossiped, and their changes
+    /// Draws a node whose cluster version has the catalogue. Below it, buckets and tokens are gossiped, and their changes
     /// are safe only without faults.
     pub(crate) fn any_with_catalogue(&mut self) -> Option<usize> {
         let node = self.any_answering()?;

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rondo_gossip::upgrade::UpgradeOptions;
-use rondo_ring::Random;
+use rondo_ring::{ClusterVersion, Random};
 
 use crate::history::At;
 use crate::plan::faults::{Fault, FaultPlan, Rates};
@@ -61,6 +61,7 @@ pub fn fixed(seed: u64) -> Setup {
         plan: FaultPlan::draw(&mut random, nodes),
         members: MemberPlan::default(),
         upgrade: None,
+        earlier_releases: &[ClusterVersion::LOWEST],
         heals_at: Duration::from_secs(45),
         rests_within: Duration::from_secs(300),
     }
@@ -223,7 +224,18 @@ fn linearizable(random: &mut Random, name: &'static str, n: u8) -> BucketPlan {
 #[must_use]
 pub fn upgrading(seed: u64) -> Setup {
     let upgrade = UpgradeOptions { settle_s: (seed % 3) as u32, hold: false };
-    Setup { kind: "upgrading", upgrade: Some(upgrade), think: Duration::from_millis(500), ..moving(seed) }
+    let (earlier_releases, think) = (earlier_releases(seed), Duration::from_millis(500));
+    Setup { kind: "upgrading", upgrade: Some(upgrade), earlier_releases, think, ..moving(seed) }
+}
+
+/// An upgrade skips a release, begins at the previous one, or overtakes the upgrade to that.
+#[must_use]
+pub fn earlier_releases(seed: u64) -> &'static [ClusterVersion] {
+    match seed % 4 {
+        0 => &[ClusterVersion::LOWEST],
+        2 => &[ClusterVersion::PREVIOUS, ClusterVersion::LOWEST],
+        _ => &[ClusterVersion::PREVIOUS],
+    }
 }
 
 /// A random subset of all features and faults (Groce et al., "Swarm Testing", 2012).
@@ -263,6 +275,7 @@ pub fn mixed(seed: u64) -> Setup {
         races: random.chance(300).then_some(Duration::from_secs(2)),
         resets: [0, 0, 4][random.index(3)],
         upgrade: random.chance(150).then(|| UpgradeOptions { settle_s: random.below(3) as u32, hold: false }),
+        earlier_releases: earlier_releases(seed),
         edits: random.chance(400).then_some(Duration::from_millis(150)),
         renews: random.chance(500),
         plan,

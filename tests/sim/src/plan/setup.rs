@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_gossip::upgrade::UpgradeOptions;
-use rondo_ring::ReplicationFactor;
+use rondo_ring::{ClusterVersion, ReplicationFactor};
 use rondo_storage::Key;
 
 use crate::history::At;
@@ -69,6 +69,8 @@ pub struct Setup {
     pub members: MemberPlan,
     /// The settings of the new release, if the nodes get one.
     pub upgrade: Option<UpgradeOptions>,
+    /// The releases before that upgrade, each as its highest cluster version. The nodes get them in turn.
+    pub earlier_releases: &'static [ClusterVersion],
     /// Time at which the faults and the changes end.
     pub heals_at: At,
     /// Time after that in which every partition that can move has moved.

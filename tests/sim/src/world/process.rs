@@ -91,7 +91,7 @@ impl World {
             name: format!("n{index}"),
             address: ([127, 0, 0, 1], 10_000 + index as u16).into(),
             presence: Presence::Here,
-            release: if self.setup.upgrade.is_some() { ClusterVersion::LOWEST } else { ClusterVersion::HIGHEST },
+            release: if self.setup.upgrade.is_some() { self.earlier_release(index) } else { ClusterVersion::HIGHEST },
             wall: Wall::draw(self.created, &mut self.random),
             disk: Disk::default(),
             old_disk: None,
@@ -164,8 +164,6 @@ impl World {
             upgrade: setup.upgrade.clone().unwrap_or_default(),
             ..DEFAULTS.clone()
         };
-        // The previous release founds a cluster with its own version.
-        settings.upgrade.hold = node.release < ClusterVersion::HIGHEST && self.decided.is_empty();
         settings.anti_entropy.interval_ms = setup.compare_interval.as_millis() as u32;
         settings.anti_entropy.reap_interval_ms = setup.reap_interval.as_millis() as u32;
         // Large enough that nothing is evicted, which would not follow from the seed.

@@ -112,8 +112,6 @@ fn upgrade(cluster: &mut Cluster, node: usize, clients: &Clients) {
         let previous = std::env::var_os("RONDO_PREVIOUS_BINARY").map(PathBuf::from);
         let was_new = cluster[node].has_own_binary();
         cluster[node].binary(previous.as_deref().filter(|_| was_new));
-        // The previous release does not know the setting. An empty value is none.
-        cluster[node].variable(HOLD, if was_new { "" } else { "true" });
         cluster[node].start();
         cluster[node].wait_ready();
     });

@@ -7,3 +7,5 @@ mod record;
 mod sample;
 mod scripts;
 mod stored;
+
+pub(super) use stored::cluster_of_version_6;

@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use rondo_storage::engine::Keyspace;
+use rondo_storage::store::DataDirectory;
 use rondo_tests::{Cluster, binary, copy_directory, request};
+use serde_json::Value;
 
 use super::fixture::{FIRST, Fixture, NODES, files_in, releases};
 use super::record::run;
@@ -13,13 +15,32 @@ use super::{migration, sample};
 
 /// Starts the binary under test on the data directories. The nodes find each other at new addresses.
 pub(super) fn start(fixture: &Fixture) -> Cluster {
-    let secret = fixture.path("secret");
+    let mut cluster = Cluster::builder(0).bind();
+    let secret = cluster.directory().join("secret");
+    fs::copy(fixture.path("secret"), &secret).unwrap();
     fs::set_permissions(&secret, Permissions::from_mode(0o600)).unwrap();
-    let mut cluster = Cluster::builder(0).env("RONDO_CLUSTER_SECRET_FILE", secret.display()).bind();
     for name in NODES {
-        cluster.add_with(|node| copy_directory(&fixture.path(name), node.data_dir()));
+        cluster.add_with(|node| {
+            node.variable("RONDO_CLUSTER_SECRET_FILE", secret.to_str().unwrap());
+            copy_directory(&fixture.path(name), node.data_dir());
+        });
     }
     cluster.start_missing();
+    cluster
+}
+
+/// Three nodes of the binary under test in the lowest cluster version, with which it founds no cluster by itself.
+pub(crate) fn cluster_of_version_6() -> Cluster {
+    let fixture = Fixture::unpack("f0c303f", "clean");
+    // If this machine's clock were behind the recorded entries, the members would refuse each other's changes.
+    for name in NODES {
+        let directory = DataDirectory::open(&fixture.path(name)).unwrap();
+        let mut entries: Vec<Value> = directory.get_record("buckets.json").unwrap().unwrap();
+        entries.iter_mut().for_each(|entry| entry["version"]["time_us"] = 1.into());
+        directory.put_record("buckets.json", &entries).unwrap();
+    }
+    let cluster = start(&fixture);
+    cluster.settled(&[0, 1, 2], "healthy");
     cluster
 }
 
