@@ -152,9 +152,7 @@ sim-sizes: ## simulates a large cluster: its balance, idle traffic, a join, a li
 	cargo run --release --quiet -p rondo-sim -- sizes $(or $(NODES),100) $(PARTITIONS)
 
 sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0; KINDS)
-	for kind in $(or $(KINDS),mixed fixed disks fallbacks moving losing rushed resizing reaping registers links upgrading); do \
-		cargo run --release --quiet -p rondo-sim -- $$kind $(or $(FROM),0)..$(or $(SEEDS),5000) || exit 1; \
-	done
+	cargo run --release --quiet -p rondo-sim -- '$(or $(KINDS),all)' $(or $(FROM),0)..$(or $(SEEDS),5000)
 
 # The binaries of the releases. One that is missing is built from its commit.
 RELEASES = target/releases
