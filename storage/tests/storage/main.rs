@@ -7,6 +7,7 @@ mod engine_copies;
 mod engine_damage;
 mod engine_files;
 mod engine_generations;
+mod engine_hooks;
 mod engine_kill;
 mod engine_support;
 mod engine_values;

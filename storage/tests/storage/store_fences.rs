@@ -3,16 +3,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
-use std::path::Path;
 use std::sync::Arc;
 
+use crate::engine_hooks::{Hooks, hooked};
 use crate::store_support::*;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
-use rondo_storage::engine::{
-    Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, MemoryEngine, Rows,
-};
+use rondo_storage::engine::{Durability, Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{Fence, IoMode, ListRange, StartVerdict, Store, StoreError, Stored, Updated};
 use rondo_storage::versions::ActorId;
 
@@ -96,7 +94,7 @@ struct Interruptible {
 impl Interruptible {
     fn open() -> (Arc<Self>, Arc<Store>) {
         let engine = Arc::new(Self { engine: MemoryEngine::new(), interruption: Mutex::default() });
-        let store = Store::over(engine.clone(), TestClock::at(NOW_US), ActorId(1), q(8));
+        let store = Store::over(hooked(engine.clone()), TestClock::at(NOW_US), ActorId(1), q(8));
         store.partitions().install(Epoch(1), fences(1)).unwrap();
         (engine, Arc::new(store))
     }
@@ -107,42 +105,15 @@ impl Interruptible {
     }
 }
 
-impl Engine for Interruptible {
+impl Hooks for Interruptible {
+    fn inner(&self) -> &dyn Engine {
+        &self.engine
+    }
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let interruption = self.interruption.lock().take();
         interruption.into_iter().for_each(|act| act());
         self.engine.get(keyspace, key)
-    }
-    fn scan_bytes(
-        &self,
-        keyspace: Keyspace,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<Rows, EngineError> {
-        self.engine.scan_bytes(keyspace, from, to, limit, bytes_max)
-    }
-    fn generation(&self) -> u64 {
-        self.engine.generation()
-    }
-    fn submit(
-        &self,
-        generation: u64,
-        batch: Batch,
-        durability: Durability,
-        done: BatchCallback,
-    ) -> Result<(), EngineError> {
-        self.engine.submit(generation, batch, durability, done)
-    }
-    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
-        self.engine.checkpoint(dir)
-    }
-    fn status(&self) -> EngineStatus {
-        self.engine.status()
-    }
-    fn close(&self) -> Result<(), EngineError> {
-        self.engine.close()
     }
 }
 

@@ -2,18 +2,17 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
+use crate::engine_hooks::{Hooks, hooked};
 use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use rondo_ring::{PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::{
-    Batch, BatchCallback, DiskEngine, Durability, Engine, EngineError, EngineOptions, EngineStatus, Keyspace,
-    MemoryEngine, Order, Rows, ScanPart, Write,
+    DiskEngine, Durability, Engine, EngineError, EngineOptions, Keyspace, MemoryEngine, Order, Write,
 };
 use rondo_storage::store::{ListPage, ListRange, Selection, Store};
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object, Sibling};
@@ -96,55 +95,19 @@ struct Counting {
     rows_read: AtomicUsize,
 }
 
-impl Engine for Counting {
+impl Hooks for Counting {
+    fn inner(&self) -> &dyn Engine {
+        &self.names
+    }
+
     fn get(&self, keyspace: Keyspace, _: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.rows_read.fetch_add(1, Ordering::SeqCst);
         Ok((keyspace == Keyspace::Objects).then(|| self.object.clone()))
     }
-    fn scan_bytes(
-        &self,
-        keyspace: Keyspace,
-        _: &[u8],
-        _: Option<&[u8]>,
-        _: usize,
-        _: usize,
-    ) -> Result<Rows, EngineError> {
-        assert_ne!(keyspace, Keyspace::Names, "these would not be counted");
-        Ok(Rows::new())
-    }
-    fn scan_part(
-        &self,
-        keyspace: Keyspace,
-        from: &[u8],
-        to: &[u8],
-        order: Order,
-        limit: usize,
-        examined_max: usize,
-    ) -> Result<ScanPart, EngineError> {
-        let part = self.names.scan_part(keyspace, from, to, order, limit, examined_max)?;
-        self.rows_read.fetch_add(part.examined, Ordering::SeqCst);
-        Ok(part)
-    }
-    fn generation(&self) -> u64 {
-        self.names.generation()
-    }
-    fn submit(
-        &self,
-        generation: u64,
-        batch: Batch,
-        durability: Durability,
-        done: BatchCallback,
-    ) -> Result<(), EngineError> {
-        self.names.submit(generation, batch, durability, done)
-    }
-    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
-        self.names.checkpoint(dir)
-    }
-    fn status(&self) -> EngineStatus {
-        self.names.status()
-    }
-    fn close(&self) -> Result<(), EngineError> {
-        self.names.close()
+
+    fn on_scan(&self, keyspace: Keyspace, examined: Option<usize>) {
+        assert!(examined.is_some() || keyspace != Keyspace::Names, "these would not be counted");
+        self.rows_read.fetch_add(examined.unwrap_or(0), Ordering::SeqCst);
     }
 }
 
@@ -161,7 +124,7 @@ fn a_page_among_a_million_keys_reads_about_as_many_rows_as_it_returns() {
     }
     let object = build(&[(1, 0, Some(1), 0)], 1).encode();
     let engine = Arc::new(Counting { names, object, rows_read: AtomicUsize::new(0) });
-    let store = Store::over(engine.clone(), TestClock::at(NOW_US), ActorId(1), q(8));
+    let store = Store::over(hooked(engine.clone()), TestClock::at(NOW_US), ActorId(1), q(8));
     for (order, delimiter, after, end, first, rows) in [
         (Order::Ascending, "/", None, None, "00/0000", 100),
         (Order::Descending, "/", None, None, "99/9999", 100),

@@ -5,12 +5,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::engine_hooks::{Hooks, hooked};
 use crate::store_support::*;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_storage::engine::{
-    Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, MemoryEngine, Rows,
-};
+use rondo_storage::engine::{Batch, BatchCallback, Durability, Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{IoMode, StartVerdict, Store, StoreOptions};
 
 /// Publishes a batch, and calls its `done`, only on request. An engine that commits groups publishes several before it
@@ -40,26 +39,18 @@ impl SteppedEngine {
     }
 }
 
-impl Engine for SteppedEngine {
+impl Hooks for SteppedEngine {
+    fn inner(&self) -> &dyn Engine {
+        &self.engine
+    }
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let found = self.engine.get(keyspace, key);
         let meanwhile = if keyspace == Keyspace::Objects { self.during_get.lock().take() } else { None };
         meanwhile.into_iter().for_each(|meanwhile| meanwhile());
         found
     }
-    fn scan_bytes(
-        &self,
-        keyspace: Keyspace,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<Rows, EngineError> {
-        self.engine.scan_bytes(keyspace, from, to, limit, bytes_max)
-    }
-    fn generation(&self) -> u64 {
-        self.engine.generation()
-    }
+
     fn submit(
         &self,
         generation: u64,
@@ -70,21 +61,12 @@ impl Engine for SteppedEngine {
         self.submitted.lock().push_back((generation, batch, durability, done));
         Ok(())
     }
-    fn checkpoint(&self, dir: &std::path::Path) -> Result<(), EngineError> {
-        self.engine.checkpoint(dir)
-    }
-    fn status(&self) -> EngineStatus {
-        self.engine.status()
-    }
-    fn close(&self) -> Result<(), EngineError> {
-        self.engine.close()
-    }
 }
 
 /// A store over such an engine, with these writes of the key `a` in the queue.
 fn store_with_queue(machine: &Machine, queued: &[&str]) -> (Store, Arc<SteppedEngine>) {
     let engine = Arc::new(SteppedEngine::default());
-    let opened = engine.clone();
+    let opened = hooked(engine.clone());
     let store =
         Store::open_with(machine.directory().unwrap(), &StoreOptions::default(), machine.clock.clone(), move |_| {
             Ok(opened.clone())

@@ -7,13 +7,12 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::engine_hooks::{Hooks, hooked};
 use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::Rng;
 use rondo_storage::engine::memory::CrashLoss;
-use rondo_storage::engine::{
-    Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, MemoryEngine, Rows,
-};
+use rondo_storage::engine::{Durability, Engine, EngineError, EngineStatus, MemoryEngine};
 use rondo_storage::store::{
     Change, IoMode, PartitionSyncStatus, ReportedDisk, Start, StartVerdict, Store, StoreError, StoreOptions, Stored,
     judge_start,
@@ -208,40 +207,13 @@ fn an_engine_behind_the_mark_lost_acknowledged_writes() {
 /// An engine after a power loss. Its published number is that of the last record on disk.
 struct CutTo(Arc<MemoryEngine>, u64);
 
-impl Engine for CutTo {
-    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.0.get(keyspace, key)
+impl Hooks for CutTo {
+    fn inner(&self) -> &dyn Engine {
+        &*self.0
     }
-    fn scan_bytes(
-        &self,
-        keyspace: Keyspace,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<Rows, EngineError> {
-        self.0.scan_bytes(keyspace, from, to, limit, bytes_max)
-    }
-    fn generation(&self) -> u64 {
-        self.0.generation()
-    }
-    fn submit(
-        &self,
-        generation: u64,
-        batch: Batch,
-        durability: Durability,
-        done: BatchCallback,
-    ) -> Result<(), EngineError> {
-        self.0.submit(generation, batch, durability, done)
-    }
-    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
-        self.0.checkpoint(dir)
-    }
+
     fn status(&self) -> EngineStatus {
         EngineStatus { published: self.1, ..self.0.status() }
-    }
-    fn close(&self) -> Result<(), EngineError> {
-        self.0.close()
     }
 }
 
@@ -275,7 +247,7 @@ fn the_mark_never_runs_ahead_of_the_disk() {
             machine.directory().unwrap(),
             &StoreOptions::default(),
             machine.clock.clone(),
-            move |_| Ok(Arc::new(CutTo(engine.clone(), on_disk))),
+            move |_| Ok(hooked(Arc::new(CutTo(engine.clone(), on_disk)))),
         )
         .unwrap();
         store.begin(StartVerdict::Confirmed, q(8)).unwrap();

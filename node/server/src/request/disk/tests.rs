@@ -1,17 +1,20 @@
 //! Tests of the disk threads, with an engine whose reads hang for as long as a test needs.
 
-use std::path::Path;
+#[path = "../../../../../storage/tests/storage/engine_hooks.rs"]
+mod engine_hooks;
+
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use rondo_ring::{Epoch, PartitionCount};
 use rondo_storage::Key;
-use rondo_storage::engine::{Batch, BatchCallback, Durability, Engine, EngineStatus, Keyspace, MemoryEngine, Rows};
+use rondo_storage::engine::{Durability, Engine, Keyspace, MemoryEngine};
 use rondo_storage::store::{BlindPut, Change, IoMode, Stored, Updated};
 use rondo_storage::versions::{ActorId, Conflict, Metadata};
 use smallvec::SmallVec;
 
+use self::engine_hooks::{Hooks, hooked};
 use super::*;
 use crate::time::SystemClock;
 
@@ -42,47 +45,14 @@ impl Gated {
     }
 }
 
-impl Engine for Gated {
+impl Hooks for Gated {
+    fn inner(&self) -> &dyn Engine {
+        &self.engine
+    }
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.opened.wait_while(&mut self.shut.lock(), |shut| *shut);
         self.engine.get(keyspace, key)
-    }
-
-    fn scan_bytes(
-        &self,
-        keyspace: Keyspace,
-        from: &[u8],
-        to: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<Rows, EngineError> {
-        self.engine.scan_bytes(keyspace, from, to, limit, bytes_max)
-    }
-
-    fn generation(&self) -> u64 {
-        self.engine.generation()
-    }
-
-    fn submit(
-        &self,
-        generation: u64,
-        batch: Batch,
-        durability: Durability,
-        done: BatchCallback,
-    ) -> Result<(), EngineError> {
-        self.engine.submit(generation, batch, durability, done)
-    }
-
-    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
-        self.engine.checkpoint(dir)
-    }
-
-    fn status(&self) -> EngineStatus {
-        self.engine.status()
-    }
-
-    fn close(&self) -> Result<(), EngineError> {
-        self.engine.close()
     }
 }
 
@@ -105,7 +75,7 @@ struct Bench {
 impl Bench {
     fn new(threads: usize, patience: Duration) -> Self {
         let (engine, partitions) = (Arc::new(Gated::default()), PartitionCount::new(8).unwrap());
-        let store = Arc::new(Store::over(engine.clone(), Arc::new(SystemClock), ActorId(1), partitions));
+        let store = Arc::new(Store::over(hooked(engine.clone()), Arc::new(SystemClock), ActorId(1), partitions));
         let disk = Disk::with(threads, patience, store.clone(), Clock::start(), Handle::current()).unwrap();
         Self { engine, store, disk, answers: channel() }
     }
