@@ -51,6 +51,12 @@ impl Node {
         }
     }
 
+    /// Prepares a node outside a [`Cluster`](crate::Cluster), with these addresses for clients and peers. Its data directory is
+    /// `name` in `root`.
+    pub fn at(root: &Path, name: &str, (client, peer): (SocketAddr, SocketAddr), log: PathBuf) -> Self {
+        Self { addresses: Some((client, peer)), log, ..Self::new(root, name, client.ip(), Vec::new()) }
+    }
+
     /// Adds command-line flags for the next starts.
     pub fn arguments(&mut self, arguments: impl IntoIterator<Item = String>) {
         self.arguments.extend(arguments);
@@ -130,23 +136,28 @@ impl Node {
         format!("http://{}{path}", self.client_addr())
     }
 
-    /// Starts the process and waits until it has bound its ports.
+    /// Starts the process without waiting.
     #[track_caller]
-    pub fn start(&mut self) {
+    pub fn begin_start(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.name);
-        let published = self.directory.join("addresses.json");
-        let _ = std::fs::remove_file(&published);
         let mut server = command(self.binary.as_deref().unwrap_or_else(|| crate::binary()));
         let port_0 = (SocketAddr::new(self.ip, 0), SocketAddr::new(self.ip, 0));
         let (client, peer) = self.addresses.unwrap_or(port_0);
         server.args(["server", "--name", &self.name, "--data-dir"]).arg(&self.directory);
         server.args(["--client-addr", &client.to_string(), "--peer-addr", &peer.to_string()]);
         server.args(&self.arguments).envs(self.environment.iter().cloned());
-        let child = self.child.insert(Child::spawn(server, &self.log));
-        let (name, log) = (&self.name, &self.log);
+        self.child = Some(Child::spawn(server, &self.log));
+    }
+
+    /// Starts the process and waits until it has bound its ports.
+    #[track_caller]
+    pub fn start(&mut self) {
+        let published = self.directory.join("addresses.json");
+        let _ = std::fs::remove_file(&published);
+        self.begin_start();
         self.addresses = Some(eventually(READY, "a node to bind its ports", || {
-            assert!(child.ended().is_none(), "{name} has ended\n{}", tail(log, LOG_LINES));
-            addresses(&published).ok_or_else(|| format!("{name} has not published its addresses"))
+            assert!(self.ended().is_none(), "{} has ended\n{}", self.name, self.log_tail());
+            addresses(&published).ok_or_else(|| format!("{} has not published its addresses", self.name))
         }));
     }
 
@@ -154,8 +165,7 @@ impl Node {
     #[track_caller]
     pub fn wait_ready(&mut self) {
         eventually(READY, "a node to be ready", || {
-            let ended = self.child.as_mut().and_then(Child::ended);
-            assert!(ended.is_none(), "{} has ended\n{}", self.name, self.log_tail());
+            assert!(self.ended().is_none(), "{} has ended\n{}", self.name, self.log_tail());
             let answer = request("GET", &self.url("/readyz")).try_send()?;
             holds(answer.status == 200, || format!("{}: {}", self.name, answer.text()))
         });
@@ -168,24 +178,29 @@ impl Node {
         }
     }
 
+    /// Sends a signal without waiting.
+    pub fn signal(&self, signal: Signal) {
+        self.running().signal(signal);
+    }
+
     /// Sends SIGKILL without waiting, so that a test can kill several nodes at the same moment.
     pub fn begin_kill(&self) {
-        self.running().signal(Signal::KILL);
+        self.signal(Signal::KILL);
     }
 
     /// Sends SIGSTOP. The process hangs, and its sockets stay open.
     pub fn pause(&self) {
-        self.running().signal(Signal::STOP);
+        self.signal(Signal::STOP);
     }
 
     /// Sends SIGHUP.
     pub fn hang_up(&self) {
-        self.running().signal(Signal::HUP);
+        self.signal(Signal::HUP);
     }
 
     /// Sends SIGCONT.
     pub fn resume(&self) {
-        self.running().signal(Signal::CONT);
+        self.signal(Signal::CONT);
     }
 
     /// Lets the next start choose new ports.
@@ -195,7 +210,7 @@ impl Node {
 
     /// Sends SIGTERM without waiting.
     pub fn begin_terminate(&self) {
-        self.running().signal(Signal::TERM);
+        self.signal(Signal::TERM);
     }
 
     /// Sends SIGTERM, waits until the process ends, and returns its exit status.
@@ -226,6 +241,11 @@ impl Node {
         self.wait_ready();
     }
 
+    /// The exit status of a process that has ended, unless the test has waited for that.
+    pub fn ended(&mut self) -> Option<Ended> {
+        self.child.as_mut()?.ended()
+    }
+
     /// Returns whether the process runs.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| child.ended().is_none())
@@ -243,7 +263,7 @@ impl Node {
 
     /// The whole log so far.
     pub fn log_text(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     /// Resident memory of the process, in bytes.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use rondo_tests::{Child, Disk, Ended, command, own_ip, request};
+use rondo_tests::{Disk, Ended, Node, own_ip, request};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -91,19 +91,10 @@ impl fmt::Display for StartFailure {
     }
 }
 
-/// One `rondo` process.
-#[derive(Debug)]
-struct Server {
-    child: Child,
-    log: PathBuf,
-    address: SocketAddr,
-    end: Option<Ended>,
-}
-
 /// The nodes of a cluster, one or three.
 #[derive(Debug)]
 pub(crate) struct Nodes {
-    servers: Vec<Server>,
+    servers: Vec<Node>,
     directory: PathBuf,
     disks: Vec<Disk>,
 }
@@ -120,20 +111,20 @@ impl Nodes {
         let start = |index: usize| {
             let name = format!("n{}", index + 1);
             let [client, peer] = site.addresses[index];
-            let mut server = command(&site.binary);
-            server.args(["server", "--name", &name, "--data-dir"]).arg(directory.join(&name));
-            server.args(["--client-addr", &client.to_string(), "--peer-addr", &peer.to_string()]);
-            server.args(["--bootstrap-expect", &count.to_string()]);
-            if index > 0 {
-                server.args(["--seeds", &site.addresses[0][1].to_string()]);
-            }
-            let settings = SETTINGS.iter().chain(settings).map(|(name, value)| (format!("RONDO_{name}"), *value));
-            server.envs(settings).env("RONDO_N", count.to_string());
-            server.envs(disks.get(index).into_iter().flat_map(|disk| disk.environment(&directory.join(&name))));
             let log = site.directory.join(format!("{name}.log"));
             // Only the log of this process counts.
             let _ = std::fs::remove_file(&log);
-            Server { child: Child::spawn(server, &log), log, address: client, end: None }
+            let mut node = Node::at(directory, &name, (client, peer), log);
+            node.binary(Some(&site.binary));
+            node.flag("--bootstrap-expect", &count.to_string());
+            if index > 0 {
+                node.flag("--seeds", &site.addresses[0][1].to_string());
+            }
+            SETTINGS.iter().chain(settings).for_each(|(name, value)| node.variable(&format!("RONDO_{name}"), value));
+            node.variable("RONDO_N", &count.to_string());
+            disks.get(index).into_iter().for_each(|disk| node.disk(disk));
+            node.begin_start();
+            node
         };
         Self { servers: (0..count).map(start).collect(), directory: directory.to_owned(), disks: disks.to_vec() }
     }
@@ -169,7 +160,11 @@ impl Nodes {
 
     /// Client addresses of the nodes that run.
     pub(crate) fn living(&mut self) -> impl Iterator<Item = SocketAddr> {
-        self.servers.iter_mut().filter_map(|server| server.is_alive().then_some(server.address))
+        self.running().map(|node| node.client_addr())
+    }
+
+    fn running(&mut self) -> impl Iterator<Item = &mut Node> {
+        self.servers.iter_mut().filter_map(|node| node.is_running().then_some(node))
     }
 
     /// Returns whether all nodes run.
@@ -217,51 +212,36 @@ impl Nodes {
     /// Sends a signal to all nodes. Returns whether they ended in time.
     pub(crate) fn end(&mut self, how: Signal) -> bool {
         // The id of a process that has ended may belong to another process by now.
-        self.servers
-            .iter_mut()
-            .filter_map(|server| server.is_alive().then_some(&server.child))
-            .for_each(|child| child.signal(how));
-        let in_time = looks(STOPPED).any(|()| self.living().next().is_none());
-        self.servers.iter_mut().filter(|server| server.end.is_none()).for_each(|server| server.child.kill());
+        self.running().for_each(|node| node.signal(how));
+        let in_time = looks(STOPPED).any(|()| self.running().next().is_none());
+        self.running().for_each(Node::kill);
         in_time
     }
 
     /// Returns exit status and last message of each node that has ended, unless it was killed.
-    pub(crate) fn ends(&self) -> impl Iterator<Item = (Ended, String)> {
+    pub(crate) fn ends(&mut self) -> impl Iterator<Item = (Ended, String)> {
         use std::os::unix::process::ExitStatusExt;
-        let killed = Some(Signal::KILL.as_raw());
-        let ends = self.servers.iter().filter_map(|server| Some((server.end?, server.last_words())));
-        ends.filter(move |(end, _)| end.signal() != killed)
+        let ends = self.servers.iter_mut().filter_map(|node| Some((node.ended()?, last_words(node))));
+        ends.filter(|(end, _)| end.signal() != Some(Signal::KILL.as_raw()))
     }
 
     /// The logs of all nodes.
     pub(crate) fn log_text(&self) -> String {
-        self.servers.iter().map(Server::log).collect()
+        self.servers.iter().map(Node::log_text).collect()
     }
 
     /// The error message of a node that has ended, or else the last log line of the first node.
-    pub(crate) fn last_words(&self) -> String {
-        let ended = self.servers.iter().find(|server| server.end.is_some());
-        ended.or(self.servers.first()).map(Server::last_words).unwrap_or_default()
+    pub(crate) fn last_words(&mut self) -> String {
+        let ended = self.servers.iter_mut().position(|node| node.ended().is_some());
+        last_words(&self.servers[ended.unwrap_or(0)])
     }
 }
 
-impl Server {
-    fn is_alive(&mut self) -> bool {
-        self.end = self.end.or_else(|| self.child.ended());
-        self.end.is_none()
-    }
-
-    fn log(&self) -> String {
-        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
-    }
-
-    fn last_words(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().map(without_time).filter(|line| !line.is_empty()).collect();
-        let bad = lines.iter().rfind(|line| is_clear(line) || line.contains("panicked at"));
-        shortened(bad.or(lines.last()).copied().unwrap_or("the log is empty"), 600)
-    }
+fn last_words(node: &Node) -> String {
+    let log = node.log_text();
+    let lines: Vec<&str> = log.lines().map(without_time).filter(|line| !line.is_empty()).collect();
+    let bad = lines.iter().rfind(|line| is_clear(line) || line.contains("panicked at"));
+    shortened(bad.or(lines.last()).copied().unwrap_or("the log is empty"), 600)
 }
 
 /// Returns why a node refuses a write.
