@@ -3,7 +3,7 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: book package portable macos
+.PHONY: mutants io-sample book package portable macos
 
 # The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node --bin rondo && \
@@ -44,8 +44,14 @@ deny: ## checks dependencies: licences, sources, banned crates (needs cargo-deny
 advisories: ## checks dependencies for known vulnerabilities (needs cargo-deny and the internet)
 	cargo deny --log-level error check advisories
 
-test: ## runs all tests
+test: ## runs the tests, without the two searches below
 	cargo test --workspace
+
+mutants: ## gives simulated nodes one defect after the other, which the checkers must find
+	cargo test --workspace --test sim -- --include-ignored mutants::
+
+io-sample: ## runs a fixed sample of the cases of `make io-faults`
+	cargo test --workspace --test binary --test sample -- --ignored whatever_the_disk_does
 
 test-long: sim-long gossip-sim kill-9 cluster io-faults ## runs the long searches, for hours; before every release
 	RONDO_SIM_SEEDS=300 RONDO_MODEL_CASES=200 RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} \

@@ -20,7 +20,7 @@ fn ends(stage: Stage, disk: End) -> impl Iterator<Item = Work> {
 }
 
 #[test]
-#[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64")), ignore = "needs Linux on x86-64")]
+#[ignore = "starts hundreds of nodes, and needs Linux on x86-64: `make io-sample`"]
 fn whatever_the_disk_does_nothing_acknowledged_is_lost() {
     let cases = include_str!("../sample.txt").lines().filter(|line| !line.starts_with('#'));
     let cases = cases.map(|line| Work::One(line.parse().unwrap()));

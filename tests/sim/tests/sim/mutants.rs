@@ -51,6 +51,7 @@ fn find(mutant: &'static str, (scene, kind): (&'static str, Kind), first: u64, i
 macro_rules! mutants {
     ($($test:ident: $mutant:literal, $kind:ident $seed:literal, $invariant:path;)*) => {$(
         #[test]
+        #[ignore = "searches many seeds: `make mutants`"]
         fn $test() {
             find($mutant, (stringify!($kind), scenes::$kind), $seed, $invariant);
         }
