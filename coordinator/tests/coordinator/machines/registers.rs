@@ -183,3 +183,18 @@ fn a_read_without_a_majority_does_not_wait_for_a_late_owner() {
     let actions = read_without_a_majority(&view).0.on_wake(&view, ms(100));
     assert!(matches!(actions[..], [RegisterAction::Answer(Err(Failure::Unavailable { .. }))]), "{actions:?}");
 }
+
+/// After a pause, an owner takes the first request for late although it is not.
+#[test]
+fn the_only_owner_is_asked_again_after_it_took_a_request_for_late() {
+    let moving = Move::new();
+    let view = moving.view(moving.outsider, 0);
+    let request = RegisterRequest { n: ReplicationFactor::new(1).unwrap(), ..leased_read() };
+    let (mut register, actions) = Register::start(request, &view, &CoordinatorOptions::default(), ms(0));
+    let [.., RegisterAction::Send { step, to: owner, .. }] = actions[..] else { panic!("{actions:?}") };
+    let late = RegisterEvent::Reply { from: owner, result: Ok(ReplicaReply::Refused(Refusal::Expired)) };
+    let actions = register.on_event(step, late, &view, ms(1));
+    let [RegisterAction::WakeAt(at)] = actions[..] else { panic!("{actions:?}") };
+    let actions = register.on_wake(&view, at);
+    assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == owner), "{actions:?}");
+}

@@ -85,6 +85,20 @@ pub(crate) fn upgrade(seed: u64) -> Setup {
     setup
 }
 
-pub(crate) fn short_registers(seed: u64) -> Setup {
-    Setup { kind: "scene", heals_at: ms(25_000), ..kinds::registers(seed) }
+pub(crate) fn moving_registers(seed: u64) -> Setup {
+    let mut setup = Setup { think: ms(100), ..quiet(seed, 3, (3, 6), 16) };
+    setup.buckets[0].is_linearizable = true;
+    with_faults(with_changes(setup, &[[Join, Leave]; 3].concat(), 2_500), &[], slow_requests(200))
+}
+
+pub(crate) fn lost_registers(seed: u64) -> Setup {
+    let mut setup = Setup { think: ms(100), ..quiet(seed, 3, (3, 6), 25) };
+    setup.buckets[0].is_linearizable = true;
+    with_faults(setup, &[Fault::DiskLoss, Fault::Partition], Rates::default())
+}
+
+pub(crate) fn crashes_around_a_lost_disk(seed: u64) -> Setup {
+    let mut setup = Setup { clients: 1, ..quiet(seed, 3, (3, 3), 45) };
+    setup.plan.faults = [vec![(Fault::Crash, ms(1)); 30], vec![(Fault::DiskLoss, ms(60_000))]].concat();
+    setup
 }

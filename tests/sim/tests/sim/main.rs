@@ -3,7 +3,6 @@
 mod dense;
 mod growth;
 mod mutants;
-mod regressions;
 mod scenes;
 mod seeds;
 

@@ -1,22 +1,24 @@
-//! Checks every invariant in each kind of run: in the seeds that once found a defect, and in the first ones. Each test names
-//! the events that must be frequent in its own runs. `make sim-long` runs thousands of seeds.
+//! Checks every invariant in the first seeds of each kind of run. Each test names the events that must be frequent in its own
+//! runs. `make test-long` runs other seeds.
+//!
+//! No seed is kept because it once found a defect: any change of the node's timing changes what a seed does. A defect gets a
+//! test of its rule, a scene or a mutant.
 
 #![allow(clippy::print_stdout, reason = "shows how frequent the events were")]
 
 use rondo_sim::kinds::{self, Kind};
 use rondo_sim::many::{Summary, run_all};
+use rondo_sim::plan::faults::{Fault, Rates};
 use rondo_sim::{Setup, run};
 
-use crate::{dense, regressions, scenes};
+use crate::{dense, scenes};
 
-/// The first seeds. `RONDO_SIM_SEEDS` sets a greater number.
+/// The first seeds. `RONDO_SIM_SEEDS` sets a greater number, and `RONDO_TEST_SEED` another beginning than 0.
 fn first(kind: Kind, seeds: u64) -> Vec<Setup> {
-    let wanted = std::env::var("RONDO_SIM_SEEDS").map_or(0, |seeds| seeds.parse().expect("a number of seeds"));
-    (0..seeds.max(wanted)).map(kind).collect()
-}
-
-fn again(kind: Kind, seeds: &[u64]) -> Vec<Setup> {
-    seeds.iter().copied().map(kind).chain(first(kind, 0)).collect()
+    assert!(seeds > 0, "a kind without a seed is not tested");
+    let setting = |name| std::env::var(name).map_or(0, |number| number.parse().expect("a number"));
+    let from = setting("RONDO_TEST_SEED");
+    (from..from + seeds.max(setting("RONDO_SIM_SEEDS"))).map(kind).collect()
 }
 
 fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
@@ -27,7 +29,7 @@ fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
 
 #[test]
 fn every_invariant_holds_in_mixed_runs() {
-    run_these([regressions::MIXED.iter().copied().map(kinds::mixed).collect(), first(kinds::mixed, 6)]).check(&[
+    run_these([first(kinds::mixed, 12)]).check(&[
         "changes of the catalogue",
         "changes of the mode",
         "events of watches",
@@ -36,41 +38,39 @@ fn every_invariant_holds_in_mixed_runs() {
 
 #[test]
 fn every_invariant_holds_while_the_members_stay() {
-    run_these([again(kinds::fixed, regressions::FIXED), first(dense::restarts, 8), first(dense::lost_disks, 8)]).check(
-        &[
-            "blocked files",
-            "clock jumps",
-            "crashes",
-            "damaged rows",
-            "exchanges that found differences",
-            "failed commits",
-            "forwards",
-            "hedges",
-            "hints kept",
-            "hints sent",
-            "keys repaired by exchanges",
-            "listings",
-            "lost disks",
-            "members declared down",
-            "partitions",
-            "partitions refilled",
-            "pauses",
-            "power losses",
-            "reads failed",
-            "reads with a context",
-            "repairs",
-            "restarts",
-            "siblings shown",
-            "sloppy acknowledgements",
-            "writes failed",
-            "writes not applied",
-        ],
-    );
+    run_these([first(kinds::fixed, 4), first(dense::restarts, 8), first(dense::lost_disks, 8)]).check(&[
+        "blocked files",
+        "clock jumps",
+        "crashes",
+        "damaged rows",
+        "exchanges that found differences",
+        "failed commits",
+        "forwards",
+        "hedges",
+        "hints kept",
+        "hints sent",
+        "keys repaired by exchanges",
+        "listings",
+        "lost disks",
+        "members declared down",
+        "partitions",
+        "partitions refilled",
+        "pauses",
+        "power losses",
+        "reads failed",
+        "reads with a context",
+        "repairs",
+        "restarts",
+        "siblings shown",
+        "sloppy acknowledgements",
+        "writes failed",
+        "writes not applied",
+    ]);
 }
 
 #[test]
 fn older_copies_of_disks_hide_nothing() {
-    run_these([first(kinds::disks, 0), first(dense::old_disks, 10)]).check(&[
+    run_these([first(kinds::disks, 3), first(dense::old_disks, 10)]).check(&[
         "old disks",
         "old disks detected",
         "last writes fetched again",
@@ -88,8 +88,8 @@ fn no_write_is_lost_behind_a_stand_in() {
 #[test]
 fn every_invariant_holds_while_members_change() {
     run_these([
-        again(kinds::moving, regressions::MOVING),
-        first(kinds::losing, 0),
+        first(kinds::moving, 2),
+        first(kinds::losing, 2),
         first(dense::losses, 4),
         first(dense::joins_and_leaves, 2),
         first(dense::naps, 6),
@@ -99,7 +99,7 @@ fn every_invariant_holds_while_members_change() {
 
 #[test]
 fn every_invariant_holds_while_members_change_all_the_time() {
-    run_these([first(kinds::rushed, 0), first(dense::rushed, 2)]).check(&[
+    run_these([first(kinds::rushed, 1), first(dense::rushed, 2)]).check(&[
         "joins",
         "leaves",
         "operations refused as moved",
@@ -110,7 +110,7 @@ fn every_invariant_holds_while_members_change_all_the_time() {
 
 #[test]
 fn every_invariant_holds_while_the_n_of_the_bucket_changes() {
-    run_these([again(kinds::resizing, regressions::RESIZING), first(dense::resizes, 2)]).check(&[
+    run_these([first(kinds::resizing, 2), first(dense::resizes, 2)]).check(&[
         "resizes down",
         "resizes up",
         "rows copied",
@@ -131,21 +131,18 @@ fn nothing_comes_back_after_its_row_is_gone() {
 
 #[test]
 fn overwrites_and_new_lifetimes_conflict_with_nothing() {
-    run_these([
-        first(scenes::hot_key, 2),
-        first(scenes::late_overwrites, 0),
-        regressions::RENEWALS.iter().copied().map(scenes::renewals).collect(),
-        first(scenes::renewals, 3),
-    ])
-    .check(&["overwrites hidden", "lifetimes renewed"]);
+    run_these([first(scenes::hot_key, 2), first(scenes::late_overwrites, 1), first(scenes::renewals, 3)])
+        .check(&["overwrites hidden", "lifetimes renewed"]);
 }
 
 #[test]
 fn every_history_is_linearizable() {
     run_these([
-        again(dense::short_registers, regressions::REGISTERS),
+        first(kinds::registers, 2),
+        first(dense::moving_registers, 2),
+        first(dense::lost_registers, 3),
         first(dense::missed_versions, 3),
-        again(kinds::links, regressions::LINKS),
+        first(kinds::links, 2),
     ])
     .check(&[
         "linearizable histories",
@@ -164,7 +161,7 @@ fn every_history_is_linearizable() {
 
 #[test]
 fn every_invariant_holds_during_an_upgrade() {
-    run_these([first(kinds::upgrading, 0), first(dense::upgrade, 26)]).check(&[
+    run_these([first(kinds::upgrading, 2), first(dense::upgrade, 26)]).check(&[
         "upgrades finished",
         "upgrades held",
         "ways back",
@@ -175,6 +172,23 @@ fn every_invariant_holds_during_an_upgrade() {
 #[test]
 fn a_cluster_goes_on_after_each_recovery() {
     run_these([first(dense::recoveries, 4)]).check(&["recoveries"]);
+}
+
+/// A disk is lost only while no node is away. Otherwise the run would be vacuous.
+#[test]
+fn frequent_crashes_leave_a_turn_for_the_loss_of_a_disk() {
+    let summary = run_these([first(dense::crashes_around_a_lost_disk, 3)]);
+    summary.check(&[]);
+    assert!(summary.happened["lost disks"] >= summary.runs as u64, "{summary:?}");
+}
+
+/// A second break could cut a node off, and then requests may fail.
+#[test]
+fn a_link_breaks_only_once_in_a_run() {
+    let scene = |seed| scenes::with_faults(scenes::quiet(seed, 3, (3, 3), 30), &[Fault::BrokenLink], Rates::default());
+    let summary = run_these([first(scene, 1)]);
+    summary.check(&[]);
+    assert_eq!(summary.happened["partitions"], summary.runs as u64);
 }
 
 #[test]
