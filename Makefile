@@ -195,7 +195,7 @@ fuzz-keep: target/fuzz-corpus ## keeps the inputs that reach new code, so that t
 	tar -cJf tests/fuzz/grown.tar.xz --sort=name --mtime=@0 --owner=0 --group=0 -C $< .
 
 anti-entropy: ## measures the cost of repairs among a million keys of 1 KiB (RONDO_ANTI_ENTROPY_KEYS)
-	RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} $(LONG_TEST) faults::anti_entropy::the_cost
+	RONDO_REAP_SECONDS=60 RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} $(LONG_TEST) faults::anti_entropy::the_cost
 
 load-all: ## loads 20,000 real records into three nodes and kills one half-way (RONDO_DATA=file.jsonl.gz)
 	$(LONG_TEST) --ignored cli::load::

@@ -181,7 +181,7 @@ fn the_cost_is_that_of_the_difference() {
     for_a_while(window, "idle nodes are measured");
     let rate = (sent(&cluster) - before) as f64 / window.as_secs_f64() / 3.0;
     let idle = repaired(&cluster, &[0, 1, 2]) - already;
-    println!("{count} keys: idle, {rate:.0} bytes a second and pair, {idle} keys repaired");
+    println!("{count} keys: idle comparisons, {rate:.0} bytes a second and pair, {idle} keys repaired");
     assert!(rate < 5.0 * 1_024.0 && idle == 0);
 
     assert_eq!(cluster[2].terminate().code(), Some(0));
@@ -205,6 +205,34 @@ fn the_cost_is_that_of_the_difference() {
     assert!(took < ready + PATIENCE / 2);
 
     wiped(&mut cluster, count);
+}
+
+/// Most of what idle nodes send is their agreement on what can be reaped, once in each interval. The test shortens that interval
+/// to `RONDO_REAP_SECONDS`, and spreads the bytes of one over the default of a minute.
+#[test]
+fn the_cost_of_idle_nodes_includes_reaping() {
+    let interval = Duration::from_secs(std::env::var("RONDO_REAP_SECONDS").map_or(2, |text| text.parse().unwrap()));
+    let cluster = Cluster::builder(3).default_settings();
+    let cluster = cluster.env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", interval.as_millis()).start();
+    let await_agreement = || {
+        let since = Instant::now();
+        for node in cluster.nodes() {
+            eventually(PATIENCE + 2 * interval, "an agreement on reaping", || {
+                let (waited, age) = (since.elapsed(), node.metric("rondo_reaping_settled_age_seconds"));
+                holds(age < waited.as_secs_f64(), || format!("the last one is {age} s old"))
+            });
+        }
+    };
+    cluster.settled(&[0, 1, 2], "healthy");
+    // The messages name each node that has written to a partition, so most partitions need a key from each.
+    fill(&cluster, 6 * BATCH, "v");
+    await_agreement();
+
+    let (began, before) = (Instant::now(), sent(&cluster));
+    (0..2).for_each(|_| await_agreement());
+    let rate = (sent(&cluster) - before) as f64 / began.elapsed().div_duration_f64(interval) / 60.0 / 3.0;
+    println!("idle with reaping: {rate:.0} bytes a second and pair");
+    assert!(rate < 2.0 * 1_024.0, "{rate} bytes a second and pair");
 }
 
 fn sent_by(cluster: &Cluster, nodes: &[usize]) -> u64 {
