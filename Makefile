@@ -53,9 +53,8 @@ mutants: ## gives simulated nodes one defect after the other, which the checkers
 io-sample: ## runs a fixed sample of the cases of `make io-faults`
 	cargo test --workspace --test binary --test sample -- --ignored whatever_the_disk_does
 
-test-long: sim-long gossip-sim kill-9 cluster io-faults ## runs the long searches, for hours; before every release
-	RONDO_SIM_SEEDS=300 RONDO_MODEL_CASES=200 RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} \
-		cargo test --release --workspace -- --test-threads=2
+test-long: ## searches with fresh seeds; before every release (MINUTES=60, after the build; PROFILE=release; SEED)
+	@tests/long.sh '$(or $(MINUTES),60)' '$(or $(PROFILE),release)' $(SEED)
 
 fix: ## formats the code and applies clippy's fixes
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged

@@ -174,7 +174,7 @@ fn child_copies() {
 #[test]
 fn e7_kill_9_loses_only_the_copies_after_the_last_other_write() {
     let dir = tempfile::tempdir().unwrap();
-    let mut random = Random::new(0xC0_91E5);
+    let mut random = Random::new(from_env("RONDO_TEST_SEED", 0xC0_91E5));
     for round in 0..from_env("RONDO_KILL_ROUNDS", 20) {
         let mut child = this_program("child_copies", dir.path()).spawn().unwrap();
         let (last_line, mut noted) = (random.index(400), 0);

@@ -104,7 +104,7 @@ fn damage_before_the_tail_of_the_log_is_said_and_costs_one_record() {
     let dir = written(&log_only());
     let segments = segments(dir.path());
     assert!(segments.len() > 2, "the test needs several segments: {segments:?}");
-    let mut random = Random::new(24);
+    let mut random = Random::new(from_env("RONDO_TEST_SEED", 24));
     for round in 0..from_env("RONDO_DAMAGE_ROUNDS", 24) {
         let at = random.index(segments.len());
         let mut records = records(&fs::read(&segments[at]).unwrap());
@@ -289,7 +289,7 @@ fn damaged_tables_never_give_a_wrong_value() {
     let dir = written(&tiny());
     let tables = files(dir.path(), "tables");
     assert!(!tables.is_empty(), "nothing was flushed");
-    let (mut random, mut noticed) = (Random::new(7), 0);
+    let (mut random, mut noticed) = (Random::new(from_env("RONDO_TEST_SEED", 7)), 0);
     let rounds = from_env("RONDO_DAMAGE_ROUNDS", 60);
     for round in 0..rounds {
         let table = &tables[random.index(tables.len())];

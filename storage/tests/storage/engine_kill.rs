@@ -109,7 +109,7 @@ fn run_and_kill(dir: &Path, count: u64, acknowledged: &mut [u64]) {
 #[test]
 fn e1_kill_9_under_load_loses_no_acknowledged_batch_and_halves_none() {
     let dir = tempfile::tempdir().unwrap();
-    let mut random = Random::new(0x5EED_CAFE);
+    let mut random = Random::new(from_env("RONDO_TEST_SEED", 0x5EED_CAFE));
     let mut acknowledged = vec![0; usize::try_from(THREADS).unwrap()];
     for round in 0..from_env("RONDO_KILL_ROUNDS", 20) {
         run_and_kill(dir.path(), 1 + random.below(1_500), &mut acknowledged);

@@ -154,7 +154,8 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 /// Small tables make merges take steps. Values are first kept with their keys, and then converted by merges.
 #[test]
 fn random_histories_agree_with_the_model() {
-    for seed in 0..from_env("RONDO_VALUE_SEEDS", 4) {
+    let first = from_env("RONDO_TEST_SEED", 0);
+    for seed in first..first + from_env("RONDO_VALUE_SEEDS", 4) {
         let options = EngineOptions { table_bytes: 16 << 10, ..options() };
         let mut subject = Subject::in_dir(tempfile::tempdir().unwrap(), options, seed);
         let (copies, keys) = (tempfile::tempdir().unwrap(), [40, 600][seed as usize % 2]);

@@ -37,6 +37,11 @@ impl Results {
         self.tested.push(tested);
     }
 
+    /// Returns whether nothing was tested yet.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tested.is_empty()
+    }
+
     /// Returns whether something was tested and no case has a problem.
     #[must_use]
     pub fn is_good(&self) -> bool {

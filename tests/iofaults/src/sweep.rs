@@ -101,7 +101,9 @@ impl Sweep {
                 queue.work = more(lab, queue.turn)?;
                 queue.turn += 1;
             }
-            Ok::<_, io::Error>(queue.work.pop().filter(|_| now() < self.until))
+            // The plan of the first turn may take all of a short time.
+            let goes_on = now() < self.until || queue.turn == 1 && queue.results.is_empty();
+            Ok::<_, io::Error>(queue.work.pop().filter(|_| goes_on))
         };
         let work = || {
             let mut lab = Lab::new(&self.binary, self.seed, self.keep.clone())?;

@@ -1,5 +1,5 @@
 //! kill -9 under load, round after round, of one node, two, or all at once. At the end every acknowledged write is
-//! there, and deleted keys are still deleted. `RONDO_KILL_ROUNDS` (default: 20) and `RONDO_KILL_SEED` can be set.
+//! there, and deleted keys are still deleted. `RONDO_KILL_ROUNDS` (default: 20) and `RONDO_TEST_SEED` can be set.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 
@@ -132,8 +132,8 @@ fn setting(name: &str, default: u64) -> u64 {
 fn no_acknowledged_write_is_lost() {
     let rounds = setting("RONDO_KILL_ROUNDS", 20) as usize;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
-    let seed = setting("RONDO_KILL_SEED", now);
-    println!("{rounds} rounds, RONDO_KILL_SEED={seed}");
+    let seed = setting("RONDO_TEST_SEED", now);
+    println!("{rounds} rounds, RONDO_TEST_SEED={seed}");
     let mut cluster = Cluster::start(3);
     let shared = Arc::new(Shared::default());
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(Node::client_addr).collect();

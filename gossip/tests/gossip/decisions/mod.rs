@@ -67,7 +67,8 @@ fn converge(world: &mut World, seed: u64) {
 fn a_value_has_one_successor_and_a_calm_network_decides() {
     let (mut decisions, mut restored, mut rounds_max) = (0, 0, 0);
     let seeds = std::env::var("RONDO_GOSSIP_SEEDS").map_or(3_000, |seeds| seeds.parse().unwrap());
-    for seed in 0..seeds {
+    let first = crate::simulation::first_seed();
+    for seed in first..first + seeds {
         let mut world = World::new(seed, old_disks(seed), None);
         world.run(FAULTS);
         if old_disks(seed) != OldDisks::Any {

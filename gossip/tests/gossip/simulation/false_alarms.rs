@@ -5,14 +5,14 @@ use std::time::Duration;
 use rondo_ring::Liveness;
 
 use crate::simulation::world::{World, ms, secs};
-use crate::simulation::{seeds, setting};
+use crate::simulation::{first_seed, seeds, setting};
 
 /// Simulates `RONDO_GOSSIP_HOURS` hours of virtual time, each with another cluster.
 #[test]
 fn lost_messages_call_no_member_down() {
     let hours = setting("RONDO_GOSSIP_HOURS", 1);
     let mut asked_for_help = 0;
-    for hour in 0..hours {
+    for hour in first_seed()..first_seed() + hours {
         let nodes = 3 + (hour as usize * 3 + 3) % 10;
         let mut world = World::new(hour, nodes, 1 + hour as usize % 3);
         world.loss_percent = 5;

@@ -12,7 +12,12 @@ mod world;
 
 /// The seeds that a test runs.
 fn seeds() -> std::ops::Range<u64> {
-    0..setting("RONDO_GOSSIP_SEEDS", 40)
+    first_seed()..first_seed() + setting("RONDO_GOSSIP_SEEDS", 40)
+}
+
+/// `make test-long` begins at another seed each time.
+pub(crate) fn first_seed() -> u64 {
+    setting("RONDO_TEST_SEED", 0)
 }
 
 fn setting(name: &str, default: u64) -> u64 {

@@ -94,8 +94,8 @@ impl World {
 
     fn send_clients(&mut self) {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64;
-        let seed = setting("RONDO_CLUSTER_SEED", now);
-        println!("RONDO_CLUSTER_SEED={seed}");
+        let seed = setting("RONDO_TEST_SEED", now);
+        println!("RONDO_TEST_SEED={seed}");
         let client = |number: usize| Client::new(self.stage.clone(), number, seed);
         let threads = (0..CLIENTS).map(client).map(|client| std::thread::spawn(move || client.run()));
         self.clients = threads.collect();
