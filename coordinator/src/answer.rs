@@ -50,6 +50,18 @@ pub struct ReadAnswer {
 }
 
 impl ReadAnswer {
+    /// Takes expired values out of the context, unless a majority of the owners has answered. Another owner may have renewed
+    /// them, and a write with this context would then replace a value that its client has never seen. Afterwards the object is
+    /// only fit to be shown.
+    pub fn withhold_expired(&mut self, now_us: u64) {
+        if (self.sloppy || self.acks <= self.n / 2) && !self.object.is_document() && self.object.register().is_none() {
+            let mut context = std::mem::take(&mut self.object.context);
+            let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
+            expired.for_each(|version| self.object.withhold(version.dot, &mut context));
+            self.object.context = context;
+        }
+    }
+
     /// The answer to a read that began in this generation of its bucket. An owner that is behind may have sent an object
     /// that has ended. A later object shows that the read has followed the rules of another mode, so it fails.
     pub fn in_generation(mut self, generation: Generation) -> Result<Self, Failure> {
@@ -122,6 +134,8 @@ pub enum Failure {
     },
     /// The client gave the same name to an earlier write of the key with another value (422). Nothing was written.
     IdempotencyKeyReused,
+    /// The key may have forgotten an earlier attempt of the request, so this one was not carried out (503).
+    OutcomeForgotten,
     /// The value is not a whole number, or the sum would be out of range (409). Nothing was written.
     NotANumber,
     /// The JSON cannot be changed as the request says. Nothing was written.

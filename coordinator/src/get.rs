@@ -70,6 +70,7 @@ pub struct Read {
     began: Now,
     store_took: Option<Duration>,
     answered: bool,
+    precedes_write: bool,
 }
 
 /// Whether to wait for an object that is on its way.
@@ -121,8 +122,15 @@ impl Read {
             began: now,
             store_took: None,
             answered: false,
+            precedes_write: false,
             request,
         }
+    }
+
+    /// Makes this the first step of a write. Like a write, it asks all owners at once, so a slow one delays nothing. It repairs
+    /// none, because the write takes the merged object to all of them.
+    pub(crate) fn before_write(self) -> Self {
+        Self { precedes_write: true, ..self }
     }
 
     /// Asks the first owners.
@@ -247,7 +255,7 @@ impl Read {
                 }
             }
         }
-        if self.answered {
+        if self.answered && !self.precedes_write {
             self.merged.merge_untrusted();
             self.fetch(now, FetchMode::Wait, actions);
             self.repair(now, actions);
@@ -268,7 +276,8 @@ impl Read {
     fn ask_as_needed(&mut self, now: Now, actions: &mut Actions) {
         for index in 0..self.replicas.len() {
             let replica = self.replicas[index];
-            if self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
+            let is_spare = self.precedes_write && self.plan.quorum.could_use(replica.node);
+            if is_spare || self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
                 self.ask(index, self.next_want(), now, actions);
             }
         }

@@ -36,6 +36,8 @@
 //!   It follows at most four changes of one partition.
 //! - **C16** Blind PUTs at a majority do not conflict while all owners answer. One that succeeds is never hidden by a version
 //!   that was acknowledged before it began.
+//! - **C17** With W above 1, a write that may have been attempted before reads a quorum first. A node that has sent a write to
+//!   several owners reports success only after an attempt that was marked as a repetition (V12).
 
 pub mod answer;
 pub mod bucket;

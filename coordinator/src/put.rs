@@ -145,6 +145,9 @@ impl Write {
         if self.is_conditional() {
             return self.catch_up(now, actions);
         }
+        if self.reads_first() {
+            return self.ask_owners(None, now, actions);
+        }
         self.update(actions);
     }
 
@@ -178,7 +181,7 @@ impl Write {
             }
             (Role::Forwarding(_), event) => self.on_forward_event(event, now, &mut actions),
             (_, Event::Updated(Ok(updated))) => self.on_updated(updated, now, &mut actions),
-            (_, Event::Updated(Err(StoreError::Behind(missing)))) => self.ask_owners(missing, now, &mut actions),
+            (_, Event::Updated(Err(StoreError::Behind(missing)))) => self.ask_owners(Some(missing), now, &mut actions),
             (_, Event::Updated(Err(refused))) => self.on_store_error(refused, now, &mut actions),
             (_, Event::Durable(result)) => {
                 if !self.note_first_round(result.is_ok()) {
@@ -194,7 +197,7 @@ impl Write {
                 c.on_hinted(result.is_ok());
                 self.decide(now, &mut actions);
             }
-            (_, Event::CaughtUp(read)) => self.on_caught_up(*read, &mut actions),
+            (_, Event::CaughtUp(read)) => self.on_caught_up(*read, now, &mut actions),
             (Role::Coordinating(Coordination { local: LocalState::CatchingUp, .. }), Event::MergedHere(result)) => {
                 self.on_catch_up_merged(result, now, &mut actions);
             }
@@ -329,6 +332,7 @@ impl Write {
             }
             StoreError::ConditionFailed { etag, context } => Failure::ConditionFailed { etag, context },
             StoreError::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
+            StoreError::OutcomeForgotten => Failure::OutcomeForgotten,
             StoreError::Document(error) => Failure::Document(error),
             StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Failure::LowDisk,
             StoreError::Engine(EngineError::Busy) => Failure::Busy,

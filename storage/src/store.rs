@@ -48,7 +48,7 @@ mod write;
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ use rondo_ring::{Epoch, PartitionCount, PartitionId, Token};
 
 pub use buckets::generations::{BucketRule, BucketRules};
 pub use buckets::late_writes::LateWrite;
-pub use change::{BlindPut, Change, MergeOutcome, Updated};
+pub use change::{Attempt, BlindPut, Change, MergeOutcome, Updated};
 pub use condition::Condition;
 pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
@@ -150,6 +150,8 @@ struct Inner {
     buckets: arc_swap::ArcSwap<BucketRules>,
     /// See [`Store::set_agreed_time`].
     agreed_us: AtomicU64,
+    /// Whether rows may have the formats of cluster version 8.
+    has_exact_writes: AtomicBool,
     seconds: backoff::SecondsClock,
     eligibility: ReadEligibility,
     guard: disk_space::DiskGuard,
@@ -275,6 +277,7 @@ impl Store {
             buckets: arc_swap::ArcSwap::default(),
             // A store without a directory has no members to agree with.
             agreed_us: AtomicU64::new(if lifecycle.is_some() { 0 } else { u64::MAX }),
+            has_exact_writes: AtomicBool::new(false),
             seconds: backoff::SecondsClock::default(),
             eligibility: ReadEligibility::new(untrusted),
             guard,

@@ -9,11 +9,14 @@
 //!   replacement.
 //! - **V4** Two siblings are concurrent. A write replaces every version that its client has seen: no false sibling.
 //! - **V5** Equal states have equal bytes on every replica, so digests can be compared.
-//! - **V6** The context in the response to a write never covers a sibling that the client has not seen.
+//! - **V6** The context in the response to a write never covers a sibling that the client has not seen, nor what such a
+//!   sibling has replaced.
 //! - **V7** The version shown by a last-writer-wins bucket depends only on the set of siblings, including tombstones
 //!   and expired versions. It does not depend on the order of merges.
 //! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
+//!
+//! V10 to V12 are about repeated requests ([`receipts`]).
 
 pub mod conflict;
 pub mod context;
@@ -23,6 +26,7 @@ pub mod envelope;
 pub mod etag;
 pub mod generation;
 mod object;
+pub mod receipts;
 pub mod register;
 mod sibling;
 pub mod token;
@@ -35,6 +39,7 @@ pub use envelope::EnvelopeError;
 pub use etag::{ETag, ETagError};
 pub use generation::Generation;
 pub use object::{Concurrent, ConcurrentDots, Object};
+pub use receipts::{Receipt, Receipts};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};
 pub use token::{ContextTokens, TokenError};

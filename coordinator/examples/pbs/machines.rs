@@ -241,6 +241,7 @@ fn change() -> Change {
         ttl: None,
         siblings_max: 100,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     }
 }

@@ -263,9 +263,12 @@ const FIRST: u8 = 128;
 
 /// In the byte of a change's durability: an edit follows the value.
 const HAS_EDIT: u8 = 128;
+/// In the same byte: the change repeats a request, and ends with the time of its first attempt.
+const REPEATED: u8 = 64;
 
 fn second_flags(change: &Change) -> u8 {
-    durability_code(change.durability) | if change.edit.is_some() { HAS_EDIT } else { 0 }
+    let repeated = if change.attempt.is_repeated { REPEATED } else { 0 };
+    durability_code(change.durability) | repeated | if change.edit.is_some() { HAS_EDIT } else { 0 }
 }
 
 /// The flags of a change. The two highest bits are free for the message that contains it.
@@ -301,6 +304,7 @@ fn put_content(out: &mut Vec<u8>, change: &Change) {
     change.context.iter().for_each(|context| put_context(out, context));
     change.value.iter().for_each(|value| put_bytes(out, value));
     change.edit.iter().for_each(|edit| edit::put_edit(out, edit));
+    edit::put_attempt(out, &change.attempt);
 }
 
 fn take_forward(input: &mut Bytes) -> Result<ForwardedWrite, WireError> {
@@ -338,9 +342,10 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
     let blind = if flags & BLIND_SIBLING != 0 { BlindPut::Sibling } else { BlindPut::Overwrite };
     let conflict = if flags & LAST_WRITER != 0 { Conflict::Lww } else { Conflict::Siblings };
     let take_edit = || edit::take_edit(input, value.as_deref().unwrap_or_default()).map(Box::new);
-    let (edit, durability) =
-        ((second & HAS_EDIT != 0).then(take_edit).transpose()?, durability_of(second & !HAS_EDIT)?);
-    Ok(Change { edit, context, blind, conflict, condition, value, metadata, ttl, siblings_max, durability })
+    let edit = (second & HAS_EDIT != 0).then(take_edit).transpose()?;
+    let attempt = (second & REPEATED != 0).then(|| edit::take_repetition(input)).transpose()?.unwrap_or_default();
+    let durability = durability_of(second & !(HAS_EDIT | REPEATED))?;
+    Ok(Change { edit, context, blind, conflict, condition, value, metadata, ttl, siblings_max, durability, attempt })
 }
 
 fn take_ttl(input: &mut Bytes) -> Result<Ttl, WireError> {
@@ -421,6 +426,7 @@ fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::IdempotencyKeyReused => out.push(8),
         Failure::Busy => out.push(6),
         Failure::NotANumber => out.push(10),
+        Failure::OutcomeForgotten => out.push(12),
         Failure::Document(error) => out.extend_from_slice(&[11, edit::error_code(error)]),
         Failure::ConditionFailed { etag, context } => {
             out.push(7);
@@ -463,6 +469,7 @@ fn take_failure(input: &mut Bytes) -> Result<Failure, WireError> {
         9 => Ok(Failure::Moved(Box::new(moved::take_owners(input)?))),
         10 => Ok(Failure::NotANumber),
         11 => edit::take_error(input).map(Failure::Document),
+        12 => Ok(Failure::OutcomeForgotten),
         _ => Err(WireError::Value("failure")),
     }
 }

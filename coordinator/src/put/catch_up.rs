@@ -3,6 +3,9 @@
 //! Before it judges a condition, the coordinator reads what a quorum holds, and merges that into its own store. It may
 //! have missed an acknowledged write.
 //!
+//! A write that several owners may carry out reads a quorum first as well (`learning.rs`). The rest of this page is about all
+//! others.
+//!
 //! A blind write replaces all earlier versions, including those that its coordinator did not hold. A client that writes
 //! through one node after another can be faster than the merges between them. So each owner returns with its
 //! acknowledgement the versions that it kept beside the new one. Every write that was acknowledged before is among
@@ -19,7 +22,7 @@
 //! Until then, and for ever if their second rounds race as well, both PUTs are stored. So their versions are marked as plain
 //! overwrites, of which readers get only the latest (docs/decisions/0071-overwrites-and-lifetimes.md).
 
-pub(crate) mod documents;
+pub(crate) mod learning;
 
 use bytes::Bytes;
 use rondo_ring::{ClusterVersion, Liveness, NodeId};
@@ -29,7 +32,7 @@ use rondo_storage::store::{BlindPut, Change, StoreError, Updated};
 use rondo_storage::versions::{CausalContext, Conflict};
 use smallvec::SmallVec;
 
-use super::{LocalState, Write};
+use super::{LocalState, Origin, Write};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
@@ -43,15 +46,15 @@ impl Write {
         self.request.change.condition.is_some()
     }
 
-    /// Whether the new version may hide concurrent ones of its kind, and be hidden by them (C16). That takes a second round
-    /// with a majority: only this puts it after every write that was acknowledged before.
+    /// Whether the new version may hide concurrent ones of its kind, and be hidden by them (C16). That takes a read or a
+    /// second round with a majority: only this puts it after every write that was acknowledged before.
     pub(crate) fn is_plain_overwrite(&self, now: Now) -> bool {
         let change = &self.request.change;
         let is_plain = change.value.is_some() && change.edit.is_none() && change.conflict == Conflict::Siblings;
         is_plain
             && overwrites(change)
             && (self.needs_majority() || mutant("overwrites without a majority"))
-            && now < self.exclusive_until
+            && (now < self.exclusive_until || self.reads_first())
             && self.plan.scope.view.cluster_version() >= ClusterVersion::OVERWRITES
             && !mutant("shows every overwrite")
     }
@@ -64,29 +67,25 @@ impl Write {
     /// Reads what a quorum holds, before the condition is judged.
     pub(crate) fn catch_up(&mut self, now: Now, actions: &mut Actions) {
         self.coordination().local = LocalState::CatchingUp;
-        let read = self.quorum_read(None, self.request.deadline, now);
+        let read = self.quorum_read(ConsistencyLevel::Quorum, None, self.request.deadline, now);
         actions.push(Action::CatchUp(Box::new(read)));
     }
 
     /// Creates a read of what a majority of the owners holds.
-    fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
-        let (write, plan) = (&self.request, self.plan.anew(Purpose::Read(ConsistencyLevel::Quorum)));
-        let request = ReadRequest {
-            key: write.key.clone(),
-            n: write.n,
-            r: ConsistencyLevel::Quorum,
-            quorum: QuorumKind::Strict,
-            at_least,
-            deadline,
-        };
+    fn quorum_read(&self, r: ConsistencyLevel, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
+        let (write, plan) = (&self.request, self.plan.anew(Purpose::Read(r)));
+        let request =
+            ReadRequest { key: write.key.clone(), n: write.n, r, quorum: QuorumKind::Strict, at_least, deadline };
         Read::new(request, plan, Fallbacks::default(), |_| None, &self.options, now)
     }
 
     /// Merges what the quorum holds into this node's store.
-    pub(crate) fn on_caught_up(&mut self, read: Result<ReadAnswer, Failure>, actions: &mut Actions) {
-        if self.answered {
+    pub(crate) fn on_caught_up(&mut self, read: Result<ReadAnswer, Failure>, now: Now, actions: &mut Actions) {
+        // A client that has given up may have gone on through another node, for example while this one was frozen.
+        let is_abandoned = matches!(self.request.origin, Origin::Client { .. }) && self.exclusive_until == Now::ZERO;
+        if self.answered || is_abandoned || now >= self.request.deadline {
             self.coordination().local = LocalState::NotStored;
-            return;
+            return self.time_out(actions);
         }
         if !self.is_conditional() && self.on_owners_read(&read) {
             return self.update(actions);
@@ -128,6 +127,10 @@ impl Write {
         if !overwrites(&self.request.change) && !self.request.change.metadata.is_overwrite {
             let unseen = &mut self.coordination().unseen_siblings;
             *unseen = concurrent.values.max(*unseen);
+            return;
+        }
+        if self.reads_first() {
+            // The write has replaced all that was acknowledged before it began.
             return;
         }
         let overwriting = self.coordination().overwriting.get_or_insert_default();
@@ -175,25 +178,22 @@ impl Write {
         // A fallback does not report what the owner holds. Sloppy quorums need not share a node anyway.
         let is_sloppy = !self.fallbacks.asked().is_empty();
         let late = self.plan.silent_in_write_set();
-        let (conflict, is_delete) = (self.request.change.conflict, self.request.change.value.is_none());
+        let (needs_majority, is_delete) = (self.needs_majority(), self.request.change.value.is_none());
         let edit_removes = self.request.change.edit.as_ref().map(|edit| edit.removes());
         let is_delete = edit_removes.unwrap_or(is_delete);
-        let (this, may_be_hidden) = (self.plan.this, self.request.change.metadata.is_overwrite);
+        let this = self.plan.this;
         let coordination = self.coordination();
         let (Some(overwriting), Some(updated)) = (&mut coordination.overwriting, &mut coordination.updated) else {
             return false;
         };
         let uncovered = std::mem::take(&mut overwriting.uncovered);
         let is_earlier = uncovered.is_above(updated.dot);
-        // With `lww` only the latest version is shown, so earlier ones need not be covered.
-        let is_hidden = conflict == Conflict::Lww && !is_earlier;
-        if overwriting.has_begun || uncovered.is_empty() || is_hidden || is_sloppy {
+        if overwriting.has_begun || uncovered.is_empty() || is_sloppy {
             return false;
         }
         if !is_exclusive {
-            // A conflict loses nothing. But a value that was reported as deleted must not come back, and one that was
-            // acknowledged before must not hide this one.
-            let fails = is_delete || may_be_hidden && is_earlier;
+            // Success would tell the client that these versions are gone.
+            let fails = is_delete || needs_majority;
             if fails {
                 self.answer(Err(self.plan.quorum.unavailable(Outcome::Unknown)), actions);
             }

@@ -178,6 +178,7 @@ impl Register {
         match failure {
             Failure::ConditionFailed { .. }
             | Failure::IdempotencyKeyReused
+            | Failure::OutcomeForgotten
             | Failure::NotANumber
             | Failure::Document(_)
                 if is_last =>

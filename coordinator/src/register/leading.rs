@@ -172,6 +172,9 @@ impl Register {
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
+            StoreError::OutcomeForgotten if self.request.operation.is_repeated() => {
+                self.answer(Err(Failure::OutcomeForgotten), actions);
+            }
             StoreError::LowDisk if self.outcome == Outcome::NotApplied => self.answer(Err(Failure::LowDisk), actions),
             _ => match self.request.origin {
                 // Another owner can lead.

@@ -73,6 +73,7 @@ fn change() -> impl Strategy<Value = Change> {
             ttl,
             siblings_max,
             edit: None,
+            attempt: Default::default(),
             durability,
         },
     )

@@ -227,6 +227,7 @@ fn change(value: Option<&str>) -> Change {
         ttl: None,
         siblings_max: 100,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     }
 }

@@ -80,6 +80,8 @@ pub struct Attempts {
     idempotency_key: Option<String>,
     /// The failure of the first attempt that may have been carried out.
     in_doubt: Option<Error>,
+    /// When that attempt began. Until there is one, when the last attempt began.
+    attempted: Instant,
     /// Whether another attempt may follow such a one.
     is_repeatable: bool,
     /// How far the best attempt has come.
@@ -131,6 +133,7 @@ impl Attempts {
             counted_from: Duration::ZERO,
             idempotency_key: None,
             in_doubt: None,
+            attempted: Instant::now(),
             is_repeatable: true,
             reach: Reach::Distrusted,
             described: None,
@@ -242,6 +245,9 @@ impl Attempts {
             self.idempotency_key = Some(random_name()?);
         }
         self.check().await?;
+        if !self.maybe_applied() {
+            self.attempted = Instant::now();
+        }
         self.exchange_within(request, self.patience.silence, reading).await
     }
 
@@ -300,7 +306,13 @@ impl Attempts {
         let endpoint = self.endpoint(self.current);
         let authorization = self.client.authorization(endpoint)?;
         let key = self.idempotency_key.as_deref().filter(|_| request.is_write);
-        let headers = [("Authorization", authorization.as_deref()), ("Idempotency-Key", key)];
+        // Rounded up: with an age that is too small, a node could overlook that it has forgotten the first attempt.
+        let age = key.filter(|_| self.maybe_applied()).map(|_| (self.attempted.elapsed().as_millis() + 1).to_string());
+        let headers = [
+            ("Authorization", authorization.as_deref()),
+            ("Idempotency-Key", key),
+            ("Idempotency-Age", age.as_deref()),
+        ];
         match &self.nodes[self.current].way {
             Way::Endpoint(_) => {
                 self.client.shared.transport.exchange(endpoint, request, &headers, silence, reading).await

@@ -83,6 +83,7 @@ impl Error {
     /// True if the same call may succeed later.
     pub fn may_pass(&self) -> bool {
         matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Unavailable)
+            && self.name() != Some("outcome-forgotten")
     }
 
     /// The cause alone, without the node's address and the outcome.

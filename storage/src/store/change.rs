@@ -1,14 +1,15 @@
 //! The input and the results of writes to the store.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_simulation::mutant;
 
 use super::{Condition, Lifetime};
 use crate::engine::Durability;
-use crate::versions::document::Edit;
-use crate::versions::{CausalContext, Conflict, Dot, Metadata, Object, Sibling};
+use crate::versions::document::{Action, Edit};
+use crate::versions::{CausalContext, Conflict, Dot, Metadata, Object, Receipt, Sibling};
 
 /// What a bucket does with writes without a context.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -46,9 +47,30 @@ pub struct Change {
     pub edit: Option<Box<Edit>>,
     /// The durability of the write when it is acknowledged.
     pub durability: Durability,
+    /// What tells this attempt from others of the same request.
+    pub attempt: Attempt,
+}
+
+/// One attempt to carry out a request.
+#[derive(Clone, Debug, Default)]
+pub struct Attempt {
+    /// Whether an earlier attempt may have been carried out. Only from cluster version 8 on.
+    pub is_repeated: bool,
+    /// When the first attempt began, in µs since 1970, by the [slowest clock](super::ClusterClock::slowest_us).
+    pub since_us: u64,
+    /// What other owners hold, as far as they have told the coordinator. It does not travel.
+    pub learnt: Option<Arc<Object>>,
+    /// Whether the store must do with that. Otherwise it can ask for more with [`Behind`](super::StoreError::Behind).
+    pub is_final: bool,
 }
 
 impl Change {
+    /// The id under which the write leaves a receipt. A renewal needs none: it may be carried out any number of times.
+    pub fn request_id(&self) -> Option<u64> {
+        let refreshes = || self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
+        Some(self.metadata.write_id).filter(|&id| id != 0 && !self.renews() && !refreshes())
+    }
+
     /// Whether the write only gives a version a new lifetime.
     pub fn renews(&self) -> bool {
         matches!(self.condition, Some(Condition::Renewing(_))) && !mutant("renews as a new version")
@@ -104,6 +126,20 @@ impl Change {
                 && written.content_type == sent.content_type
                 && written.content_encoding == sent.content_encoding
                 && written.user == sent.user
+    }
+
+    /// Whether the store has all that a quorum of the owners held when the attempt began.
+    pub(super) fn knows_quorum(&self) -> bool {
+        self.condition.is_some() || self.attempt.learnt.is_some()
+    }
+
+    /// The result of a request that has this receipt. A later write may have replaced its version.
+    pub(super) fn repeated(&self, held: &Object, earlier: &Receipt, now_us: u64) -> Updated {
+        let (modified_us, expires_us) = (earlier.at_us, self.expires_us(earlier.at_us));
+        let metadata = Metadata { modified_us, expires_us, ..Metadata::default() };
+        let replaced = Sibling { dot: earlier.dot, value: None, metadata };
+        let version = held.siblings.iter().find(|version| version.metadata.write_id == earlier.id);
+        self.already_written(held, version.unwrap_or(&replaced), now_us)
     }
 
     /// The result of a request whose version the object already has. The object is written again even if it is unchanged,

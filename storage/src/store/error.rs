@@ -20,7 +20,7 @@ pub enum StoreError {
     ConditionFailed { etag: Option<ETag>, context: CausalContext },
     #[error(transparent)]
     Document(#[from] DocumentError),
-    #[error("the write needs what the other owners hold of the document, at least this context; nothing was written")]
+    #[error("the write needs what the other owners hold of the key, at least this context; nothing was written")]
     Behind(CausalContext),
     #[error("the write id was already used for another value")]
     IdempotencyKeyReused,

@@ -32,7 +32,7 @@ use super::rows::stripes::{StripeGuard, notify};
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::KeyAccess;
-use super::{Change, Hints, Inner, Session, StoreError, Stored, Updated, WriteCallback};
+use super::{Attempt, Change, Hints, Inner, Session, StoreError, Stored, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
 use crate::versions::Object;
@@ -129,7 +129,9 @@ impl Hints<'_> {
         kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
         tell(|| held.clone());
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
-        let (mut updated, _) = inner.change(key, standing_in, held, change, inner.clock.now_us())?;
+        // No owner can be asked for what the hints lack.
+        let change = &Change { attempt: Attempt { is_final: true, ..change.attempt.clone() }, ..change.clone() };
+        let (mut updated, _) = inner.change(key, standing_in, held, change)?;
         tell(|| (key.clone(), change.clone(), updated.clone()));
         let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
         for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {

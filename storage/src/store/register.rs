@@ -18,7 +18,7 @@ use super::partitions::merkle::ReplacedRow;
 use super::rows::index::{IndexChange, IndexEntries};
 use super::scan::IoMode;
 use super::status::add_one;
-use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
+use super::write::{Cause, KeyAccess, Memory, QueuedRow, StoredState, digest_of};
 use super::{Change, Inner, Registers, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
@@ -45,6 +45,11 @@ impl Operation {
     /// Whether the operation can change the register.
     pub fn writes(&self) -> bool {
         matches!(self, Self::Write(_) | Self::Add(..))
+    }
+
+    /// Whether its client has said that an earlier attempt may have been carried out.
+    pub fn is_repeated(&self) -> bool {
+        matches!(self, Self::Write(change) | Self::Add(_, change) if change.attempt.is_repeated)
     }
 }
 
@@ -222,21 +227,27 @@ impl Inner {
             current.merge(Object::decode(greatest)?);
         }
         access.gate.check(Writer::Leader(proposal.n), Some(current.generation))?;
-        let current = current.into_register();
+        let mut current = current.into_register();
         // A partition has changed hands, and its new owners did not know how far the rounds had come.
         if let Some(later) = current.register().map(|version| Round::of(version.dot)).filter(|later| *later > round) {
             return Err(StoreError::Outvoted(later));
         }
-        let verdict = judge(proposal, &current, now_us)?;
+        let mut memory = proposal.change().map(|_| self.memory(&proposal.key, &current, now_us));
+        let verdict = match proposal.change().zip(memory.as_mut()) {
+            Some((change, memory)) => judge(proposal, change, &current, memory, now_us)?,
+            None => Verdict::Keep(Judgement::Read),
+        };
+        let memory = memory.filter(|_| self.keeps_receipts(&current));
         let done = claim().ok_or(StoreError::GivenUp)?;
         // An earlier attempt may be on a minority of the owners. After this answer it must not come back, so a majority has
         // to get a later version.
-        let has_rival = proposal.attempted_after.is_some() && proposal.operation.writes();
+        let has_rival =
+            proposal.change().is_some_and(|it| it.attempt.is_repeated || proposal.attempted_after.is_some());
         let agreed = !has_rival && first_touch.is_some_and(|(consulted, digest)| consulted.agree_with == Some(digest));
         let (judgement, written) = match verdict {
             Verdict::Write(value) => (None, self.new_version(proposal, &current, value, now_us)),
             // It gets a new dot, as every write does, but keeps its name.
-            Verdict::Renew(version) => (Some(Judgement::Written { dot: version.name(), sum: None }), Some(*version)),
+            Verdict::Rewrite(version, judgement) => (Some(judgement), Some(*version)),
             Verdict::Keep(judgement) if agreed => {
                 done(Ok(()));
                 return Ok(Proposed { judgement, object: held.envelope, is_decided: true, round });
@@ -251,42 +262,35 @@ impl Inner {
                 (Some(judgement), current.register().cloned().or(has_rival.then_some(nothing)))
             }
         };
-        let Some(version) = written else {
+        let Some(mut version) = written else {
             done(Ok(()));
             let judgement = judgement.unwrap_or(Judgement::Read);
             return Ok(Proposed { judgement, object: None, is_decided: true, round });
         };
-        self.write_version(access, proposal, round, (held, current), version, judgement, done)
+        version.dot = self.next_dot(proposal, round)?;
+        let judgement = sign(proposal, &mut version, judgement, memory, &mut current);
+        current.update(&current.context.clone(), version);
+        let object = self.write_version(access, proposal, &held, &current, done)?;
+        Ok(Proposed { judgement, object: Some(object), is_decided: false, round })
     }
 
-    /// Writes a version under the next dot of the round. It replaces what is held here, and `current`.
-    #[allow(clippy::too_many_arguments, reason = "what was decided before")]
+    fn next_dot(&self, proposal: &Proposal, round: Round) -> Result<Dot, StoreError> {
+        let (key, serving) = (&proposal.key, self.serving.get().ok_or(StoreError::NotBegun)?);
+        let stable = serving.stable.of(key).seen.highest(ActorId::REGISTER);
+        Ok(round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round, stable)?))
+    }
+
+    /// Replaces what is held here by the object, and returns its envelope.
     fn write_version(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
         proposal: &Proposal,
-        round: Round,
-        (held, current): (Held, Object),
-        mut version: Sibling,
-        judgement: Option<Judgement>,
+        held: &Held,
+        object: &Object,
         done: WriteCallback,
-    ) -> Result<Proposed, StoreError> {
-        let (key, serving) = (&proposal.key, self.serving.get().ok_or(StoreError::NotBegun)?);
-        let stable = serving.stable.of(key).seen.highest(ActorId::REGISTER);
-        version.dot = round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round, stable)?);
-        if let (None, Some(last)) = (&judgement, version.metadata.past_writes.last_mut()) {
-            last.counter = version.dot.counter;
-        }
-        let written = || {
-            let sum = version.metadata.past_writes.last().and_then(|last| last.sum);
-            Judgement::Written { dot: version.name(), sum }
-        };
-        let judgement = judgement.unwrap_or_else(written);
-        let (replaced, before) = (held.replaced(), IndexEntries::of(&held.object));
-        let mut object = current;
-        let covered = object.context.clone();
-        object.update(&covered, version);
-        let mut index = IndexChange { before: Some(before), after: IndexEntries::of(&object) };
+    ) -> Result<Bytes, StoreError> {
+        let (key, replaced, before) = (&proposal.key, held.replaced(), IndexEntries::of(&held.object));
+        let mut index = IndexChange { before: Some(before), after: IndexEntries::of(object) };
         index.forget_unless(self.eligibility.covers(key.token()));
         let (object, durability) = (object.encode(), proposal.durability());
         let row = QueuedRow {
@@ -299,7 +303,7 @@ impl Inner {
         };
         self.commit(access, key, row, done)?;
         add_one(&self.counters.updates);
-        Ok(Proposed { judgement, object: Some(object), is_decided: false, round })
+        Ok(object)
     }
 
     /// Calls `done` once the version that is held here is durable.
@@ -330,7 +334,8 @@ impl Inner {
             NewValue::Sum(sum) => (Some(number_text(sum)), Some(sum)),
             NewValue::Edited(json, sum) => (Some(json), sum),
         };
-        let earlier = current.register().map_or(&[][..], |version| &version.metadata.past_writes);
+        let earlier = current.register().filter(|_| !self.keeps_receipts(current));
+        let earlier = earlier.map_or(&[][..], |version| &version.metadata.past_writes);
         let write = PastWrite { id: change.metadata.write_id, counter: 0, sum, at_ms: now_us / 1_000 };
         let past_writes = PastWrite::remember(earlier, write);
         let expires_us = change.ttl.filter(|_| value.is_some()).map_or(0, |ttl| ttl.after(now_us));
@@ -352,8 +357,8 @@ impl Proposal {
 
 enum Verdict {
     Write(NewValue),
-    /// The present version, with a new lifetime.
-    Renew(Box<Sibling>),
+    /// The present version, with a new lifetime or with other receipts.
+    Rewrite(Box<Sibling>, Judgement),
     Keep(Judgement),
 }
 
@@ -365,20 +370,46 @@ enum NewValue {
     Edited(Bytes, Option<i64>),
 }
 
-/// Decides what a request does to the register.
-fn judge(proposal: &Proposal, current: &Object, now_us: u64) -> Result<Verdict, StoreError> {
-    let Some(change) = proposal.change() else { return Ok(Verdict::Keep(Judgement::Read)) };
-    let version = current.register();
-    let past_writes = version.map_or(&[][..], |version| &version.metadata.past_writes);
-    let id = change.metadata.write_id;
-    if let Some(past) = past_writes.iter().find(|past| past.id == id) {
-        let dot = Dot { counter: past.counter, ..Round(0).dot(0) };
-        return Ok(Verdict::Keep(Judgement::Written { dot, sum: past.sum }));
+/// Completes a version that has its dot, and stores the receipts in its object. Without a judgement, the version is that of
+/// the request.
+fn sign(
+    proposal: &Proposal,
+    version: &mut Sibling,
+    judgement: Option<Judgement>,
+    mut memory: Option<Memory>,
+    object: &mut Object,
+) -> Judgement {
+    let judgement = judgement.unwrap_or_else(|| {
+        let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
+        own.counter = version.dot.counter;
+        if let Some((memory, change)) = memory.as_mut().zip(proposal.change()) {
+            memory.note(change, version.dot, own.sum);
+        }
+        Judgement::Written { dot: version.dot, sum: own.sum }
+    });
+    memory.iter().for_each(|memory| object.set_receipts(&memory.receipts));
+    judgement
+}
+
+/// Decides what a write does to the register.
+fn judge(
+    proposal: &Proposal,
+    change: &Change,
+    current: &Object,
+    memory: &mut Memory,
+    now_us: u64,
+) -> Result<Verdict, StoreError> {
+    let (version, id) = (current.register(), change.metadata.write_id);
+    if let Some(earlier) = memory.recall(change)? {
+        let judgement = Judgement::Written { dot: earlier.dot, sum: earlier.number };
+        let Some(version) = version.filter(|_| change.attempt.is_repeated) else { return Ok(Verdict::Keep(judgement)) };
+        memory.note_repetition(earlier);
+        return Ok(Verdict::Rewrite(Box::new(version.clone()), judgement));
     }
-    if past_writes.iter().any(|past| Metadata::is_same_request(past.id, id)) {
+    if memory.receipts.has_other_content(id) {
         return Err(StoreError::IdempotencyKeyReused);
     }
-    if proposal.attempted_after.is_some_and(|after| PastWrite::may_be_forgotten(past_writes, after)) {
+    if proposal.attempted_after.is_some_and(|after| memory.receipts.may_lack_after(id, after)) {
         return Err(StoreError::OutcomeForgotten);
     }
     let is_current = |seen: &CausalContext| current.is_register_as_seen(seen);
@@ -390,7 +421,8 @@ fn judge(proposal: &Proposal, current: &Object, now_us: u64) -> Result<Verdict, 
     }
     if let Some(mut version) = version.filter(|_| change.renews()).cloned() {
         version.metadata.expires_us = change.expires_us(now_us);
-        return Ok(Verdict::Renew(Box::new(version)));
+        let judgement = Judgement::Written { dot: version.name(), sum: None };
+        return Ok(Verdict::Rewrite(Box::new(version), judgement));
     }
     if let Some(edit) = &change.edit {
         return Ok(match edit.applied_to(current.live(now_us).next().and_then(|version| version.value.as_deref())) {

@@ -2,6 +2,8 @@
 //! Both read the stored object under the key's lock, change it, and queue the result for the engine's writer.
 
 mod document;
+mod repetition;
+mod value;
 
 use std::sync::Arc;
 
@@ -21,10 +23,11 @@ use super::rows::stripes::{StripeGuard, notify};
 use super::rows::sync_progress::SyncPoint;
 use super::scan::IoMode;
 use super::status::add_one;
-use super::{Change, Condition, DirectoryError, Inner, Session, Store, StoreError, Updated, WriteCallback};
+use super::{Change, DirectoryError, Inner, Session, StableContext, Store, StoreError, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
-use crate::versions::{CausalContext, Dot, EnvelopeError, Metadata, Object, Sibling};
+use crate::versions::{CausalContext, Dot, EnvelopeError, Object, Sibling};
+pub(super) use repetition::Memory;
 
 /// The maximum distance, in µs, by which new counters follow the counters of other instances ahead of the local wall
 /// clock. With clocks that agree to a minute, a write that follows another has the higher counter. A wrong clock does
@@ -97,6 +100,25 @@ struct WriteInFlight {
     cause: Cause,
 }
 
+/// A write that is to be carried out, and what this node knows beside the row.
+struct Writing<'a> {
+    change: &'a Change,
+    session: Session,
+    stable: &'a StableContext,
+    now_us: u64,
+    memory: Option<Memory>,
+}
+
+impl Writing<'_> {
+    /// Stores the receipt of the write in the object, if it needs one.
+    fn sign(&mut self, object: &mut Object, dot: Dot, number: Option<i64>) {
+        if let Some(memory) = &mut self.memory {
+            memory.note(self.change, dot, number);
+            object.set_receipts(&memory.receipts);
+        }
+    }
+}
+
 /// Decodes an envelope, either with or without verifying its checksum.
 type Decode = fn(&Bytes) -> Result<Object, EnvelopeError>;
 
@@ -141,21 +163,18 @@ impl Inner {
         change: &Change,
         done: WriteCallback,
     ) -> Result<Updated, StoreError> {
-        let (replaced, object) = match state {
+        let (replaced, mut object) = match state {
             StoredState::Nothing => (ReplacedRow::Nothing, Object::empty(access.gate.generation())),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), object),
             StoredState::Unreadable => return Err(StoreError::Damaged),
         };
+        let before = IndexEntries::of(&object);
+        self.learn(key, &mut object, change)?;
         let change = &*change.under_stored_id(&object);
         if object.reuses_write_id(change.metadata.write_id) {
             return Err(StoreError::IdempotencyKeyReused);
         }
-        let now_us = self.clock.now_us();
-        let before = IndexEntries::of(&object);
-        let (mut updated, after) = match self.judge(key, &object, change, now_us)? {
-            Verdict::Write => self.change(key, access.session, object, change, now_us)?,
-            Verdict::AlreadyWritten(earlier) => (change.already_written(&object, earlier, now_us), before.clone()),
-        };
+        let (mut updated, after) = self.change(key, access.session, object, change)?;
         let mut index = IndexChange { before: Some(before), after };
         index.forget_unless(self.eligibility.covers(key.token()));
         let hints = self.hints_for_batch(key, &updated.object, hints);
@@ -165,6 +184,22 @@ impl Inner {
         add_one(&self.counters.updates);
         tell(|| (key.clone(), change.clone(), updated.clone()));
         Ok(updated)
+    }
+
+    /// Merges what the other owners have told the coordinator.
+    fn learn(&self, key: &Key, held: &mut Object, change: &Change) -> Result<(), StoreError> {
+        let Some(learnt) = change.attempt.learnt.as_deref() else { return Ok(()) };
+        let contexts = &self.serving.get().ok_or(StoreError::NotBegun)?.stable;
+        if learnt.generation != held.generation || held.dominates(learnt) {
+            return Ok(());
+        }
+        if contexts.may_be_replaced(key.token(), learnt, Some(held)) {
+            return Err(StoreError::Late);
+        }
+        let mut learnt = learnt.clone();
+        contexts.of(key).drop_replaced(&mut learnt, held);
+        held.merge(learnt);
+        Ok(())
     }
 
     /// Judges the write's condition. A node that may lack writes of the key cannot judge it and returns an error.
@@ -187,54 +222,35 @@ impl Inner {
         Err(StoreError::ConditionFailed { etag, context })
     }
 
-    /// Applies the change to the object. Also returns the entries of the new object in the index.
+    /// Applies the change to the object, unless an earlier attempt has. Also returns the entries of the new object in the
+    /// index.
     pub(super) fn change(
         &self,
         key: &Key,
         session: Session,
         mut held: Object,
         change: &Change,
-        now_us: u64,
     ) -> Result<(Updated, IndexEntries), StoreError> {
-        if let Some(edit) = &change.edit {
-            return self.change_document(key, session, held, (change, edit), now_us);
+        let now_us = self.clock.now_us();
+        let mut memory = self.memory_for(key, &held, change, now_us);
+        if let Some(memory) = &mut memory
+            && let Some(repeated) = memory.repeat(&mut held, change)?
+        {
+            return Ok((repeated, IndexEntries::of(&held)));
         }
-        if let Some(serving) = self.serving.get() {
-            serving.stable.of(key).forget_actors(&mut held, &Object::default());
+        if let Verdict::AlreadyWritten(earlier) = self.judge(key, &held, change, now_us)? {
+            return Ok((change.already_written(&held, earlier, now_us), IndexEntries::of(&held)));
         }
-        let seen = change.seen(&held);
-        let mut covered = seen.clone();
-        if held.siblings.len() >= usize::from(change.siblings_max) || change.condition == Some(Condition::Absent) {
-            // Expired versions do not count against the limit. They are replaced here, because otherwise they would
-            // pile up.
-            let expired = |s: &&Sibling| s.value.is_some() && !s.is_live(now_us);
-            held.siblings.iter().filter(expired).for_each(|s| covered.insert(s.dot));
-        }
-        if let Some(serving) = self.serving.get() {
-            serving.used_partitions.note(serving.trees.partitions().partition_of(key.token()));
-        }
-        let dot = self.fresh_dot(session, &held, &seen, now_us)?;
-        let expires_us = change.expires_us(now_us);
-        if change.renews() {
-            let shown = held.shown(now_us, change.conflict).next().map(|version| version.dot);
-            let renewed = shown.and_then(|shown| held.renew(shown, (session.knows_after, dot), now_us, expires_us));
-            let renewed = renewed.expect("invariant: the condition holds, so a version is shown").clone();
-            return Ok((change.already_written(&held, &renewed, now_us), IndexEntries::of(&held)));
-        }
-        let metadata = Metadata { modified_us: now_us, expires_us, ..change.metadata.clone() };
-        let mut object = held.clone();
-        object.update_knowing(session.knows_after, &covered, Sibling { dot, value: change.value.clone(), metadata });
-        let count = |object: &Object| object.shown(now_us, change.conflict).count();
-        let (siblings, siblings_before) = (count(&object), count(&held));
-        if siblings > usize::from(change.siblings_max) && siblings > siblings_before {
-            add_one(&self.counters.too_many_siblings);
-            let (count, max, context) = (siblings, change.siblings_max, held.seen().into_owned());
-            return Err(StoreError::TooManySiblings { count, max, context });
-        }
-        let context = object.answer_context(&seen, dot);
-        let index = IndexEntries::of(&object);
-        let object = object.encode();
-        Ok((Updated { object, dot, context, siblings, modified_us: now_us, expires_us, hinted: 0 }, index))
+        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
+        let stable = serving.stable.of(key);
+        stable.forget_actors(&mut held, &Object::default());
+        serving.used_partitions.note(serving.trees.partitions().partition_of(key.token()));
+        let writing = Writing { change, session, stable: &stable, now_us, memory };
+        let updated = match &change.edit {
+            Some(edit) => self.change_document(key, &mut held, edit, writing)?,
+            None => self.change_value(&mut held, writing)?,
+        };
+        Ok((updated, IndexEntries::of(&held)))
     }
 
     /// Creates a dot that was never used for this key (S2). Its counter is above every counter that this instance used,

@@ -197,6 +197,16 @@ impl CausalContext {
         fits(low).unwrap_or_default()
     }
 
+    /// Keeps the first range of each actor, and its latest ones. A client that never reads gains a range with each write that
+    /// follows the write of another. The old ones matter only to a replica that has missed all the later ones, which then shows
+    /// an extra sibling until it is repaired.
+    pub(super) fn thin_out(&mut self) {
+        const LATEST: usize = 64;
+        let by_actor = self.ranges.chunk_by(|a, b| a.actor == b.actor);
+        let kept = by_actor.flat_map(|all| all[..1].iter().chain(&all[all.len().saturating_sub(LATEST).max(1)..]));
+        self.ranges = kept.copied().collect();
+    }
+
     pub(super) fn ranges(&self) -> &[Range] {
         &self.ranges
     }

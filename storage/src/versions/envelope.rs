@@ -28,6 +28,8 @@ const VERSION: u8 = 1;
 const VERSION_WITH_GENERATION: u8 = 2;
 /// The format of documents. The generation follows, and entries take the place of siblings.
 const VERSION_OF_DOCUMENTS: u8 = 3;
+/// The format of objects with receipts. They follow with their length, and then comes one of the other formats.
+const VERSION_WITH_RECEIPTS: u8 = 4;
 const CHECKSUM_BYTES: usize = 8;
 /// The smallest envelope: version, no actors, no siblings, checksum.
 const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
@@ -50,17 +52,20 @@ const RENEWED: u8 = 2;
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
 /// Encodes an object. `siblings` must be in the order of their dots.
-pub(super) fn encode(generation: Generation, context: &CausalContext, siblings: &[&Sibling]) -> Bytes {
+pub(super) fn encode(object: &Object, siblings: &[&Sibling]) -> Bytes {
     let mut length = Length::default();
-    put(&mut length, generation, context, siblings);
+    put(&mut length, object, siblings);
     let mut buffer = Vec::with_capacity(length.0 + CHECKSUM_BYTES);
-    put(&mut buffer, generation, context, siblings);
+    put(&mut buffer, object, siblings);
     sealed(buffer)
 }
 
 /// Encodes a document.
-pub(super) fn encode_document(generation: Generation, context: &CausalContext, document: &Document) -> Bytes {
-    let mut buffer = Vec::with_capacity(context.encoded_len() + document.bytes_expected());
+pub(super) fn encode_document(object: &Object, document: &Document) -> Bytes {
+    let Object { generation, context, receipts, .. } = object;
+    let receipts_bytes = receipts.as_ref().map_or(0, Bytes::len);
+    let mut buffer = Vec::with_capacity(receipts_bytes + context.encoded_len() + document.bytes_expected());
+    put_receipts(&mut buffer, object);
     buffer.put_u8(VERSION_OF_DOCUMENTS);
     buffer.put_varint(generation.0.into());
     wire::put_context(&mut buffer, context);
@@ -88,9 +93,9 @@ pub(super) fn decode(envelope: &Bytes) -> Result<Object, EnvelopeError> {
 fn body_of(envelope: &[u8]) -> Result<usize, EnvelopeError> {
     let body = envelope.len().checked_sub(CHECKSUM_BYTES).ok_or(EnvelopeError::Short)?;
     match envelope[0] {
-        VERSION..=VERSION_OF_DOCUMENTS if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
-        VERSION..=VERSION_OF_DOCUMENTS => Ok(body),
-        other => Err(EnvelopeError::Version(other, VERSION_OF_DOCUMENTS)),
+        VERSION..=VERSION_WITH_RECEIPTS if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
+        VERSION..=VERSION_WITH_RECEIPTS => Ok(body),
+        other => Err(EnvelopeError::Version(other, VERSION_WITH_RECEIPTS)),
     }
 }
 
@@ -98,12 +103,14 @@ fn body_of(envelope: &[u8]) -> Result<usize, EnvelopeError> {
 pub(super) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError> {
     let body = body_of(envelope)?;
     let mut reader = Reader::new(&envelope[..body]);
-    let generation = read_generation(&mut reader)?;
+    let (receipts, version) = read_receipts(&mut reader)?;
+    let receipts = receipts.map(|receipts| envelope.slice_ref(receipts));
+    let generation = read_generation(&mut reader, version)?;
     let context = wire::read_context(&mut reader)?;
-    if envelope[0] == VERSION_OF_DOCUMENTS {
+    if version == VERSION_OF_DOCUMENTS {
         let document = Document::read(&mut reader, &context)?;
         reader.end()?;
-        let mut object = Object::from_parts(generation, SmallVec::new(), context);
+        let mut object = Object::from_parts(generation, SmallVec::new(), context, receipts);
         object.set_document(document);
         return Ok(object);
     }
@@ -120,16 +127,34 @@ pub(super) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError>
         siblings.push(read_sibling(&mut reader, dot, envelope)?);
     }
     reader.end()?;
-    Ok(Object::from_parts(generation, siblings, context))
+    Ok(Object::from_parts(generation, siblings, context, receipts))
 }
 
 /// The generation of a valid envelope.
 pub(super) fn generation_of(envelope: &[u8]) -> Generation {
-    read_generation(&mut Reader::new(envelope)).unwrap_or_default()
+    let mut reader = Reader::new(envelope);
+    read_receipts(&mut reader).and_then(|(_, version)| read_generation(&mut reader, version)).unwrap_or_default()
 }
 
-fn read_generation(reader: &mut Reader<'_>) -> Result<Generation, EnvelopeError> {
-    let version = reader.u8()?;
+fn put_receipts(sink: &mut impl Sink, object: &Object) {
+    if let Some(receipts) = &object.receipts {
+        sink.put_u8(VERSION_WITH_RECEIPTS);
+        sink.put_sized(receipts);
+    }
+}
+
+/// Returns the receipts, if there are any, and the format of the rest.
+fn read_receipts<'a>(reader: &mut Reader<'a>) -> Result<(Option<&'a [u8]>, u8), EnvelopeError> {
+    match reader.u8()? {
+        VERSION_WITH_RECEIPTS => match (reader.sized()?, reader.u8()?) {
+            (receipts, version @ VERSION..=VERSION_OF_DOCUMENTS) => Ok((Some(receipts), version)),
+            _ => Err(EnvelopeError::Content("an unknown format after the receipts")),
+        },
+        version => Ok((None, version)),
+    }
+}
+
+fn read_generation(reader: &mut Reader<'_>, version: u8) -> Result<Generation, EnvelopeError> {
     if version == VERSION {
         return Ok(Generation::FIRST);
     }
@@ -145,8 +170,10 @@ pub(super) fn checksum_of(envelope: &[u8]) -> Option<u64> {
     }
 }
 
-fn put(sink: &mut impl Sink, generation: Generation, context: &CausalContext, siblings: &[&Sibling]) {
-    if generation == Generation::FIRST {
+fn put(sink: &mut impl Sink, object: &Object, siblings: &[&Sibling]) {
+    let Object { generation, context, .. } = object;
+    put_receipts(sink, object);
+    if *generation == Generation::FIRST {
         sink.put_u8(VERSION);
     } else {
         sink.put_u8(VERSION_WITH_GENERATION);

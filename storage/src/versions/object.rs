@@ -1,8 +1,11 @@
 //! An object: the siblings of a key, and the context of all writes that it has seen.
 
+mod twins;
+
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
 use super::document::Document;
@@ -36,6 +39,8 @@ pub struct Object {
     twins: Vec<Sibling>,
     /// The entries of a [document](super::document). `siblings` then has one version, which follows from them.
     pub(super) document: Option<Box<Document>>,
+    /// The encoded [receipts](Self::receipts).
+    pub(super) receipts: Option<Bytes>,
 }
 
 impl Object {
@@ -45,8 +50,13 @@ impl Object {
     }
 
     /// Makes an object of checked parts: siblings sorted by dot, without duplicates, covered by the context.
-    pub(super) fn from_parts(generation: Generation, siblings: SmallVec<[Sibling; 1]>, context: CausalContext) -> Self {
-        let mut object = Self { siblings, context, generation, twins: Vec::new(), document: None };
+    pub(super) fn from_parts(
+        generation: Generation,
+        siblings: SmallVec<[Sibling; 1]>,
+        context: CausalContext,
+        receipts: Option<Bytes>,
+    ) -> Self {
+        let mut object = Self { siblings, context, generation, twins: Vec::new(), document: None, receipts };
         object.set_twins_apart();
         object
     }
@@ -57,7 +67,7 @@ impl Object {
 
     /// Applies a client's write (V2). The new version replaces the siblings that `context` covers and their twins,
     /// since the client has seen that request. It also replaces all tombstones, whose dots remain in the object's
-    /// context.
+    /// context. An expired version is no tombstone, even without its value: another owner may have renewed it.
     ///
     /// The dot must be new, and the object must contain every write that its storage instance ever made for this key:
     /// the context then covers everything below the new dot. An instance that may have lost a write must take a new id
@@ -76,7 +86,7 @@ impl Object {
             self.siblings.iter().filter(|s| context.contains(s.dot)).map(|s| s.metadata.write_id).collect();
         let replaced = |s: &Sibling| {
             let request_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
-            s.value.is_none() || request_seen || context.contains(s.dot)
+            s.is_tombstone() || request_seen || context.contains(s.dot)
         };
         self.siblings.retain(|s| !replaced(s));
         self.context.join(context);
@@ -105,16 +115,24 @@ impl Object {
     /// Merges another state of the object (V1). A version stays if both have it, or if only one has it and the other's
     /// context does not cover it. It has the lifetime that was set last. If only one of them has dropped the value after its
     /// expiry, it comes back: the clock of that replica may be wrong. Of two generations, only the later one stays.
-    pub fn merge(&mut self, mut other: Self) {
+    pub fn merge(&mut self, other: Self) {
         if other.generation != self.generation {
             if other.generation > self.generation {
                 *self = other;
             }
             return;
         }
+        let mut receipts = self.receipts_with(&other);
         if self.is_document() || other.is_document() {
-            return self.merge_document(&other);
+            self.merge_document(&other);
+        } else {
+            self.merge_siblings(other);
+            receipts.iter_mut().for_each(|receipts| self.drop_replaced_twins(receipts));
         }
+        receipts.iter().for_each(|receipts| self.set_receipts(receipts));
+    }
+
+    fn merge_siblings(&mut self, mut other: Self) {
         self.rejoin_twins();
         other.rejoin_twins();
         self.siblings.retain(|s| other.holds(s.dot) || !other.context.contains(s.dot));
@@ -147,7 +165,9 @@ impl Object {
             return None;
         }
         let is_twin = |s: &Sibling| other.siblings.iter().any(|o| o.is_twin_of(s));
-        let unseen = |s: &&Sibling| s.value.is_some() && !other.context.contains(s.dot) && !is_twin(s);
+        // A tombstone matters only if it would be the last writer.
+        let matters = |s: &Sibling| !s.is_tombstone() || other.siblings.iter().all(|o| o.rank() < s.rank());
+        let unseen = |s: &&Sibling| matters(s) && !other.context.contains(s.dot) && !is_twin(s);
         if !self.all().any(|s| unseen(&s)) {
             return None;
         }
@@ -166,16 +186,23 @@ impl Object {
         self.set_twins_apart();
     }
 
-    /// The context for the response to the write `dot`, whose client had seen `seen` (V6). It is `self.context` without
-    /// the siblings that the client has not seen, cut to the size of a token. The twins of the write count as seen.
+    /// The context for the response to the write `dot`, whose client had seen `seen` (V6), cut to the size of a token. The
+    /// twins of the write count as seen.
+    ///
+    /// Beside a sibling that the client has not seen, it has nothing but `seen` and the write. If it covered what that sibling
+    /// has replaced, the client's next write would remove it from owners that lack the sibling, and readers would get neither.
     pub fn answer_context(&self, seen: &CausalContext, dot: Dot) -> CausalContext {
-        let own = self.all().find(|s| s.dot == dot);
-        let mut context = self.context.clone();
-        for sibling in self.all() {
-            let is_own = sibling.dot == dot || own.is_some_and(|own| own.is_twin_of(sibling));
-            if !is_own && !seen.contains(sibling.dot) {
-                context.remove(sibling.dot);
-            }
+        if self.all().all(|s| s.dot == dot) {
+            return self.context.clone().fitted([dot]);
+        }
+        let mut context = seen.clone();
+        self.attempts_of(dot).chain([dot]).for_each(|own| context.insert(own));
+        let unseen: SmallVec<[Dot; 2]> = self.all().map(|s| s.dot).filter(|dot| !context.contains(*dot)).collect();
+        if unseen.is_empty() || mutant("answers with what others replaced") {
+            context.join(&self.context);
+            unseen.into_iter().for_each(|dot| context.remove(dot));
+        } else {
+            context.thin_out();
         }
         context.fitted([dot])
     }
@@ -236,12 +263,15 @@ impl Object {
         if self.generation != other.generation {
             return self.generation > other.generation;
         }
+        if !self.context.covers(&other.context) || !self.has_receipts_of(other) {
+            return false;
+        }
         if self.is_document() || other.is_document() {
-            return self.context.covers(&other.context) && !self.has_replaced_entries(&other.context, other);
+            return !self.has_replaced_entries(&other.context, other);
         }
         let replaced_there = |s: &Sibling| other.context.contains(s.dot) && !other.holds(s.dot);
         let has_more = |s: &Sibling| other.all().any(|there| there.has_more_than(s));
-        self.context.covers(&other.context) && !self.all().any(|s| replaced_there(s) || has_more(s))
+        !self.all().any(|s| replaced_there(s) || has_more(s))
     }
 
     /// Whether any version has a value, expired or not.
@@ -321,11 +351,11 @@ impl Object {
     /// Encodes the object into its canonical envelope (V5), in one buffer of exactly the right size.
     pub fn encode(&self) -> Bytes {
         if let Some(document) = &self.document {
-            return envelope::encode_document(self.generation, &self.context, document);
+            return envelope::encode_document(self, document);
         }
         let mut siblings: SmallVec<[&Sibling; 4]> = self.all().collect();
         siblings.sort_unstable_by_key(|s| s.dot);
-        envelope::encode(self.generation, &self.context, &siblings)
+        envelope::encode(self, &siblings)
     }
 
     /// Decodes an envelope and checks its version and checksum. Values are slices of `envelope`. An object with one
@@ -375,29 +405,5 @@ impl Object {
 
     fn holds(&self, dot: Dot) -> bool {
         self.all().any(|s| s.dot == dot)
-    }
-
-    /// Moves the twins back into `siblings`, so that an operation applies to all versions.
-    fn rejoin_twins(&mut self) {
-        if !self.twins.is_empty() {
-            self.siblings.extend(self.twins.drain(..));
-            self.siblings.sort_unstable_by_key(|s| s.dot);
-        }
-    }
-
-    /// Moves the twins out again, the reverse of [`rejoin_twins`](Self::rejoin_twins). The version that stays depends
-    /// only on the set.
-    fn set_twins_apart(&mut self) {
-        let shadowed = |s: &Sibling| self.siblings.iter().any(|t| t.is_twin_of(s) && t.rank() > s.rank());
-        let hidden: SmallVec<[Dot; 0]> = match self.siblings.len() {
-            0 | 1 => return,
-            _ => self.siblings.iter().filter(|s| shadowed(s)).map(|s| s.dot).collect(),
-        };
-        if hidden.is_empty() {
-            return;
-        }
-        let (twins, siblings) = self.siblings.drain(..).partition::<Vec<_>, _>(|s| hidden.contains(&s.dot));
-        self.twins = twins;
-        self.siblings = siblings.into();
     }
 }

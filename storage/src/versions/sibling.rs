@@ -27,11 +27,11 @@ pub struct Metadata {
     /// [`CONTENT_BITS`](Self::CONTENT_BITS) identify the content of the write, and the others the request.
     pub write_id: u64,
     /// The last writes of a register, the one that wrote this version last ([`register`](super::register)). Empty in
-    /// eventual buckets.
+    /// eventual buckets. From cluster version 8 on it has only that one, and the row's receipts have the others.
     pub past_writes: Vec<PastWrite>,
     /// True for a plain overwrite: a PUT without a context or a condition that a majority has to take (V8).
     pub is_overwrite: bool,
-    /// The time when the version last got a new lifetime. It rises with each one. 0 if it has its first (V9).
+    /// Rises with each new lifetime of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
     pub renewed_us: u64,
 }
 
@@ -67,6 +67,16 @@ impl Sibling {
     /// expired.
     pub fn is_live(&self, now_us: u64) -> bool {
         self.value.is_some() && (self.metadata.expires_us == 0 || self.metadata.expires_us > now_us)
+    }
+
+    /// Whether the version is a delete. One that has only dropped its expired value still has its expiry time.
+    pub fn is_tombstone(&self) -> bool {
+        self.value.is_none() && self.metadata.expires_us == 0
+    }
+
+    /// Whether the lifetime of the version has ended at this time (µs since 1970).
+    pub fn has_expired(&self, now_us: u64) -> bool {
+        (1..=now_us).contains(&self.metadata.expires_us)
     }
 
     /// The length of the value in a [summary](super::Object::summary). 0 for a tombstone or if this is not a summary.

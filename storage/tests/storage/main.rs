@@ -28,6 +28,7 @@ mod store_last_writer;
 mod store_leases;
 mod store_list;
 mod store_reaping;
+mod store_receipts;
 mod store_recent;
 mod store_registers;
 mod store_removal;

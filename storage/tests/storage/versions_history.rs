@@ -136,7 +136,9 @@ fn interleaved_clients_one_behind_leave_two_siblings() {
         let client = (round % 2) as usize;
         contexts[client] = write(&mut object, &contexts[client], dot(1, round * 10));
         assert!(object.siblings.len() <= 2, "{} siblings after {round} writes", object.siblings.len());
-        assert!(contexts[client].len() <= 2, "the context grows with the writes");
+        assert!(contexts[client].len() <= 65, "the context grows without a limit");
+        let mut of_other = (1..round).rev().step_by(2).map(|round| dot(1, round * 10));
+        assert!(!of_other.any(|dot| contexts[client].contains(dot)), "V6: it covers a write of the other client");
     }
     assert_eq!((object.siblings.len(), object.context.len()), (2, 1));
 }
@@ -166,8 +168,8 @@ fn a_client_that_never_reads_has_a_context_that_does_not_grow() {
         context = write(&mut object, &context, dot(1, counter));
     }
     assert_eq!(object.siblings.len(), 2);
-    assert_eq!(context.len(), 2, "one range below the unseen sibling and one above it");
-    assert!(!context.contains(dot(1, 10)) && context.contains(dot(1, 9)) && context.contains(dot(1, 1_999)));
+    assert_eq!(context.len(), 1, "one range above the unseen sibling");
+    assert!(!context.contains(dot(1, 10)) && !context.contains(dot(1, 9)) && context.contains(dot(1, 1_999)));
 }
 
 /// A request coordinated twice is shown once, with its latest dot. A client that has seen it with the other dot

@@ -81,6 +81,7 @@ pub(crate) fn change() -> Change {
         ttl: None,
         siblings_max: 100,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     }
 }

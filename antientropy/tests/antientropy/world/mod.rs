@@ -153,6 +153,7 @@ impl World {
             ttl: None,
             siblings_max: 100,
             edit: None,
+            attempt: Default::default(),
             durability: Durability::Fsync,
         };
         let object = self.nodes[at]

@@ -1,7 +1,7 @@
-//! Encoding of what a change has beside its value: its condition, and its edit of a document.
+//! Encoding of what a change has beside its value: its condition, its edit of a document, and its attempt.
 
 use bytes::Bytes;
-use rondo_storage::store::Condition;
+use rondo_storage::store::{Attempt, Condition};
 use rondo_storage::versions::ETag;
 use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, Path};
 
@@ -52,7 +52,7 @@ pub(super) fn take_edit(input: &mut Bytes, value: &[u8]) -> Result<Edit, WireErr
     };
     let action = action.ok_or(WireError::Value("edit"))?;
     let (keeps_lifetime, bytes_max) = (take_u8(input)? != 0, take_u32(input)?);
-    Ok(Edit { action, keeps_lifetime, bytes_max, sight: take_bytes(input, "sight", TEXT_BYTES_MAX)?, learnt: None })
+    Ok(Edit { action, keeps_lifetime, bytes_max, sight: take_bytes(input, "sight", TEXT_BYTES_MAX)? })
 }
 
 pub(super) fn error_code(error: &DocumentError) -> u8 {
@@ -102,4 +102,15 @@ pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
     let text = take_bytes(input, "ETag", ETAG_BYTES_MAX)?;
     let etag = std::str::from_utf8(&text).ok().and_then(|text| ETag::parse(text).ok());
     etag.ok_or(WireError::Value("ETag"))
+}
+
+/// A first attempt takes no byte, so earlier releases can read it.
+pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
+    if attempt.is_repeated {
+        out.extend_from_slice(&attempt.since_us.to_le_bytes());
+    }
+}
+
+pub(super) fn take_repetition(input: &mut Bytes) -> Result<Attempt, WireError> {
+    Ok(Attempt { is_repeated: true, since_us: take_u64(input)?, ..Attempt::default() })
 }

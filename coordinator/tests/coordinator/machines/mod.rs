@@ -8,6 +8,7 @@ mod moves;
 mod moving_partition;
 mod reads;
 mod registers;
+mod repetitions;
 mod retry;
 mod writes;
 
@@ -105,6 +106,7 @@ fn write_request(w: u8, quorum: QuorumKind, origin: Origin) -> WriteRequest {
         ttl: None,
         siblings_max: 100,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     };
     let w = ConsistencyLevel::Count(w);

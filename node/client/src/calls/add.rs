@@ -37,7 +37,7 @@ impl Call<Add> {
             };
             undecided +=
                 usize::from(error.problem().is_some_and(|problem| problem.outcome.as_deref() == Some("unknown")));
-            let is_stuck = seen.is_none() || undecided > UNDECIDED_MAX || error.name() == Some("outcome-forgotten");
+            let is_stuck = seen.is_none() || undecided > UNDECIDED_MAX;
             // A node of an earlier release refuses `repeats`.
             let is_too_old = error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some("repeats"));
             if error.maybe_applied() && (is_stuck && error.may_pass() || is_too_old) {

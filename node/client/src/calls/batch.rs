@@ -150,7 +150,9 @@ fn note_results(slots: &mut [Slot], body: &[u8]) -> Option<Error> {
             overtaken.insert(slot.line.token);
         }
     }
-    slots.iter().filter(|slot| slot.is_open).find_map(|slot| slot.result.as_ref().err().cloned())
+    // If one line may have been carried out, the next attempt must be marked as a repetition.
+    let failures = slots.iter().filter(|slot| slot.is_open).filter_map(|slot| slot.result.as_ref().err());
+    failures.min_by_key(|failure| !failure.maybe_applied()).cloned()
 }
 
 fn result_of(mut stored: Stored) -> Option<Result<Entry>> {

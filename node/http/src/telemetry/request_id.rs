@@ -3,6 +3,7 @@
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -16,6 +17,8 @@ use crate::telemetry::trace::TraceParent;
 
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// It does not begin with `Rondo-`, because earlier releases refuse such headers if they do not know them.
+const IDEMPOTENCY_AGE: HeaderName = HeaderName::from_static("idempotency-age");
 
 /// Generates ids that no other request on any node has, except with a probability of 2⁻⁶⁴. One per worker.
 pub(crate) struct RequestIds {
@@ -55,19 +58,25 @@ impl RequestIds {
 /// Bit that is set in a write id if it comes from an `Idempotency-Key`.
 const IDEMPOTENT: u64 = 1 << 63;
 
-/// An `Idempotency-Key`, as a hash.
+/// An `Idempotency-Key`, as a hash. For a repetition also its `Idempotency-Age`, and when that arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IdempotencyKey(u64);
+pub(crate) struct IdempotencyKey(u64, Option<(Duration, Instant)>);
 
 impl IdempotencyKey {
     /// Reads the header. `None` if there is none.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
         const NAME: &str = "Idempotency-Key";
         let mut values = headers.get_all(IDEMPOTENCY_KEY).iter().filter(|value| !value.is_empty());
+        let age = headers.get(IDEMPOTENCY_AGE).filter(|value| !value.is_empty());
         let Some(value) = values.next() else { return Ok(None) };
+        let age = age.map(|age| {
+            let milliseconds = age.to_str().ok().and_then(|text| text.parse().ok());
+            milliseconds.ok_or_else(|| bad_age(age))
+        });
+        let age = age.transpose()?.map(|milliseconds| (Duration::from_millis(milliseconds), Instant::now()));
         let shown = String::from_utf8_lossy(value.as_bytes());
         match (visible(value), values.next()) {
-            (Some(text), None) => Ok(Some(Self(xxh3_64(text.as_bytes())))),
+            (Some(text), None) => Ok(Some(Self(xxh3_64(text.as_bytes()), age))),
             (Some(_), Some(_)) => Err(Problem::parameter(NAME, &shown, "one header of this name")),
             (None, _) => Err(Problem::parameter(NAME, &shown, "1 to 128 characters of visible ASCII")),
         }
@@ -75,7 +84,12 @@ impl IdempotencyKey {
 
     /// The key of a line in a batch that has this key.
     pub(crate) fn of_line(self, index: usize) -> Self {
-        Self(xxh3_64(format!("{self}-{index}").as_bytes()))
+        Self(xxh3_64(format!("{self}-{index}").as_bytes()), self.1)
+    }
+
+    /// The time since the first attempt, if the client has marked this one as a repetition.
+    pub(crate) fn age(self) -> Option<Duration> {
+        self.1.map(|(age, arrived)| age.saturating_add(arrived.elapsed()))
     }
 
     /// The id of a write with this key. Versions with the same id count as one, so a client that repeats a write after
@@ -103,6 +117,11 @@ impl fmt::Display for IdempotencyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
+}
+
+fn bad_age(age: &HeaderValue) -> Problem {
+    let allowed = "the whole milliseconds since the first attempt, such as 6200";
+    Problem::parameter("Idempotency-Age", &String::from_utf8_lossy(age.as_bytes()), allowed)
 }
 
 fn visible(value: &HeaderValue) -> Option<&str> {
@@ -136,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_name_and_what_is_written_name_the_write() {
-        let (one, other) = (IdempotencyKey(7 << 16), IdempotencyKey(8 << 16));
+        let (one, other) = (IdempotencyKey(7 << 16, None), IdempotencyKey(8 << 16, None));
         let text = Metadata { content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
         let (red, green) = (Bytes::from_static(b"red"), Bytes::from_static(b"green"));
         let id = one.of(Some(&red), &text);

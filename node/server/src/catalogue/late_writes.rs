@@ -96,6 +96,7 @@ fn request(driver: &Driver, key: Key, version: &Sibling) -> WriteRequest {
         ttl: bucket.ttl.map(Into::into),
         siblings_max: Bucket::SIBLINGS_MAX,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     };
     let (w, quorum, deadline) = (ConsistencyLevel::Quorum, QuorumKind::Strict, driver.clock.now() + WRITE_MAX);

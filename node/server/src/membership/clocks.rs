@@ -75,6 +75,8 @@ impl Member {
         }
         let by_now = |origin_us: u64| origin_us.saturating_add(self.now().as_micros() as u64);
         self.task.store.clock().follow(self.clocks.followed_us.map(by_now));
+        let slowest_us = self.clocks.told.values().map(|told| told.origin_us).min();
+        self.task.store.clock().note_slowest(slowest_us.map_or(u64::MAX, by_now));
     }
 }
 

@@ -476,6 +476,7 @@ mod tests {
                 ttl: None,
                 siblings_max: 100,
                 edit: None,
+                attempt: Default::default(),
                 durability: rondo_storage::engine::Durability::Fsync,
             },
             n: one,

@@ -1,10 +1,13 @@
 //! Where a client's read or write of an object begins.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::put::WriteRequest;
 use rondo_coordinator::{Failure, ReadAnswer, Trace, WriteAnswer};
+use rondo_ring::ClusterVersion;
+use rondo_storage::store::Attempt;
 
 use crate::lifecycle::panics::{vital, vital_call};
 use crate::request::drive::Driver;
@@ -12,12 +15,25 @@ use crate::request::steps::Answered;
 use crate::service::{Service, SharedServices};
 
 impl Service {
+    /// The attempt of a client that says that it first sent its request this long ago. During an upgrade it counts as a first
+    /// attempt, because no row has receipts yet.
+    pub fn repetition(&self, age: Duration) -> Attempt {
+        let is_repeated = self.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_WRITES);
+        let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
+        let since_us = self.driver.local.store().clock().slowest_us().saturating_sub(age_us);
+        Attempt { is_repeated, since_us, ..Attempt::default() }
+    }
+
     /// Carries out a client's write. The trace is sent with every operation to the peers.
     pub fn write(
         &self,
-        request: WriteRequest,
+        mut request: WriteRequest,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
+        if !request.change.attempt.is_repeated {
+            // This node may have to repeat it.
+            request.change.attempt.since_us = self.driver.local.store().clock().slowest_us();
+        }
         let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
         vital(async {
             match writing {

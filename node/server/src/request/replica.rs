@@ -243,6 +243,7 @@ mod tests {
             ttl: None,
             siblings_max: 100,
             edit: None,
+            attempt: Default::default(),
             durability: Durability::Fsync,
         };
         let write = ForwardedWrite {

@@ -182,12 +182,13 @@ impl Store {
         }
     }
 
-    /// Lets the engine use the formats of a cluster version. Call it only when that version is decided and on this disk,
+    /// Lets the store use the formats of a cluster version. Call it only when that version is decided and on this disk,
     /// because there is no way back.
     pub fn follow_cluster_version(&self, version: ClusterVersion) {
         if version >= ClusterVersion::VALUE_TABLES {
             self.inner.engine.keep_values_apart();
         }
+        self.inner.has_exact_writes.fetch_or(version >= ClusterVersion::EXACT_WRITES, Ordering::Relaxed);
     }
 
     /// Writes everything that was accepted, saves the Merkle trees and marks the shutdown as clean. Later writes fail.

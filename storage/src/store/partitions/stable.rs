@@ -78,7 +78,9 @@ impl StableContext {
     /// Whether the row of this object can go: all of its versions are deleted or have expired, and every owner has seen
     /// all that the object has.
     pub fn can_reap(&self, object: &Object) -> bool {
-        object.is_dead(self.expired_us) && self.seen.covers(&object.context)
+        object.is_dead(self.expired_us)
+            && self.seen.covers(&object.context)
+            && object.receipts().iter().all(|receipt| receipt.at_us < self.expired_us)
     }
 }
 

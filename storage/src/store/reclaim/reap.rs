@@ -65,6 +65,10 @@ impl Inner {
         if !self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).can_reap(&object) {
             return Ok(());
         }
+        let now_us = self.clock.now_us();
+        if object.receipts().iter().any(|receipt| receipt.may_be_repeated(now_us)) {
+            return Ok(());
+        }
         let index = IndexChange { before: Some(IndexEntries::of(&object)), after: IndexEntries::default() };
         let (replaced, hints) = (digest_of(&envelope), SmallVec::new());
         let row = QueuedRow {

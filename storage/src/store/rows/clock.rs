@@ -25,11 +25,13 @@ pub struct ClusterClock {
     machine: Arc<dyn WallClock>,
     /// The time of most members at the zero of the steady clock, in µs since 1970. 0 while it is not known.
     origin_us: AtomicU64,
+    /// How far the slowest clock among the members is behind this one, in µs.
+    lead_us: AtomicU64,
 }
 
 impl ClusterClock {
     pub(in crate::store) fn new(machine: Arc<dyn WallClock>) -> Self {
-        Self { machine, origin_us: AtomicU64::new(0) }
+        Self { machine, origin_us: AtomicU64::new(0), lead_us: AtomicU64::new(0) }
     }
 
     /// Sets the present time of most members. `None`: only the machine's clock counts.
@@ -41,6 +43,16 @@ impl ClusterClock {
     /// The time in µs since 1970.
     pub fn now_us(&self) -> u64 {
         self.corrected(self.machine.now_us())
+    }
+
+    /// Sets the present time of the member with the slowest clock. One that is wrong goes by the time of most members.
+    pub fn note_slowest(&self, slowest_us: u64) {
+        self.lead_us.store(self.now_us().saturating_sub(slowest_us).min(2 * TOLERANCE_US), Ordering::Relaxed);
+    }
+
+    /// A time that every member has reached, in µs since 1970.
+    pub fn slowest_us(&self) -> u64 {
+        self.now_us().saturating_sub(self.lead_us.load(Ordering::Relaxed))
     }
 
     /// How far the machine's clock is ahead, in µs. 0 within the tolerance.

@@ -1,7 +1,6 @@
 //! A client's change of a document.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_simulation::mutant;
@@ -37,15 +36,13 @@ pub struct Edit {
     pub bytes_max: u32,
     /// The [sight](Object::sight) that came with the client's context. Empty if there was none.
     pub sight: Bytes,
-    /// What other owners hold, once the coordinator has asked them. It does not travel.
-    pub learnt: Option<Arc<Object>>,
 }
 
 impl Edit {
     /// An edit without a limit, of which only a replacement and a refresh set the lifetime.
     pub fn new(action: Action) -> Self {
         let keeps_lifetime = !matches!(action, Action::Replace(_) | Action::Refresh);
-        Self { action, keeps_lifetime, bytes_max: u32::MAX, sight: Bytes::new(), learnt: None }
+        Self { action, keeps_lifetime, bytes_max: u32::MAX, sight: Bytes::new() }
     }
 
     /// Whether it takes something away and puts nothing in its place.

@@ -94,6 +94,7 @@ pub(crate) fn put(value: &str) -> Change {
         ttl: None,
         siblings_max: 100,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     }
 }

@@ -195,7 +195,9 @@ impl World {
         let context = object.answer_context(&seen.context, dot);
         let own = |d: &Dot| *d == dot || (write_id != 0 && model.siblings.get(d) == Some(&write_id));
         let unseen = |d: &Dot| model.siblings.contains_key(d) && !own(d) && !seen.covered.contains(d);
-        let covered = model.seen.iter().filter(|d| !unseen(d)).copied().collect();
+        let has_seen_all = !model.seen.iter().any(unseen);
+        let covered =
+            model.seen.iter().filter(|d| has_seen_all || own(d) || seen.covered.contains(d)).copied().collect();
         let twins = model.siblings.keys().filter(|d| own(d));
         let shown = seen.shown.iter().chain(twins).copied().collect();
         self.answers.push(Answer { context, covered, shown });

@@ -241,6 +241,7 @@ impl World {
             ttl: expires.then(|| Ttl::new(seconds).expect("a valid TTL").into()),
             siblings_max: 12,
             edit: None,
+            attempt: Default::default(),
             durability: if self.random.chance(100) { Durability::Interval } else { Durability::Fsync },
         }
     }

@@ -79,6 +79,7 @@ pub(crate) fn plain_change(condition: Option<Condition>, value: Option<&str>) ->
         ttl: None,
         siblings_max: 100,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     }
 }

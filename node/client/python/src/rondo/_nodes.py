@@ -122,7 +122,12 @@ class Nodes:
         """
         attempts = Attempts(self, method, self.timeout if timeout is None else timeout)
         headers = {**(headers or {}), "Idempotency-Key": None if method == "GET" else uuid.uuid4().hex}
+        attempted = time.monotonic()
         while True:
+            if attempts.maybe_applied:
+                headers = {**headers, "Idempotency-Age": int((time.monotonic() - attempted) * 1000) + 1}
+            else:
+                attempted = time.monotonic()
             # A node that hangs must leave time for another one.
             seconds = min(self.attempt_timeout, attempts.seconds_left() / min(2, len(self.urls)))
             target = path + repeats if attempts.maybe_applied else path

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use http::header::LOCATION;
 use http::request::Parts;
-use rondo_coordinator::Outcome;
+use rondo_coordinator::{Failure, Outcome};
 use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
 
@@ -169,8 +169,7 @@ async fn note_repetition(
         let read =
             read.map_err(|failure| failed(state, failure, asked, RequestKind::Read).outcome(Outcome::Unknown))?;
         if read.object.may_forget_increments_after(&seen) {
-            let detail = "it is unknown whether the first attempt has counted, so the addition is not repeated";
-            return Err(Problem::new(Kind::OutcomeForgotten, detail).outcome(Outcome::Unknown));
+            return Err(failed(state, Failure::OutcomeForgotten, asked, RequestKind::Write));
         }
     }
     asked.document.repeats = Some(seen);

@@ -235,6 +235,10 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
                 "an earlier write of this key has this Idempotency-Key and another value; use a new one per write";
             telling(Problem::new(Kind::IdempotencyKeyReused, detail).naming("Idempotency-Key", ""), Outcome::NotApplied)
         }
+        Failure::OutcomeForgotten => {
+            let detail = "the key may have forgotten an earlier attempt, so the write was not repeated; read the key to see whether it was made";
+            telling(Problem::new(Kind::OutcomeForgotten, detail), Outcome::Unknown)
+        }
         Failure::NotANumber => {
             let detail = "the value is not a whole number, or the sum would be out of range; nothing was written";
             telling(Problem::new(Kind::NotANumber, detail), Outcome::NotApplied)

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
 use rondo_ring::ClusterVersion;
-use rondo_storage::store::{Change, Condition};
+use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::Metadata;
 use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, Path};
 
@@ -88,6 +88,7 @@ impl<'a> Write<'a> {
             ttl: asked.options.ttl,
             siblings_max: bucket.max_siblings,
             edit,
+            attempt: Attempt::default(),
             durability: bucket.durability,
         };
         Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })

@@ -169,9 +169,16 @@ parameters:
     name: Idempotency-Key
     in: header
     description: >-
-      A name that the client gives to this write. Repeating the write with the same name leaves one version. Empty
+      A name that the client gives to this write. A repetition with the same name is not carried out again. Empty
       counts as absent.
     schema: {type: string, pattern: '^[!-~]{0,128}$'}
+  IdempotencyAge:
+    name: Idempotency-Age
+    in: header
+    description: >-
+      Marks a repetition of a write with an `Idempotency-Key`: the milliseconds since its first attempt began. If the key
+      may have forgotten that attempt, the write is refused. Empty counts as absent.
+    schema: {type: string, pattern: '^[0-9]{0,18}$'}
   IfNoneMatchRead:
     name: If-None-Match
     in: header

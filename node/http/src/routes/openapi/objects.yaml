@@ -5,7 +5,7 @@ operations:
     tags: [Objects]
     summary: Stores a value under a key that the node chooses
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $IdempotencyKey, $Prefer, $ContentEncoding]
+      $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge]
     requestBody: &value
       description: >-
         The value: any data of up to `limits.value_bytes` (4 MiB). `Content-Type` (default `application/octet-stream`)
@@ -68,7 +68,7 @@ operations:
       With a context, the write replaces the versions that the context covers. Without one, the bucket's `blind_put`
       decides what it replaces.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $ContentEncoding]
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge]
     requestBody: *value
     responses:
       200:
@@ -117,6 +117,7 @@ operations:
       - $IfMatch
       - $IfNoneMatchWrite
       - $IdempotencyKey
+      - $IdempotencyAge
     responses:
       200:
         description: The new number.
@@ -130,7 +131,7 @@ operations:
     description: >-
       Without a body, the value, its content type and its metadata stay, and `Rondo-Ttl` or `ttl` is required.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl]
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl, $IdempotencyAge]
     requestBody:
       description: A JSON Merge Patch (RFC 7396), in a linearizable bucket or one with `conflict=merge`.
       content: {application/merge-patch+json: {schema: {type: object, additionalProperties: true}}}
@@ -155,7 +156,7 @@ operations:
       With a context, the delete removes the versions that the context covers, and a concurrent version survives.
       Without one, it removes everything that was acknowledged before.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $RondoContext, $IfMatch,
-      $IdempotencyKey]
+      $IdempotencyKey, $IdempotencyAge]
     responses:
       204:
         description: >-

@@ -36,6 +36,7 @@ fn put(value: &'static str) -> Change {
         ttl: None,
         siblings_max: 100,
         edit: None,
+        attempt: Default::default(),
         durability: Durability::Fsync,
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn replace(
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
     let read = get::fetch(state, &asked, timing).await;
     let read = read.map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
-    let (replaced, name) = (read.object.seen().into_owned(), asked.idempotency_key);
+    let (mut replaced, name) = (read.object.seen().into_owned(), asked.idempotency_key);
     let (mut context, mut dots) = (replaced.clone(), Vec::new());
     for (index, version) in versions.into_iter().enumerate() {
         let Content { value, mut metadata, expiry } = version.content(asked.value_bytes_max(state))?;
@@ -53,6 +53,8 @@ pub(super) async fn replace(
         if asked.bucket.conflict != Conflict::Siblings {
             dots.clear();
         }
+        // If the line is repeated, the read may have found this version. The next ones must not replace it.
+        read.object.withhold(written.dot, &mut replaced);
         dots.push(written.dot);
         context.join(&written.context);
     }

@@ -1,0 +1,92 @@
+//! What the coordinator of a write learns from the other owners. The store merges it before it writes.
+//!
+//! A write that another owner may have carried out reads a quorum first (C17). It then finds the receipt of every attempt that
+//! was acknowledged, and a node that is cut off stores nothing that could surface later. The store can ask for such a read too,
+//! if it cannot do with its own copy. A write that needs no majority waits only briefly, so that it works on both sides of a
+//! partition.
+//!
+//! An owner that holds unseen entries of a document returns it with its acknowledgement. Only if a blind write would have
+//! replaced one of them is it carried out a second time. An increment never is.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_simulation::{mutant, reached};
+use rondo_storage::store::Change;
+use rondo_storage::versions::document::Action as DocumentAction;
+use rondo_storage::versions::{CausalContext, Metadata, Object};
+
+use crate::answer::{Failure, ReadAnswer};
+use crate::consistency_level::ConsistencyLevel;
+use crate::put::{LocalState, Origin, Write};
+use crate::{Action, Actions, Now};
+
+impl Write {
+    /// Whether the write reads a quorum before it begins (C17). The first attempt of a forwarded value saves that round trip:
+    /// its time limit ensures that no other attempt comes before it.
+    pub(crate) fn reads_first(&self) -> bool {
+        let change = &self.request.change;
+        let is_first = !matches!(self.request.origin, Origin::Peer { exclusive_until: Now::ZERO, .. });
+        let has_key = Metadata::is_chosen_by_client(change.metadata.write_id);
+        change.metadata.write_id != 0
+            && (has_key || change.attempt.is_repeated || !is_first || change.edit.is_some() && is_repeatable(change))
+            && self.plan.quorum.required() > 1
+            && !mutant("repeats without reading")
+    }
+
+    /// Reads the owners. `missing`: what the client has seen, if this node's store has asked for it.
+    pub(crate) fn ask_owners(&mut self, missing: Option<CausalContext>, now: Now, actions: &mut Actions) {
+        reached(if missing.is_some() { "documents read before a write" } else { "reads before a write" });
+        self.request.change.attempt.is_final = missing.is_some();
+        self.coordination().local = LocalState::CatchingUp;
+        let patience =
+            if self.needs_majority() { self.request.deadline } else { now + self.options.forward_patience() / 2 };
+        let stays_local = missing.is_none() && self.request.w == ConsistencyLevel::LocalQuorum;
+        let r = if stays_local { ConsistencyLevel::LocalQuorum } else { ConsistencyLevel::Quorum };
+        let read = self.quorum_read(r, missing, patience.min(self.request.deadline), now).before_write();
+        actions.push(Action::CatchUp(Box::new(read)));
+    }
+
+    /// Takes the result of that read. Returns false if the write has to fail without it.
+    pub(super) fn on_owners_read(&mut self, read: &Result<ReadAnswer, Failure>) -> bool {
+        read.iter().for_each(|read| self.note_learnt(read.object.clone()));
+        matches!(read, Ok(_) | Err(Failure::ContextNotReached)) || !self.needs_majority()
+    }
+
+    fn note_learnt(&mut self, theirs: Object) {
+        match &mut self.request.change.attempt.learnt {
+            Some(learnt) => Arc::make_mut(learnt).merge(theirs),
+            none => *none = Some(Arc::new(theirs)),
+        }
+    }
+
+    /// Takes the document that an owner holds after the write, and notes whether a second round is needed.
+    pub(super) fn learn(&mut self, envelope: &Bytes) {
+        let written = self.coordination().updated.as_ref().map(|updated| Object::decode_verified(&updated.object));
+        let Change { edit: Some(edit), context, condition, .. } = &self.request.change else { return };
+        let (Some(Ok(written)), Ok(theirs)) = (written, Object::decode(envelope)) else { return };
+        let is_blind = context.is_none() && condition.is_none() && !self.reads_first() && !mutant("edits only once");
+        let missed = (is_blind && edit.has_missed(&written, &theirs)).then(|| theirs.context.clone());
+        self.note_learnt(theirs);
+        self.request.change.attempt.is_final = true;
+        if let Some(missed) = missed {
+            reached("documents with missed fields");
+            self.coordination().overwriting.get_or_insert_default().uncovered.join(&missed);
+        }
+    }
+
+    /// The total after an increment, with all that the owners have told.
+    pub(crate) fn sum(&mut self) -> Option<i64> {
+        self.request.change.edit.as_ref().filter(|edit| matches!(edit.action, DocumentAction::Add(..)))?;
+        let mut known = Object::decode_verified(&self.coordination().updated.as_ref()?.object).ok()?;
+        let edit = self.request.change.edit.as_ref()?;
+        self.request.change.attempt.learnt.iter().for_each(|learnt| known.merge(Object::clone(learnt)));
+        edit.sum_in(&known)
+    }
+}
+
+/// Whether two owners may both carry out the write. An increment without an `Idempotency-Key` would count twice.
+pub(crate) fn is_repeatable(change: &Change) -> bool {
+    let adds = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, DocumentAction::Add(..)));
+    !adds || Metadata::is_chosen_by_client(change.metadata.write_id) || mutant("repeats increments")
+}

@@ -1,0 +1,77 @@
+//! C17: writes that another owner may have carried out.
+
+use rondo_ring::{ClusterVersion, Topology};
+
+use super::*;
+
+fn keyed(w: u8, quorum: QuorumKind) -> (Write, Actions) {
+    let mut request = write_request(w, quorum, client());
+    request.change.metadata.write_id = 1 << 63;
+    Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO)
+}
+
+fn change_here(actions: &Actions) -> Option<&Change> {
+    actions.iter().find_map(|a| if let Action::UpdateHere { change, .. } = a { Some(change) } else { None })
+}
+
+fn found(object: Object) -> Event {
+    Event::CaughtUp(Box::new(Ok(ReadAnswer { object, acks: 2, n: 3, sloppy: false, store: None })))
+}
+
+#[test]
+fn a_write_with_a_key_builds_on_what_a_quorum_holds() {
+    let (mut write, mut actions) = keyed(2, QuorumKind::Strict);
+    let Some(Action::CatchUp(mut read)) = actions.pop() else { panic!("no read") };
+    assert_eq!(reads(&read.begin(Now::ZERO), Want::Digest).len(), 2, "a slow owner must not delay it");
+    let theirs = written(&Object::default(), 2, 5);
+    let actions = write.on_event(found(theirs.clone()), ms(1));
+    assert_eq!(change_here(&actions).unwrap().attempt.learnt.as_deref(), Some(&theirs));
+    assert!(change_here(&keyed(1, QuorumKind::Strict).1).is_some(), "W=1 waits for no other owner");
+}
+
+#[test]
+fn a_node_that_is_cut_off_stores_only_a_sloppy_write() {
+    let failed = || Event::CaughtUp(Box::new(Err(Failure::Busy)));
+    let actions = keyed(2, QuorumKind::Strict).0.on_event(failed(), ms(1));
+    assert_eq!((change_here(&actions).is_some(), write_answer(&actions)), (false, unavailable(0, Outcome::NotApplied)));
+    assert!(change_here(&keyed(2, QuorumKind::Sloppy).0.on_event(failed(), ms(1))).is_some());
+}
+
+#[test]
+fn a_write_does_not_begin_after_its_client_has_gone_on() {
+    for (has_disconnected, now) in [(true, ms(1)), (false, DEADLINE)] {
+        let (mut write, _) = keyed(2, QuorumKind::Strict);
+        if has_disconnected {
+            write.abandon();
+        }
+        assert!(change_here(&write.on_event(found(Object::default()), now)).is_none() && write.is_finished());
+    }
+}
+
+#[test]
+fn after_two_attempts_only_a_marked_one_is_a_success() {
+    let (_, view, owners) = views(0);
+    let mut topology = Topology::clone(view.topology());
+    topology.set_cluster_version(ClusterVersion::EXACT_WRITES);
+    let (mut write, actions) = put(&Arc::new(View::new(view.this(), topology.into(), |_| Liveness::Up)), 2, client());
+    let asked = |actions: &Actions| forwards(actions).pop().map(|(to, sent)| (to, sent.change.attempt.is_repeated));
+    assert_eq!(asked(&actions), Some((owners[0], false)));
+    assert_eq!(asked(&write.on_event(Event::Wake, ms(400))), Some((owners[1], true)));
+    let Updated { dot, context, modified_us, expires_us, hinted, .. } = updated();
+    let answer = WriteAnswer {
+        dot,
+        context,
+        siblings: 1,
+        modified_us,
+        expires_us,
+        acks: 2,
+        n: 3,
+        hinted,
+        sloppy: false,
+        sum: None,
+    };
+    let done = || reply(owners[0], ReplicaReply::Forwarded(Ok(answer.clone())));
+    let actions = write.on_event(done(), ms(450));
+    assert_eq!((asked(&actions), write_answer(&actions)), (Some((owners[0], true)), None));
+    assert_eq!(write_answer(&write.on_event(done(), ms(460))), Some(Ok(answer.clone())));
+}

@@ -1,0 +1,67 @@
+//! A client's write of a plain value.
+
+use rondo_simulation::mutant;
+
+use super::Writing;
+use crate::store::status::add_one;
+use crate::store::{Condition, Inner, StoreError, Updated};
+use crate::versions::{CausalContext, Metadata, Object, Sibling};
+
+/// How many expired versions a row keeps beyond its siblings, while no quorum can confirm that they have expired.
+const EXPIRED_MAX: usize = 100;
+
+impl Inner {
+    /// Adds the version of a write to the object, or gives a version its new lifetime.
+    pub(super) fn change_value(&self, held: &mut Object, mut writing: Writing<'_>) -> Result<Updated, StoreError> {
+        let Writing { change, session, now_us, .. } = writing;
+        let mut seen = change.seen(held);
+        let covered = writing.with_expired(held, seen.clone())?;
+        let dot = self.fresh_dot(session, held, &seen, now_us)?;
+        let expires_us = change.expires_us(now_us);
+        if change.renews() {
+            // A renewal has read a quorum, so counting orders it after all that were acknowledged. By the clock, an attempt that
+            // failed could win over a later renewal.
+            let order = if self.keeps_receipts(held) { 0 } else { now_us };
+            let shown = held.shown(now_us, change.conflict).next().map(|version| version.dot);
+            let renewed = shown.and_then(|shown| held.renew(shown, (session.knows_after, dot), order, expires_us));
+            let renewed = renewed.expect("invariant: the condition holds, so a version is shown").clone();
+            return Ok(change.already_written(held, &renewed, now_us));
+        }
+        let count = |object: &Object| object.shown(now_us, change.conflict).count();
+        let (max, before) = (usize::from(change.siblings_max), (count(held), held.siblings.len()));
+        let resolving = (held.siblings.len() >= max).then(|| held.seen().into_owned());
+        // This instance has written nothing to the key in between, so the client's context needs no gap there.
+        seen.insert_range(held.context.highest(dot.actor).max(session.knows_after), dot);
+        let metadata = Metadata { modified_us: now_us, expires_us, ..change.metadata.clone() };
+        held.update_knowing(session.knows_after, &covered, Sibling { dot, value: change.value.clone(), metadata });
+        let siblings = count(held);
+        let is_beyond = siblings > max.max(before.0) || held.siblings.len() > (max + EXPIRED_MAX).max(before.1);
+        if let Some(context) = resolving.filter(|_| is_beyond) {
+            add_one(&self.counters.too_many_siblings);
+            let count = if siblings > max { siblings } else { held.siblings.len() };
+            return Err(StoreError::TooManySiblings { count, max: change.siblings_max, context });
+        }
+        writing.sign(held, dot, None);
+        let (object, context) = (held.encode(), held.answer_context(&seen, dot));
+        Ok(Updated { object, dot, context, siblings, modified_us: now_us, expires_us, hinted: 0 })
+    }
+}
+
+impl Writing<'_> {
+    /// Adds the expired versions that the write removes, so that they do not pile up. This node's copy alone never decides
+    /// that: it may have missed a renewal.
+    fn with_expired(&self, held: &Object, mut covered: CausalContext) -> Result<CausalContext, StoreError> {
+        let change = self.change;
+        let needs_room =
+            held.siblings.len() >= usize::from(change.siblings_max) || change.condition == Some(Condition::Absent);
+        for version in held.siblings.iter().filter(|version| version.has_expired(self.now_us)) {
+            let is_agreed = version.has_expired(self.stable.expired_us) || mutant("trusts its own expiry");
+            if is_agreed || needs_room && change.knows_quorum() {
+                covered.insert(version.dot);
+            } else if needs_room && !change.attempt.is_final && !covered.contains(version.dot) {
+                return Err(StoreError::Behind(CausalContext::default()));
+            }
+        }
+        Ok(covered)
+    }
+}

@@ -1,0 +1,90 @@
+//! The bytes of a row's receipts. Byte table: `docs/formats.md`.
+//!
+//! An object keeps them encoded, so a read does not pay for them.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::{Horizon, Receipt, Receipts};
+use crate::versions::wire::{Reader, Sink, from_zigzag, zigzag};
+use crate::versions::{ActorId, Dot, EnvelopeError, Object};
+
+const REPEATED: u64 = 1;
+const SUPERSEDED: u64 = 2;
+const NUMBER: u64 = 4;
+/// The index of the actor stands above the flags.
+const FLAG_BITS: u32 = 3;
+/// The smallest receipt: flags, id, time, counter.
+const RECEIPT_BYTES_MIN: usize = 1 + 8 + 1 + 1;
+
+impl Object {
+    /// What the row remembers of the requests that wrote it.
+    pub fn receipts(&self) -> Receipts {
+        // The checksum of the envelope has ruled out damage.
+        self.receipts.as_deref().and_then(|bytes| Receipts::decode(bytes).ok()).unwrap_or_default()
+    }
+
+    /// Whether the row has ever had a receipt.
+    pub fn has_receipts(&self) -> bool {
+        self.receipts.is_some()
+    }
+
+    /// Replaces the receipts. An object that has some can be read only from cluster version 8 on.
+    pub fn set_receipts(&mut self, receipts: &Receipts) {
+        self.receipts = (*receipts != Receipts::default()).then(|| receipts.encode());
+    }
+}
+
+/// What the counter of a dot is close to: the time of its receipt, or in a register the counter before it.
+fn base(actor: ActorId, at_us: u64, counter_before: u64) -> u64 {
+    if actor == ActorId::REGISTER { counter_before } else { at_us }
+}
+
+impl Receipts {
+    fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(80 + 16 * self.kept.len());
+        self.forgotten.iter().flat_map(|it| [it.at_us, it.counter]).for_each(|number| out.put_varint(number));
+        out.put_varint(self.settled_us);
+        out.put_varint(self.kept.len() as u64);
+        let (mut actors, mut before) = (SmallVec::<[ActorId; 8]>::new(), (0, 0));
+        for &Receipt { at_us, id, dot, number, is_repeated, is_superseded } in &self.kept {
+            let place = actors.iter().position(|actor| *actor == dot.actor).unwrap_or(actors.len());
+            let flags = [(is_repeated, REPEATED), (is_superseded, SUPERSEDED), (number.is_some(), NUMBER)];
+            out.put_varint(
+                flags.iter().fold((place as u64) << FLAG_BITS, |all, (has, flag)| all | if *has { *flag } else { 0 }),
+            );
+            if place == actors.len() {
+                actors.push(dot.actor);
+                out.put_u64(dot.actor.0);
+            }
+            out.put_u64(id);
+            out.put_varint(at_us - before.0);
+            out.put_varint(zigzag(dot.counter.wrapping_sub(base(dot.actor, at_us, before.1)) as i64));
+            number.into_iter().for_each(|number| out.put_varint(zigzag(number)));
+            before = (at_us, dot.counter);
+        }
+        out.into()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
+        let mut reader = Reader::new(bytes);
+        let mut horizon = || Ok::<_, EnvelopeError>(Horizon { at_us: reader.varint()?, counter: reader.varint()? });
+        let (forgotten, settled_us) = ([horizon()?, horizon()?], reader.varint()?);
+        let count = reader.count(RECEIPT_BYTES_MIN)?;
+        let (mut actors, mut kept) = (SmallVec::<[ActorId; 8]>::new(), Vec::<Receipt>::with_capacity(count + 1));
+        for _ in 0..count {
+            let (flags, before) = (reader.varint()?, kept.last().map_or((0, 0), |last| (last.at_us, last.dot.counter)));
+            let place = usize::try_from(flags >> FLAG_BITS).unwrap_or(usize::MAX);
+            if place == actors.len() {
+                actors.push(ActorId(reader.u64()?));
+            }
+            let actor = *actors.get(place).ok_or(EnvelopeError::Content("a receipt of an unknown actor"))?;
+            let (id, at_us) = (reader.u64()?, reader.varint()?.saturating_add(before.0));
+            let counter = base(actor, at_us, before.1).wrapping_add_signed(from_zigzag(reader.varint()?));
+            let number = (flags & NUMBER != 0).then(|| reader.varint().map(from_zigzag)).transpose()?;
+            let (is_repeated, is_superseded) = (flags & REPEATED != 0, flags & SUPERSEDED != 0);
+            kept.push(Receipt { at_us, id, dot: Dot { actor, counter }, number, is_repeated, is_superseded });
+        }
+        reader.end().map(|()| Self { kept, forgotten, settled_us })
+    }
+}

@@ -1,0 +1,223 @@
+//! V10 to V12: a request is one write, however often and wherever it is attempted.
+
+#![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rondo_ring::{ClusterVersion, Random};
+use rondo_storage::store::{Attempt, Change, Condition, Store, StoreError, Stored, Ttl};
+use rondo_storage::versions::{CausalContext, ETag, Metadata, Object, Receipts};
+
+use crate::store_reaping::settle;
+use crate::store_support::*;
+
+const SECOND_US: u64 = 1_000_000;
+
+fn owners() -> ([Store; 3], Arc<TestClock>) {
+    let clock = TestClock::at(NOW_US);
+    let stores = [1, 2, 3].map(|actor| store_at(&Arc::default(), &clock, actor));
+    stores.iter().for_each(|store| store.follow_cluster_version(ClusterVersion::EXACT_WRITES));
+    (stores, clock)
+}
+
+fn keyed(request: u64, change: Change) -> Change {
+    let write_id = 1 << 63 | request << Metadata::CONTENT_BITS;
+    Change { metadata: Metadata { write_id, ..Metadata::default() }, ..change }
+}
+
+fn marked(since_us: u64, change: Change) -> Change {
+    Change { attempt: Attempt { is_repeated: true, since_us, ..Attempt::default() }, ..change }
+}
+
+fn held(store: &Store) -> Object {
+    object(store, &key("a"))
+}
+
+fn send(from: &Store, to: &Store) {
+    merge(to, &key("a"), &held(from).encode());
+}
+
+/// Lets the stores exchange their rows, and returns the values on which they agree.
+fn heal(stores: &[&Store]) -> Vec<String> {
+    stores.iter().for_each(|store| send(store, stores[0]));
+    stores.iter().for_each(|store| send(stores[0], store));
+    assert!(stores.iter().all(|store| held(store).encode() == held(stores[0]).encode()), "they differ");
+    values_of(&held(stores[0]))
+}
+
+#[test]
+fn a_repetition_gets_the_first_answer_and_undoes_nothing() {
+    let cases = [(put("first"), put("later")), (put("first"), delete()), (delete(), put("later"))];
+    for (first, later) in cases {
+        let ([a, b, stale], _) = owners();
+        let answer = write(&a, &key("a"), keyed(1, first.clone()));
+        send(&a, &b);
+        let later = write(&b, &key("a"), later);
+        let expected = values_of(&held(&b));
+        let again = write(&b, &key("a"), keyed(1, first.clone()));
+        assert_eq!((again.dot, again.context.contains(later.dot)), (answer.dot, false));
+        write(&stale, &key("a"), keyed(1, first));
+        assert_eq!(heal(&[&stale, &a, &b]), expected);
+    }
+}
+
+#[test]
+fn an_attempt_on_an_absent_owner_stays_replaced_after_a_day_and_thousands_of_writes() {
+    let ([absent, b, _], clock) = owners();
+    write(&absent, &key("a"), keyed(1, put("old")));
+    write(&b, &key("a"), marked(NOW_US, keyed(1, put("old"))));
+    for request in 2..5_000 {
+        clock.set(NOW_US + request * 20 * SECOND_US);
+        assert!(write(&b, &key("a"), keyed(request, put("new"))).object.len() < 2_500);
+    }
+    assert_eq!(heal(&[&absent, &b]), ["new"]);
+
+    clock.set(2 * NOW_US);
+    settle(&b, &key("a"), 2 * NOW_US, &[]);
+    write(&b, &key("a"), put("last"));
+    heal(&[&absent, &b]);
+    assert_eq!(held(&absent).receipts().iter().count(), 0, "every owner has seen them");
+}
+
+#[test]
+fn a_repetition_is_refused_only_if_its_first_attempt_may_be_forgotten() {
+    let ([a, ..], clock) = owners();
+    let last = Receipts::KEPT as u64;
+    for request in 0..=last {
+        clock.set(NOW_US + request * 1_000);
+        write(&a, &key("a"), keyed(request, put(&request.to_string())));
+    }
+    assert_eq!(refused(&a, &key("a"), marked(NOW_US, keyed(0, put("0")))), StoreError::OutcomeForgotten);
+    write(&a, &key("a"), marked(NOW_US, keyed(1, put("1"))));
+    assert_eq!(values_of(&held(&a)), [last.to_string()]);
+    write(&a, &key("a"), marked(NOW_US + 5_000, keyed(999, put("its first attempt was lost"))));
+    assert_eq!(values_of(&held(&a)), ["its first attempt was lost"]);
+}
+
+#[test]
+fn repetitions_that_wait_for_an_owner_are_limited() {
+    let ([a, ..], clock) = owners();
+    let repetition = |request: u64| {
+        clock.set(NOW_US + request * 1_000);
+        marked(NOW_US + request * 1_000, keyed(request, put("v")))
+    };
+    (0..Receipts::REPEATED_MAX as u64).for_each(|request| drop(write(&a, &key("a"), repetition(request))));
+    assert_eq!(refused(&a, &key("a"), repetition(5_000)), StoreError::OutcomeForgotten);
+    write(&a, &key("a"), keyed(5_001, put("first attempts go on")));
+    settle(&a, &key("a"), NOW_US + 5 * SECOND_US, &[]);
+    write(&a, &key("a"), repetition(6_000));
+}
+
+#[test]
+fn a_deleted_row_stays_for_the_window_and_a_later_repetition_is_refused() {
+    let ([a, ..], clock) = owners();
+    write(&a, &key("a"), keyed(1, put("old")));
+    write(&a, &key("a"), delete());
+    for (second, is_reaped) in [(59, false), (61, true)] {
+        clock.set(NOW_US + second * SECOND_US);
+        settle(&a, &key("a"), NOW_US + second * SECOND_US, &[]);
+        seconds(&a, 3);
+        assert_eq!(a.stored(&key("a")) == Stored::Missing, is_reaped);
+    }
+    assert_eq!(refused(&a, &key("a"), marked(NOW_US, keyed(1, put("old")))), StoreError::OutcomeForgotten);
+}
+
+#[test]
+fn blind_writes_in_opposite_orders_leave_the_last_one() {
+    let ([a, b, c], clock) = owners();
+    for (step, (store, request)) in [(&a, 1), (&a, 2), (&b, 2), (&b, 1)].into_iter().enumerate() {
+        clock.set(NOW_US + step as u64 * 1_000);
+        write(store, &key("a"), keyed(request, put(&request.to_string())));
+    }
+    assert_eq!(heal(&[&a, &b]), ["1"]);
+    write(&c, &key("a"), put("concurrent"));
+    assert_eq!(heal(&[&a, &b, &c]), ["1", "concurrent"]);
+}
+
+#[test]
+fn the_etag_of_either_attempt_matches() {
+    for told in 0..2 {
+        let ([a, b, _], _) = owners();
+        let dots = [&a, &b].map(|store| write(store, &key("a"), keyed(1, put("old"))).dot);
+        heal(&[&a, &b]);
+        let condition = Some(Condition::AnyOf(ETag::of([dots[told]]).into_iter().collect()));
+        write(&a, &key("a"), Change { condition, ..put("new") });
+        assert_eq!(heal(&[&a, &b]), ["new"]);
+    }
+}
+
+#[test]
+fn a_forwarded_overwrite_is_finished_by_its_next_attempt() {
+    let ([stale, b, _], _) = owners();
+    write(&b, &key("a"), put("old"));
+    let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("new") };
+    write(&stale, &key("a"), forwarded.clone());
+    send(&stale, &b);
+    write(&b, &key("a"), marked(NOW_US, forwarded));
+    write(&stale, &key("a"), sibling("other"));
+    assert_eq!(heal(&[&stale, &b]), ["new", "other"]);
+}
+
+#[test]
+fn rows_have_no_receipts_before_their_cluster_version() {
+    let store = store_over(&Arc::default(), 1);
+    store.follow_cluster_version(ClusterVersion::UPGRADES);
+    assert_eq!(write(&store, &key("a"), keyed(1, put("v"))).object[0], 1);
+}
+
+/// Attempts and old messages arrive anywhere, in any order, under wrong clocks. The oracle knows only what clients have read.
+#[test]
+fn exactly_the_values_that_no_writer_has_seen_remain() {
+    for seed in 0..300 {
+        let ((stores, clock), mut random) = (owners(), Random::new(seed));
+        let mut pick = |count: usize| random.bits() as usize % count;
+        let (mut requests, mut messages, mut left) = (Vec::<Change>::new(), Vec::new(), BTreeSet::new());
+        for step in 0..40 {
+            clock.set(NOW_US + step * 1_000 + pick(20_000) as u64);
+            let at = &stores[pick(3)];
+            match if step == 0 { 0 } else { pick(4) } {
+                0 => {
+                    let read = held(&stores[pick(3)]);
+                    left.retain(|value| !values_of(&read).contains(value));
+                    left.insert(step.to_string());
+                    requests.push(keyed(step, after(&read.context, &step.to_string())));
+                    write(at, &key("a"), requests[requests.len() - 1].clone());
+                }
+                1 => drop(write(at, &key("a"), requests[pick(requests.len())].clone())),
+                _ => drop(merge(at, &key("a"), &messages[pick(messages.len())])),
+            }
+            messages.push(held(at).encode());
+        }
+        assert_eq!(heal(&stores.each_ref()), Vec::from_iter(left), "seed {seed}");
+    }
+}
+
+/// V6: one side of a partition has replaced `a` by `b`. A client that has seen neither takes its context to the other side.
+#[test]
+fn a_context_takes_no_replacement_across_a_partition_without_its_successor() {
+    let ([large, small, _], _) = owners();
+    let a = write(&large, &key("a"), sibling("a"));
+    write(&small, &key("a"), after(&a.context, "b"));
+    let c = write(&small, &key("a"), sibling("c"));
+    write(&large, &key("a"), after(&c.context, "d"));
+    assert_eq!(values_of(&held(&large)), ["a", "d"]);
+    assert_eq!(heal(&[&large, &small]), ["b", "d"]);
+}
+
+/// V9: the stale owner has dropped the value, or needs room for a sibling.
+#[test]
+fn a_write_at_an_owner_that_missed_a_renewal_erases_nothing() {
+    for (second, siblings_max) in [(20, 1), (200, 100)] {
+        let ([a, stale, _], clock) = owners();
+        let living = |seconds| Change { ttl: Some(Ttl::new(seconds).unwrap().into()), ..put("renewed") };
+        let etag = ETag::of([write(&a, &key("a"), living(10)).dot]);
+        send(&a, &stale);
+        write(&a, &key("a"), Change { condition: etag.map(Condition::Renewing), ..living(3_600) });
+        clock.set(NOW_US + second * SECOND_US);
+        seconds(&stale, 12);
+        let attempt = Attempt { is_final: true, ..Attempt::default() };
+        write(&stale, &key("a"), Change { siblings_max, attempt, ..after(&CausalContext::default(), "other") });
+        assert_eq!(heal(&[&a, &stale]), ["other", "renewed"]);
+    }
+}
