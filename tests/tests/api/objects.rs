@@ -248,13 +248,13 @@ fn the_cluster_shows_itself() {
     cluster.settled(&[0, 1, 2], "healthy");
     let shown = cluster[1].get("/v1/cluster").expect(200).json();
     let partitions = &shown["partitions"];
-    assert_eq!((&partitions["total"], &partitions["all_owners"]), (&256.into(), &256.into()), "{shown}");
+    assert_eq!((&partitions["total"], &partitions["all_owners"]), (&16.into(), &16.into()), "{shown}");
     assert_eq!((&partitions["quorum"], &partitions["below_quorum"]), (&0.into(), &0.into()));
     let members = shown["members"].as_array().unwrap();
     let names: Vec<&str> = members.iter().map(|member| member["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["n1", "n2", "n3"]);
     let owned: u64 = members.iter().map(|member| member["owned_partitions"].as_u64().unwrap()).sum();
-    assert_eq!(owned, 256 * 3);
+    assert_eq!(owned, 16 * 3);
     for (member, node) in members.iter().zip(cluster.nodes()) {
         assert_eq!(member["client_addr"], node.client_addr().to_string().as_str());
         assert_eq!(member["peer_addr"], node.peer_addr().to_string().as_str());

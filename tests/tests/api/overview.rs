@@ -85,7 +85,7 @@ fn a_drained_member_sends_its_clients_away_and_still_serves() {
     cluster.settled(&[0, 1], "degraded");
     let drain = |more: &[&str]| rondo([&["drain", "--endpoint", &cluster[0].url("")], more].concat()).run();
     let plan = post(&cluster[0], "/v1/admin/drain?plan=true", &json!({"node": "n2"})).expect(200).json();
-    assert_eq!((&plan["others_ready"], &plan["if_stopped"]["below_quorum"]), (&json!(["n1"]), &json!(256)));
+    assert_eq!((&plan["others_ready"], &plan["if_stopped"]["below_quorum"]), (&json!(["n1"]), &json!(16)));
     cluster[1].get("/readyz").expect(200);
 
     assert!(drain(&["n2"]).expect(0).text().contains("Do not stop it"));
@@ -117,13 +117,13 @@ fn the_plan_of_a_drain_knows_other_drained_members_and_what_buckets_need() {
         eventually(SOON, "another plan", || holds(lost_without_n3() == lost, || format!("not {lost}")));
     };
     assert_eq!(lost_without_n3(), 0);
-    drain_n2(false, 256);
+    drain_n2(false, 16);
     drain_n2(true, 0);
     request("PUT", &cluster[0].url("/v1/buckets/cache")).body(r#"{"n":1}"#).send().expect(200);
-    assert!((1..256).contains(&lost_without_n3()));
+    assert!((1..16).contains(&lost_without_n3()));
     for w in ["all", "each-quorum"] {
         request("PUT", &cluster[0].url("/v1/buckets/ledger")).body(json!({"w": w}).to_string()).send().expect(200);
-        assert_eq!(lost_without_n3(), 256, "{w}");
+        assert_eq!(lost_without_n3(), 16, "{w}");
     }
 }
 
@@ -166,5 +166,5 @@ fn the_progress_of_any_backup_shows_on_every_node() {
         page.header("Content-Type", "application/vnd.rondo.backup").body([0; 4]).send().expect(200);
     }
     let backup = &cluster[0].get("/v1/nodes").expect(200).json()["work"]["backup"];
-    assert_eq!((&backup["left"], &backup["total"]), (&json!(254), &json!(256)));
+    assert_eq!((&backup["left"], &backup["total"]), (&json!(14), &json!(16)));
 }

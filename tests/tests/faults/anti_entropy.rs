@@ -172,7 +172,7 @@ fn the_cost_is_that_of_the_difference() {
     rondo_tests::heavy();
     let count = std::env::var("RONDO_ANTI_ENTROPY_KEYS").map_or(3_000, |text| text.parse().unwrap());
     // The nodes keep no hints, so only the comparison can find what a node missed.
-    let mut cluster = Cluster::builder(3).env("RONDO_DISK__HINT_BYTES", 0).start();
+    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).env("RONDO_DISK__HINT_BYTES", 0).start();
     cluster.settled(&[0, 1, 2], "healthy");
     fill(&cluster, count, &"v".repeat(1_000));
     in_sync(&cluster);

@@ -175,7 +175,7 @@ fn two_of_three_members_are_lost_for_good() {
         rondo(command.into_iter().chain(more.iter().copied())).run()
     };
     let losses = recover(&[]).expect(1).says(&["nothing has changed"]).text();
-    assert!(losses.contains("0 of 256 partitions have no copy left"), "{losses}");
+    assert!(losses.contains("0 of 16 partitions have no copy left"), "{losses}");
     recover(&["--yes"]).expect(0);
     // The survivor gives up the places of the others within seconds. Then its copies are enough for a write.
     eventually(SOON, "a cluster of one node that takes writes", || {

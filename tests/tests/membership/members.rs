@@ -58,7 +58,7 @@ fn kept(cluster: &Cluster, load: Load, bucket: &str, read_at: usize) {
 
 #[test]
 fn nodes_join_and_leave_without_a_failed_request() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
     let load = Load::start(&[cluster[0].client_addr(), cluster[2].client_addr()], "b", 2);
     load.wait_for(200);
     cluster.add(&[]);

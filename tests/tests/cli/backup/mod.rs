@@ -221,7 +221,7 @@ fn a_later_backup_has_only_what_is_new_and_forgets_what_was_deleted() {
 
 #[test]
 fn an_interrupted_backup_does_not_look_whole_and_is_continued() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
     let folder = cluster.directory().join("backups");
     fill(&cluster[0], "b", 400, 20_000);
     let mut slow = command(binary());
@@ -311,7 +311,7 @@ fn a_full_disk_says_what_to_do_and_the_next_run_goes_on() {
 
 #[test]
 fn a_backup_under_load_survives_the_death_of_a_node_and_has_every_acknowledged_value() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
     let folder = cluster.directory().join("backups");
     fill(&cluster[0], "still", 300, 10_000);
     let addresses = cluster.nodes().iter().map(Node::client_addr).collect::<Vec<_>>();
