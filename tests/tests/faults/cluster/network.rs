@@ -44,7 +44,9 @@ pub(crate) struct Network {
 pub(crate) fn start_cluster(nodes: usize, zones: &[&str]) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
     rondo_tests::heavy_on((nodes / 3).max(1));
     let network = Network::new(nodes);
-    let mut cluster = Cluster::builder(nodes).zones(zones).advertise(&network.addresses).bind();
+    // With few partitions, a move may be over before the fault that is meant to meet it.
+    let mut cluster =
+        Cluster::builder(nodes).env("RONDO_PARTITIONS", 256).zones(zones).advertise(&network.addresses).bind();
     network.change(|state| state.targets = cluster.nodes().iter().map(Node::peer_addr).collect());
     cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
     cluster.settled(&(0..nodes).collect::<Vec<_>>(), "healthy");
