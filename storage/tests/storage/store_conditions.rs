@@ -134,7 +134,7 @@ fn a_repeated_request_recognises_its_own_value() {
     let concurrent = write(&store, &key("a"), Change { context: Some(CausalContext::default()), ..put("3") });
     let repeated = write(&store, &key("a"), named(9, only_if(any_of(&[&etag(&first)]), put("2"))));
     assert_eq!((repeated.dot, repeated.siblings), (second.dot, 2));
-    assert!(!repeated.context.contains(concurrent.dot) && repeated.context.contains(first.dot), "V6");
+    assert!(!repeated.context.contains(concurrent.dot) && repeated.context.contains(second.dot), "V6");
 
     let all = object(&store, &key("a")).context;
     let gone = only_if(any_of(&[&ETag::of([second.dot, concurrent.dot]).unwrap()]), delete());

@@ -8,7 +8,7 @@ use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::Rng;
 use rondo_storage::engine::{Batch, Durability, Engine, EngineError, Keyspace, MemoryEngine, Write};
-use rondo_storage::store::{Change, IoMode, MergeOutcome, StoreError, Stored, Ttl};
+use rondo_storage::store::{Attempt, Change, IoMode, MergeOutcome, StoreError, Stored, Ttl};
 use rondo_storage::versions::CausalContext;
 
 fn engine() -> Arc<MemoryEngine> {
@@ -105,7 +105,15 @@ fn expired_versions_count_for_nothing_and_do_not_pile_up() {
     let short = |value: &str| Change { ttl: Ttl::new(1).ok().map(Into::into), siblings_max: 3, ..sibling(value) };
     for n in 0..20 {
         clock.set(NOW_US + n * 1_000_000);
-        assert_eq!(write(&store, &key("a"), short(&n.to_string())).siblings, 1, "the earlier versions have expired");
+        if object(&store, &key("a")).siblings.len() == 3 {
+            assert!(matches!(refused(&store, &key("a"), short("x")), StoreError::Behind(_)), "one may be renewed");
+        }
+        let attempt = Attempt { learnt: Some(object(&store, &key("a")).into()), ..Attempt::default() };
+        assert_eq!(
+            write(&store, &key("a"), Change { attempt, ..short(&n.to_string()) }).siblings,
+            1,
+            "the earlier versions have expired"
+        );
     }
     assert!(object(&store, &key("a")).siblings.len() <= 3);
     clock.set(NOW_US + 20_000_000);

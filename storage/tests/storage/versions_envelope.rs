@@ -41,7 +41,8 @@ fn known_objects() -> Vec<(&'static str, Object)> {
     let mut elsewhere = Object::default();
     elsewhere.update(&nothing, sibling(dot(9, 5), Some("first")));
     elsewhere.update(&nothing, sibling(dot(9, 8), Some("second")));
-    let unseen = elsewhere.answer_context(&nothing, dot(9, 8));
+    let mut unseen = elsewhere.context.clone();
+    elsewhere.withhold(dot(9, 5), &mut unseen);
     siblings.update(&unseen, sibling(dot(7, us + 1), Some("third")));
     // The same request from another coordinator: a twin.
     let twin = Sibling { dot: dot(8, us - 1), value: Some(Bytes::new()), metadata };
@@ -123,8 +124,8 @@ fn errors_say_what_is_wrong() {
     assert_eq!(Object::decode(&Bytes::new()), Err(EnvelopeError::Short));
     assert_eq!(Object::decode(&envelope.slice(..10)), Err(EnvelopeError::Short));
     let mut newer = envelope.to_vec();
-    newer[0] = 4;
-    assert_eq!(Object::decode(&newer.into()), Err(EnvelopeError::Version(4, 3)));
+    newer[0] = 5;
+    assert_eq!(Object::decode(&newer.into()), Err(EnvelopeError::Version(5, 4)));
     let mut damaged = envelope.to_vec();
     damaged[20] ^= 1;
     assert_eq!(Object::decode(&damaged.into()), Err(EnvelopeError::Checksum));

@@ -35,13 +35,13 @@ fn context_of(actors: u64, holes: u64) -> CausalContext {
     for actor in 1..actors {
         context.insert_range(0, dot(actor, COUNTER));
     }
-    // The context of a response has these gaps.
     let mut object = Object::default();
-    for counter in unseen.into_iter().chain([COUNTER]) {
+    for counter in unseen.iter().copied().chain([COUNTER]) {
         let written = Sibling { dot: dot(0, counter), value: Some(Default::default()), metadata: Default::default() };
         object.update(&CausalContext::default(), written);
     }
-    context.join(&object.answer_context(&CausalContext::default(), dot(0, COUNTER)));
+    context.join(&object.context);
+    unseen.into_iter().for_each(|counter| object.withhold(dot(0, counter), &mut context));
     context
 }
 

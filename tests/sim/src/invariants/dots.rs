@@ -64,7 +64,10 @@ pub fn coordinated(history: &mut History, key: &Key, made: Coordinated, at: At) 
 
 /// Returns what a blind write has replaced: everything that its object covers and does not hold.
 fn all_but(object: &Object, updated: &Updated) -> CausalContext {
-    object.answer_context(&CausalContext::default(), updated.dot)
+    let mut context = object.context.clone();
+    let others = object.dots().filter(|dot| !object.attempts_of(updated.dot).any(|own| own == *dot));
+    others.for_each(|dot| object.withhold(dot, &mut context));
+    context
 }
 
 /// Checks a client's write that a fallback has carried out. A write that it covers without knowing it would be lost.
