@@ -338,7 +338,7 @@ fn what_has_expired_may_be_created_again() {
     }
 }
 
-/// Two writes did not know of each other. Every node shows the later one, although the merge keeps both.
+/// The coordinator of the later write has missed the earlier one. Every node shows the later one, and keeps no other.
 #[test]
 fn of_two_last_writers_every_node_shows_the_same() {
     let mut cluster = Cluster::new();
@@ -352,7 +352,7 @@ fn of_two_last_writers_every_node_shows_the_same() {
     cluster.away = None;
     for node in 1..=3 {
         let read = cluster.get(node, ConsistencyLevel::All).unwrap().object;
-        assert_eq!(read.siblings.len(), 2, "both versions are kept");
+        assert_eq!(read.siblings.len(), 1, "the earlier value would stay on disk");
         assert_eq!(read.shown(0, Conflict::Lww).map(|s| s.dot).collect::<Vec<_>>(), [late.dot]);
     }
     assert_eq!(cluster.write(1, lww("after both")).unwrap().siblings, 1);
