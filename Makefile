@@ -168,9 +168,12 @@ $(RELEASES)/rondo-%:
 	cd target/release-$* && tar -xmf source.tar && cargo build --locked --target-dir target -p rondo-node --bin rondo
 	mv target/release-$*/target/debug/rondo $@ && rm -rf target/release-$*
 
-upgrade: $(RELEASES)/rondo-167efcc $(RELEASES)/rondo-f0c303f ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
-	RONDO_FIRST_BINARY=$(abspath $<) RONDO_PREVIOUS_BINARY=$(abspath $(lastword $^)) \
-		cargo test --workspace --test binary --test system upgrade:: -- --ignored --nocapture --skip record_a_release
+UPGRADE_TEST = cargo test --workspace --test binary --test system -- --ignored --nocapture
+
+upgrade: $(addprefix $(RELEASES)/rondo-,167efcc f0c303f cd124273) ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
+	RONDO_PREVIOUS_BINARY=$(abspath $(word 3,$^)) $(UPGRADE_TEST) upgrade::rolling:: stored::manual_ --skip first_release
+	RONDO_PREVIOUS_BINARY=$(abspath $(word 2,$^)) $(UPGRADE_TEST) upgrade::rolling:: upgrade::takeover:: --skip first_release
+	RONDO_FIRST_BINARY=$(abspath $<) $(UPGRADE_TEST) first_release
 
 idle-connections: ## tests 10,000 idle connections: their cost, and that new clients still connect
 	RONDO_IDLE_CONNECTIONS=10000 $(LONG_TEST) api::idle_connections::

@@ -14,7 +14,8 @@ const REQUESTS: usize = 300;
 const KEYS: usize = 500;
 const MOVED: Duration = Duration::from_secs(120);
 
-fn previous() -> PathBuf {
+/// The release from which the cluster rolls. `make upgrade` runs these tests once with each that can.
+pub(super) fn previous() -> PathBuf {
     std::env::var_os("RONDO_PREVIOUS_BINARY").unwrap().into()
 }
 
@@ -83,7 +84,9 @@ fn wait_for_log(node: &Node, text: &str) {
 #[ignore = "needs the binary of the previous release: make upgrade"]
 fn manual_the_way_back_is_held_open_and_then_closed() {
     let mut cluster = Cluster::builder(3).binary(&previous()).start();
-    run(&cluster[0], "upgrade hold").expect(1).says(&["earlier release"]);
+    if cluster[0].get("/v1/cluster").json()["upgrade"].is_null() {
+        run(&cluster[0], "upgrade hold").expect(1).says(&["earlier release"]);
+    }
     let mut written = replace_binary(&mut cluster, 0, None);
     run(&cluster[0], "upgrade hold").expect(0);
     run(&cluster[0], "upgrade finish").expect(6).says(&["n2 runs an earlier release", "n3 runs an earlier release"]);
@@ -102,7 +105,7 @@ fn manual_the_way_back_is_held_open_and_then_closed() {
     let mut old = command(&previous());
     old.args(["server", "--bootstrap-expect", "1", "--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"]);
     let refused = old.arg("--data-dir").arg(&directory).output().unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("has format 2"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("has format 3"), "{refused:?}");
     assert_eq!(refused.status.code(), Some(1));
     cluster[2].restart();
 

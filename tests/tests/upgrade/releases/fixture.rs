@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use flate2::read::GzDecoder;
 use rondo_tests::{own_ip, workspace};
@@ -21,8 +22,13 @@ pub(super) fn releases() -> impl Iterator<Item = String> {
     let folders = fs::read_dir(folder("")).unwrap();
     let mut names: Vec<_> = folders.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
-    assert!(names.len() >= 2, "{names:?}");
+    assert!(names.len() >= 3, "{names:?}");
     names.into_iter().inspect(|name| eprintln!("release {name}"))
+}
+
+/// The time of this machine, in seconds since 1970.
+pub(super) fn now_s() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap().as_secs().try_into().unwrap()
 }
 
 /// All files below a directory, in order.

@@ -7,11 +7,11 @@ use std::path::Path;
 use rondo_tests::{Cluster, Node, binary, eventually, holds, request, workspace};
 use serde_json::Value;
 
+use super::chart::{self, CHART};
 use super::fixture::{FIRST, folder, releases};
 use super::record::{run, try_run};
 use super::sample::PATIENCE;
 
-pub(super) const CHART: &str = "config/helm/rondo/values.yaml";
 /// Parts of the facts of 167efcc that f0c303f has changed. Nothing may be added.
 const CONFLICTS: [&str; 5] = [
     // `docs/upgrading.md` lists these.
@@ -26,14 +26,17 @@ const REQUESTS: &str = "PUT kv/b/k, PUT kv/two/k, PUT kv/two/k, POST kv/c, DELET
     GET kv/two/k, GET kv/b/k?siblings=json, GET kv/b, GET kv/b/k?r=9, GET buckets/two, GET ring?bucket=b&key=k, GET local/b/k";
 const COMMANDS: &str = "status, status --ready, members, ring, ring k, hints, ls b, bucket get two, bucket set z w=1, \
     load records, put c/k v, get c/k, put c/k v --if-none-match, del c/k, get c/k2, get k --bucket b, put k v --bucket c, \
-    del k --bucket c, inspect b/k, transfers, backup backups, backup ls backups, backup verify backups, restore backups";
+    del k --bucket c, inspect b/k, transfers, backup backups, backup ls backups, backup verify backups, restore backups, \
+    bucket set docs conflict=merge, patch docs/k {}, add docs/n, get docs/n, ls b --reverse, token create t --scope read, \
+    token ls, token revoke t, upgrade finish, upgrade hold";
 
-type Facts = BTreeSet<String>;
+pub(super) type Facts = BTreeSet<String>;
 
 #[test]
 fn nothing_that_a_release_has_offered_is_gone() {
     let cluster = cluster_of(binary());
-    let mut now = facts(binary(), &cluster, &fs::read_to_string(workspace().join(CHART)).unwrap());
+    let mut now = facts(binary(), &cluster);
+    now.extend(chart::facts(|name| fs::read_to_string(workspace().join(CHART).join(name)).unwrap()));
     for release in releases() {
         // A retired setting is not shown, but a file may still have it.
         run(binary(), &folder(&release), "", "config check --config rondo.toml");
@@ -52,9 +55,9 @@ fn nothing_that_a_release_has_offered_is_gone() {
     }
 }
 
-/// The facts of a release. `chart` has the values of its Helm chart, or is empty.
-pub(super) fn record(binary: &Path, chart: &str) -> Facts {
-    facts(binary, &cluster_of(binary), chart)
+/// The facts of a release's binary.
+pub(super) fn record(binary: &Path) -> Facts {
+    facts(binary, &cluster_of(binary))
 }
 
 fn cluster_of(binary: &Path) -> Cluster {
@@ -63,14 +66,13 @@ fn cluster_of(binary: &Path) -> Cluster {
     cluster
 }
 
-fn facts(binary: &Path, cluster: &Cluster, chart: &str) -> Facts {
+fn facts(binary: &Path, cluster: &Cluster) -> Facts {
     let mut facts: Facts = settings(binary).into_iter().map(|(key, _)| format!("setting {key}")).collect();
     commands(binary, "", &mut facts);
     routes(&cluster[0].get("/openapi.json").json(), &mut facts);
     answers(&cluster[0], &mut facts);
     outputs(binary, cluster, &mut facts);
     facts.extend(metrics(&cluster[0]));
-    facts.extend(fields("chart ", &serde_yaml_ng::from_str(chart).unwrap()).into_iter().map(|(path, _)| path));
     facts
 }
 
@@ -183,7 +185,7 @@ fn typed_fields(owner: &str, json: &[u8]) -> Facts {
 }
 
 /// The paths in a value, each with its type if it is a plain one.
-fn fields(path: &str, value: &Value) -> Vec<(String, Option<&'static str>)> {
+pub(super) fn fields(path: &str, value: &Value) -> Vec<(String, Option<&'static str>)> {
     let kinds = [(value.is_string(), "text"), (value.is_number(), "number"), (value.is_boolean(), "boolean")];
     let own =
         (!path.ends_with(' ')).then(|| (path.into(), kinds.into_iter().find_map(|(is, kind)| is.then_some(kind))));
@@ -192,6 +194,6 @@ fn fields(path: &str, value: &Value) -> Vec<(String, Option<&'static str>)> {
     own.into_iter().chain(named).chain(items).collect()
 }
 
-fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+pub(super) fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flatten()
 }

@@ -4,14 +4,15 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Output};
 
+use age::secrecy::ExposeSecret;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use rondo_tests::{Cluster, command, copy_directory, eventually, holds, workspace};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::fixture::{files_in, folder, replace_in_records};
-use super::{interface, sample};
+use super::fixture::{files_in, folder, now_s, replace_in_records};
+use super::{chart, interface, sample, version_7};
 
 #[test]
 #[ignore = "writes the fixtures of the commit RONDO_RELEASE, whose binary is RONDO_RELEASE_BINARY"]
@@ -21,10 +22,11 @@ fn manual_record_a_release() {
     assert!(!folder(&release).exists(), "{release} is recorded, and what a release wrote never changes");
     let git = |name: &str| Command::new("git").args(["show", "-s", name]).output().unwrap();
     assert!(git(&release).status.success(), "{release} is no commit or tag");
-    let chart = String::from_utf8(git(&format!("{release}:{}", interface::CHART)).stdout).unwrap();
+    let of_chart = |name: &str| String::from_utf8(git(&format!("{release}:{}/{name}", chart::CHART)).stdout).unwrap();
 
     let made = TempDir::new().unwrap();
-    let offered = interface::record(&binary, &chart);
+    let offered = &interface::record(&binary) | &chart::facts(of_chart);
+    fs::write(made.path().join("values.yaml"), of_chart("values.yaml")).unwrap();
     fs::write(made.path().join("interface.txt"), offered.iter().flat_map(|it| [it, "\n"]).collect::<String>()).unwrap();
     fs::write(made.path().join("rondo.toml"), configuration(&binary)).unwrap();
     for ending in ["clean", "killed"] {
@@ -34,9 +36,11 @@ fn manual_record_a_release() {
             replace_a_disk(&mut cluster);
         }
         let has_copies = ending == "clean" && offered.contains("command rondo backup");
-        let seen = if has_copies { write_with_copies(&cluster, &binary, dir.path()) } else { sample::write(&cluster) };
+        let mut seen =
+            if has_copies { write_with_copies(&cluster, &binary, dir.path()) } else { sample::write(&cluster) };
+        sample::end(&mut cluster, &seen, ending);
+        seen["ended_s"] = now_s().into();
         fs::write(dir.path().join("seen.json"), seen.to_string()).unwrap();
-        sample::end(&mut cluster, ending);
         cluster.nodes().iter().for_each(|node| copy_directory(node.data_dir(), &dir.path().join(node.name())));
         // The nodes have noted where the backups went.
         replace_in_records(dir.path(), dir.path().to_str().unwrap(), "/srv");
@@ -75,12 +79,17 @@ fn replace_a_disk(cluster: &mut Cluster) {
     cluster.settled(&[0, 1, 2], "healthy");
 }
 
-/// Writes the sample, a full backup, one that builds on it, and a dump of each bucket.
+/// Writes the sample, a full backup, one that builds on it, an encrypted one, and a dump of each bucket.
 fn write_with_copies(cluster: &Cluster, binary: &Path, dir: &Path) -> Value {
     let (seen, rondo) = (sample::write(cluster), |line: &str| run(binary, dir, &cluster.endpoints(), line));
     rondo("backup backups");
     rondo("put odd/later increment --w all");
     rondo("backup backups --since latest");
+    if version_7::is_in(&seen) {
+        let identity = age::x25519::Identity::generate();
+        fs::write(dir.join("backup.key"), identity.to_string().expose_secret()).unwrap();
+        rondo(&format!("backup encrypted --encrypt-to {}", identity.to_public()));
+    }
     fs::create_dir(dir.join("dumps")).unwrap();
     for bucket in seen["properties"].as_object().unwrap().keys().map(String::as_str).chain(["plain", "odd"]) {
         rondo(&format!("dump {bucket} --file dumps/{bucket}"));

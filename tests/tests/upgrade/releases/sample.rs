@@ -8,6 +8,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use rondo_tests::{Answer, Cluster, Node, Request, encode, eventually, holds, request};
 use serde_json::{Map, Value, json};
 
+use super::version_7;
+
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) const PLAIN_KEYS: usize = 300;
 /// The number of writes that the third node misses.
@@ -57,7 +59,7 @@ pub(super) fn write(cluster: &Cluster) -> Value {
     node.object("PUT", "lifetimes", "key").w("all").body("for a day").send().expect(204);
     let answers: Map<_, _> = paths.iter().map(|path| (path.clone(), facts(&node.get(path)))).collect();
     let token = request("POST", &node.url("/v1/tokens")).body(r#"{"name":"reader","scopes":["read"]}"#).send();
-    json!({
+    let mut seen = json!({
         "ip": node.peer_addr().ip(),
         "cluster_id": node.get("/v1/cluster").json()["cluster_id"],
         "properties": properties,
@@ -66,7 +68,11 @@ pub(super) fn write(cluster: &Cluster) -> Value {
         "context": node.get("/v1/kv/siblings/three").context(),
         "cursor": node.get("/v1/kv/plain?limit=10").json()["next"],
         "token": token.expect_any(&[201, 404, 501]).json()["token"],
-    })
+    });
+    if node.get("/v1/cluster").json()["upgrade"]["cluster_version"].as_u64() >= Some(7) {
+        version_7::write(cluster, &mut seen);
+    }
+    seen
 }
 
 fn write_once(put: Request) -> Answer {
@@ -105,14 +111,26 @@ fn write_plain(node: &Node) {
     }
 }
 
+/// The number of hints that the first node keeps in the end.
+pub(super) fn hints(seen: &Value) -> usize {
+    HINTS + if version_7::is_in(seen) { version_7::HINTS } else { 0 }
+}
+
 /// Ends all nodes, `clean` or `killed`. The third one ends first, and the first one keeps hints for it.
-pub(super) fn end(cluster: &mut Cluster, ending: &str) {
+pub(super) fn end(cluster: &mut Cluster, seen: &Value, ending: &str) {
     let end = |node: &mut Node| if ending == "clean" { assert!(node.terminate().success()) } else { node.kill() };
-    end(&mut cluster[2]);
+    if version_7::is_in(seen) {
+        version_7::split(cluster, end)
+    } else {
+        end(&mut cluster[2])
+    }
     for number in 0..HINTS {
         cluster[0].object("PUT", "hinted", &number.to_string()).body("missed").send().expect(204);
     }
-    eventually(PATIENCE, "the hints", || holds(cluster[0].metric("rondo_hints") == HINTS as f64, String::new));
+    eventually(PATIENCE, "the hints", || {
+        let kept = cluster[0].metric("rondo_hints");
+        holds(kept == hints(seen) as f64, || kept.to_string())
+    });
     // Every earlier write is on disk when this one is, the hints too.
     let is_local = |key: &usize| {
         cluster[0].get(&format!("/v1/ring?bucket=single&key={key}")).json()["owners"][0]["name"] == cluster[0].name()
@@ -122,7 +140,7 @@ pub(super) fn end(cluster: &mut Cluster, ending: &str) {
 }
 
 /// What a read has returned. A restored value has the same `content`, but another `version`.
-fn facts(answer: &Answer) -> Value {
+pub(super) fn facts(answer: &Answer) -> Value {
     let siblings = answer.json()["siblings"].as_array().cloned().unwrap_or_default();
     let mut values: Vec<_> = siblings.iter().map(|it| format!("{} {}", it["text"], it["base64"])).collect();
     values.sort();
@@ -169,11 +187,18 @@ pub(super) fn check_cluster(cluster: &mut Cluster, seen: &Value) {
     write_once(node.object("PUT", "siblings", "once"));
     assert_eq!(node.get("/v1/kv/siblings/once").expect(200).text(), "x", "a repeated write leaves no sibling");
 
+    if version_7::is_in(seen) {
+        version_7::check_cluster(cluster, seen);
+    }
+
     cluster[0].variable("RONDO_REQUIRE_TOKENS", &seen["token"].is_string().to_string());
     cluster[0].restart();
     if let Some(token) = seen["token"].as_str() {
         let with_token = |method| cluster[0].object(method, "plain", "001").token(token).send().status;
         assert_eq!([with_token("GET"), with_token("DELETE")], [200, 403]);
+    }
+    if version_7::is_in(seen) {
+        version_7::check_tokens(&cluster[0], seen);
     }
     for log in cluster.nodes().iter().map(Node::log_text) {
         assert!(!["damaged", "may lack", "Stale"].iter().any(|alarm| log.contains(alarm)), "{log}");

@@ -1,20 +1,36 @@
 //! What a release has stored opens, whole.
 
+use std::cell::OnceCell;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use rondo_storage::engine::Keyspace;
 use rondo_storage::store::DataDirectory;
-use rondo_tests::{Cluster, binary, copy_directory, request};
+use rondo_tests::{Cluster, Node, binary, copy_directory, request};
 use serde_json::Value;
 
-use super::fixture::{FIRST, Fixture, NODES, files_in, releases};
+use super::fixture::{FIRST, Fixture, NODES, files_in, now_s, releases};
 use super::record::run;
-use super::{migration, sample};
+use super::{migration, sample, version_7};
+use crate::upgrade::cluster_version::wait_for;
+use crate::upgrade::rolling::previous;
 
 /// Starts the binary under test on the data directories. The nodes find each other at new addresses.
 pub(super) fn start(fixture: &Fixture) -> Cluster {
+    start_with(fixture, |_| ())
+}
+
+/// Starts the nodes with clocks that show this many seconds after the end of the recording.
+fn start_after(fixture: &Fixture, seconds: i64) -> Cluster {
+    let (ended, shift) = (fixture.seen["ended_s"].as_i64().unwrap(), OnceCell::new());
+    // The test may wait for its turn before the first node starts.
+    let cluster = start_with(fixture, |node| node.shift_clock(*shift.get_or_init(|| ended + seconds - now_s())));
+    cluster.settled(&[0, 1, 2], "healthy");
+    cluster
+}
+
+fn start_with(fixture: &Fixture, prepare: impl Fn(&mut Node)) -> Cluster {
     let mut cluster = Cluster::builder(0).bind();
     let secret = cluster.directory().join("secret");
     fs::copy(fixture.path("secret"), &secret).unwrap();
@@ -23,6 +39,7 @@ pub(super) fn start(fixture: &Fixture) -> Cluster {
         cluster.add_with(|node| {
             node.variable("RONDO_CLUSTER_SECRET_FILE", secret.to_str().unwrap());
             copy_directory(&fixture.path(name), node.data_dir());
+            prepare(node);
         });
     }
     cluster.start_missing();
@@ -50,8 +67,9 @@ fn data_directories_open(ending: &str) {
         sample::check_cluster(&mut start(&fixture), &fixture.seen);
         // A running node drops hints and lifetimes that are as old as these, so they are looked for in its engine.
         let rows = migration::migrated_rows(&fixture.path("n1"));
-        assert_eq!(migration::count(&rows, Keyspace::Hints, ""), sample::HINTS);
-        assert_eq!(migration::count(&rows, Keyspace::Meta, "expiry/"), 1);
+        assert_eq!(migration::count(&rows, Keyspace::Hints, ""), sample::hints(&fixture.seen));
+        let expiries = rows.keys().filter(|(space, key)| *space == Keyspace::Meta && key.starts_with(b"expiry/"));
+        assert_eq!(expiries.filter(|(_, key)| String::from_utf8_lossy(key).contains("lifetimes")).count(), 1);
     }
 }
 
@@ -63,6 +81,59 @@ fn data_directories_open_after_a_clean_stop() {
 #[test]
 fn data_directories_open_after_a_kill() {
     data_directories_open("killed");
+}
+
+fn with_version_7(ending: &str) -> Vec<Fixture> {
+    let all = releases().map(|release| Fixture::unpack(&release, ending));
+    let found: Vec<_> = all.filter(|fixture| version_7::is_in(&fixture.seen)).collect();
+    assert!(!found.is_empty());
+    found
+}
+
+fn finish_upgrade(cluster: &Cluster) {
+    run(binary(), cluster.directory(), &cluster.endpoints(), "upgrade finish");
+    cluster.nodes().iter().for_each(|node| drop(wait_for(node, "finished")));
+}
+
+#[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs the shim for clocks")]
+fn requests_and_lifetimes_of_a_release_are_remembered_before_and_after_the_version_rises() {
+    for (ending, finishes) in [("clean", false), ("killed", true)] {
+        for fixture in with_version_7(ending) {
+            let cluster = start_after(&fixture, 2);
+            if finishes {
+                finish_upgrade(&cluster);
+            }
+            version_7::check_soon(&cluster, &fixture.seen);
+            version_7::check_cluster(&cluster, &fixture.seen);
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs the shim for clocks")]
+fn days_later_and_in_the_new_version_only_the_values_with_lifetimes_are_gone() {
+    for fixture in with_version_7("clean") {
+        let mut cluster = start_after(&fixture, 3 * 86_400);
+        finish_upgrade(&cluster);
+        version_7::check_expired(&cluster[2]);
+        sample::check_cluster(&mut cluster, &fixture.seen);
+    }
+}
+
+#[test]
+fn encrypted_backups_are_restored_with_their_tokens() {
+    for fixture in with_version_7("clean") {
+        run(binary(), &fixture.path(""), "", "config secret other-secret");
+        let secret = fixture.path("other-secret");
+        let mut cluster =
+            Cluster::builder(1).env("RONDO_N", 1).env("RONDO_CLUSTER_SECRET_FILE", secret.display()).start();
+        run(binary(), &fixture.path(""), &cluster.endpoints(), "restore encrypted --identity backup.key --tokens");
+        sample::check_content(&cluster[0], &fixture.seen);
+        cluster[0].variable("RONDO_REQUIRE_TOKENS", "true");
+        cluster[0].restart();
+        version_7::check_tokens(&cluster[0], &fixture.seen);
+    }
 }
 
 /// The first release has neither backups nor dumps.
@@ -120,7 +191,7 @@ fn manual_a_cluster_of_the_first_release_is_migrated_and_that_release_then_refus
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = sample::cluster_of(&first, dir.path());
         let seen = sample::write(&cluster);
-        sample::end(&mut cluster, ending);
+        sample::end(&mut cluster, &seen, ending);
 
         let rows = migration::migrated_rows(cluster[0].data_dir());
         let refused =
@@ -132,4 +203,25 @@ fn manual_a_cluster_of_the_first_release_is_migrated_and_that_release_then_refus
         cluster.start_missing();
         sample::check_cluster(&mut cluster, &seen);
     }
+}
+
+#[test]
+#[ignore = "needs the binary of the previous release: make upgrade"]
+fn manual_the_previous_release_opens_what_this_one_writes_until_the_version_rises() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = sample::cluster_of(&previous(), dir.path());
+    for index in [0, 2] {
+        cluster[index].binary(None);
+        cluster[index].restart();
+    }
+    cluster.settled(&[0, 1, 2], "healthy");
+    let seen = sample::write(&cluster);
+    sample::end(&mut cluster, &seen, "clean");
+    cluster.nodes_mut().iter_mut().for_each(|node| node.binary(Some(&previous())));
+    cluster.start_missing();
+    sample::check_cluster(&mut cluster, &seen);
+    cluster[0].variable("RONDO_REQUIRE_TOKENS", "false");
+    cluster[0].restart();
+    cluster.settled(&[0, 1, 2], "healthy");
+    version_7::check_soon(&cluster, &seen);
 }

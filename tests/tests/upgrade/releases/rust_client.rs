@@ -1,0 +1,259 @@
+//! A program that uses every public item of the Rust client of cd124273. It never runs: the test is that it compiles.
+//!
+//! No line may change or go. Each release adds its new items. Generic arguments have only the bounds that the release
+//! demanded, so a further bound fails too.
+
+#![allow(dead_code, reason = "the compiler checks these functions")]
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::path::Path;
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::Stream;
+use http::{HeaderMap, Method, StatusCode};
+use rondo_client::kinds::{Add, Delete, Edits, Get, HasField, Patch, Put, Replaces, Stores, Writes};
+use rondo_client::{
+    Answer, Attempts, Authorities, BatchLine, Builder, Call, Client, Dump, DumpLine, Endpoint, Entry, Error, ErrorKind,
+    Event, EventKind, IntoValue, Item, Items, Json, Lines, Listed, Listing, Lock, Locking, Page, Problem, Request,
+    Result, Value, Version, Watching, encoded, read_token,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio_rustls::rustls::ClientConfig;
+
+fn is<T>(_: T) {}
+
+/// The call returns a `Result<T>`, and a spawned task can await it.
+fn gives<T>(_: impl IntoFuture<Output = Result<T>, IntoFuture: Send>) {}
+
+macro_rules! implement {
+    ($($kind:ty),+: $($bounds:tt)+) => {{
+        fn check<T: $($bounds)+>() {}
+        $(check::<$kind>();)+
+    }};
+}
+
+fn traits() {
+    implement!(Client, Error, Request, Answer, Authorities: Clone + Debug + Send + Sync + 'static);
+    implement!(Listing, Listed, DumpLine, Event: Clone + Debug + Send + Sync + 'static);
+    implement!(Value, Version, Entry, Endpoint, EventKind, ErrorKind: Clone + Debug + Eq + Send + Sync);
+    implement!(Problem, Item<'static>, Page<'static>: Clone + Debug + Serialize + DeserializeOwned + Send + Sync);
+    implement!(BatchLine, Lock, Locking, Call<Get>: Debug + Send + Sync);
+    implement!(Builder, Attempts, Dump, Watching: Send);
+    implement!(Lines, Get, Put, Delete, Patch, Add: Debug + Send);
+    implement!(Version, Entry, Authorities, Problem: Default);
+    implement!(Version, Entry: AsRef<Version>);
+    implement!(ErrorKind, Json<u8>: Copy + Debug);
+    implement!(Endpoint, Problem: Display);
+    implement!(Endpoint: FromStr<Err = Error>);
+    implement!(Error: std::error::Error + From<Problem>);
+    implement!(Items<Event>: Stream<Item = Result<Event>> + Debug + Send + Unpin);
+    implement!(&str, &String, String, Cow<'_, str>, &[u8], Vec<u8>, Bytes, Value, serde_json::Value: IntoValue);
+    implement!(Put, Delete, Patch, Add: Writes);
+    implement!(Put, Delete, Patch: Replaces);
+    implement!(Put, Patch, Add: Stores);
+    implement!(Patch, Add: Edits);
+    implement!(Get, Add: HasField);
+}
+
+fn clients<E, F>()
+where
+    E: IntoIterator<Item = Endpoint>,
+    F: Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync + 'static,
+{
+    is::<fn(E) -> Builder>(Builder::new);
+    is::<fn(&str) -> Result<Builder>>(Builder::parse);
+    is::<fn() -> Result<Builder>>(Builder::from_env);
+    is::<fn(Builder, &str) -> Builder>(Builder::token);
+    is::<fn(Builder, F) -> Builder>(Builder::tokens);
+    is::<fn(Builder, Authorities) -> Builder>(Builder::authorities);
+    is::<fn(Builder) -> Builder>(Builder::without_routing);
+    is::<fn(Builder) -> Result<Client>>(Builder::build);
+    is::<fn(&str) -> Result<Client>>(Client::new);
+    is::<fn() -> std::result::Result<Client, Error>>(Client::from_env);
+    is::<[fn(&Client, Duration) -> Client; 3]>([
+        Client::with_timeout,
+        Client::retrying_for,
+        Client::with_attempt_timeout,
+    ]);
+    is::<fn(&Client) -> Client>(Client::failing_fast);
+    is::<fn(&Client, usize) -> Client>(Client::via);
+    is::<fn(&Client) -> u64>(Client::retries);
+    is::<fn(&Path) -> Result<String>>(read_token);
+}
+
+fn endpoints<P: AsRef<Path>>() {
+    is::<fn(&Endpoint) -> bool>(Endpoint::is_tls);
+    is::<[fn(&Endpoint) -> &str; 2]>([Endpoint::authority, Endpoint::host]);
+    is::<fn(&Endpoint, &str) -> String>(Endpoint::target);
+    is::<fn(&Endpoint, &str) -> Option<Endpoint>>(Endpoint::beside);
+    is::<fn(P) -> Result<Authorities>>(Authorities::of_file);
+    is::<fn(&str) -> Result<Authorities>>(Authorities::of_pem);
+    is::<fn() -> Authorities>(Authorities::of_system);
+    is::<fn(&Authorities) -> ClientConfig>(Authorities::config);
+}
+
+fn calls<V: IntoValue, S: Serialize>(client: &Client) {
+    is::<fn(&Client, &str, &str) -> Call<Get>>(Client::get);
+    is::<fn(&Client, &str, &str, V) -> Call<Put>>(Client::put);
+    is::<fn(&Client, &str, &str) -> Call<Delete>>(Client::delete);
+    is::<fn(&Client, &str, &str, S) -> Call<Patch>>(Client::patch);
+    is::<fn(&Client, &str, &str, i64) -> Call<Add>>(Client::add);
+    implement!(Call<Get>: IntoFuture<Output = Result<Entry>, IntoFuture: Send + 'static>);
+    implement!(Call<Put>, Call<Delete>, Call<Patch>: IntoFuture<Output = Result<Version>, IntoFuture: Send + 'static>);
+    implement!(Call<Add>: IntoFuture<Output = Result<i64>, IntoFuture: Send + 'static>);
+    gives::<Entry>(client.update("b", "k", |_| Ok("v")));
+    gives::<Vec<Result<Entry>>>(client.batch([client.get("b", "k")]));
+}
+
+async fn generic_calls<V: IntoValue, K>(
+    client: &Client,
+    change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
+    lines: impl IntoIterator<Item = impl Into<BatchLine>>,
+    (bucket, key): (&str, &str),
+) {
+    is::<Result<Entry>>(client.update::<V>(bucket, key, change).await);
+    is::<Result<Vec<Result<Entry>>>>(client.batch(lines).await);
+    is::<fn(Call<K>) -> BatchLine>(BatchLine::from);
+}
+
+fn options<D: Display, V: AsRef<Version>, F: HasField, W: Writes, R: Replaces, S: Stores, E: Edits>() {
+    is::<fn(Call<Get>, D) -> Call<Get>>(Call::r);
+    is::<fn(Call<Get>, &V) -> Call<Get>>(Call::not_before);
+    is::<fn(Call<F>, &str) -> Call<F>>(Call::field);
+    is::<fn(Call<W>, D) -> Call<W>>(Call::w);
+    is::<[fn(Call<R>, &V) -> Call<R>; 2]>([Call::after, Call::if_unchanged]);
+    is::<fn(Call<Put>) -> Call<Put>>(Call::if_absent);
+    is::<fn(Call<S>, Duration) -> Call<S>>(Call::ttl);
+    is::<fn(Call<E>) -> Call<E>>(Call::keep_ttl);
+}
+
+struct OwnValue(Value);
+
+impl IntoValue for OwnValue {
+    fn into_value(self) -> Result<Value> {
+        Ok(self.0)
+    }
+}
+
+fn values<A: Into<Bytes>, B: Into<Bytes>, T: DeserializeOwned>(value: Value, entry: Entry, any: impl Serialize) {
+    is::<fn(A, B) -> Value>(Value::new);
+    is::<fn(Value, &str, B) -> Value>(Value::with_meta);
+    is::<fn(&Value) -> Result<&str>>(Value::text);
+    is::<fn(&Value) -> Result<T>>(Value::json::<T>);
+    is::<(Bytes, Bytes, Option<Bytes>)>((value.data, value.content_type, value.content_encoding));
+    is::<(BTreeMap<String, Bytes>, Option<i64>)>((value.meta, value.expires.map(|time| time.as_second())));
+    is::<(bool, Result<Value>)>((OwnValue::IS_WHOLE, Json(any).into_value()));
+    is::<fn(B) -> BatchLine>(BatchLine::raw);
+    is::<fn(&Entry) -> Result<Option<&Value>>>(Entry::value);
+    is::<fn(&Entry) -> Result<Option<&str>>>(Entry::text);
+    is::<fn(&Entry) -> Result<Option<T>>>(Entry::json::<T>);
+    let Entry { version: Version { etag, context }, values } = entry;
+    is::<([Option<String>; 2], Vec<Value>)>(([etag, context], values));
+}
+
+fn listings<D: Display>(listed: Listed, page: Page<'static>, mut items: Items<Listed>) {
+    is::<fn(&Client, &str, &str) -> Listing>(Client::list);
+    is::<[fn(Listing, &str) -> Listing; 3]>([Listing::delimiter, Listing::after, Listing::end]);
+    is::<[fn(Listing) -> Listing; 3]>([Listing::reverse, Listing::siblings, Listing::watched]);
+    is::<fn(Listing, D) -> Listing>(Listing::r);
+    is::<fn(Listing) -> Items<Page<'static>>>(Listing::pages);
+    is::<fn(Listing) -> Items<Listed>>(Listing::keys);
+    gives::<Option<Listed>>(items.next());
+    is::<fn(&Listed) -> &str>(Listed::name);
+    match listed {
+        Listed::Key(Item { key, etag, siblings, bytes, modified, .. }) => {
+            is::<([Cow<'_, str>; 2], usize, u64, String)>(([key, etag], siblings, bytes, modified));
+        }
+        Listed::Folder(name) => is::<String>(name),
+    }
+    is::<(Vec<Item<'_>>, Option<Cow<'_, [String]>>)>((page.items, page.folders));
+    is::<[Option<String>; 2]>([page.next, page.watch_id]);
+}
+
+fn dumps(mut dump: Dump, DumpLine { key, text }: DumpLine) {
+    is::<fn(Listing) -> Dump>(Listing::dump);
+    is::<fn(&Dump) -> bool>(Dump::has_next);
+    gives::<Option<DumpLine>>(dump.next());
+    is::<(String, Bytes)>((key, text));
+}
+
+fn watches<D: Display, F: Fn(&Error) + Send + 'static>(watching: Watching, event: Event) {
+    use EventKind::{Conflict, Delete, Expire, Gap, Other, Put};
+    is::<fn(&Client, &str, &str) -> Watching>(Client::watch);
+    is::<fn(Watching, D) -> Watching>(Watching::after);
+    is::<[fn(Watching) -> Watching; 2]>([Watching::values, Watching::expiry]);
+    is::<fn(Watching, Duration) -> Watching>(Watching::silence);
+    is::<fn(Watching, F) -> Watching>(Watching::on_failover);
+    gives::<Items<Event>>(watching);
+    is::<[EventKind; 7]>([event.kind, Put, Delete, Conflict, Expire, Gap, Other(String::new())]);
+    is::<fn(&EventKind) -> &str>(EventKind::name);
+    is::<[Option<String>; 2]>([event.key, event.id]);
+    is::<(Version, Option<Vec<Value>>, String)>((event.version, event.values, event.json));
+}
+
+fn locks(locking: Locking, shared: &Lock, lock: Lock) {
+    is::<fn(&Client, &str) -> Locking>(Client::lock);
+    is::<fn(Locking, &str) -> Locking>(Locking::bucket);
+    is::<[fn(Locking, Duration) -> Locking; 2]>([Locking::ttl, Locking::wait]);
+    gives::<Lock>(locking);
+    is::<(u64, Instant, bool)>((shared.fence(), shared.until(), shared.is_held()));
+    is::<&(dyn Future<Output = ()> + Send)>(&shared.lost());
+    is::<fn(Lock)>(Lock::abandon);
+    gives::<()>(lock.release());
+}
+
+fn requests<N: Into<Cow<'static, str>>, S: Into<String>, B: Into<Bytes>>(request: Request) {
+    is::<fn(Method, S) -> Request>(Request::new);
+    is::<fn(S) -> Request>(Request::get);
+    is::<fn(Method, &str, &str) -> Request>(Request::object);
+    is::<fn(Request, N, S) -> Request>(Request::header);
+    is::<fn(Request, &'static str, Option<&str>) -> Request>(Request::optional);
+    is::<fn(Request, &str, Option<&str>) -> Request>(Request::query);
+    is::<fn(Request, &str, bool) -> Request>(Request::flag);
+    is::<fn(Request, B) -> Request>(Request::body);
+    is::<fn(Request) -> Request>(Request::only_reading);
+    is::<(Method, String, Bytes)>((request.method, request.path, request.body));
+    is::<Vec<(Cow<'static, str>, String)>>(request.headers);
+    is::<fn(&str) -> String>(encoded);
+}
+
+fn sending(client: &Client, request: &Request, mut attempts: Attempts, error: Error) {
+    gives::<Answer>(client.send(request));
+    gives::<Answer>(client.send_once(request));
+    gives::<Lines>(client.open_once(request));
+    is::<fn(&Client, &Request) -> Attempts>(Attempts::new);
+    is::<fn(&mut Attempts, Duration)>(Attempts::set_attempt_timeout);
+    gives::<Answer>(attempts.attempt(request));
+    gives::<()>(attempts.failed(error));
+}
+
+fn answers<T: DeserializeOwned>(Answer { status, headers, body }: Answer, mut lines: Lines) {
+    is::<(StatusCode, HeaderMap, Bytes)>((status, headers, body));
+    is::<for<'a> fn(&'a Answer, &str) -> Option<&'a str>>(Answer::header);
+    is::<fn(&Answer) -> Option<&str>>(Answer::etag);
+    is::<fn(&Answer) -> Result<T>>(Answer::json::<T>);
+    is::<fn(Answer) -> Result<Answer>>(Answer::successful);
+    is::<fn(&Answer) -> Error>(Answer::error);
+    is::<fn(&Lines) -> bool>(Lines::has_next);
+    gives::<Option<Bytes>>(lines.next());
+}
+
+fn errors(error: &Error, problem: Problem) {
+    use ErrorKind::{
+        ConditionFailed, Conflict, Invalid, LockLost, Locked, NotRondo, Refused, Unavailable, Unreachable,
+    };
+    is::<[ErrorKind; 6]>([error.kind(), Invalid, Unreachable, Unavailable, Refused, ConditionFailed]);
+    is::<[ErrorKind; 5]>([Conflict, Locked, LockLost, NotRondo, ErrorKind::Value]);
+    is::<(Option<&Problem>, &str)>((error.problem(), error.message()));
+    is::<[bool; 3]>([error.maybe_applied(), error.may_pass(), problem.retryable]);
+    is::<fn(&Problem) -> Option<&str>>(Problem::name);
+    is::<[String; 3]>([problem.kind, problem.detail, problem.request_id]);
+    is::<(u16, Cow<'static, str>, Option<Cow<'static, str>>)>((problem.status, problem.title, problem.outcome));
+    is::<[Option<u8>; 3]>([problem.required, problem.acked, problem.n]);
+    is::<[Option<String>; 3]>([problem.parameter, problem.value, problem.allowed]);
+}
