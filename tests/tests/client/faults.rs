@@ -71,7 +71,17 @@ fn a_write_whose_answer_is_lost_happens_once() {
         [Some(1), Some(2)]
     );
     let replace = || drop(ok(db.put("lost", "later", "2").w("all")));
-    with_proxy(losing(&cluster[1], replace), |url| {
+    with_proxy(losing(&cluster[1], replace), |url| ok(only(&[url, &direct]).put("lost", "later", "1").if_absent()));
+    assert_eq!(ok(db.get("lost", "later")).json().unwrap(), Some(2), "the repetition has undone a later write");
+    // The first attempt reaches no node, which the client cannot know.
+    let overtaken = |sent: &Sent| {
+        if sent.is_read() {
+            return sent.forward(&cluster[1]);
+        }
+        replace();
+        page("502 Bad Gateway")
+    };
+    with_proxy(overtaken, |url| {
         let error = wait(only(&[url, &direct]).put("lost", "later", "1").if_absent()).unwrap_err();
         assert!(error.kind() == ErrorKind::ConditionFailed && error.maybe_applied(), "{error:?}");
         let mut calls = 0;
@@ -112,7 +122,9 @@ fn commands_go_on_when_their_node_dies_before_or_after_a_write() {
         after(sent);
         ok(db.put("lost", "cut", "2").w("all"));
     };
-    let output = run("put lost/cut 1 --if-none-match", &replaced);
+    run("put lost/cut 1 --if-none-match", &replaced).expect(0);
+    assert_eq!(ok(db.get("lost", "cut")).json().unwrap(), Some(2));
+    let output = run("put lost/cut 1 --if-none-match", &|_| ());
     output.expect(3).says(&["may have carried out"]);
 }
 
@@ -133,7 +145,7 @@ fn a_500_of_one_node_is_survived() {
 #[test]
 fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
     let (cluster, db) = shared();
-    for (bucket, others) in [("counters", 70), ("documents", 270)] {
+    for (bucket, others) in [("counters", 130), ("documents", 270)] {
         let add = |client: &Client| client.add(bucket, "hot", 1).field("/n");
         let through_one = only(&[&cluster[1].url("")]);
         let crowd =
@@ -143,6 +155,25 @@ fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
         });
         assert_eq!(ok(db.get(bucket, "hot").field("/n")).json().unwrap(), Some(others + 1), "{bucket}");
         assert!(result.is_err_and(|error| error.maybe_applied()));
+    }
+}
+
+#[test]
+fn a_put_that_a_busy_key_has_forgotten_is_not_repeated() {
+    let (cluster, db) = shared();
+    for bucket in ["lost", "counters", "documents"] {
+        let crowd = || drop(ok(db.batch((0..130).map(|_| db.put(bucket, "crowded", "2")))));
+        let put = |url: &str| {
+            wait(
+                only(&[url, &cluster[0].url("")])
+                    .with_timeout(3 * SOON)
+                    .with_attempt_timeout(SOON)
+                    .put(bucket, "crowded", "1"),
+            )
+        };
+        let error = with_proxy(losing(&cluster[1], crowd), put).0.unwrap_err();
+        assert_eq!((error.name(), error.maybe_applied()), (Some("outcome-forgotten"), true), "{bucket}");
+        assert_eq!(ok(db.get(bucket, "crowded")).json().unwrap(), Some(2), "{bucket}");
     }
 }
 

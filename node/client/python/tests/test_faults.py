@@ -94,17 +94,21 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
         assert connect([url, cluster.url()]).add("documents", name, field="/n") == 1
         connect([url, cluster.url()]).put(name, "k", "1", if_absent=True)
         assert len(times) == 3 and db.get(name, "k").value.text == "1"
-    with proxy(502, before=forward_and_replace) as (url, _), pytest.raises(ConditionFailed) as raised:
+    with proxy(502, before=forward_and_replace) as (url, _):
+        connect([url, cluster.url()]).put(name, "later", "1", if_absent=True)
+    assert db.get(name, "later").value.text == "2"
+    with proxy(502) as (url, _), pytest.raises(ConditionFailed) as raised:
         connect([url, cluster.url()]).put(name, "later", "1", if_absent=True)
     assert raised.value.maybe_applied
 
     def forward_and_crowd_out(request, body):
         forward(request, body)
         line = f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n'
-        cluster.send("POST", "/v1/batch", line.encode() * 70)
+        cluster.send("POST", "/v1/batch", line.encode() * 130, Idempotency_Key="crowd")
 
     def repeat(request, body):
         key = request.headers["Idempotency-Key"]
+        assert int(request.headers["Idempotency-Age"]) > 0
         statuses.append(cluster.send("POST", request.path + "&timeout=1s", body, "n2", Idempotency_Key=key).status)
 
     statuses = []
@@ -112,7 +116,7 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
     with crowded as (url, _), proxy(400, before=repeat) as (other, _), pytest.raises(RondoError) as raised:
         connect([url, other], timeout=120, attempt_timeout=60).add("counters", name)
     assert raised.value.maybe_applied and statuses in ([503], [504])
-    assert db.get("counters", name).value.json() == 72
+    assert db.get("counters", name).value.json() == 132
 
 
 def test_retry_after_is_obeyed(connect):
