@@ -39,8 +39,18 @@ fn the_coordinators_machines_stand_above_its_messages_and_plans() {
     // The names with capitals are defined in `lib.rs`.
     let order = "Now options wire trace consistency_level traffic_limits bucket quorum owners answer message plan \
                  list register Action Actions Event get put";
+    is_layered("coordinator/src/", order);
+}
+
+#[test]
+fn the_folders_of_gossip_import_each_other_in_no_circle() {
+    is_layered("gossip/src/", "records consensus message gossip bootstrap upgrade");
+}
+
+/// Checks that each module in the folder uses only those that come before it in `order`.
+fn is_layered(folder: &str, order: &str) {
     is_tidy(&each(Kind::Rust, |path, text| {
-        let module = path.strip_prefix("coordinator/src/").and_then(|path| path.split(['/', '.']).next());
+        let module = path.strip_prefix(folder).and_then(|path| path.split(['/', '.']).next());
         module.map_or_else(Vec::new, |module| arrows::upward(order, module, text))
     }));
 }
