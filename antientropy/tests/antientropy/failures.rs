@@ -100,6 +100,9 @@ fn a_copy_waits_until_a_row_that_its_source_cannot_decode_is_repaired() {
     overwrite(&cluster.world.nodes[source], &row, Some("garbage".into()));
     check_copy_waits(&mut cluster, partition, |_| Fault::None);
     cluster.world.merge_all(source, vec![(row, envelope)]).unwrap();
+    // The row may have had more than its replacement, so the source trusts its partition only after a refill.
+    cluster.world.build_trees(source);
+    cluster.world.refill(source, |_, _| true);
     check_copy_ends_whole(&mut cluster, partition, source);
 }
 

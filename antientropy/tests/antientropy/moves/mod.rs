@@ -200,7 +200,7 @@ impl Cluster {
     ) -> Event {
         let fault = question.as_ref().map_or(Fault::None, |question| meanwhile(self, question));
         if fault == Fault::Refused {
-            return Event::Moved { answer: Some(Answer::Refused), merged: self.world.merge_all(at, rows).is_some() };
+            return Event::Moved { answer: Some(Answer::Refused), merged: self.world.copy_all(at, &rows).is_some() };
         }
         let before = self.world.values;
         let answer = question.filter(|_| fault != Fault::QuestionLost).and_then(|question| self.ask(at, to, &question));
@@ -208,7 +208,7 @@ impl Cluster {
         if matches!(fault, Fault::AnswerLost | Fault::MergeFailed) {
             self.wasted += self.world.values - before;
         }
-        Event::Moved { answer, merged: fault != Fault::MergeFailed && self.world.merge_all(at, rows).is_some() }
+        Event::Moved { answer, merged: fault != Fault::MergeFailed && self.world.copy_all(at, &rows).is_some() }
     }
 
     fn ask(&mut self, from: usize, to: usize, question: &Question) -> Option<Answer> {

@@ -184,10 +184,14 @@ impl World {
         Some(merged == MergeOutcome::Queued)
     }
 
-    fn copy(&self, at: usize, row: &Bytes, object: &Bytes) -> bool {
-        let key = Key::from_row(row.clone()).unwrap();
-        let copied = self.nodes[at].store.merge_copy(&key, object, Durability::Fsync, Box::new(|_| {}));
-        copied.unwrap() == MergeOutcome::Queued
+    /// Like [`merge_all`](Self::merge_all), for rows from the source of a copy.
+    pub(crate) fn copy_all(&self, at: usize, rows: &[(Bytes, Bytes)]) -> Option<u64> {
+        let copy = |(row, object): &(Bytes, Bytes)| {
+            let key = Key::from_row(row.clone()).unwrap();
+            let copied = self.nodes[at].store.merge_copy(&key, object, Durability::Fsync, Box::new(|_| {}));
+            Some(u64::from(copied.ok()? == MergeOutcome::Queued))
+        };
+        rows.iter().map(copy).sum()
     }
 
     pub(crate) fn merge_all(&self, at: usize, rows: Vec<(Bytes, Bytes)>) -> Option<u64> {
@@ -242,10 +246,7 @@ impl World {
                     Event::Waited
                 }
                 Action::Merge(rows) => self.merge_all(from, rows).map_or(Event::Failed, Event::Merged),
-                Action::Copy(rows) => {
-                    let changed = rows.iter().filter(|(row, object)| self.copy(from, row, object)).count();
-                    Event::Merged(changed as u64)
-                }
+                Action::Copy(rows) => Event::Merged(self.copy_all(from, &rows).unwrap()),
                 Action::Finish(outcome) => return outcome,
             };
         }
