@@ -11,12 +11,15 @@ use crate::identity::Identity;
 use crate::reply::Reply;
 use crate::{Cause, Refused, WireVersions};
 
-/// The version of the batches: that of the previous release.
-const WIRE: u8 = WireVersions::KNOWN.lowest;
+/// The version with which a batch or its answer begins, if this release knows it.
+fn wire_of(received: &[u8]) -> Option<u8> {
+    received.first().copied().filter(|wire| (WireVersions::KNOWN.lowest..=WireVersions::KNOWN.highest).contains(wire))
+}
 
 /// Decodes a batch. The operations that were not understood, or that have no time left, are not in the result.
 pub fn batch(received: Bytes) -> Option<Bytes> {
-    let batch::Request { sender, idle, ops } = batch::decode_request(WIRE, received).ok()?;
+    let wire = wire_of(&received)?;
+    let batch::Request { sender, idle, ops } = batch::decode_request(wire, received).ok()?;
     let (last_answer, mut batch) = (Instant::now(), Batch::new(0));
     let now = last_answer + idle;
     for op in ops {
@@ -25,13 +28,14 @@ pub fn batch(received: Bytes) -> Option<Bytes> {
             batch.push(&request, op.planned, op.trace.as_deref(), now + op.remaining, reply);
         }
     }
-    Some(batch.seal(WIRE, sender, last_answer, now).0.bytes)
+    Some(batch.seal(wire, sender, last_answer, now).0.bytes)
 }
 
 /// Decodes the answer to a batch of as many operations.
 pub fn replies(received: Bytes, ops: usize) -> Option<Bytes> {
-    let (report, results) = batch::decode_replies(WIRE, received, ops).ok()?;
-    Some(batch::encode_replies(WIRE, &report, results, usize::MAX))
+    let wire = wire_of(&received)?;
+    let (report, results) = batch::decode_replies(wire, received, ops).ok()?;
+    Some(batch::encode_replies(wire, &report, results, usize::MAX))
 }
 
 /// Decodes a hello.

@@ -1,5 +1,5 @@
-//! Messages that released binaries have sent each other (docs/peers.md). Those of the previous release must be read, and
-//! be written again with the same bytes.
+//! Messages that released binaries have sent each other (docs/peers.md). Those of a release from which an upgrade rolls must
+//! be read, and be written again with the same bytes.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,11 @@ use super::*;
 use crate::background::backup::{self, BackupError, Noted};
 
 const FIRST: &str = include_str!("../../fixtures/wire/167efcc.txt");
-const PREVIOUS: &str = include_str!("../../fixtures/wire/f0c303f.txt");
+/// The releases from which an upgrade rolls, each with its highest cluster version.
+const ROLLING: [(&str, ClusterVersion); 2] = [
+    (include_str!("../../fixtures/wire/f0c303f.txt"), ClusterVersion::FIRST),
+    (include_str!("../../fixtures/wire/cd124273.txt"), ClusterVersion::UPGRADES),
+];
 
 /// The requests on a route, with their answers.
 fn exchanges(recorded: &str, route: &str) -> Vec<(Bytes, Bytes)> {
@@ -40,16 +44,20 @@ fn the_first_release_is_refused_for_its_version() {
 }
 
 #[test]
-fn a_member_of_the_previous_release_is_greeted_in_its_words_until_the_version_rises() {
+fn a_member_of_an_earlier_release_is_greeted_in_its_words_until_the_version_rises() {
+    ROLLING.into_iter().for_each(check_greetings);
+}
+
+fn check_greetings((recorded, version): (&str, ClusterVersion)) {
     let mut of_members = BTreeSet::new();
-    for (hello, challenge) in exchanges(PREVIOUS, "hello") {
+    for (hello, challenge) in exchanges(recorded, "hello") {
         let id = |at: usize| u128::from_le_bytes(*challenge[at..].first_chunk().unwrap());
         let identity = Identity::new(NodeId(id(6)), Vec::new());
         if challenge[22] == 1 {
             identity.set_cluster(id(23));
         }
         let answer = || fuzzing::answer(hello.clone(), &identity, *challenge.last_chunk().unwrap());
-        identity.set_cluster_version(ClusterVersion::LOWEST);
+        identity.set_cluster_version(version);
         assert_eq!((answer(), fuzzing::hello(hello.clone())), (Ok(challenge.clone()), Some(hello.clone())));
         identity.set_cluster_version(ClusterVersion::HIGHEST);
         let is_member = hello[24] == 1;
@@ -61,7 +69,7 @@ fn a_member_of_the_previous_release_is_greeted_in_its_words_until_the_version_ri
 
 #[test]
 fn operations_keep_their_bytes() {
-    for (batch, answer) in exchanges(PREVIOUS, "ops") {
+    for (batch, answer) in ROLLING.iter().flat_map(|(recorded, _)| exchanges(recorded, "ops")) {
         let count = u32::from_le_bytes(*answer[1 + DiskReport::BYTES..].first_chunk().unwrap());
         assert_eq!(fuzzing::batch(batch.clone()), Some(batch));
         assert_eq!(fuzzing::replies(answer.clone(), count as usize), Some(answer));
@@ -70,12 +78,14 @@ fn operations_keep_their_bytes() {
 
 #[test]
 fn control_messages_keep_their_bytes() {
-    let mut kinds = BTreeSet::new();
-    for (question, answer) in exchanges(PREVIOUS, "control") {
-        kinds.insert(question[0]);
-        check_control(question[0], &question[1..], &answer[1..]);
+    for (recorded, _) in ROLLING {
+        let mut kinds = BTreeSet::new();
+        for (question, answer) in exchanges(recorded, "control") {
+            kinds.insert(question[0]);
+            check_control(question[0], &question[1..], &answer[1..]);
+        }
+        assert_eq!(kinds, [MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS].into());
     }
-    assert_eq!(kinds, [MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS].into());
 }
 
 fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
@@ -111,7 +121,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Copy(_) => _ = recode::<Option<KeyCopy>>(answer),
             reports::Question::Drain(_) => _ = recode::<bool>(answer),
             reports::Question::Checks => _ = recode::<reports::Findings>(answer),
-            reports::Question::History => panic!("the previous release has no history"),
+            reports::Question::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
         },
         _ => panic!("this release does not know messages of kind {kind}"),
     }
