@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use rondo_storage::engine::Keyspace;
 use rondo_storage::store::DataDirectory;
-use rondo_tests::{Cluster, Node, binary, copy_directory, request};
+use rondo_tests::{Cluster, Node, binary, command, copy_directory, request};
 use serde_json::Value;
 
 use super::fixture::{FIRST, Fixture, NODES, files_in, now_s, releases};
@@ -160,7 +160,15 @@ fn backups_take_increments() {
         let upgraded = start(&fixture);
         let rondo = |on: &Cluster, line| run(binary(), &fixture.path(""), &on.endpoints(), line);
         rondo(&upgraded, "put odd/later upgraded");
-        assert!(rondo(&upgraded, "backup backups --since latest --keep 1").contains("builds on"));
+        let mut backup = command(binary());
+        backup.args(["backup", "backups", "--since", "latest", "--keep", "1", "--endpoint", &upgraded.endpoints()]);
+        // The command refuses a clock that is behind the recorded backups, so it gets one in the year 2096.
+        if cfg!(has = "shims") {
+            fs::write(fixture.path("clock"), (4_000_000_000 - now_s()).to_ne_bytes()).unwrap();
+            backup.env("LD_PRELOAD", concat!(env!("OUT_DIR"), "/clock.so")).env("CLOCK_SHIFT", fixture.path("clock"));
+        }
+        let made = backup.current_dir(fixture.path("")).output().unwrap();
+        assert!(made.status.success() && String::from_utf8_lossy(&made.stdout).contains("builds on"), "{made:?}");
         rondo(&empty, "restore backups");
         sample::check_content(&empty[0], &fixture.seen);
         assert_eq!(rondo(&empty, "get odd/later"), "upgraded");
