@@ -58,7 +58,7 @@ fn is_stale(binary: &Path) -> bool {
 }
 
 fn newest_in(directory: &Path) -> Option<SystemTime> {
-    const NO_SOURCES: [&str; 6] = ["tests", "tests.rs", "examples", "helm", "k8s", "prometheus"];
+    const NO_SOURCES: [&str; 8] = ["tests", "tests.rs", "examples", "fixtures", "python", "helm", "k8s", "prometheus"];
     let entries = fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
     let sources = entries.filter(|path| !NO_SOURCES.iter().any(|name| path.ends_with(name)));
     sources.filter_map(|path| if path.is_dir() { newest_in(&path) } else { modified(&path) }).max()

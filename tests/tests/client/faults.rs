@@ -172,7 +172,7 @@ fn a_put_that_a_busy_key_has_forgotten_is_not_repeated() {
             )
         };
         let error = with_proxy(losing(&cluster[1], crowd), put).0.unwrap_err();
-        assert_eq!((error.name(), error.maybe_applied()), (Some("outcome-forgotten"), true), "{bucket}");
+        assert!(error.maybe_applied() && error.message().contains("may have forgotten"), "{bucket}: {error}");
         assert_eq!(ok(db.get(bucket, "crowded")).json().unwrap(), Some(2), "{bucket}");
     }
 }
