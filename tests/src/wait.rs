@@ -35,10 +35,10 @@ pub fn ticks(steps: usize, every: Duration) -> impl Iterator<Item = usize> {
     (0..steps).inspect(move |_| std::thread::sleep(every))
 }
 
-/// Numbers the turns of a background client until `stop` is set. A turn takes at least 5 ms, so that the tests beside it
+/// Numbers the turns of a background client until `stop` is set. A turn takes at least 20 ms, so that the tests beside it
 /// get their share of the machine. `RONDO_FULL_LOAD=1` removes the pauses.
 pub fn turns(stop: &AtomicBool) -> impl Iterator<Item = usize> {
-    let least = Duration::from_millis(if std::env::var_os("RONDO_FULL_LOAD").is_some() { 0 } else { 5 });
+    let least = Duration::from_millis(if std::env::var_os("RONDO_FULL_LOAD").is_some() { 0 } else { 20 });
     let mut next = Instant::now();
     (0..).take_while(move |_| {
         std::thread::sleep(next.saturating_duration_since(Instant::now()));

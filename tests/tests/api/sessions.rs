@@ -48,7 +48,7 @@ struct Client {
 
 impl Client {
     fn run(mut self) -> Self {
-        while !self.stage.stop.load(Ordering::Relaxed) {
+        for _ in rondo_tests::turns(&self.stage.clone().stop) {
             match self.random.below(10) {
                 0..4 if self.writes => self.write(),
                 0..2 => self.read_without_context(),

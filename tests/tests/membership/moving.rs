@@ -104,6 +104,8 @@ fn a_rolling_restart_of_nodes_that_move_fails_no_request() {
                 service.lock().unwrap().push(cluster[node].client_addr());
             }
         }
+        // A panic here would leave the clients running, so the count is asserted below.
+        rondo_tests::ticks(600, Duration::from_millis(100)).find(|_| writes.load(Ordering::Relaxed) > 1_000);
         is_over.store(true, Ordering::Relaxed);
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect::<Vec<_>>()
     });
@@ -119,7 +121,7 @@ fn write_and_read(
     writes: &AtomicUsize,
 ) -> Vec<String> {
     let mut failures = Vec::new();
-    for turn in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+    for turn in rondo_tests::turns(is_over) {
         let mut ask = |method: &str, body: &str, through: usize| {
             let address = {
                 let service = service.lock().unwrap();
