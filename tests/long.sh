@@ -83,14 +83,16 @@ trap 'jobs -p | xargs -r kill; exit 130' INT TERM
 rm -rf "$logs" && mkdir -p "$logs" || exit
 echo "The build took $SECONDS s. The budget of $minutes min begins now, with SEED=$seed."
 ends=$((SECONDS + minutes * 60)) percent_left=100 failures=0
+# A single test grows with the budget, up to tenfold, so that it fits into the share of its suite.
+size=$((minutes < 90 ? 1 + minutes / 10 : 10))
 
-suite ring 2 tests ring "PROPTEST_CASES=1000" invariants:: moves:: topology::sequences::
-suite storage 8 tests storage "$full_load RONDO_MODEL_CASES=50"
-suite gossip 5 tests gossip "RONDO_GOSSIP_SEEDS=200" simulation:: a_value_has_one_successor_and_a_calm_network_decides
+suite ring 2 tests ring "PROPTEST_CASES=$((100 * size))" invariants:: moves:: topology::sequences::
+suite storage 8 tests storage "$full_load RONDO_MODEL_CASES=$((12 * size))"
+suite gossip 5 tests gossip "RONDO_GOSSIP_SEEDS=$((40 * size))" simulation:: a_value_has_one_successor_and_a_calm_network_decides
 suite kills 5 tests system "$full_load" faults::kill::
-suite clusters 15 tests system "$full_load RONDO_CLUSTER_SECONDS=$((minutes < 180 ? 2 + minutes / 10 : 20))" faults::cluster::
+suite clusters 15 tests system "$full_load RONDO_CLUSTER_SECONDS=$((2 * size))" faults::cluster::
 suite system 10 tests system "$full_load" --skip faults::kill:: --skip faults::cluster:: --skip tidy::
-suite scenes 10 tests sim "RONDO_SIM_SEEDS=30" seeds::
+suite scenes 10 tests sim "RONDO_SIM_SEEDS=$((4 * size))" seeds::
 suite file-calls 15 file_calls
 suite simulations 30 simulations
 
