@@ -2,7 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,13 +22,15 @@ fn cluster() -> Arc<Cluster> {
 struct Document {
     text: Value,
     checked: BTreeSet<(String, u16)>,
+    /// The compiled schemas, by their text. Compiling one takes far longer than a request.
+    validators: RefCell<BTreeMap<String, jsonschema::Validator>>,
 }
 
 impl Document {
     fn of(cluster: &Cluster) -> Self {
         let answer = cluster[0].get("/openapi.json").expect(200);
         assert_eq!(answer.header("Content-Type"), Some("application/json"));
-        Self { text: answer.json(), checked: BTreeSet::new() }
+        Self { text: answer.json(), checked: BTreeSet::new(), validators: RefCell::default() }
     }
 
     fn resolved<'a>(&'a self, part: &'a Value) -> &'a Value {
@@ -41,8 +44,11 @@ impl Document {
 
     /// Returns how a value violates a schema of the document.
     fn wrong(&self, schema: &Value, value: &Value) -> Vec<String> {
-        let whole = json!({"components": self.text["components"], "allOf": [schema]});
-        let validator = jsonschema::draft202012::options().should_validate_formats(true).build(&whole).unwrap();
+        let mut validators = self.validators.borrow_mut();
+        let validator = validators.entry(schema.to_string()).or_insert_with(|| {
+            let whole = json!({"components": self.text["components"], "allOf": [schema]});
+            jsonschema::draft202012::options().should_validate_formats(true).build(&whole).unwrap()
+        });
         validator.iter_errors(value).map(|error| format!("{}: {error}", error.instance_path())).collect()
     }
 

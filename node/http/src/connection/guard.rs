@@ -332,7 +332,7 @@ mod tests {
     }
 
     /// Such a client never reaches the longest pause, and would keep the response in memory for days.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_peer_that_reads_a_byte_now_and_then_is_cut() {
         let limits = HttpLimits { body_stall_ms: SHORT_MS, ..HttpLimits::default() };
         let (mut client, mut guard) = guarded(limits, ActivityFlag::default());

@@ -164,7 +164,7 @@ mod tests {
     }
 
     /// Such a body never reaches the longest pause, and would hold the connection for weeks.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_body_that_trickles_is_cut() {
         struct Trickle(tokio::time::Interval);
         impl Body for Trickle {

@@ -32,7 +32,7 @@ mod tests {
     use crate::problem::Kind;
     use std::cell::Cell;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_what_may_pass_is_repeated_and_not_for_ever() {
         let attempts = |kind, failures: usize| async move {
             let count = Cell::new(0);

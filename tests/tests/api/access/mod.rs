@@ -321,7 +321,7 @@ fn with_any(directory: &Path, texts: &[&str]) -> Vec<PathBuf> {
 }
 
 fn contains_any(bytes: &[u8], texts: &[&str]) -> bool {
-    texts.iter().any(|text| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
+    texts.iter().any(|text| memchr::memmem::find(bytes, text.as_bytes()).is_some())
 }
 
 /// Tokens and the cluster secret must not show up anywhere: on disk, in logs, metrics, errors, settings, or the
