@@ -195,7 +195,7 @@ fn members_change_their_zones_and_one_is_replaced_by_name() {
 
 #[test]
 fn an_operator_plans_a_join_sees_what_holds_it_up_and_finds_it_in_the_history() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
     let says = |node: &Node, command: &str, parts: &[&str]| {
         eventually(CHANGED, command, || {
             let text = rondo(command.split(' ').chain(["--endpoint", &node.url("")])).run().text();
