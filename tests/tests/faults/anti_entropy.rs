@@ -229,7 +229,8 @@ fn the_cost_of_idle_nodes_includes_reaping() {
     await_agreement();
 
     let (began, before) = (Instant::now(), sent(&cluster));
-    (0..2).for_each(|_| await_agreement());
+    // A part of one agreement may fall on either side of the window.
+    (0..4).for_each(|_| await_agreement());
     let rate = (sent(&cluster) - before) as f64 / began.elapsed().div_duration_f64(interval) / 60.0 / 3.0;
     println!("idle with reaping: {rate:.0} bytes a second and pair");
     assert!(rate < 5.0 * 1_024.0, "{rate} bytes a second and pair");
