@@ -20,8 +20,9 @@ use rondo_sim::{Setup, run};
 
 use crate::scenes;
 
-/// Most runs until a checker must have noticed. Any change of the node's timing changes what a seed does.
-const TRIES: u64 = 200;
+/// Most runs until a checker must have noticed. Any change of the node's timing changes what a seed does, so a
+/// mutant's first seed is only a short cut. One that shows in every hundredth run is missed once in 20,000 searches.
+const TRIES: u64 = 1_000;
 
 /// Whether the real code passes. Mutants with the same scene and seed share that run.
 fn passes(scene: &'static str, setup: Setup) -> bool {
