@@ -54,7 +54,7 @@ impl ReadAnswer {
     /// them, and a write with this context would then replace a value that its client has never seen. Afterwards the object is
     /// only fit to be shown.
     pub fn withhold_expired(&mut self, now_us: u64) {
-        if (self.sloppy || self.acks <= self.n / 2) && !self.object.is_document() && self.object.register().is_none() {
+        if (self.sloppy || self.acks <= self.n / 2) && self.object.register().is_none() {
             let mut context = std::mem::take(&mut self.object.context);
             let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
             expired.for_each(|version| self.object.withhold(version.dot, &mut context));

@@ -117,11 +117,8 @@ impl Write {
     /// Records the versions that an owner kept beside the write. The write covers them, or its answer counts them.
     pub(crate) fn note_concurrent(&mut self, reply: &ReplicaReply) {
         let ReplicaReply::MergedConcurrent(concurrent) = reply else { return };
-        if self.answered || self.is_fallback() {
+        if self.answered || self.is_fallback() || self.request.change.edit.is_some() {
             return;
-        }
-        if let Some(document) = &concurrent.document {
-            return self.learn(document);
         }
         // A second round has a context, but its rivals are still no siblings.
         if !overwrites(&self.request.change) && !self.request.change.metadata.is_overwrite {
@@ -179,8 +176,6 @@ impl Write {
         let is_sloppy = !self.fallbacks.asked().is_empty();
         let late = self.plan.silent_in_write_set();
         let (needs_majority, is_delete) = (self.needs_majority(), self.request.change.value.is_none());
-        let edit_removes = self.request.change.edit.as_ref().map(|edit| edit.removes());
-        let is_delete = edit_removes.unwrap_or(is_delete);
         let this = self.plan.this;
         let coordination = self.coordination();
         let (Some(overwriting), Some(updated)) = (&mut coordination.overwriting, &mut coordination.updated) else {
@@ -199,7 +194,7 @@ impl Write {
             }
             return fails;
         }
-        let is_rewritten = edit_removes.is_some() || is_earlier && !is_delete;
+        let is_rewritten = is_earlier && !is_delete;
         overwriting.has_begun = true;
         coordination.outdated.extend(late);
         if coordination.local == LocalState::Committing {
@@ -207,9 +202,7 @@ impl Write {
         }
         overwriting.is_first_durable = coordination.local == LocalState::Durable;
         overwriting.first_object = updated.object.clone();
-        if edit_removes.is_none() {
-            updated.cover(&uncovered);
-        }
+        updated.cover(&uncovered);
         if !is_rewritten {
             overwriting.first_object = updated.object.clone();
         }
@@ -258,10 +251,8 @@ impl Write {
     /// Writes a new version. Its dot is later than those of all versions that it replaces, this write's first one
     /// included.
     fn rewrite(&mut self, actions: &mut Actions) {
-        if self.request.change.edit.is_none() {
-            let updated = &self.coordination().updated;
-            self.request.change.context = updated.as_ref().map(|updated| updated.context.clone());
-        }
+        let updated = &self.coordination().updated;
+        self.request.change.context = updated.as_ref().map(|updated| updated.context.clone());
         self.update(actions);
     }
 }

@@ -67,6 +67,7 @@ kinds! {
     TooManyBuckets = 409, "too-many-buckets", "There are too many buckets or tokens";
     BucketHoldsData = 409, "bucket-holds-data", "The bucket holds data";
     TokenExists = 409, "token-exists", "There is an access token of this name";
+    ContextTooOld = 409, "context-too-old", "The write cannot be merged exactly";
     NotANumber = 409, "not-a-number", "The value cannot be added to";
     NotJson = 409, "not-json", "The stored value is not JSON";
     ChangeRefused = 409, "change-refused", "The members cannot change like this now";

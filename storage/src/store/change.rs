@@ -139,7 +139,13 @@ impl Change {
         let metadata = Metadata { modified_us, expires_us, ..Metadata::default() };
         let replaced = Sibling { dot: earlier.dot, value: None, metadata };
         let version = held.siblings.iter().find(|version| version.metadata.write_id == earlier.id);
-        self.already_written(held, version.unwrap_or(&replaced), now_us)
+        if !held.is_document() {
+            return self.already_written(held, version.unwrap_or(&replaced), now_us);
+        }
+        // The version of a document may stand for concurrent writes too, and its lifetime is that of all of them.
+        let context = held.context_of_repetition(self.context.as_ref(), earlier);
+        let expires_us = held.expiries_us().next().unwrap_or(0);
+        Updated { context, expires_us, ..self.already_written(held, &replaced, now_us) }
     }
 
     /// The result of a request whose version the object already has. The object is written again even if it is unchanged,

@@ -111,9 +111,9 @@ struct Writing<'a> {
 
 impl Writing<'_> {
     /// Stores the receipt of the write in the object, if it needs one.
-    fn sign(&mut self, object: &mut Object, dot: Dot, number: Option<i64>) {
+    fn sign(&mut self, object: &mut Object, dot: Dot) {
         if let Some(memory) = &mut self.memory {
-            memory.note(self.change, dot, number);
+            memory.note(self.change, dot, None);
             object.set_receipts(&memory.receipts);
         }
     }

@@ -75,18 +75,27 @@ impl CausalContext {
 
     /// Removes one dot and nothing else.
     pub(super) fn remove(&mut self, dot: Dot) {
-        if !self.contains(dot) {
-            return;
+        Range::of(dot).into_iter().for_each(|range| self.cut(range));
+    }
+
+    /// Removes everything that `other` covers.
+    pub(super) fn subtract(&mut self, other: &Self) {
+        other.ranges.iter().for_each(|range| self.cut(*range));
+    }
+
+    fn cut(&mut self, gap: Range) {
+        while let Some(&whole) = self.range_at(gap.actor, gap.after + 1).filter(|range| range.after < gap.upto) {
+            let at = self.position(gap.actor, gap.after + 1);
+            self.ranges.remove(at);
+            let rest = [Range { upto: gap.after, ..whole }, Range { after: gap.upto, ..whole }];
+            self.ranges.insert_many(at, rest.into_iter().filter(|range| range.after < range.upto));
         }
-        let at = self.position(dot.actor, dot.counter);
-        let whole = self.ranges.remove(at);
-        let above = Range { after: dot.counter, ..whole };
-        let below = Range { upto: dot.counter - 1, ..whole };
-        for range in [above, below] {
-            if range.after < range.upto {
-                self.ranges.insert(at, range);
-            }
-        }
+    }
+
+    /// The part with higher counters than this one.
+    pub(super) fn above(&self, counter: u64) -> Self {
+        let ranges = self.ranges.iter().map(|range| Range { after: range.after.max(counter), ..*range });
+        Self { ranges: ranges.filter(|range| range.after < range.upto).collect() }
     }
 
     /// Adds everything that `other` covers.

@@ -6,26 +6,34 @@
 //! - **D1** A write replaces only entries that its client has seen: at its paths, below them, and plain values above them.
 //! - **D2** Every increment counts once, until a write that has seen it sets or removes the counter.
 //! - **D3** A PUT with a context does not write what its client has left unchanged.
-//! - **D4** A document has one lifetime. What has expired does not come back with a later write.
+//! - **D4** A document has one lifetime. Expiry only hides it, and a key that is made anew inherits nothing.
+//! - **D5** If a PUT changes an object that another write removes, the object is whole or gone.
 //!
 //! Other code sees a document as an object with one sibling, which follows from the entries. Its value is empty until
 //! [`Object::render`] is called.
 
+mod author;
 mod counter;
 mod draft;
 mod edit;
 mod entries;
+mod head;
 mod json;
 mod life;
+mod merge;
 mod path;
 mod shown;
 mod sight;
+mod spelling;
+mod twins;
+mod write;
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
-use rondo_simulation::mutant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use draft::Author;
+pub use author::{Author, Footing};
 pub use edit::{Action, Edit};
 pub use json::{Fields, select};
 pub use path::Path;
@@ -34,7 +42,7 @@ pub use shown::Conflicts;
 use super::wire::{Length, Reader, Sink};
 use super::{ActorId, CausalContext, Dot, EnvelopeError, Metadata, Object, Sibling, envelope};
 use entries::{Entries, Entry, Kind};
-use life::{Head, Life};
+use life::Life;
 
 /// The maximum number of objects and arrays that enclose a value.
 pub const DEPTH_MAX: usize = 32;
@@ -67,6 +75,11 @@ pub enum DocumentError {
     Missing,
     #[error("an earlier increment has this Idempotency-Key, and another field or number")]
     KeyReused,
+    #[error(
+        "the document has changed, and the context does not tell enough to merge this write exactly; read the document again and \
+         repeat the change with the new context, or send the change as a PATCH or an increment without a context"
+    )]
+    ContextTooOld,
 }
 
 /// What a replica holds of a document, without the context.
@@ -82,64 +95,28 @@ impl Document {
         self.entries.iter().map(|entry| entry.dot)
     }
 
-    /// An entry stays if both have it, or if the context of the one that lacks it does not cover it.
-    fn merge(&self, context: &CausalContext, other: &Self, other_context: &CausalContext) -> Self {
-        let pairs = self.entries.beside(&other.entries);
-        let kept = pairs.filter_map(|pair| match pair {
-            (Some(own), None) => (!other_context.contains(own.dot) || mutant("unites documents")).then_some(own),
-            (None, Some(theirs)) => (!context.contains(theirs.dot)).then_some(theirs),
-            (both, _) => both,
-        });
-        // The length after concurrent writes is not known without their entries.
-        let summarized = match (context.covers(other_context), other_context.covers(context)) {
-            (true, false) => self.summarized.or(other.summarized),
-            (false, true) => other.summarized.or(self.summarized),
-            _ => self.summarized.max(other.summarized),
-        };
-        Self { entries: kept.collect(), summarized }
-    }
-
-    /// The entries here that `other` lacks although `known` covers them.
-    fn replaced<'a>(&'a self, known: &'a CausalContext, other: &'a Self) -> impl Iterator<Item = Entry<'a>> {
-        let only_here =
-            self.entries.beside(&other.entries).filter_map(|(own, theirs)| own.filter(|_| theirs.is_none()));
-        only_here.filter(|entry| known.contains(entry.dot) && (entry.kind.is_head() || other.summarized.is_none()))
-    }
-
-    /// Keeps what listings and watches need: the heads, and the length of the JSON.
-    pub(super) fn summary(&self) -> Self {
-        let length = || {
-            let mut length = Length::default();
-            shown::render(&shown::nodes(&self.entries.to_vec()), &mut length);
-            u32::try_from(length.0).unwrap_or(u32::MAX)
-        };
-        Self { entries: self.heads().collect(), summarized: Some(self.summarized.unwrap_or_else(length)) }
-    }
-
-    fn heads(&self) -> impl Iterator<Item = Entry<'_>> + Clone {
-        self.entries.iter().take_while(|entry| entry.kind.is_head())
-    }
-
     /// The one version that stands for the document. It has a value if the document has any field, expired or not.
-    fn version(&self) -> Option<Sibling> {
-        let last = self.heads().max_by_key(Entry::rank).or_else(|| self.entries.iter().next())?;
-        let life = Life::of(self.heads());
+    fn version(&self, life: &Life, echoes: &[Dot]) -> Option<Sibling> {
+        let mut heads: Vec<_> = life.heads.iter().filter(|head| !echoes.contains(&head.dot)).collect();
+        heads.sort_unstable_by_key(|head| (head.is_deletion, head.dot));
+        let head = heads.iter().max_by_key(|head| (head.dot.counter, head.dot.actor));
+        let last = head.map(|head| head.dot).or_else(|| self.dots().next())?;
         let value = match self.summarized {
             Some(length) => (length > 0).then(|| Bytes::copy_from_slice(&length.to_le_bytes())),
             None => self.entries.iter().any(|entry| life.shows(&entry)).then(Bytes::new),
         };
-        let Head { modified_us, write_id, .. } = self.heads().max_by_key(Entry::rank).map(Head::of).unwrap_or_default();
+        let (modified_us, write_id) = head.map_or((0, 0), |head| (head.modified_us, head.write_id));
         let mut metadata = Metadata { modified_us, write_id, ..Metadata::default() };
         if value.is_some() {
             let at_root = self.entries.iter().take_while(|entry| entry.path.is_empty());
             let user = at_root.filter(|entry| entry.kind == Kind::Meta && life.has(entry)).max_by_key(Entry::rank);
             metadata.user = user.and_then(|entry| envelope::decode_user(entry.data).ok()).unwrap_or_default();
-            (metadata.content_type, metadata.expires_us) = (JSON_TYPE, life.expires_us);
+            (metadata.content_type, metadata.expires_us) = (JSON_TYPE, life.span.expires_us);
         }
         // The heads determine the state, so their names make its ETag.
-        let others = self.heads().filter(|head| *head != last).flat_map(|head| [head.dot.actor.0, head.dot.counter]);
-        let actor = others.fold(last.dot.actor.0, |hash, part| xxh3_64_with_seed(&part.to_le_bytes(), hash));
-        Some(Sibling { dot: Dot { actor: ActorId(actor), ..last.dot }, value, metadata })
+        let others = heads.iter().filter(|head| head.dot != last).flat_map(|head| [head.dot.actor.0, head.dot.counter]);
+        let actor = others.fold(last.actor.0, |hash, part| xxh3_64_with_seed(&part.to_le_bytes(), hash));
+        Some(Sibling { dot: Dot { actor: ActorId(actor), ..last }, value, metadata })
     }
 
     /// About the length of its encoding.
@@ -168,56 +145,61 @@ impl Object {
     /// Gives the version of a document its JSON. Any other object stays as it is.
     pub fn render(&mut self) {
         let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
-        if let Some(value) = self.siblings.first_mut().and_then(|version| version.value.as_mut()) {
+        if self.has_value() {
             let mut json = Vec::with_capacity(document.entries.bytes());
-            shown::render(&shown::nodes(&document.entries.to_vec()), &mut json);
-            *value = json.into();
+            shown::render(&shown::nodes(&self.entries().to_vec()), &mut json);
+            self.siblings[0].value = Some(json.into());
         }
     }
 
     /// The values of a document that concurrent writes have left, and that it does not show.
     pub fn conflicts(&self) -> Conflicts {
-        Conflicts::of(&shown::nodes(&self.entries()))
+        Conflicts::of(&shown::nodes(&self.entries().to_vec()))
     }
 
     /// What a client that reads the document must send back beside its context (D3).
     pub fn sight(&self) -> Vec<u8> {
-        sight::of_entries(&self.entries())
+        sight::of_entries(&self.entries().to_vec())
     }
 
     /// The whole number that a document shows at this path, if any.
     pub fn number_at(&self, path: &Path) -> Option<i128> {
-        shown::number_at(&self.entries(), path).ok().flatten()
+        shown::number_at(&self.entries().to_vec(), path).ok().flatten()
     }
 
     /// Makes the object this document. Without entries it is an empty object.
     pub(super) fn set_document(&mut self, document: Document) {
-        self.set_only_version(document.version());
+        let life = Life::of(document.entries.iter());
+        self.set_only_version(document.version(&life, &self.echoes(&document, &life)));
         self.document = (!document.entries.is_empty()).then(|| Box::new(document));
     }
 
-    /// [`merge`](Self::merge) within one generation, if one of the two is a document.
-    pub(super) fn merge_document(&mut self, other: &Self) {
-        let merged = self.as_document().merge(&self.context, other.as_document(), &other.context);
-        self.context.join(&other.context);
-        self.set_document(merged);
+    /// Keeps what listings and watches need of a document: its heads and terms, and the length of the JSON.
+    pub(super) fn summarize_document(&mut self) {
+        let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
+        let (mut length, echoes) = (Length::default(), self.echoes(document, &Life::of(document.entries.iter())));
+        shown::render(&shown::nodes(&self.entries().to_vec()), &mut length);
+        let entries = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
+        let entries = entries.filter(|entry| !echoes.contains(&entry.dot)).collect();
+        self.set_document(Document { entries, summarized: Some(u32::try_from(length.0).unwrap_or(u32::MAX)) });
     }
 
-    /// Whether `other`, which has seen all that `known` covers, has replaced an entry of this document.
-    pub(super) fn has_replaced_entries(&self, known: &CausalContext, other: &Self) -> bool {
-        self.as_document().replaced(known, other.as_document()).next().is_some()
+    /// The context of a document without its earlier lives, if it has any. A reader has not seen them, and they may yet turn out
+    /// to have been renewed.
+    pub(super) fn context_of_last_life(&self) -> Option<CausalContext> {
+        let life = Some(Life::of(self.document.as_ref()?.entries.iter())).filter(|life| !life.ended.is_empty())?;
+        let mut context = life.writes_in(&self.context);
+        life.heads
+            .iter()
+            .map(|head| head.dot)
+            .filter(|dot| self.context.contains(*dot))
+            .for_each(|dot| context.insert(dot));
+        Some(context)
     }
 
-    /// [`drop_replaced`](Self::drop_replaced) for a document.
-    pub(super) fn drop_replaced_entries(&mut self, known: &CausalContext, held: &Self) -> bool {
-        let document = self.as_document();
-        let replaced: Vec<_> = document.replaced(known, held.as_document()).collect();
-        if replaced.is_empty() {
-            return false;
-        }
-        let entries = document.entries.iter().filter(|entry| replaced.binary_search(entry).is_err()).collect();
-        self.set_document(Document { entries, summarized: document.summarized });
-        true
+    /// Whether an owner has written the document in the form of cluster version 8.
+    pub(crate) fn has_lineage(&self) -> bool {
+        Life::of(self.as_document().entries.iter()).all_heads().any(|head| head.lineage.is_some())
     }
 
     fn as_document(&self) -> &Document {
@@ -225,7 +207,25 @@ impl Object {
         self.document.as_deref().unwrap_or(&EMPTY)
     }
 
-    fn entries(&self) -> Vec<Entry<'_>> {
-        self.as_document().entries.to_vec()
+    /// The entries for a reader.
+    fn entries(&self) -> Cow<'_, Entries> {
+        self.counted_entries(Dot { actor: ActorId(0), counter: 0 })
+    }
+
+    /// The stored entries, and under this dot the void increments that only the receipts show so far.
+    fn counted_entries(&self, dot: Dot) -> Cow<'_, Entries> {
+        let stored = &self.as_document().entries;
+        if !self.has_receipts() || !stored.iter().any(|entry| entry.kind == Kind::Tally) {
+            return Cow::Borrowed(stored);
+        }
+        let mut all = stored.to_vec();
+        let voids = counter::voids(&all, &self.receipts(), dot);
+        if voids.is_empty() {
+            return Cow::Borrowed(stored);
+        }
+        all.extend(voids.iter());
+        all.sort();
+        all.dedup();
+        Cow::Owned(all.into_iter().collect())
     }
 }

@@ -124,12 +124,13 @@ impl Object {
         }
         let mut receipts = self.receipts_with(&other);
         if self.is_document() || other.is_document() {
-            self.merge_document(&other);
-        } else {
-            self.merge_siblings(other);
-            receipts.iter_mut().for_each(|receipts| self.drop_replaced_twins(receipts));
+            return self.merge_document(&other, receipts.unwrap_or_default());
         }
-        receipts.iter().for_each(|receipts| self.set_receipts(receipts));
+        self.merge_siblings(other);
+        if let Some(receipts) = &mut receipts {
+            self.drop_replaced_twins(receipts);
+            self.set_receipts(receipts);
+        }
     }
 
     fn merge_siblings(&mut self, mut other: Self) {
@@ -159,7 +160,9 @@ impl Object {
     pub fn concurrent_with(&self, other: &Self) -> ConcurrentDots {
         if self.is_document() {
             let whole = || Concurrent { dots: CausalContext::default(), values: 0, document: Some(self.encode()) };
-            return self.dots().any(|dot| !other.context.contains(dot)).then(|| Box::new(whole()));
+            // Only coordinators of release 0.2 need it.
+            let is_needed = !other.has_lineage() && self.dots().any(|dot| !other.context.contains(dot));
+            return is_needed.then(|| Box::new(whole()));
         }
         if other.siblings.iter().any(|s| !self.holds(s.dot)) {
             return None;
@@ -210,6 +213,9 @@ impl Object {
     /// The context for a client that got all versions of the object, cut to the size of a token. The ranges that cover
     /// the versions are kept first, so that the client's next write replaces them.
     pub fn seen(&self) -> Cow<'_, CausalContext> {
+        if let Some(context) = self.context_of_last_life() {
+            return Cow::Owned(context.fitted(self.all_dots()));
+        }
         if self.context.fits() {
             return Cow::Borrowed(&self.context);
         }
@@ -384,8 +390,8 @@ impl Object {
     /// merge of the summaries.
     #[must_use]
     pub fn summary(mut self) -> Self {
-        if let Some(document) = &self.document {
-            self.set_document(document.summary());
+        if self.is_document() {
+            self.summarize_document();
             return self;
         }
         self.rejoin_twins();

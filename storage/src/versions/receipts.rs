@@ -23,6 +23,8 @@ pub struct Receipt {
     pub dot: Dot,
     /// For an increment: the new total of a register, or the amount that was added to a document.
     pub number: Option<i64>,
+    /// For an edit of a document: what the attempt has written (`document/twins.rs`). Otherwise 0.
+    pub trace: u64,
     /// Whether the request is known to have had several attempts.
     pub is_repeated: bool,
     /// Whether another attempt has taken the place of this one. Its version is then gone, although no client has replaced it.
@@ -32,7 +34,7 @@ pub struct Receipt {
 impl Receipt {
     /// The receipt of a first attempt.
     pub fn new(id: u64, dot: Dot, at_us: u64) -> Self {
-        Self { at_us, id, dot, number: None, is_repeated: false, is_superseded: false }
+        Self { at_us, id, dot, number: None, trace: 0, is_repeated: false, is_superseded: false }
     }
 
     /// For how long after its first attempt a request is recognised, in µs, unless its key is busy. Nodes repeat a write much

@@ -1,7 +1,11 @@
 //! Documents without a store: the laws of the merge, lifetimes, and the size after many writes.
 
+mod histories;
+mod owners;
+mod races;
+
 use rondo_ring::Random;
-use rondo_storage::versions::document::{Action, Author, Edit, Fields, Path};
+use rondo_storage::versions::document::{Action, Author, Edit, Fields, Footing, Path};
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object};
 use serde_json::Value;
 
@@ -17,7 +21,7 @@ fn add(name: &str) -> Edit {
 fn edited(object: &Object, (actor, counter): (u64, u64), edit: &Edit, expires_us: u64) -> Object {
     let (mut object, metadata, stable) = (object.clone(), Metadata::default(), CausalContext::default());
     let author = Author { expires_us, ..Author::new(Dot { actor: ActorId(actor), counter }, &metadata, &stable) };
-    object.edit(edit, &author).unwrap();
+    object.edit_on(edit, &author, Footing { is_exact: true, ..Footing::default() }).unwrap();
     object
 }
 
@@ -61,7 +65,7 @@ fn a_counter_that_is_set_during_an_increment_keeps_only_that_one() {
     assert_eq!(text(&merged(&set, &more), 0), r#"{"n":51}"#);
 }
 
-/// D2.
+/// D2, before cluster version 8.
 #[test]
 fn a_busy_counter_remembers_its_recent_keys_and_shrinks_afterwards() {
     let add_once = |object: &mut Object, key: u64, at_ms: u64| {

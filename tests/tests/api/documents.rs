@@ -113,6 +113,50 @@ fn a_context_replaces_only_what_its_client_has_seen_and_changed() {
 }
 
 #[test]
+fn a_save_stores_a_removed_object_whole_and_takes_no_spelling_for_a_change() {
+    let (cluster, path) = (cluster(), "docs/saved");
+    at(&cluster[0], "PUT", path).body(r#"{"tea":{"count":1,"price":3},"rate":0.50}"#).send().expect(204);
+    let seen = get(&cluster[1], path).context();
+    let saved = json!({"tea": {"count": 2, "price": 3}, "rate": 0.5});
+    let save = || at(&cluster[2], "PUT", path).context(&seen).body(saved.to_string()).send().expect(204);
+    at(&cluster[3], "PATCH", path).body(r#"{"tea":null,"rate":1}"#).send().expect(204);
+    save();
+    assert_eq!(get(&cluster[0], path).json(), json!({"tea": saved["tea"], "rate": 1}));
+    at(&cluster[3], "DELETE", path).send().expect(204);
+    save();
+    assert_eq!(get(&cluster[0], path).json(), saved);
+}
+
+#[test]
+fn a_reset_is_exact_or_refused() {
+    let (cluster, path) = (cluster(), "docs/usage");
+    let add = |node: &Node, field: usize| at(node, "POST", &format!("{path}?add=1&field=/c{field}")).send().expect(200);
+    let add_all = || Vec::from_iter((0..12).flat_map(|field| cluster.nodes().iter().map(move |node| add(node, field))));
+    let counters = |value: u32| Value::from_iter((0..12).map(|field| (format!("c{field}"), value)));
+    let (without_totals, read) = (add_all().pop().unwrap().context(), get(&cluster[0], path).context());
+    add_all();
+    let reset = |node: &Node, context: &str| at(node, "PUT", path).context(context).body(counters(0).to_string());
+    for node in cluster.nodes() {
+        assert_eq!(problem(reset(node, &without_totals), 409), "context-too-old");
+    }
+    reset(&cluster[1], &read).send().expect(204);
+    assert_eq!(get(&cluster[2], path).json(), counters(4));
+}
+
+#[test]
+fn a_repeated_patch_gets_its_first_answer_and_undoes_nothing() {
+    let (cluster, path) = (cluster(), "docs/repeated");
+    let once =
+        |node| at(node, "PATCH", path).header("Idempotency-Key", "once").body(r#"{"a":1,"b":1}"#).send().expect(204);
+    let first = once(&cluster[0]);
+    at(&cluster[1], "PATCH", path).body(r#"{"a":2}"#).send().expect(204);
+    let again = once(&cluster[2]);
+    assert_eq!(again.etag(), first.etag());
+    at(&cluster[3], "DELETE", path).context(&again.context()).send().expect(204);
+    assert_eq!(get(&cluster[0], path).json(), json!({"a": 2}));
+}
+
+#[test]
 fn edits_keep_the_lifetime_and_the_metadata() {
     let cluster = cluster();
     for bucket in ["docs", "exact"] {

@@ -8,7 +8,7 @@ use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, Pat
 use crate::wire::{TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u32, take_u64};
 
 /// The errors that an owner can find. The node that the client has asked finds bad JSON.
-const ERRORS: [DocumentError; 8] = [
+const ERRORS: [DocumentError; 9] = [
     DocumentError::StoredNotJson,
     DocumentError::TooDeep,
     DocumentError::TooManyFields,
@@ -17,6 +17,7 @@ const ERRORS: [DocumentError; 8] = [
     DocumentError::NotANumber,
     DocumentError::Missing,
     DocumentError::KeyReused,
+    DocumentError::ContextTooOld,
 ];
 
 /// The fields are not written: the change's value has their text.

@@ -5,12 +5,10 @@
 //! if it cannot do with its own copy. A write that needs no majority waits only briefly, so that it works on both sides of a
 //! partition.
 //!
-//! An owner that holds unseen entries of a document returns it with its acknowledgement. Only if a blind write would have
-//! replaced one of them is it carried out a second time. An increment never is.
+//! Every edit of a document reads first too. What it writes depends on what it finds: the fields to replace, the lifetime, a sum.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Change;
 use rondo_storage::versions::document::Action as DocumentAction;
@@ -28,8 +26,8 @@ impl Write {
         let change = &self.request.change;
         let is_first = !matches!(self.request.origin, Origin::Peer { exclusive_until: Now::ZERO, .. });
         let has_key = Metadata::is_chosen_by_client(change.metadata.write_id);
-        change.metadata.write_id != 0
-            && (has_key || change.attempt.is_repeated || !is_first || change.edit.is_some() && is_repeatable(change))
+        let may_have_twin = change.metadata.write_id != 0 && (has_key || change.attempt.is_repeated || !is_first);
+        (may_have_twin || change.edit.is_some() && !mutant("edits without reading"))
             && self.plan.quorum.required() > 1
             && !mutant("repeats without reading")
     }
@@ -60,28 +58,11 @@ impl Write {
         }
     }
 
-    /// Takes the document that an owner holds after the write, and notes whether a second round is needed.
-    pub(super) fn learn(&mut self, envelope: &Bytes) {
-        let written = self.coordination().updated.as_ref().map(|updated| Object::decode_verified(&updated.object));
-        let Change { edit: Some(edit), context, condition, .. } = &self.request.change else { return };
-        let (Some(Ok(written)), Ok(theirs)) = (written, Object::decode(envelope)) else { return };
-        let is_blind = context.is_none() && condition.is_none() && !self.reads_first() && !mutant("edits only once");
-        let missed = (is_blind && edit.has_missed(&written, &theirs)).then(|| theirs.context.clone());
-        self.note_learnt(theirs);
-        self.request.change.attempt.is_final = true;
-        if let Some(missed) = missed {
-            reached("documents with missed fields");
-            self.coordination().overwriting.get_or_insert_default().uncovered.join(&missed);
-        }
-    }
-
-    /// The total after an increment, with all that the owners have told.
+    /// The total after an increment.
     pub(crate) fn sum(&mut self) -> Option<i64> {
         self.request.change.edit.as_ref().filter(|edit| matches!(edit.action, DocumentAction::Add(..)))?;
-        let mut known = Object::decode_verified(&self.coordination().updated.as_ref()?.object).ok()?;
-        let edit = self.request.change.edit.as_ref()?;
-        self.request.change.attempt.learnt.iter().for_each(|learnt| known.merge(Object::clone(learnt)));
-        edit.sum_in(&known)
+        let written = Object::decode_verified(&self.coordination().updated.as_ref()?.object).ok()?;
+        self.request.change.edit.as_ref()?.sum_in(&written)
     }
 }
 

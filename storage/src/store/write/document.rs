@@ -3,8 +3,11 @@
 use super::Writing;
 use crate::Key;
 use crate::store::{Change, Inner, StoreError, Updated};
-use crate::versions::document::{Action, Author, Edit};
-use crate::versions::{CausalContext, Metadata, Object};
+use crate::versions::document::{Action, Author, Edit, Footing};
+use crate::versions::{CausalContext, Dot, Metadata, Object, Receipt, Receipts};
+
+/// Up to this number of receipts, a node without a quorum keeps those of its increments until all owners have seen them.
+const APART_MAX: usize = Receipts::REPEATED_MAX * 3 / 8;
 
 impl Inner {
     /// Refuses an edit that needs what the other owners hold, unless the coordinator has asked them.
@@ -13,7 +16,8 @@ impl Inner {
         let mut missing =
             change.context.clone().filter(|_| !matches!(edit.action, Action::Add(..))).unwrap_or_default();
         self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).settle(&mut missing);
-        let is_behind = !held.context.covers(&missing) || edit.needs_other_owners(held, now_us);
+        let is_behind =
+            !held.context.covers(&missing) || !change.knows_quorum() && edit.needs_other_owners(held, now_us);
         if is_behind { Err(StoreError::Behind(missing)) } else { Ok(()) }
     }
 
@@ -28,9 +32,11 @@ impl Inner {
         let Writing { change, session, stable, now_us, .. } = writing;
         let dot =
             self.fresh_dot(session, held, change.context.as_ref().unwrap_or(&CausalContext::default()), now_us)?;
+        let head = self.fresh_dot(session, held, &[dot].into_iter().collect(), now_us)?;
         let author = Author {
-            dot,
-            head: self.fresh_dot(session, held, &[dot].into_iter().collect(), now_us)?,
+            // It is at least the first of the two fresh dots, so it is new for this key.
+            dot: Dot { counter: head.counter - 1, ..head },
+            head,
             knows_after: session.knows_after,
             now_us,
             expires_us: change.ttl.map_or(0, |ttl| ttl.after(now_us)),
@@ -40,8 +46,19 @@ impl Inner {
             gone: &stable.gone,
             is_apart: Metadata::is_chosen_by_client(change.metadata.write_id) && self.keeps_hints(key),
         };
-        let context = held.edit(edit, &author)?;
-        writing.sign(held, author.head, if let Action::Add(_, amount) = edit.action { Some(amount) } else { None });
+        let footing = Footing {
+            is_exact: self.keeps_receipts(held),
+            has_quorum: change.knows_quorum(),
+            agreed_us: stable.expired_us,
+        };
+        let (context, receipt) = held.edit_on(edit, &author, footing)?;
+        if let Some(memory) = &mut writing.memory {
+            // Both sides of a partition can carry out an increment, and be too busy to remember it until they meet.
+            let may_have_twin = receipt.number.is_some() && author.is_apart && !footing.has_quorum;
+            let is_repeated = may_have_twin && memory.receipts.iter().count() < APART_MAX;
+            memory.keep(change, Receipt { is_repeated, ..receipt });
+            held.set_receipts(&memory.receipts);
+        }
         let live = held.live(now_us).next();
         let (siblings, expires_us) = (live.iter().count(), live.map_or(0, |version| version.metadata.expires_us));
         let (object, dot) = (held.encode(), author.head);

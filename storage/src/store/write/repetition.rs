@@ -20,7 +20,7 @@ pub(in crate::store) struct Memory {
 impl Inner {
     /// Whether the cluster version allows receipts. Another owner may have learnt that first.
     pub(in crate::store) fn keeps_receipts(&self, held: &Object) -> bool {
-        held.has_receipts() || self.has_exact_writes.load(Ordering::Relaxed)
+        held.has_receipts() || self.has_exact_writes.load(Ordering::Relaxed) || held.has_lineage()
     }
 
     /// What the row still remembers at this time.
@@ -63,10 +63,14 @@ impl Memory {
 
     /// Notes that the write was carried out under this dot.
     pub(in crate::store) fn note(&mut self, change: &Change, dot: Dot, number: Option<i64>) {
-        if let Some(id) = change.request_id() {
-            self.receipts.supersede(id, dot);
-            let is_repeated = change.attempt.is_repeated;
-            self.receipts.add(Receipt { number, is_repeated, ..Receipt::new(id, dot, self.now_us) });
+        self.keep(change, Receipt { number, ..Receipt::new(change.metadata.write_id, dot, self.now_us) });
+    }
+
+    /// Keeps the receipt of the write, if it needs one.
+    pub(super) fn keep(&mut self, change: &Change, receipt: Receipt) {
+        if change.request_id().is_some() {
+            self.receipts.supersede(receipt.id, receipt.dot);
+            self.receipts.add(Receipt { is_repeated: receipt.is_repeated || change.attempt.is_repeated, ..receipt });
         }
     }
 
@@ -85,6 +89,10 @@ impl Memory {
             let is_reused = adds && self.receipts.has_other_content(change.metadata.write_id);
             return if is_reused { Err(StoreError::IdempotencyKeyReused) } else { Ok(None) };
         };
+        if held.is_document() {
+            // Only an edit may forget receipts, because it stores which increments they have made void.
+            self.receipts = held.receipts();
+        }
         if change.attempt.is_repeated {
             self.note_repetition(earlier);
         }

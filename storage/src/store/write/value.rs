@@ -41,7 +41,7 @@ impl Inner {
             let count = if siblings > max { siblings } else { held.siblings.len() };
             return Err(StoreError::TooManySiblings { count, max: change.siblings_max, context });
         }
-        writing.sign(held, dot, None);
+        writing.sign(held, dot);
         let (object, context) = (held.encode(), held.answer_context(&seen, dot));
         Ok(Updated { object, dot, context, siblings, modified_us: now_us, expires_us, hinted: 0 })
     }

@@ -4,27 +4,27 @@
 //!   instance, never that of another.
 //! - A write that removes a tally notes how much it has **taken**. The instance may have counted on meanwhile, and then only
 //!   the rest counts.
-//! - An increment with an `Idempotency-Key` leaves a **receipt**. If two instances have carried out the same request, one of
-//!   the receipts is void, and its amount does not count.
-//! - An increment takes over the tallies of runs that have ended, with a receipt, because other instances may do the same.
+//! - An increment that two instances have carried out is **void** in one of the tallies (`voids.rs`).
+//! - The tallies of runs that have ended are folded into a **carry** (`fold.rs`).
 
-use rondo_simulation::{mutant, reached};
+mod fold;
+mod legacy;
+mod voids;
+
+use rondo_simulation::mutant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::DocumentError;
-use super::draft::{Author, Draft};
+use super::draft::Draft;
 use super::entries::{self, Entry, Kind};
+use super::{Author, DocumentError};
 use crate::versions::wire::{from_zigzag, zigzag};
-use crate::versions::{ActorId, CausalContext, Metadata, Object};
+use crate::versions::{ActorId, CausalContext, Dot, Metadata, Object, Receipts};
+use fold::Carry;
+use voids::Increment;
+pub(super) use voids::voids;
 
-/// A receipt stays for this time in µs, and until every owner has seen it.
-const RECEIPT_US: u64 = 300_000_000;
-/// The most receipts of one instance at one path. Beyond it, the oldest go early.
-const RECEIPTS_MAX: usize = 256;
-/// The same while they are recent, or while an owner misses writes, so that it may have carried out the same requests.
-const RECEIPTS_NEEDED_MAX: usize = 4_096;
-/// A client repeats a request within this time in µs, after two attempts that got no answer.
-const RECENT_US: u64 = 15_000_000;
+/// With this many void increments a run ends, so that a fold can take them away.
+const VOIDS_MAX: usize = 8;
 /// The most notes of removed tallies in a document.
 const TAKEN_MAX: usize = 1_024;
 
@@ -32,19 +32,24 @@ impl Object {
     /// Whether the receipt of an increment that came after `seen` may be gone, or may go before the next write is done.
     pub fn may_forget_increments_after(&self, seen: &CausalContext) -> bool {
         let is_later = |entry: &Entry<'_>| entry.kind == Kind::Receipt && !seen.contains(entry.dot);
-        self.entries().into_iter().filter(is_later).count() >= RECEIPTS_MAX / 2
+        let (receipts, latest) = (self.receipts(), seen.actors().map(|(_, counter)| counter).max().unwrap_or(0));
+        let later = receipts.iter().filter(|it| Metadata::is_chosen_by_client(it.id) && !seen.contains(it.dot));
+        let any_key = u64::MAX;
+        receipts.may_lack_after(any_key, latest)
+            || later.count() >= Receipts::KEPT * 3 / 4
+            || self.as_document().entries.iter().filter(is_later).count() >= legacy::RECEIPTS_MAX / 2
     }
 }
 
 /// The increments of an instance from the one with the counter `origin` on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Run {
     actor: ActorId,
     origin: u64,
 }
 
 impl Run {
-    /// The id of the receipt for taking it over. No client's request has it.
+    /// Its name in a sight, and in the receipt of a takeover. No client's request has it.
     pub(super) fn id(self) -> u64 {
         xxh3_64_with_seed(&self.origin.to_le_bytes(), self.actor.0) >> 1
     }
@@ -85,53 +90,36 @@ impl<'a> Taken<'a> {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Receipt<'a> {
-    entry: Entry<'a>,
-    id: u64,
-    amount: i64,
-    /// The run in whose tally the amount still is.
-    counted_in: Option<Run>,
-    /// Whether the request counts elsewhere, or was removed.
-    is_void: bool,
-    /// Whether a receipt with this id is void. All of them stay until the amount of that one is taken.
-    is_disputed: bool,
-}
-
 /// The entries of one path.
 pub(super) struct Counter<'a> {
     tallies: Vec<Tally<'a>>,
     taken: Vec<Taken<'a>>,
-    receipts: Vec<Receipt<'a>>,
+    voids: Vec<Increment>,
+    carries: Vec<Carry<'a>>,
+    receipts: Vec<legacy::Receipt<'a>>,
 }
 
 impl<'a> Counter<'a> {
     pub(super) fn of(here: &[Entry<'a>]) -> Self {
         let all = |kind| here.iter().copied().filter(move |entry| entry.kind == kind);
         let (tallies, taken) = (all(Kind::Tally).map(Tally::of).collect(), all(Kind::Taken).map(Taken::of).collect());
-        let mut counter = Self { tallies, taken, receipts: Vec::new() };
-        let mut receipts: Vec<_> = all(Kind::Receipt).map(|entry| counter.receipt(entry)).collect();
-        receipts.sort_unstable_by_key(|receipt| (receipt.id, receipt.counted_in.is_some(), receipt.entry.rank()));
-        let removed: Vec<u64> = counter.taken.iter().map(|taken| taken.run.id()).collect();
-        for same in receipts.chunk_by_mut(|one, other| one.id == other.id) {
-            let valid = usize::from(!removed.contains(&same[0].id));
-            same[valid..].iter_mut().for_each(|receipt| receipt.is_void = receipt.counted_in.is_some());
-            let is_disputed = same.iter().any(|receipt| receipt.is_void);
-            same.iter_mut().for_each(|receipt| receipt.is_disputed = is_disputed);
-        }
-        counter.receipts = receipts;
+        let mut voids: Vec<_> = all(Kind::Void).map(Increment::of_void).collect();
+        voids.sort_unstable();
+        voids.dedup();
+        let mut counter =
+            Self { tallies, taken, voids, carries: all(Kind::Carry).map(Carry::of).collect(), receipts: Vec::new() };
+        counter.read_receipts(all(Kind::Receipt));
         counter
     }
 
-    fn receipt(&self, entry: Entry<'a>) -> Receipt<'a> {
-        let ([id, amount], counter) = (entry.numbers(), entry.dot.counter);
-        let has_it = |tally: &&Tally<'_>| {
-            tally.run.actor == entry.dot.actor
-                && (tally.run.origin..=tally.entry.dot.counter).contains(&counter)
-                && counter > self.taken_of(tally.run).0
-        };
-        let counted_in = self.tallies.iter().find(has_it).map(|tally| tally.run);
-        Receipt { entry, id, amount: from_zigzag(amount), counted_in, is_void: false, is_disputed: false }
+    fn has_run(&self, run: Run) -> bool {
+        self.tallies.iter().any(|tally| tally.run == run)
+    }
+
+    /// Whether the instance of a run is known to have begun another.
+    fn is_followed(&self, run: Run) -> bool {
+        let mut runs = self.tallies.iter().map(|tally| tally.run).chain(self.taken.iter().map(|taken| taken.run));
+        runs.any(|next| next.follows(run))
     }
 
     /// Up to which counter a run was taken, and its total there.
@@ -141,13 +129,18 @@ impl<'a> Counter<'a> {
         last.map_or((0, 0), |taken| (taken.upto, taken.total))
     }
 
-    fn void_in(&self, run: Run) -> impl Iterator<Item = &Receipt<'a>> {
-        self.receipts.iter().filter(move |receipt| receipt.is_void && receipt.counted_in == Some(run))
+    fn void_in(&self, run: Run) -> impl Iterator<Item = i64> {
+        self.voids.iter().filter(move |void| void.run == run && self.has(void)).map(|void| void.amount)
     }
 
-    fn left_of(&self, tally: &Tally<'_>) -> i128 {
-        let void: i128 = self.void_in(tally.run).map(|receipt| i128::from(receipt.amount)).sum();
-        i128::from(tally.total) - i128::from(self.taken_of(tally.run).1) - void
+    pub(super) fn left_of(&self, tally: &Tally<'_>) -> i128 {
+        let (upto, taken) = self.taken_of(tally.run);
+        if upto >= tally.entry.dot.counter {
+            return 0;
+        }
+        let void: i128 = self.void_in(tally.run).chain(self.void_receipts(tally.run)).map(i128::from).sum();
+        let carried = self.carry_of(tally.run).map_or(0, |carry| carry.total);
+        i128::from(tally.total) + i128::from(carried) - i128::from(taken) - void
     }
 
     /// What is left of the tallies that count.
@@ -155,19 +148,11 @@ impl<'a> Counter<'a> {
         self.tallies.iter().filter(|tally| counts(&tally.entry)).map(|tally| self.left_of(tally)).sum()
     }
 
-    /// Whether every owner has seen the last increment of the run.
-    fn has_ended(&self, tally: &Tally<'_>, author: &Author<'_>) -> bool {
-        let is_followed = |next: &Tally<'_>| next.run.follows(tally.run) && author.is_stable(&next.entry);
-        author.is_stable(&tally.entry)
-            && (author.gone.contains(&tally.run.actor) || self.tallies.iter().any(is_followed))
-    }
-
     /// Whether no tally can arrive any more that needs the note.
     fn is_needless(&self, taken: &Taken<'_>, author: &Author<'_>) -> bool {
-        let mut runs = self.tallies.iter().map(|tally| tally.run).chain(self.taken.iter().map(|other| other.run));
-        (author.is_stable(&taken.entry) || runs.any(|run| run.follows(taken.run)))
-            && !self.tallies.iter().any(|tally| tally.run == taken.run)
-            && !self.receipts.iter().any(|receipt| receipt.is_void && receipt.id == taken.run.id())
+        (author.is_stable(&taken.entry) || self.is_followed(taken.run))
+            && !self.has_run(taken.run)
+            && !self.has_void_takeover(taken.run)
     }
 }
 
@@ -177,76 +162,80 @@ impl Author<'_> {
         let is_own = tally.run.actor == self.dot.actor || mutant("continues the tallies of others");
         is_own && tally.entry.dot.counter > self.knows_after
     }
-
-    fn may_forget(&self, receipt: &Receipt<'_>) -> bool {
-        let is_old = receipt.entry.dot.counter.saturating_add(RECEIPT_US) < self.now_us;
-        is_old && self.is_stable(&receipt.entry) || mutant("forgets receipts at once")
-    }
 }
 
 impl<'a> Draft<'a> {
     fn counter_at(&self, path: &[u8]) -> Counter<'a> {
-        Counter::of(&self.held[entries::at(self.held, path)])
-    }
-
-    /// Whether the increment with this id was carried out before.
-    pub(super) fn has_receipt(&self, id: u64) -> Result<bool, DocumentError> {
-        let ids = self.held.iter().filter(|entry| entry.kind == Kind::Receipt).map(|entry| entry.numbers::<1>()[0]);
-        match ids.filter(|other| Metadata::is_same_request(id, *other)).min_by_key(|other| *other != id) {
-            Some(other) if other != id => Err(DocumentError::KeyReused),
-            found => Ok(found.is_some()),
-        }
+        Counter::of(entries::here(self.held, path))
     }
 
     /// Adds to the tally of the author's instance. `id` is that of a request with an `Idempotency-Key`.
     pub(super) fn increment(&mut self, path: &[u8], amount: i64, id: Option<u64>) -> Result<(), DocumentError> {
         let (counter, author) = (self.counter_at(path), self.author);
-        let kept: Vec<_> = counter.tallies.iter().filter(|tally| self.keeps(&tally.entry)).collect();
-        let own = kept.iter().find(|tally| author.continues(tally));
-        let mut total = i128::from(amount) + own.map_or(0, |tally| i128::from(tally.total));
-        let ended = kept.iter().filter(|tally| !author.continues(tally) && counter.has_ended(tally, author));
-        for tally in ended {
-            reached("tallies taken over");
-            let left = i64::try_from(counter.left_of(tally)).map_err(|_| DocumentError::NotANumber)?;
-            total += i128::from(left);
-            self.discard(&tally.entry);
-            self.discard_taken(&counter, tally.run);
-            counter.void_in(tally.run).for_each(|receipt| self.discard(&receipt.entry));
-            self.add_numbers(path, Kind::Receipt, [tally.run.id(), zigzag(left)]);
-        }
-        let total = i64::try_from(total).map_err(|_| DocumentError::NotANumber)?;
+        let goes_on = |tally: &&Tally<'_>| {
+            author.continues(tally)
+                && self.life.has(&tally.entry)
+                && !counter.is_followed(tally.run)
+                && counter.void_in(tally.run).count() < VOIDS_MAX
+        };
+        let own = counter.tallies.iter().find(goes_on);
+        let total = own.map_or(0, |tally| tally.total).checked_add(amount).ok_or(DocumentError::NotANumber)?;
         let age = own.map_or(0, |tally| author.dot.counter.saturating_sub(tally.run.origin));
         self.add_numbers(path, Kind::Tally, [age, zigzag(total)]);
-        id.into_iter().for_each(|id| self.add_numbers(path, Kind::Receipt, [id, zigzag(amount)]));
         own.into_iter().for_each(|tally| self.discard(&tally.entry));
+        (self.trace.extent, self.counted) = (age, Some(amount));
+        if self.footing.is_exact {
+            self.fold(&counter);
+        } else if let Some(id) = id {
+            self.add_numbers(path, Kind::Receipt, [id, zigzag(amount)]);
+        }
         self.shed_receipts(path, &counter, own.map(|tally| tally.run));
         Ok(())
     }
 
-    /// Removes the author's void receipts once they are old, and its oldest ones if it has too many. The amounts of void ones
-    /// count as taken from then on.
-    fn shed_receipts(&mut self, path: &[u8], counter: &Counter<'a>, run: Option<Run>) {
-        let author = self.author;
-        let mut own: Vec<_> = counter.receipts.iter().filter(|it| it.entry.dot.actor == author.dot.actor).collect();
-        // One more than an increment adds: after a partition, the receipts of both sides must have time to meet.
-        let count = own.len() + 1;
-        let beyond = |most: usize| count.saturating_sub(most).min(2);
-        let excess = |it: &Receipt<'_>| {
-            let is_recent = it.entry.dot.counter.saturating_add(RECENT_US) >= author.now_us;
-            beyond(if author.is_apart || is_recent { RECEIPTS_NEEDED_MAX } else { RECEIPTS_MAX })
-        };
-        own.retain(|it| !it.is_disputed || it.is_void && it.counted_in == run);
-        own.sort_unstable_by_key(|receipt| receipt.entry.dot);
-        let is_due = |(place, it): &(usize, &Receipt<'_>)| *place < excess(it) || it.is_void && author.may_forget(it);
-        let mut void = 0_i64;
-        for (_, receipt) in own.into_iter().enumerate().filter(is_due) {
-            void = void.wrapping_add(if receipt.is_void { receipt.amount } else { 0 });
-            self.discard(&receipt.entry);
+    /// Whether the entry is a tally that has grown since the client has seen it, and still has increments from before.
+    pub(super) fn has_seen_part_of(&self, entry: &Entry<'_>) -> bool {
+        if entry.kind != Kind::Tally || self.has_seen(entry) {
+            return false;
         }
-        if let Some(run) = run.filter(|_| void != 0) {
-            let (upto, total) = counter.taken_of(run);
-            self.note_taken(path, counter, run, upto, total.wrapping_add(void));
+        let run = Tally::of(*entry).run;
+        let (upto, taken) = self.counter_at(entry.path).taken_of(run);
+        // The counter that follows a tally is that of its head.
+        let first_left = Dot { actor: run.actor, counter: run.origin.max(upto.saturating_add(2)) };
+        let may_have_any = self.sight.note(run.id()).map_or(!self.sight.is_complete(), |total| total != taken);
+        may_have_any && self.author.has_seen(first_left)
+    }
+
+    /// Whether the client has seen a run that has not arrived here. Nothing tells to which counter it belongs.
+    pub(super) fn lacks_runs(&self) -> bool {
+        let runs = || self.held.iter().filter(|entry| entry.kind == Kind::Tally).map(|entry| Tally::of(*entry).run);
+        self.is_behind && self.sight.runs().any(|id| !runs().any(|run| run.id() == id))
+    }
+
+    /// Removes those increments of a tally that a client with a context has seen.
+    pub(super) fn take_seen(&mut self, tally: &Tally<'_>, seen: &CausalContext) -> Result<(), DocumentError> {
+        let (entry, counter) = (tally.entry, self.counter_at(tally.entry.path));
+        let (is_seen, total) = (self.has_seen(&entry), self.sight.note(tally.run.id()));
+        let is_partly_seen = self.has_seen_part_of(&entry);
+        // Folded tallies can only go together. Another owner may be folding those that are due.
+        let mut folded =
+            self.due_for_fold(&counter).into_iter().map(|it| it.entry).chain(counter.carries.iter().map(|it| it.entry));
+        let splits_fold = (is_seen || is_partly_seen) && folded.any(|it| !self.has_seen(&it));
+        let is_taken_over = !is_seen && self.sight.runs().any(|id| counter.has_receipt(id));
+        if self.life.has(&entry) && (splits_fold || is_taken_over || is_partly_seen && total.is_none()) {
+            self.refuse()?;
         }
+        if is_seen {
+            self.discard(&entry);
+        }
+        // If this node is behind, the client may have seen more of the run than the tally has.
+        let has_seen_more = self.footing.is_exact && self.is_behind && seen.contains(entry.dot);
+        match total.filter(|_| !is_seen || has_seen_more) {
+            Some(total) => self.take(tally, seen.highest(entry.dot.actor), total),
+            None if is_seen => self.take(tally, entry.dot.counter, tally.total),
+            None => {}
+        }
+        Ok(())
     }
 
     /// Notes that the write removes a tally's increments up to this counter, at which it had this total.
@@ -259,22 +248,30 @@ impl<'a> Draft<'a> {
     }
 
     fn note_taken(&mut self, path: &[u8], counter: &Counter<'a>, run: Run, upto: u64, total: i64) {
-        self.discard_taken(counter, run);
-        self.add_numbers(path, Kind::Taken, [run.actor.0, run.origin, upto, zigzag(total)]);
-    }
-
-    fn discard_taken(&mut self, counter: &Counter<'a>, run: Run) {
         counter.taken.iter().filter(|taken| taken.run == run).for_each(|taken| self.discard(&taken.entry));
+        self.add_numbers(path, Kind::Taken, [run.actor.0, run.origin, upto, zigzag(total)]);
     }
 
     /// Removes the notes and receipts of all counters that have served their purpose.
     pub(super) fn tidy_counters(&mut self) {
         let (author, mut orphans) = (self.author, Vec::new());
         let paths = self.held.chunk_by(|one, other| one.path == other.path);
-        for counter in paths.filter(|here| here[here.len() - 1].kind > Kind::Tally).map(Counter::of) {
-            let forgotten =
-                counter.receipts.iter().filter(|receipt| !receipt.is_disputed && author.may_forget(receipt));
-            forgotten.for_each(|receipt| self.discard(&receipt.entry));
+        for here in paths.filter(|here| here[here.len() - 1].kind > Kind::Tally) {
+            let counter = Counter::of(here);
+            self.forget_receipts(&counter);
+            let is_spent = |entry: &&Entry<'_>| match entry.kind {
+                // The tally can come back as long as the note of its removal is there.
+                Kind::Void => {
+                    let void = Increment::of_void(**entry);
+                    !counter.has(&void) && !(1..void.counter).contains(&counter.taken_of(void.run).0)
+                }
+                Kind::Carry => {
+                    let run = Carry::of(**entry).run;
+                    !counter.has_run(run) || counter.carry_of(run).is_some_and(|best| best.entry != **entry)
+                }
+                _ => false,
+            };
+            here.iter().filter(is_spent).for_each(|entry| self.discard(entry));
             for taken in &counter.taken {
                 if counter.is_needless(taken, author) {
                     self.discard(&taken.entry);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rondo_simulation::mutant;
 
 use super::entries::{self, Entry, Kind};
-use super::life::Head;
+use super::head::Head;
 use super::{Author, DocumentError, Fields, Path, shown};
 use crate::versions::{ActorId, CausalContext, Dot, Metadata, Object};
 
@@ -61,17 +61,18 @@ impl Edit {
         match &self.action {
             _ if held.has_value() && !is_alive => true,
             Action::Refresh => !is_alive,
-            Action::Add(path, _) => shown::number_at(&held.entries(), path).is_err(),
+            Action::Add(path, _) => shown::number_at(&held.entries().to_vec(), path).is_err(),
             Action::Replace(_) | Action::Patch(_) | Action::Delete => false,
         }
     }
 
     /// Whether a blind write would have replaced something of `other`. `written` is the object with that write.
     pub fn has_missed(&self, written: &Object, other: &Object) -> bool {
-        let entries = other.entries();
+        let entries = other.as_document().entries.to_vec();
         let is_unseen = |entry: &Entry<'_>| !written.context.contains(entry.dot);
-        let set_at = |head: &Entry<'_>| (head.kind == Kind::Head).then(|| Head::of(*head).life.set_at);
-        let own_set_at = written.entries().iter().find_map(set_at);
+        let set_at =
+            |head: &Entry<'_>| (head.kind == Kind::Head).then(|| Head::read(*head).map_or(0, |it| it.span.set_at));
+        let own_set_at = written.entries().iter().find_map(|entry| set_at(&entry));
         let mut targets = self.action.targets(&entries).into_iter().flatten().map(|place| &entries[place]);
         targets.any(|entry| entry.is_replaceable() && is_unseen(entry))
             || !self.keeps_lifetime && entries.iter().any(|entry| set_at(entry) > own_set_at && is_unseen(entry))
@@ -102,6 +103,18 @@ impl Edit {
 }
 
 impl Action {
+    /// Whether the action leaves no object at this path.
+    pub(super) fn removes_object(&self, path: &[u8]) -> bool {
+        match self {
+            Self::Delete => true,
+            Self::Replace(fields) => !fields.0.iter().any(|field| field.kind == Kind::Object && field.path == path),
+            Self::Patch(fields) => {
+                fields.0.iter().any(|field| field.kind != Kind::Object && path.starts_with(field.path))
+            }
+            Self::Add(..) | Self::Refresh => false,
+        }
+    }
+
     /// The places of the entries that the action replaces if its client has seen them (D1).
     pub(super) fn targets(&self, entries: &[Entry<'_>]) -> Vec<Range<usize>> {
         let of_field = |field: Entry<'_>| match field.kind {

@@ -6,16 +6,23 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use super::PATH_BYTES_MAX;
+use super::head::Head;
 use crate::versions::wire::{Reader, Sink};
 use crate::versions::{ActorId, CausalContext, Dot, EnvelopeError, envelope};
 
 /// What an entry says. The entries of a path are in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// A write that no other one has seen, with the lifetime ([`life`](super::life)).
+    /// A write that no other one has seen, with the lifetime ([`head`](super::head)).
     Head,
     /// The same for a write that has left no field.
     Deletion,
+    /// Keeps a lifetime in force. A write that sets another one, or deletes the document, removes it.
+    Term,
+    /// Marks a PUT that has written only what its client had changed.
+    Saved,
+    /// Marks the last write that has removed a field.
+    Pruned,
     /// The user's metadata.
     Meta,
     /// An object is here, even if it has no members.
@@ -24,16 +31,19 @@ pub(super) enum Kind {
     Value,
     /// A value of a PUT whose client may not have changed it. A concurrent value wins against it.
     Doubtful,
-    /// The three parts of a [counter](super::counter).
+    /// The parts of a [counter](super::counter).
     Tally,
     Taken,
     Receipt,
+    Void,
+    Carry,
     /// A `null` in a patch. It is never stored.
     Removal,
 }
 
 impl Kind {
-    const STORED: [Self; 9] = [
+    /// The place of a kind is its stored byte.
+    const STORED: [Self; 14] = [
         Self::Head,
         Self::Deletion,
         Self::Meta,
@@ -43,10 +53,24 @@ impl Kind {
         Self::Tally,
         Self::Taken,
         Self::Receipt,
+        Self::Term,
+        Self::Saved,
+        Self::Pruned,
+        Self::Void,
+        Self::Carry,
     ];
 
     pub(super) fn is_head(self) -> bool {
         self <= Self::Deletion
+    }
+
+    /// Whether a summary has it.
+    pub(super) fn is_summarized(self) -> bool {
+        self <= Self::Term
+    }
+
+    pub(super) fn is_value(self) -> bool {
+        matches!(self, Self::Value | Self::Doubtful)
     }
 
     /// Whether readers get something of it.
@@ -84,10 +108,11 @@ impl Entry<'_> {
         let numbers = match self.kind {
             Kind::Value | Kind::Doubtful | Kind::Removal => return Ok(()),
             Kind::Meta => return envelope::decode_user(self.data).map(drop),
-            Kind::Object => 0,
+            Kind::Head | Kind::Deletion => return Head::read(*self).map(drop),
+            Kind::Object | Kind::Term | Kind::Saved | Kind::Pruned => 0,
             Kind::Tally | Kind::Receipt => 2,
-            Kind::Taken => 4,
-            Kind::Head | Kind::Deletion => 5,
+            Kind::Taken | Kind::Void => 4,
+            Kind::Carry => 5,
         };
         let mut reader = Reader::new(self.data);
         (0..numbers).try_for_each(|_| reader.varint().map(drop))?;
@@ -104,6 +129,23 @@ pub(super) fn at(entries: &[Entry<'_>], path: &[u8]) -> Range<usize> {
 pub(super) fn within(entries: &[Entry<'_>], path: &[u8]) -> Range<usize> {
     let start = entries.partition_point(|entry| entry.path < path);
     start..start + entries[start..].partition_point(|entry| entry.path.starts_with(path))
+}
+
+/// The entries at a path.
+pub(super) fn here<'a, 'b>(entries: &'b [Entry<'a>], path: &[u8]) -> &'b [Entry<'a>] {
+    &entries[at(entries, path)]
+}
+
+/// Whether there is a field at a path or below it.
+pub(super) fn has_field(entries: &[Entry<'_>], path: &[u8]) -> bool {
+    entries[within(entries, path)].iter().any(|entry| entry.kind.is_field())
+}
+
+/// The data of an entry with these [numbers](Entry::numbers).
+pub(super) fn varints<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
+    let mut data = Vec::with_capacity(10 * N);
+    numbers.into_iter().for_each(|number| data.put_varint(number));
+    data
 }
 
 /// Entries in two allocations. Those of a document are sorted.
@@ -188,7 +230,7 @@ impl Entries {
             let place = place.expect("a document's context covers the dots of its entries");
             sink.put_varint(shared as u64);
             sink.put_sized(&path[shared..]);
-            sink.put_u8(kind as u8);
+            sink.put_u8(Kind::STORED.iter().position(|it| *it == kind).expect("a removal is never stored") as u8);
             sink.put_varint(place as u64);
             sink.put_varint(actors[place].1 - dot.counter);
             sink.put_sized(data);

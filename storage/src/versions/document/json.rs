@@ -32,7 +32,7 @@ impl Fields {
 
     /// See [`Object::sight`](crate::versions::Object::sight).
     pub fn sight(&self) -> Vec<u8> {
-        sight::of_entries(&self.0.to_vec())
+        sight::of_fields(&self.0.to_vec())
     }
 
     /// `null`: what a member with that value is.

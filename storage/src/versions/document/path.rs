@@ -56,6 +56,18 @@ pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..path.len()).filter(|&end| end == 0 || path[end - 1] == 0).map(|end| &path[..end])
 }
 
+/// The paths of the objects that enclose any of these fields, sorted.
+pub(super) fn enclosing<'a>(fields: impl Iterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
+    let (mut objects, mut before) = (Vec::new(), &[][..]);
+    for field in fields {
+        objects.extend(ancestors(field).filter(|object| object.len() >= before.len() || !before.starts_with(object)));
+        before = field;
+    }
+    objects.sort_unstable();
+    objects.dedup();
+    objects
+}
+
 pub(super) fn pointer(path: &[u8]) -> String {
     let escaped = |step| String::from_utf8_lossy(&Vec::from_iter(name(step))).replace('~', "~0").replace('/', "~1");
     steps(path).flat_map(|step| ["/".to_owned(), escaped(step)]).collect()

@@ -23,13 +23,24 @@ pub(super) struct Node<'a> {
 /// The nodes of a document, sorted by path. An object with members may have no node of its own.
 pub(super) fn nodes<'a>(entries: &[Entry<'a>]) -> Vec<Node<'a>> {
     let life = Life::of(entries.iter().copied());
+    nodes_where(entries, |entry| life.shows(entry))
+}
+
+/// The nodes of a document if only some entries `count`.
+pub(super) fn nodes_where<'a>(entries: &[Entry<'a>], counts: impl Fn(&Entry<'_>) -> bool) -> Vec<Node<'a>> {
     let mut nodes = Vec::<Node<'a>>::with_capacity(entries.len());
     for here in entries.chunk_by(|one, other| one.path == other.path).rev() {
         let has_members = nodes.last().is_some_and(|next| next.path.starts_with(here[0].path));
-        nodes.extend(node(here, has_members, |entry| life.shows(entry)));
+        nodes.extend(node(here, has_members, &counts));
     }
     nodes.reverse();
     nodes
+}
+
+/// The values and the empty objects.
+pub(super) fn leaves<'a, 'b>(nodes: &'b [Node<'a>]) -> impl Iterator<Item = &'b Node<'a>> {
+    let has_members = |at: usize| nodes.get(at + 1).is_some_and(|next| next.path.starts_with(nodes[at].path));
+    (0..nodes.len()).filter(move |at| !has_members(*at)).map(|at| &nodes[at])
 }
 
 /// Decides among the entries of one path, of which only some `count`. An object wins against values, and the latest value
@@ -37,7 +48,7 @@ pub(super) fn nodes<'a>(entries: &[Entry<'a>]) -> Vec<Node<'a>> {
 pub(super) fn node<'a>(here: &[Entry<'a>], has_members: bool, counts: impl Fn(&Entry<'_>) -> bool) -> Option<Node<'a>> {
     let path = here.iter().find(|entry| counts(entry))?.path;
     let has = |kind| here.iter().any(|entry| entry.kind == kind && counts(entry));
-    let is_plain = |entry: &&Entry<'_>| matches!(entry.kind, Kind::Value | Kind::Doubtful) && counts(entry);
+    let is_plain = |entry: &&Entry<'_>| entry.kind.is_value() && counts(entry);
     let mut plain: SmallVec<[_; 2]> = here.iter().filter(is_plain).collect();
     plain.sort_by_key(|entry| (entry.kind, std::cmp::Reverse(entry.rank())));
     let mut values = SmallVec::<[Cow<'a, [u8]>; 2]>::new();
@@ -58,7 +69,7 @@ pub(super) fn node<'a>(here: &[Entry<'a>], has_members: bool, counts: impl Fn(&E
     Some(Node { path, value, others: values.collect() })
 }
 
-fn whole(text: &[u8]) -> Option<i128> {
+pub(super) fn whole(text: &[u8]) -> Option<i128> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 

@@ -1,4 +1,4 @@
-//! What a client has seen of a document, as hashes that travel with its context (D3).
+//! What a client has seen of a document, as hashes and notes that travel with its context (D3). Bytes: `docs/formats.md`.
 //!
 //! A context says which writes the client has seen, but not their values, and the coordinator has lost those that were
 //! replaced since. Without the hashes it could not tell a field that the client adds from one that another has removed.
@@ -6,87 +6,174 @@
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::counter::Tally;
-use super::entries::{Entry, Kind};
-use super::shown::{self, Node};
+use super::entries::{self, Entry, Kind};
+use super::life::Life;
+use super::shown::{self, Node, leaves};
+use super::{path, spelling};
 use crate::versions::wire::{Reader, Sink, from_zigzag, zigzag};
 
 /// With this many values or more, a hash stands for a group of them.
 const GROUPS: usize = 256;
-/// The most tallies whose totals a client gets.
-const TALLIES_MAX: usize = 32;
+/// Beyond this length a sight gets no further notes. The rest of a token is for the context.
+const BYTES_MAX: usize = 2_000;
+/// The most values of one group among which the unchanged ones are found by trying.
+const DOUBTS_MAX: usize = 6;
 
-/// The hashes of a document's values, and the totals of its tallies.
+/// The notes with a lower id have the total of a [run](super::counter::Run::id). This one has the number of values.
+const VALUES: u64 = 1 << 63;
+/// This note says that no other one was left out.
+const COMPLETE: u64 = VALUES + 1;
+
 #[derive(Debug, Default)]
 pub(super) struct Sight {
     /// Sorted if there are fewer than [`GROUPS`]. Otherwise the sum for each group.
     hashes: Vec<u32>,
-    totals: Vec<(u64, i64)>,
+    notes: Vec<(u64, i64)>,
 }
 
-/// Encodes the sight of a client that has got these entries.
+/// Encodes the sight of a client that has sent these fields.
+pub(super) fn of_fields(fields: &[Entry<'_>]) -> Vec<u8> {
+    encode(&shown::nodes(fields), std::iter::empty())
+}
+
+/// Encodes the sight of a client that has read these entries.
 pub(super) fn of_entries(entries: &[Entry<'_>]) -> Vec<u8> {
-    let nodes = shown::nodes(entries);
-    let mut hashes: Vec<u32> = leaves(&nodes).map(hash).collect();
-    hashes.sort_unstable();
-    if hashes.len() >= GROUPS {
-        hashes = groups(&nodes);
+    let (life, nodes) = (Life::of(entries.iter().copied()), shown::nodes(entries));
+    let tallies = entries.iter().filter(|it| it.kind == Kind::Tally && life.has(it)).map(|it| Tally::of(*it));
+    let count = |path| entries::here(entries, path).iter().filter(|it| it.kind == Kind::Object && life.has(it)).count();
+    let objects = path::enclosing(nodes.iter().map(|node| node.path));
+    let unusual =
+        objects.into_iter().map(|path| (object_id(path), count(path) as i64)).filter(|(_, count)| *count != 1);
+    encode(&nodes, tallies.map(|tally| (tally.run.id(), tally.total)).chain(unusual).chain([(COMPLETE, 0)]))
+}
+
+fn encode(nodes: &[Node<'_>], notes: impl Iterator<Item = (u64, i64)>) -> Vec<u8> {
+    let mut hashes: Vec<u32> = leaves(nodes).map(hash).collect();
+    let values = hashes.len();
+    if values >= GROUPS {
+        hashes = sums(leaves(nodes), hash);
+    } else {
+        let respelled = leaves(nodes).map(literal_hash).zip(hashes.clone()).filter(|(literal, hash)| literal != hash);
+        hashes.extend(respelled.map(|(literal, _)| literal).take(GROUPS - 1 - values));
+        hashes.sort_unstable();
     }
     let mut out = Vec::new();
     out.put_varint(hashes.len() as u64);
     hashes.iter().for_each(|hash| out.put(&hash.to_le_bytes()));
-    for entry in entries.iter().filter(|entry| entry.kind == Kind::Tally).take(TALLIES_MAX) {
-        let tally = Tally::of(*entry);
-        out.put_u64(tally.run.id());
-        out.put_varint(zigzag(tally.total));
+    for (id, number) in notes.chain([(VALUES, values as i64)]) {
+        if out.len() <= BYTES_MAX || id == VALUES {
+            out.put_u64(id);
+            out.put_varint(zigzag(number));
+        }
     }
     out
 }
 
-/// The values and the empty objects.
-fn leaves<'a, 'b>(nodes: &'b [Node<'a>]) -> impl Iterator<Item = &'b Node<'a>> {
-    let has_members = |at: usize| nodes.get(at + 1).is_some_and(|next| next.path.starts_with(nodes[at].path));
-    (0..nodes.len()).filter(move |at| !has_members(*at)).map(|at| &nodes[at])
+fn hash(leaf: &Node<'_>) -> u32 {
+    xxh3_64_with_seed(&spelling::normal(leaf.value.as_deref().unwrap_or_default()), xxh3_64(leaf.path)) as u32
 }
 
-fn hash(leaf: &Node<'_>) -> u32 {
+/// The hash that nodes of the release before make and look for.
+fn literal_hash(leaf: &Node<'_>) -> u32 {
     xxh3_64_with_seed(leaf.value.as_deref().unwrap_or_default(), xxh3_64(leaf.path)) as u32
+}
+
+fn object_id(path: &[u8]) -> u64 {
+    xxh3_64(path) | VALUES
 }
 
 fn group(leaf: &Node<'_>) -> usize {
     xxh3_64(leaf.path) as usize % GROUPS
 }
 
-fn groups(nodes: &[Node<'_>]) -> Vec<u32> {
+fn sums<'a>(leaves: impl Iterator<Item = &'a Node<'a>>, hash: fn(&Node<'_>) -> u32) -> Vec<u32> {
     let mut sums = vec![0_u32; GROUPS];
-    leaves(nodes).for_each(|leaf| sums[group(leaf)] = sums[group(leaf)].wrapping_add(hash(leaf)));
+    leaves.for_each(|leaf| sums[group(leaf)] = sums[group(leaf)].wrapping_add(hash(leaf)));
     sums
 }
 
 impl Sight {
-    /// Reads what [`of_entries`] writes. Anything else says nothing.
+    /// Reads what [`encode`] writes. Anything else says nothing.
     pub(super) fn read(bytes: &[u8]) -> Self {
         let read = |mut reader: Reader<'_>| {
             let count = reader.count(4).ok().filter(|count| *count <= GROUPS)?;
             let hashes = reader.take(4 * count).ok()?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
-            let total = || Some((reader.u64().ok()?, from_zigzag(reader.varint().ok()?)));
-            Some(Self { hashes, totals: std::iter::from_fn(total).take(TALLIES_MAX).collect() })
+            let note = || Some((reader.u64().ok()?, from_zigzag(reader.varint().ok()?)));
+            Some(Self { hashes, notes: std::iter::from_fn(note).collect() })
         };
         read(Reader::new(bytes)).unwrap_or_default()
     }
 
-    /// The total that the client has seen of this tally's run.
-    pub(super) fn total_of(&self, tally: &Tally<'_>) -> Option<i64> {
-        self.totals.iter().find(|(id, _)| *id == tally.run.id()).map(|(_, total)| *total)
+    pub(super) fn is_empty(&self) -> bool {
+        self.hashes.is_empty()
     }
 
-    /// Each value and empty object that the client sends, and whether it has seen the same, if that is known.
-    pub(super) fn compare<'a, 'b>(&self, sent: &'b [Node<'a>]) -> Vec<(&'b Node<'a>, Option<bool>)> {
-        let sums = if self.hashes.len() == GROUPS { groups(sent) } else { Vec::new() };
-        let is_unchanged = |leaf: &Node<'_>| match self.hashes.len() {
-            0 => None,
-            GROUPS => (sums[group(leaf)] == self.hashes[group(leaf)]).then_some(true),
-            _ => Some(self.hashes.binary_search(&hash(leaf)).is_ok()),
+    pub(super) fn note(&self, id: u64) -> Option<i64> {
+        self.notes.iter().find(|(other, _)| *other == id).map(|(_, number)| *number)
+    }
+
+    /// The ids of the runs whose totals it has.
+    pub(super) fn runs(&self) -> impl Iterator<Item = u64> {
+        self.notes.iter().map(|(id, _)| *id).filter(|id| *id < VALUES)
+    }
+
+    /// Whether the client has seen no other runs.
+    pub(super) fn is_complete(&self) -> bool {
+        self.note(COMPLETE).is_some()
+    }
+
+    /// How many values the client has seen at least.
+    pub(super) fn values(&self) -> usize {
+        self.note(VALUES).map_or(self.hashes.len(), |count| count as usize)
+    }
+
+    /// How many entries of [`Kind::Object`] the client has seen of one of its objects. 0 if that is not known.
+    pub(super) fn object_entries(&self, path: &[u8]) -> usize {
+        self.note(object_id(path)).map_or(self.is_complete().into(), |count| count as usize)
+    }
+
+    /// Whether the client has left each value unchanged, if that is known. `intact` makes the nodes that are still as the client
+    /// has seen them.
+    pub(super) fn compare<'a>(&self, sent: &[&Node<'_>], intact: impl FnOnce() -> Vec<Node<'a>>) -> Vec<Option<bool>> {
+        if (1..GROUPS).contains(&self.hashes.len()) {
+            let has = |hash| self.hashes.binary_search(&hash).is_ok();
+            return sent.iter().map(|leaf| Some(has(literal_hash(leaf)) || has(hash(leaf)))).collect();
+        }
+        let intact = intact();
+        let by_value = |leaf: &&Node<'_>| {
+            let seen = &intact[intact.binary_search_by_key(&leaf.path, |node| node.path).ok()?];
+            Some(spelling::is_same(seen.value.as_deref(), leaf.value.as_deref()))
         };
-        leaves(sent).map(|leaf| (leaf, is_unchanged(leaf))).collect()
+        let mut verdicts: Vec<_> = sent.iter().map(by_value).collect();
+        if !self.is_empty() {
+            self.compare_groups(sent, &intact, &mut verdicts);
+        }
+        verdicts
+    }
+
+    /// What is left of a group's sum without its intact values stands for those that were replaced meanwhile. If some of the
+    /// values in doubt add up to that, they are unchanged, and the others are new.
+    fn compare_groups(&self, sent: &[&Node<'_>], intact: &[Node<'_>], verdicts: &mut [Option<bool>]) {
+        let of_sent = [hash, literal_hash].map(|hash| sums(sent.iter().copied(), hash));
+        let of_intact = sums(leaves(intact), hash);
+        let mut doubts = vec![Vec::new(); GROUPS];
+        for (place, group) in sent.iter().map(|leaf| group(leaf)).enumerate() {
+            if of_sent.iter().any(|sums| sums[group] == self.hashes[group]) {
+                verdicts[place] = Some(true);
+            } else if verdicts[place].is_none() {
+                doubts[group].push(place);
+            }
+        }
+        for (group, places) in doubts.iter().enumerate() {
+            let is_in = |subset: usize, bit: usize| bit < DOUBTS_MAX && subset >> bit & 1 == 1;
+            let hashes: Vec<u32> = places.iter().take(DOUBTS_MAX).map(|place| hash(sent[*place])).collect();
+            let adds_up = |subset: &usize| {
+                let chosen = (0..hashes.len()).filter(|bit| is_in(*subset, *bit));
+                chosen.fold(of_intact[group], |sum, bit| sum.wrapping_add(hashes[bit])) == self.hashes[group]
+            };
+            if let Some(subset) = (0..1 << hashes.len()).find(adds_up) {
+                places.iter().enumerate().for_each(|(bit, place)| verdicts[*place] = Some(is_in(subset, bit)));
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@ use crate::versions::{ActorId, CausalContext, Dot, Object, Receipt, Receipts, Si
 
 impl Object {
     /// The receipts that this object has after a merge with `other`. `None` if neither has any.
-    pub(super) fn receipts_with(&self, other: &Self) -> Option<Receipts> {
+    pub(in crate::versions) fn receipts_with(&self, other: &Self) -> Option<Receipts> {
         self.receipts.as_ref().or(other.receipts.as_ref())?;
         // The lesser version of a register may be one that no majority has accepted, so its receipts do not count.
         let (own, theirs) = (self.context.highest(ActorId::REGISTER), other.context.highest(ActorId::REGISTER));
@@ -46,11 +46,18 @@ impl Object {
     /// The dots of a version and of its twins.
     pub fn attempts_of(&self, dot: Dot) -> impl Iterator<Item = Dot> {
         let own = self.all().find(|s| s.dot == dot);
-        self.all().filter(move |s| s.dot == dot || own.is_some_and(|own| own.is_twin_of(s))).map(|s| s.dot)
+        let versions = self.all().filter(move |s| s.dot == dot || own.is_some_and(|own| own.is_twin_of(s)));
+        // A document has only one version, so its receipts name the others.
+        let receipts = if self.is_document() { self.receipts() } else { Receipts::default() };
+        let edits = receipts.twins().filter(|attempts| attempts.iter().any(|attempt| attempt.dot == dot)).flatten();
+        versions.map(|s| s.dot).chain(Vec::from_iter(edits.map(|attempt| attempt.dot)))
     }
 
     /// Takes a version out of a client's context, so that a write with that context does not replace it.
     pub fn withhold(&self, dot: Dot, context: &mut CausalContext) {
+        if self.is_document() {
+            *context = CausalContext::default();
+        }
         self.attempts_of(dot).for_each(|dot| context.remove(dot));
     }
 

@@ -12,8 +12,9 @@ use crate::versions::{ActorId, Dot, EnvelopeError, Object};
 const REPEATED: u64 = 1;
 const SUPERSEDED: u64 = 2;
 const NUMBER: u64 = 4;
+const TRACE: u64 = 8;
 /// The index of the actor stands above the flags.
-const FLAG_BITS: u32 = 3;
+const FLAG_BITS: u32 = 4;
 /// The smallest receipt: flags, id, time, counter.
 const RECEIPT_BYTES_MIN: usize = 1 + 8 + 1 + 1;
 
@@ -47,9 +48,10 @@ impl Receipts {
         out.put_varint(self.settled_us);
         out.put_varint(self.kept.len() as u64);
         let (mut actors, mut before) = (SmallVec::<[ActorId; 8]>::new(), (0, 0));
-        for &Receipt { at_us, id, dot, number, is_repeated, is_superseded } in &self.kept {
+        for &Receipt { at_us, id, dot, number, trace, is_repeated, is_superseded } in &self.kept {
             let place = actors.iter().position(|actor| *actor == dot.actor).unwrap_or(actors.len());
-            let flags = [(is_repeated, REPEATED), (is_superseded, SUPERSEDED), (number.is_some(), NUMBER)];
+            let flags =
+                [(is_repeated, REPEATED), (is_superseded, SUPERSEDED), (number.is_some(), NUMBER), (trace != 0, TRACE)];
             out.put_varint(
                 flags.iter().fold((place as u64) << FLAG_BITS, |all, (has, flag)| all | if *has { *flag } else { 0 }),
             );
@@ -61,6 +63,9 @@ impl Receipts {
             out.put_varint(at_us - before.0);
             out.put_varint(zigzag(dot.counter.wrapping_sub(base(dot.actor, at_us, before.1)) as i64));
             number.into_iter().for_each(|number| out.put_varint(zigzag(number)));
+            if trace != 0 {
+                out.put_varint(trace);
+            }
             before = (at_us, dot.counter);
         }
         out.into()
@@ -82,8 +87,9 @@ impl Receipts {
             let (id, at_us) = (reader.u64()?, reader.varint()?.saturating_add(before.0));
             let counter = base(actor, at_us, before.1).wrapping_add_signed(from_zigzag(reader.varint()?));
             let number = (flags & NUMBER != 0).then(|| reader.varint().map(from_zigzag)).transpose()?;
+            let trace = if flags & TRACE != 0 { reader.varint()? } else { 0 };
             let (is_repeated, is_superseded) = (flags & REPEATED != 0, flags & SUPERSEDED != 0);
-            kept.push(Receipt { at_us, id, dot: Dot { actor, counter }, number, is_repeated, is_superseded });
+            kept.push(Receipt { at_us, id, dot: Dot { actor, counter }, number, trace, is_repeated, is_superseded });
         }
         reader.end().map(|()| Self { kept, forgotten, settled_us })
     }

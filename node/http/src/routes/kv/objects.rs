@@ -273,6 +273,7 @@ impl From<DocumentError> for Problem {
             DocumentError::TooLarge => Kind::ValueTooLarge,
             DocumentError::NotANumber => Kind::NotANumber,
             DocumentError::Missing => Kind::NoSuchKey,
+            DocumentError::ContextTooOld => Kind::ContextTooOld,
             DocumentError::KeyReused => Kind::IdempotencyKeyReused,
         };
         Self::new(kind, error.to_string())

@@ -17,7 +17,7 @@ errors:
       allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum
       retryable: false
   Siblings:
-    problems: [siblings, not-json]
+    problems: [siblings, not-json, context-too-old]
     description: The key has several versions. A write with the context of this response resolves them.
     headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Siblings: $Siblings, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum}
     required: [context, siblings]
@@ -25,10 +25,10 @@ errors:
     problems: [not-a-number, not-json]
     description: The value is not a whole number, or the sum would be out of range.
   TooManySiblings:
-    problems: [too-many-siblings]
+    problems: [too-many-siblings, context-too-old]
     description: >-
       The key would have more versions than the bucket's `max_siblings`. A write with the context of this response
-      resolves them.
+      resolves them. With `context-too-old`, a document has changed too much for the context of the write: read it again.
     headers: {Rondo-Context: $Context}
     required: [context]
   NoSuchFile: {problems: [no-such-route], description: The console has no such file.}
