@@ -30,7 +30,6 @@ errors:
       The key would have more versions than the bucket's `max_siblings`. A write with the context of this response
       resolves them. With `context-too-old`, a document has changed too much for the context of the write: read it again.
     headers: {Rondo-Context: $Context}
-    required: [context]
   NoSuchFile: {problems: [no-such-route], description: The console has no such file.}
   NoSuchMember: {problems: [no-such-member], description: No member has this name or id.}
   BackupRefused:
