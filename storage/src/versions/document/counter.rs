@@ -133,7 +133,7 @@ impl<'a> Counter<'a> {
         self.voids.iter().filter(move |void| void.run == run && self.has(void)).map(|void| void.amount)
     }
 
-    pub(super) fn left_of(&self, tally: &Tally<'_>) -> i128 {
+    fn left_of(&self, tally: &Tally<'_>) -> i128 {
         let (upto, taken) = self.taken_of(tally.run);
         if upto >= tally.entry.dot.counter {
             return 0;
@@ -208,8 +208,12 @@ impl<'a> Draft<'a> {
 
     /// Whether the client has seen a run that has not arrived here. Nothing tells to which counter it belongs.
     pub(super) fn lacks_runs(&self) -> bool {
+        self.is_behind && self.has_seen_other_runs()
+    }
+
+    fn has_seen_other_runs(&self) -> bool {
         let runs = || self.held.iter().filter(|entry| entry.kind == Kind::Tally).map(|entry| Tally::of(*entry).run);
-        self.is_behind && self.sight.runs().any(|id| !runs().any(|run| run.id() == id))
+        self.sight.runs().any(|id| !runs().any(|run| run.id() == id))
     }
 
     /// Removes those increments of a tally that a client with a context has seen.
@@ -220,7 +224,9 @@ impl<'a> Draft<'a> {
         // Folded tallies can only go together. Another owner may be folding those that are due.
         let mut folded =
             self.due_for_fold(&counter).into_iter().map(|it| it.entry).chain(counter.carries.iter().map(|it| it.entry));
-        let splits_fold = (is_seen || is_partly_seen) && folded.any(|it| !self.has_seen(&it));
+        let may_have_seen_folded =
+            || if self.sight.is_complete() { self.has_seen_other_runs() } else { !seen.is_empty() };
+        let splits_fold = folded.any(|it| !self.has_seen(&it)) && (is_seen || is_partly_seen || may_have_seen_folded());
         let is_taken_over = !is_seen && self.sight.runs().any(|id| counter.has_receipt(id));
         if self.life.has(&entry) && (splits_fold || is_taken_over || is_partly_seen && total.is_none()) {
             self.refuse()?;

@@ -12,7 +12,7 @@ use super::life::Life;
 use super::sight::Sight;
 use super::twins::{self, Trace};
 use super::{Action, Author, DocumentError, Edit, Fields, Footing, Path, path, shown};
-use crate::versions::{CausalContext, Dot, Metadata, Object, envelope};
+use crate::versions::{CausalContext, Dot, Metadata, Object, Receipts, envelope};
 
 /// How many entries of [`Kind::Object`] a write leaves at one path. Each concurrent creation of the object adds one.
 const OBJECT_ENTRIES_MAX: usize = 16;
@@ -26,6 +26,7 @@ pub(super) struct Draft<'a> {
     pub(super) footing: Footing,
     edit: &'a Edit,
     pub(super) sight: Sight,
+    receipts: Receipts,
     /// The other attempts of the requests that the client has seen.
     twins: CausalContext,
     /// Whether the document had fields before the write.
@@ -53,6 +54,7 @@ impl<'a> Draft<'a> {
     ) -> Self {
         let mut unsettled = author.seen.cloned().unwrap_or_default();
         unsettled.settle(author.stable);
+        let receipts = object.receipts();
         Self {
             held,
             life,
@@ -60,7 +62,8 @@ impl<'a> Draft<'a> {
             footing,
             edit,
             sight: Sight::read(&edit.sight),
-            twins: author.seen.map(|seen| twins::of_seen(seen, &object.receipts())).unwrap_or_default(),
+            twins: author.seen.map(|seen| twins::of_seen(seen, &receipts)).unwrap_or_default(),
+            receipts,
             is_alive: held.iter().any(|entry| life.shows(entry)),
             is_behind: !object.context.covers(&unsettled),
             spared: Vec::new(),
@@ -194,8 +197,8 @@ impl<'a> Draft<'a> {
     /// Whether the client has seen the entry, or its twin. A tally also has the earlier increments of its instance.
     pub(super) fn has_seen(&self, entry: &Entry<'_>) -> bool {
         let has_seen_earlier = || {
-            let head = self.life.heads.iter().find(|head| fields_dot(head.dot) == entry.dot);
-            head.is_some_and(|head| head.follows(|previous| self.author.has_seen(fields_dot(previous))))
+            let mut heads = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
+            heads.any(|head| head.follows(&self.receipts, |earlier| self.author.has_seen(fields_dot(earlier))))
         };
         self.author.has_seen(entry.dot)
             || self.twins.contains(entry.dot) && (entry.kind != Kind::Tally || has_seen_earlier())

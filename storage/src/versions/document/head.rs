@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use super::entries::{Entry, Kind};
 use crate::versions::wire::{self, Reader, Sink};
-use crate::versions::{CausalContext, Dot, EnvelopeError};
+use crate::versions::{CausalContext, Dot, EnvelopeError, Receipts};
 
 /// The time from the creation of a document to its expiry. Times are in µs since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(super) struct Head {
 pub(super) struct Lineage {
     /// The writes of its life, including itself.
     pub(super) writes: CausalContext,
-    /// The counter of its instance's previous write among them, or 0.
+    /// The counter of its instance's previous write among them, or 0. Writes that have a twin are passed over.
     pub(super) previous: u64,
     /// The expiry that it would have set if it had created the document.
     pub(super) own_expires_us: u64,
@@ -111,9 +111,17 @@ impl Head {
         self.lineage.as_ref().map_or(dot.counter >= self.span.since, |lineage| lineage.writes.contains(dot))
     }
 
-    /// Whether `knows` holds for the previous write of the head's instance, if there is one.
-    pub(super) fn follows(&self, knows: impl Fn(Dot) -> bool) -> bool {
-        self.lineage.as_ref().is_some_and(|it| it.previous == 0 || knows(Dot { counter: it.previous, ..self.dot }))
+    /// Whether `knows` holds for all earlier requests that the head's instance has carried out, in one of their attempts.
+    pub(super) fn follows(&self, receipts: &Receipts, knows: impl Fn(Dot) -> bool) -> bool {
+        let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };
+        let is_passed = |dot: Dot| dot.actor == self.dot.actor && dot.counter > *previous && writes.contains(dot);
+        let mut passed = receipts.twins().filter(|attempts| attempts.iter().any(|it| is_passed(it.dot)));
+        (*previous == 0 || knows(Dot { counter: *previous, ..self.dot }))
+            && passed.all(|attempts| attempts.iter().any(|it| knows(it.dot)))
+    }
+
+    pub(super) fn has_twin(&self, receipts: &Receipts) -> bool {
+        receipts.twins().any(|attempts| attempts[0].id == self.write_id)
     }
 }
 

@@ -106,8 +106,40 @@ impl<'a> Side<'a> {
             entries::here(self.entries, path).iter().any(is_gone) || !entries::has_field(other.entries, path)
         };
         let torn = torn_objects(&saved, self.entries, merged, is_removed);
-        let is_torn = |entry: &Entry<'_>| torn.iter().any(|object| entry.path.starts_with(object));
-        saved.iter().copied().filter(is_torn).inspect(|_| reached("dropped fragments")).collect()
+        if torn.is_empty() {
+            return Vec::new();
+        }
+        reached("dropped fragments");
+        let is_torn = |path: &[u8]| torn.iter().any(|object| path.starts_with(object));
+        let mut intact = path::enclosing(saved.iter().map(|entry| entry.path));
+        intact.retain(|object| self.is_intact(object, &saved, merged));
+        let is_kept = |entry: &Entry<'_>| path::parent(entry.path).is_some_and(|it| intact.binary_search(&it).is_ok());
+        let mut lost = Vec::from_iter(saved.iter().copied().filter(|entry| is_torn(entry.path) && !is_kept(entry)));
+        // An object whose last members go is not left empty.
+        for object in path::enclosing(lost.iter().map(|entry| entry.path)).into_iter().rev().filter(|it| is_torn(it)) {
+            let is_member = |it: &Entry<'_>| it.path != object && it.kind.is_field() && lost.binary_search(it).is_err();
+            if !merged[entries::within(merged, object)].iter().any(is_member) {
+                for entry in entries::here(self.entries, object).iter().filter(|entry| entry.kind == Kind::Object) {
+                    lost.insert(lost.partition_point(|it| it < entry), *entry);
+                }
+            }
+        }
+        lost
+    }
+
+    /// Whether a write that the removal has not seen has made the object too, and it has lost none of its own values.
+    fn is_intact(self, object: &[u8], saved: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
+        let is_made = |it: &Entry<'_>| {
+            it.kind == Kind::Object && saved.binary_search(it).is_err() && merged.binary_search(it).is_ok()
+        };
+        let is_lost = |it: &Entry<'_>| {
+            it.kind.is_field()
+                && it.kind != Kind::Object
+                && path::parent(it.path) == Some(object)
+                && !entries::has_field(merged, it.path)
+        };
+        entries::here(self.entries, object).iter().any(is_made)
+            && !self.entries[entries::within(self.entries, object)].iter().any(is_lost)
     }
 }
 

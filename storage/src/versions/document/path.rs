@@ -56,6 +56,10 @@ pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..path.len()).filter(|&end| end == 0 || path[end - 1] == 0).map(|end| &path[..end])
 }
 
+pub(super) fn parent(path: &[u8]) -> Option<&[u8]> {
+    ancestors(path).last()
+}
+
 /// The paths of the objects that enclose any of these fields, sorted.
 pub(super) fn enclosing<'a>(fields: impl Iterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
     let (mut objects, mut before) = (Vec::new(), &[][..]);

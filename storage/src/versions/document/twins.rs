@@ -6,7 +6,7 @@
 use rondo_simulation::{mutant, reached};
 
 use super::Document;
-use super::counter::{self, Counter, Tally};
+use super::counter::{self, Counter};
 use super::entries::{self, Entry, Kind};
 use super::head::{Head, fields_dot};
 use super::life::Life;
@@ -45,9 +45,10 @@ pub(super) fn drop_replaced(merged: &mut Vec<Entry<'_>>, own: Side<'_>, theirs: 
     if mutant("keeps replaced twins") {
         return;
     }
+    // An object may stem from one attempt, and its last member from a later one. So the latest comes first.
     let (here, there) = (attempts(own, theirs, receipts), attempts(theirs, own, receipts));
     for (attempts, rivals, other) in [(&here, &there, theirs), (&there, &here, own)] {
-        for attempt in attempts {
+        for attempt in attempts.iter().rev() {
             if rivals.iter().any(|rival| attempt.outlasts(rival)) {
                 receipts.supersede(attempt.receipt.id, attempt.receipt.dot);
             } else {
@@ -98,6 +99,7 @@ impl Attempt<'_> {
     fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: Side<'_>, receipts: &Receipts) {
         self.replaced.iter().take(1).for_each(|_| reached("replaced twins of documents"));
         merged.retain(|entry| self.replaced.binary_search(entry).is_err());
+        let life = Life::of(other.entries.iter().copied());
         // Members come after their object, so they are decided first.
         for place in (0..merged.len()).rev() {
             let entry = merged[place];
@@ -105,8 +107,10 @@ impl Attempt<'_> {
                 _ if entry.dot != fields_dot(self.receipt.dot) => false,
                 Kind::Object => {
                     let members = entries::at(merged, entry.path).end..entries::within(merged, entry.path).end;
-                    !merged[members].iter().any(|member| member.kind.is_field())
-                        && !entries::here(other.entries, entry.path).iter().any(|it| it.kind == Kind::Object)
+                    !merged[members].iter().any(|member| member.kind.is_field() && !other.context.contains(member.dot))
+                        && !entries::here(other.entries, entry.path)
+                            .iter()
+                            .any(|it| it.kind == Kind::Object && life.has(it))
                 }
                 Kind::Tally => self.leaves_nothing_of(entry, entries::here(merged, entry.path), receipts),
                 _ => false,
@@ -119,9 +123,12 @@ impl Attempt<'_> {
 
     /// Whether a twin of this increment was removed, and its tally would only bring the counter back as 0.
     fn leaves_nothing_of(&self, tally: Entry<'_>, here: &[Entry<'_>], receipts: &Receipts) -> bool {
-        let voids = counter::voids(here, receipts, tally.dot);
-        let counter = Counter::of(&here.iter().copied().chain(voids.iter()).collect::<Vec<_>>());
-        self.twins.iter().any(|twin| counter.has_removed(twin)) && counter.left_of(&Tally::of(tally)) == 0
+        let sum = |here: &[Entry<'_>]| {
+            let voids = counter::voids(here, receipts, tally.dot);
+            Counter::of(&Vec::from_iter(here.iter().copied().chain(voids.iter()))).sum(|_| true)
+        };
+        let (counter, others) = (Counter::of(here), Vec::from_iter(here.iter().copied().filter(|it| *it != tally)));
+        self.twins.iter().any(|twin| counter.has_removed(twin)) && sum(here) == sum(&others)
     }
 }
 
@@ -140,14 +147,21 @@ impl Object {
         }
         let (receipts, mut heads) = (self.receipts(), Vec::from_iter(&life.heads));
         heads.sort_unstable_by_key(|head| (head.dot.counter, head.dot.actor));
-        for head in heads.iter().filter(|head| receipts.twins().any(|attempts| attempts[0].id == head.write_id)) {
+        for head in heads.iter().filter(|head| head.has_twin(&receipts)) {
             let others: Vec<&Head> =
                 heads.iter().copied().filter(|it| it.dot != head.dot && !echoes.contains(&it.dot)).collect();
             let is_known = |dot| others.iter().any(|other| other.claims(dot));
-            let has_twin = || receipts.iter().any(|it| it.id == head.write_id && is_known(it.dot));
-            let is_news = |entry: Entry<'_>| match entry.dot == fields_dot(head.dot) {
-                true => entry.kind.is_field() && !has_twin() || entry.kind == Kind::Tally && !head.follows(is_known),
-                false => !entry.kind.is_head() && head.claims(entry.dot) && !is_known(entry.dot),
+            let is_news = |entry: Entry<'_>| {
+                let is_change = entry.kind.is_field() || (Kind::Term..=Kind::Meta).contains(&entry.kind);
+                if !is_change || !head.claims(entry.dot) || is_known(entry.dot) {
+                    return false;
+                }
+                let attempts =
+                    receipts.twins().find(|attempts| attempts.iter().any(|it| fields_dot(it.dot) == entry.dot));
+                attempts.is_none_or(|attempts| match entry.kind {
+                    Kind::Tally => !head.follows(&receipts, is_known),
+                    kind => kind.is_value() && !attempts.iter().any(|attempt| is_known(attempt.dot)),
+                })
             };
             if !others.is_empty() && !document.entries.iter().any(is_news) {
                 echoes.push(head.dot);

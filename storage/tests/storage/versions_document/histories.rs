@@ -1,4 +1,4 @@
-//! Random histories of several owners, against oracles that know only requests and answers. `SEEDS` sets their number.
+//! Random histories of several owners, against oracles that know only requests and answers. `FROM` and `SEEDS` choose them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::owners::{Owners, Request, SECOND, Token, add, patch, put, request};
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("SEEDS").map_or(40, |count| count.parse().unwrap())
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    number("FROM", 0)..number("FROM", 0) + number("SEEDS", 40)
 }
 
 /// RFC 7396, section 2.

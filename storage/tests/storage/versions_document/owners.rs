@@ -5,53 +5,53 @@ use rondo_storage::versions::document::{Action, Author, DocumentError, Edit, Fie
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object};
 use serde_json::Value;
 
-pub const SECOND: u64 = 1_000_000;
+pub(super) const SECOND: u64 = 1_000_000;
 
 /// A context with its sight.
-pub type Token = (CausalContext, Vec<u8>);
+pub(super) type Token = (CausalContext, Vec<u8>);
 
 #[derive(Clone, Debug)]
-pub struct Request {
+pub(super) struct Request {
     pub edit: Edit,
     pub seen: Option<CausalContext>,
     pub metadata: Metadata,
     pub ttl_s: Option<u64>,
 }
 
-pub fn request(action: Action) -> Request {
+pub(super) fn request(action: Action) -> Request {
     Request { edit: Edit::new(action), seen: None, metadata: Metadata::default(), ttl_s: None }
 }
 
-pub fn put(json: impl ToString) -> Request {
+pub(super) fn put(json: impl ToString) -> Request {
     request(Action::Replace(Fields::of_document(json.to_string().as_bytes()).unwrap()))
 }
 
-pub fn patch(json: impl ToString) -> Request {
+pub(super) fn patch(json: impl ToString) -> Request {
     request(Action::Patch(Fields::of_patch(json.to_string().as_bytes()).unwrap()))
 }
 
-pub fn add(name: &str, amount: i64) -> Request {
+pub(super) fn add(name: &str, amount: i64) -> Request {
     request(Action::Add(Path::new(&[name.into()]).unwrap(), amount))
 }
 
 impl Request {
-    pub fn having(mut self, (seen, sight): &Token) -> Self {
+    pub(super) fn having(mut self, (seen, sight): &Token) -> Self {
         (self.seen, self.edit.sight) = (Some(seen.clone()), sight.clone().into());
         self
     }
 
-    pub fn keyed(mut self, key: u64) -> Self {
+    pub(super) fn keyed(mut self, key: u64) -> Self {
         self.metadata.write_id = 1 << 63 | key << Metadata::CONTENT_BITS;
         self
     }
 
-    pub fn lasting(mut self, seconds: u64) -> Self {
+    pub(super) fn lasting(mut self, seconds: u64) -> Self {
         (self.ttl_s, self.edit.keeps_lifetime) = (Some(seconds), false);
         self
     }
 }
 
-pub struct Owners {
+pub(super) struct Owners {
     pub copies: [Object; 3],
     pub now_us: u64,
     /// The cluster version is 8.
@@ -64,7 +64,7 @@ pub struct Owners {
 
 impl Owners {
     /// The clocks are some milliseconds apart. That of the first owner was once a day ahead, and its counters still are.
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         let now_us = 1 << 50;
         let dots =
             [(1, now_us + 86_400 * SECOND), (2, 0), (3, 0)].map(|(id, counter)| Dot { actor: ActorId(id), counter });
@@ -79,7 +79,7 @@ impl Owners {
     }
 
     /// Owners that all have this write.
-    pub fn after(request: &Request) -> Self {
+    pub(super) fn after(request: &Request) -> Self {
         let mut owners = Self::new();
         owners.write(0, request);
         owners.heal();
@@ -87,7 +87,7 @@ impl Owners {
     }
 
     /// Carries out a request at one owner, as its store does.
-    pub fn try_write(&mut self, at: usize, request: &Request) -> Result<Token, DocumentError> {
+    pub(super) fn try_write(&mut self, at: usize, request: &Request) -> Result<Token, DocumentError> {
         self.now_us += 10_000;
         let (copy, now_us, id) = (&mut self.copies[at], self.now_us + 3_000 * at as u64, request.metadata.write_id);
         let sight = if let Action::Replace(fields) = &request.edit.action { fields.sight() } else { Vec::new() };
@@ -112,11 +112,11 @@ impl Owners {
     }
 
     #[track_caller]
-    pub fn write(&mut self, at: usize, request: &Request) -> Token {
+    pub(super) fn write(&mut self, at: usize, request: &Request) -> Token {
         self.try_write(at, request).unwrap()
     }
 
-    pub fn send(&mut self, from: usize, to: usize) {
+    pub(super) fn send(&mut self, from: usize, to: usize) {
         let mut sent = Object::decode(&self.copies[from].encode()).unwrap();
         sent.drop_replaced(&self.stable.seen, &self.copies[to]);
         let reverse = super::merged(&sent, &self.copies[to]);
@@ -124,13 +124,13 @@ impl Owners {
         assert!(self.copies[to] == reverse && reverse.dominates(&sent));
     }
 
-    pub fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         [(0, 1), (1, 2), (2, 0), (2, 1)].into_iter().for_each(|(from, to)| self.send(from, to));
         assert!(self.copies.iter().all(|copy| *copy == self.copies[0]));
     }
 
     /// Lets the owners agree on what they have seen.
-    pub fn agree(&mut self) {
+    pub(super) fn agree(&mut self) {
         self.heal();
         let seen = self.copies[0].context.clone();
         let gone = seen.actors().map(|(actor, _)| actor).filter(|actor| self.dots.iter().all(|it| it.actor != *actor));
@@ -138,23 +138,23 @@ impl Owners {
     }
 
     /// Gives an owner a new storage instance.
-    pub fn crash(&mut self, at: usize) {
+    pub(super) fn crash(&mut self, at: usize) {
         self.dots[at].actor.0 += 3;
     }
 
     /// The document at an owner, or `null`.
-    pub fn json(&self, at: usize) -> Value {
+    pub(super) fn json(&self, at: usize) -> Value {
         let text = super::text(&self.copies[at], self.now_us);
         if text.is_empty() { Value::Null } else { serde_json::from_str(&text).unwrap() }
     }
 
-    pub fn healed(&mut self) -> Value {
+    pub(super) fn healed(&mut self) -> Value {
         self.heal();
         self.json(0)
     }
 
     /// What a GET at this owner gives a client beside the document.
-    pub fn token(&self, at: usize) -> Token {
+    pub(super) fn token(&self, at: usize) -> Token {
         let copy = &self.copies[at];
         (copy.seen().into_owned(), if self.json(at).is_null() { Vec::new() } else { copy.sight() })
     }

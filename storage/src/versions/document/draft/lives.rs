@@ -3,10 +3,10 @@
 use rondo_simulation::mutant;
 
 use super::Draft;
-use crate::versions::CausalContext;
 use crate::versions::document::entries::{Entry, Kind};
 use crate::versions::document::head::{Head, Lineage, Span};
 use crate::versions::document::life::Ended;
+use crate::versions::{CausalContext, Dot};
 
 /// How many ended lives a node keeps that cannot read a quorum. They are the oldest: only those can be known elsewhere.
 const ENDED_APART_MAX: usize = 16;
@@ -67,6 +67,12 @@ impl<'a> Draft<'a> {
             let previous = writes.highest(author.dot.actor);
             let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
             writes.insert_range(after, author.head);
+            let twin = self
+                .life
+                .heads
+                .iter()
+                .find(|head| head.dot == Dot { counter: previous, ..author.dot } && head.has_twin(&self.receipts));
+            let previous = twin.and_then(|head| head.lineage.as_ref()).map_or(previous, |lineage| lineage.previous);
             Lineage { writes, previous, own_expires_us: author.expires_us, agreed_us: self.footing.agreed_us }
         });
         let (dot, modified_us, write_id) = (author.head, author.now_us, author.metadata.write_id);

@@ -17,6 +17,9 @@ impl<'a> Draft<'a> {
             self.refuse()?;
         }
         let changed = Vec::from_iter(written.iter().map(|(leaf, _)| leaf.path));
+        if self.would_tear(&changed, &unchanged) {
+            self.refuse()?;
+        }
         let removed = self.removed_objects(&changed, &unchanged)?;
         // A document that has expired here may have been renewed and patched elsewhere.
         let kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
@@ -96,6 +99,17 @@ impl<'a> Draft<'a> {
         Ok(if mutant("restores no objects") { Vec::new() } else { objects })
     }
 
+    /// Whether the client may have changed one member of an object and left another, neither of which has arrived here.
+    fn would_tear(&self, changed: &[&[u8]], unchanged: &[&Node<'_>]) -> bool {
+        if !self.is_behind || !self.is_alive || unchanged.len() >= self.sight.values() {
+            return false;
+        }
+        let is_missing = |path: &&[u8]| !self.has_seen_any(path);
+        let incomplete = path::enclosing(unchanged.iter().map(|leaf| leaf.path).filter(is_missing));
+        let mut parents = changed.iter().copied().filter(is_missing).filter_map(path::parent);
+        parents.any(|parent| incomplete.binary_search(&parent).is_ok())
+    }
+
     /// Whether an entry of the object itself is gone that the client has seen.
     fn has_lost_object(&self, path: &[u8]) -> bool {
         let left = self.shown_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
@@ -124,15 +138,19 @@ impl<'a> Draft<'a> {
         entries::here(self.held, path).iter().any(|entry| entry.kind == Kind::Tally)
     }
 
-    /// Removes what the client has seen, except for its unchanged values and the objects that it still has.
+    /// Removes what the client has seen, except for its unchanged values and the objects that it still has. The rivals of
+    /// an unchanged value go only if that is here. Otherwise the field would be missing.
     fn replace_all_but(&mut self, sent: &[Entry<'_>], unchanged: &[&Node<'_>]) -> Result<(), DocumentError> {
         for (place, entry) in self.held.iter().enumerate() {
             let stays = entries::here(sent, entry.path).first().is_some_and(|field| match (field.kind, entry.kind) {
                 (_, Kind::Meta) => false,
                 (Kind::Object, kind) => kind == Kind::Object,
                 _ => {
+                    let is_sent = |it: &Entry<'_>| spelling::is_same(Some(it.data), Some(field.data));
+                    let is_rival =
+                        || !is_sent(entry) && self.shown_at(entry.path).any(|it| it.kind.is_value() && is_sent(&it));
                     unchanged.binary_search_by_key(&entry.path, |leaf| leaf.path).is_ok()
-                        && (self.is_counter(entry.path) || spelling::is_same(Some(entry.data), Some(field.data)))
+                        && (self.is_counter(entry.path) || !is_rival())
                 }
             });
             if !stays {
