@@ -16,6 +16,8 @@ use crate::versions::{CausalContext, Dot, Metadata, Object, Receipts, envelope};
 
 /// How many entries of [`Kind::Object`] a write leaves at one path. Each concurrent creation of the object adds one.
 const OBJECT_ENTRIES_MAX: usize = 16;
+/// How many marks of removed objects a document keeps. Without its mark, a removal still shows in the entries of the object.
+const RAZED_MAX: usize = 16;
 
 /// A document while a write changes it.
 pub(super) struct Draft<'a> {
@@ -91,6 +93,9 @@ impl<'a> Draft<'a> {
             Action::Refresh => {}
             Action::Delete => self.replace_targets()?,
         }
+        if self.footing.is_exact {
+            self.mark_removed_objects();
+        }
         self.add_head(context);
         let mut all: Vec<Entry<'_>> = self.staying().chain(self.added.iter()).collect();
         all.sort();
@@ -99,6 +104,23 @@ impl<'a> Draft<'a> {
             self.update_marks(&mut all);
         }
         Ok(all.into_iter().collect())
+    }
+
+    /// Marks the outermost objects that the write removes. A write with a context may leave unseen members of them.
+    fn mark_removed_objects(&mut self) {
+        let removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
+        let mut objects = path::enclosing(removed.map(|(entry, _)| entry.path));
+        objects.retain(|object| self.edit.action.removes_object(object));
+        objects.dedup_by(|inner, outer| inner.starts_with(outer));
+        objects.truncate(RAZED_MAX);
+        let mut earlier = Vec::from_iter(self.held.iter().filter(|entry| entry.kind == Kind::Razed));
+        earlier.sort_by_key(|mark| std::cmp::Reverse(mark.rank()));
+        for (later, mark) in (objects.len()..).zip(earlier) {
+            if later >= RAZED_MAX || self.author.is_stable(mark) || objects.iter().any(|it| mark.path.starts_with(it)) {
+                self.discard(mark);
+            }
+        }
+        objects.into_iter().for_each(|object| self.add(object, Kind::Razed, &[]));
     }
 
     /// Notes if the write has removed a field, and drops the marks of PUTs of which nothing is left.

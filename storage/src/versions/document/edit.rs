@@ -7,7 +7,7 @@ use rondo_simulation::mutant;
 
 use super::entries::{self, Entry, Kind};
 use super::head::Head;
-use super::{Author, DocumentError, Fields, Path, shown};
+use super::{Author, DocumentError, Fields, Path, path, shown};
 use crate::versions::{ActorId, CausalContext, Dot, Metadata, Object};
 
 /// What a write does to a document.
@@ -107,9 +107,10 @@ impl Action {
     pub(super) fn removes_object(&self, path: &[u8]) -> bool {
         match self {
             Self::Delete => true,
-            Self::Replace(fields) => !fields.0.iter().any(|field| field.kind == Kind::Object && field.path == path),
+            Self::Replace(fields) => fields.0.kind_at(path) != Some(Kind::Object),
             Self::Patch(fields) => {
-                fields.0.iter().any(|field| field.kind != Kind::Object && path.starts_with(field.path))
+                let mut around = path::ancestors(path).chain([path]).filter_map(|path| fields.0.kind_at(path));
+                around.any(|kind| kind != Kind::Object)
             }
             Self::Add(..) | Self::Refresh => false,
         }

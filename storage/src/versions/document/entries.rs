@@ -37,13 +37,15 @@ pub(super) enum Kind {
     Receipt,
     Void,
     Carry,
+    /// Marks the removal of a whole object, until every owner has seen it.
+    Razed,
     /// A `null` in a patch. It is never stored.
     Removal,
 }
 
 impl Kind {
     /// The place of a kind is its stored byte.
-    const STORED: [Self; 14] = [
+    const STORED: [Self; 15] = [
         Self::Head,
         Self::Deletion,
         Self::Meta,
@@ -58,6 +60,7 @@ impl Kind {
         Self::Pruned,
         Self::Void,
         Self::Carry,
+        Self::Razed,
     ];
 
     pub(super) fn is_head(self) -> bool {
@@ -109,7 +112,7 @@ impl Entry<'_> {
             Kind::Value | Kind::Doubtful | Kind::Removal => return Ok(()),
             Kind::Meta => return envelope::decode_user(self.data).map(drop),
             Kind::Head | Kind::Deletion => return Head::read(*self).map(drop),
-            Kind::Object | Kind::Term | Kind::Saved | Kind::Pruned => 0,
+            Kind::Object | Kind::Term | Kind::Saved | Kind::Pruned | Kind::Razed => 0,
             Kind::Tally | Kind::Receipt => 2,
             Kind::Taken | Kind::Void => 4,
             Kind::Carry => 5,
@@ -189,6 +192,11 @@ impl Entries {
 
     pub(super) fn to_vec(&self) -> Vec<Entry<'_>> {
         self.iter().collect()
+    }
+
+    /// The kind of an entry at this path, among sorted ones.
+    pub(super) fn kind_at(&self, path: &[u8]) -> Option<Kind> {
+        self.slots.binary_search_by_key(&path, |slot| self.entry(slot).path).ok().map(|place| self.slots[place].kind)
     }
 
     fn entry(&self, &Slot { dot, kind, bounds: [path, data, end] }: &Slot) -> Entry<'_> {

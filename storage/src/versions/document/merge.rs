@@ -103,7 +103,9 @@ impl<'a> Side<'a> {
         let saved = saved_entries(self.entries, |it| !other.context.contains(it.dot) && !has_twin_there(it.dot));
         let is_gone = |entry: &Entry<'_>| entry.kind == Kind::Object && merged.binary_search(entry).is_err();
         let is_removed = |path: &[u8]| {
-            entries::here(self.entries, path).iter().any(is_gone) || !entries::has_field(other.entries, path)
+            entries::here(self.entries, path).iter().any(is_gone)
+                || is_razed(other.entries, path, |dot| !self.context.contains(dot))
+                || !entries::has_field(other.entries, path)
         };
         let torn = torn_objects(&saved, self.entries, merged, is_removed);
         if torn.is_empty() {
@@ -141,6 +143,12 @@ impl<'a> Side<'a> {
         entries::here(self.entries, object).iter().any(is_made)
             && !self.entries[entries::within(self.entries, object)].iter().any(is_lost)
     }
+}
+
+/// Whether an unseen write has removed this object, or one around it.
+pub(super) fn is_razed(entries: &[Entry<'_>], object: &[u8], is_unseen: impl Fn(Dot) -> bool) -> bool {
+    let mut around = path::ancestors(object).chain([object]).flat_map(|path| entries::here(entries, path));
+    around.any(|entry| entry.kind == Kind::Razed && is_unseen(entry.dot))
 }
 
 /// The entries of those unseen PUTs that have written only what their clients had changed.

@@ -33,7 +33,8 @@ impl Object {
         // The PUT of an object comes before a removal that has not seen it (D5).
         let saved = merge::saved_entries(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&saved, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
-        if !torn.is_empty() {
+        let is_spared = !torn.is_empty();
+        if is_spared {
             draft = Draft::new(self, &held, &life, edit, author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
         }
@@ -42,7 +43,7 @@ impl Object {
         let receipt = Receipt { number: draft.counted, trace: draft.trace.encode(), ..receipt };
         let seen = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
         self.context.insert_range(author.knows_after, author.head);
-        if let (Action::Delete, Some(seen)) = (&edit.action, author.seen) {
+        if let (Action::Delete, Some(seen)) = (&edit.action, author.seen.filter(|_| !is_spared)) {
             // This also removes what has yet to arrive. Any other write would lose the fields that it leaves alone.
             self.context.join(seen);
         }

@@ -6,7 +6,7 @@ use rondo_simulation::{mutant, reached};
 use super::Draft;
 use crate::versions::document::entries::{self, Entry, Kind};
 use crate::versions::document::shown::{self, Node};
-use crate::versions::document::{DocumentError, Fields, path, spelling};
+use crate::versions::document::{DocumentError, Fields, merge, path, spelling};
 
 impl<'a> Draft<'a> {
     pub(super) fn save(&mut self, fields: &Fields) -> Result<(), DocumentError> {
@@ -90,7 +90,11 @@ impl<'a> Draft<'a> {
                 .get(unchanged.partition_point(|leaf| leaf.path < path))
                 .is_some_and(|it| it.path.starts_with(path))
         };
-        objects.retain(|path| has_rest(path) && (self.has_lost_object(path) || !self.has_seen_any(path)));
+        let is_razed =
+            |path| merge::is_razed(self.held, path, |dot| !self.author.has_seen(dot) && !self.twins.contains(dot));
+        objects.retain(|path| {
+            has_rest(path) && (is_razed(path) || self.has_lost_object(path) || !self.has_seen_any(path))
+        });
         if self.is_behind && !objects.is_empty() && (self.is_alive || self.life.ended.is_empty()) {
             // They may only have yet to arrive, and then the rest would undo concurrent writes.
             return self.refuse().map(|()| Vec::new());
