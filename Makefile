@@ -47,11 +47,12 @@ advisories: ## checks dependencies for known vulnerabilities (needs cargo-deny a
 test: ## runs the tests, without the two searches below
 	cargo test --workspace
 
+# These two name no test program, because Cargo builds some crates anew for another set of programs.
 mutants: ## gives simulated nodes one defect after the other, which the checkers must find
-	cargo test --workspace --test sim -- --include-ignored mutants::
+	cargo test --workspace -- --include-ignored mutants::
 
 io-sample: ## runs a fixed sample of the cases of `make io-faults`
-	cargo test --workspace --test binary --test sample -- --ignored whatever_the_disk_does
+	cargo test --workspace -- --ignored whatever_the_disk_does
 
 test-long: ## searches with fresh seeds; before every release (MINUTES=60, after the build; PROFILE=release; SEED)
 	@tests/long.sh '$(or $(MINUTES),60)' '$(or $(PROFILE),release)' $(SEED)

@@ -10,7 +10,8 @@ if ! [[ $minutes =~ ^[1-9][0-9]{0,5}$ && $profile && $seed =~ ^(0|[1-9][0-9]{0,1
 fi
 target=${CARGO_TARGET_DIR:-target}
 case $profile in test | dev) programs=$target/debug ;; *) programs=$target/$profile ;; esac
-cargo_test=(cargo test --profile "$profile" --workspace)
+# Always the same test programs, because Cargo builds some crates anew for another set.
+cargo_test=(cargo test --profile "$profile" --workspace --test={binary,gossip,ring,sample,sim,storage,system})
 logs=$target/test-long/$seed
 # A command that runs for so many seconds beyond the end of its suite is taken to hang.
 overrun_max=900
@@ -36,7 +37,7 @@ tests() {
     local program=$1 settings all order runs=0 first
     read -ra settings <<<"$2"
     shift 2
-    list() { "${cargo_test[@]}" --quiet --test "$program" -- --list "$@" | sed -n 's/: test$//p' | sort; }
+    list() { "$(grep -m 1 "/deps/$program-" <<<"$executables")" --list "$@" | sed -n 's/: test$//p' | sort; }
     mapfile -t all < <(comm -23 <(list "$@") <(list --ignored))
     if ((${#all[@]} == 0)); then
         covered="no test of $program matches $*"
@@ -51,7 +52,7 @@ tests() {
         local test=${order[runs++ % ${#all[@]}]}
         echo "$name $test $first" >>"$logs/tests"
         attempt "${settings[@]}" RONDO_TEST_SEED=$first PROPTEST_RNG_SEED=$first \
-            "${cargo_test[@]}" --test "$program" -- --exact "$test"
+            "${cargo_test[@]}" -- --exact "$test"
     done
     covered="$runs runs of $((runs < ${#all[@]} ? runs : ${#all[@]})) of ${#all[@]} tests"
 }
@@ -79,7 +80,8 @@ suite() {
 
 # `timeout` takes its command out of reach of Ctrl-C.
 trap 'jobs -p | xargs -r kill; exit 130' INT TERM
-"${cargo_test[@]}" --no-run --test={binary,gossip,ring,sample,sim,storage,system} || exit
+executables=$("${cargo_test[@]}" --no-run --message-format json-render-diagnostics |
+    sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') || exit
 rm -rf "$logs" && mkdir -p "$logs" || exit
 echo "The build took $SECONDS s. The budget of $minutes min begins now, with SEED=$seed."
 ends=$((SECONDS + minutes * 60)) percent_left=100 failures=0
