@@ -4,6 +4,7 @@ pub(crate) mod accept;
 pub(crate) mod guard;
 pub(crate) mod head;
 pub(crate) mod http2;
+pub(crate) mod simulated;
 pub(crate) mod starting;
 pub(crate) mod target;
 pub(crate) mod unread_body;

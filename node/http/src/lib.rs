@@ -31,6 +31,8 @@ mod telemetry;
 pub use admission::connection_limit::ConnectionPermit;
 pub use connection::accept::accept;
 pub use connection::serve_connection;
+#[doc(hidden)]
+pub use connection::simulated::serve_simulated;
 pub use connection::starting::serve_starting;
 pub use router::Http;
 pub use routes::admin::log::Log;

@@ -103,8 +103,8 @@ pub(crate) struct HttpState {
 
 impl HttpState {
     pub(crate) fn new(service: Arc<Service>, shared: Arc<SharedHttpState>) -> Self {
-        let salt = service.wall_us() ^ service.node_id().0 as u64;
-        Self { service, shared, reads: Backlog::of_objects(), refusals: RefusalPace::new(), ids: RequestIds::new(salt) }
+        let ids = RequestIds::new(rondo_host::random());
+        Self { service, shared, reads: Backlog::of_objects(), refusals: RefusalPace::new(), ids }
     }
 
     pub(crate) fn service(&self) -> &Service {

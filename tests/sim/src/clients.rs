@@ -1,6 +1,6 @@
-//! The clients, one file for each use of the store. They call a node as its HTTP server does.
+//! The clients, one file for each use of the store.
 
-pub mod documents;
+pub mod contract;
 pub mod modes;
 pub(crate) mod objects;
 pub mod registers;

@@ -10,7 +10,7 @@ use rondo_coordinator::{Failure, ListAnswer, ReadAnswer, WriteAnswer};
 use rondo_storage::Key;
 use rondo_storage::versions::{CausalContext, Dot, Object};
 
-use crate::invariants::lifetimes::Renewal;
+use crate::exclusions::Loss;
 
 /// Virtual time since the start of the run.
 pub type At = Duration;
@@ -64,8 +64,8 @@ pub struct WriteRecord {
     pub n: u8,
     /// True if an acknowledgement means an fsync.
     pub durable: bool,
-    /// True if the value has a lifetime.
-    pub expires: bool,
+    /// Time of the request.
+    pub began: At,
     /// True for a delete.
     pub deletes: bool,
     /// True if a fallback's acknowledgement counted. Known only from the answer.
@@ -97,8 +97,10 @@ pub struct ListRecord {
     pub selection: rondo_storage::store::Selection,
     /// Whether only keys with siblings were asked for.
     pub only_siblings: bool,
-    /// Keys that the listing must contain, or their folders.
-    pub must_have: BTreeSet<String>,
+    /// The bucket.
+    pub bucket: String,
+    /// Number of required votes of each partition. With 0, the listing need not know any write.
+    pub r: u8,
 }
 
 /// A write that an owner carried out in its store.
@@ -121,8 +123,6 @@ pub struct Acknowledged {
     pub write: WriteRecord,
     /// The dot in the answer.
     pub dot: Dot,
-    /// Time of the request.
-    pub began: At,
     /// Time of the acknowledgement.
     pub at: At,
 }
@@ -146,10 +146,6 @@ pub struct KeyHistory {
     pub not_applied: BTreeSet<Label>,
     /// The blind PUTs with a strict quorum whose W may be a majority, and whether it certainly is.
     pub overwrites: BTreeMap<Label, bool>,
-    /// The requests for a new lifetime. They are not among the `writes`.
-    pub renewals: BTreeMap<Label, Renewal>,
-    /// The version and the expiry time of each new lifetime that a coordinator has set.
-    pub lifetimes_set: Vec<(Dot, u64)>,
 }
 
 /// The answer to a request.
@@ -203,12 +199,8 @@ pub struct History {
     pub ops: BTreeMap<u64, Op>,
     /// Histories of the keys.
     pub keys: BTreeMap<Key, KeyHistory>,
-    /// Disks and rows lost so far.
-    pub losses: u64,
-    /// True once two disks were lost at the same time. Any write may be gone then, but every key must become usable again.
-    pub has_double_loss: bool,
-    /// Power losses so far.
-    pub power_losses: u64,
+    /// The faults that have destroyed copies so far.
+    pub losses: Vec<Loss>,
     /// True if the run has no faults, so that no request may fail.
     pub is_calm: bool,
     /// True if the run has no faults, and neither the owners nor their release change.
@@ -251,27 +243,17 @@ impl History {
     pub fn key(&mut self, key: &Key) -> &mut KeyHistory {
         self.keys.entry(key.clone()).or_default()
     }
-
-    /// Returns whether an acknowledged write may have been lost with a disk. Disks are lost one at a time, and each is
-    /// refilled before the next loss. So only a write that a single owner acknowledged, or that was not synced, can be
-    /// lost.
-    #[must_use]
-    pub fn may_be_lost(&self, asked: &WriteRecord) -> bool {
-        self.has_double_loss
-            || ((asked.w == 1 || asked.sloppy) && self.losses > 0)
-            || (!asked.durable && self.power_losses + self.losses > 0)
-    }
 }
 
 impl KeyHistory {
     /// Returns whether a reader of the object knows of a write: the object covers it, or the write is dead, so that its
-    /// row may be gone. A write is dead if it is a delete, if it may have expired, or if a known write has replaced it. If a
+    /// row may be gone. A write is dead if it is a delete, or if a known write has replaced it. If a
     /// request was coordinated twice, one of its dots is enough.
     #[must_use]
     pub fn is_known(&self, object: &Object, dot: Dot) -> bool {
         let (mut known_by, mut seen) = (vec![dot], BTreeSet::new());
         while let Some(dot) = known_by.pop() {
-            let is_dead = |label: &Label| self.writes.get(label).is_some_and(|write| write.deletes || write.expires);
+            let is_dead = |label: &Label| self.writes.get(label).is_some_and(|write| write.deletes);
             if object.context.contains(dot) || self.dots.get(&dot).is_some_and(is_dead) {
                 return true;
             }

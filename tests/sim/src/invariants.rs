@@ -7,7 +7,6 @@ pub mod convergence;
 pub mod dots;
 pub mod false_siblings;
 pub mod hints;
-pub mod lifetimes;
 pub mod listings;
 pub mod moves;
 pub mod overwrites;
@@ -22,8 +21,9 @@ pub mod successors;
 use rondo_coordinator::Failure;
 use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
-use rondo_storage::versions::{Object, Sibling};
+use rondo_storage::versions::Object;
 
+use crate::exclusions;
 use crate::history::{Answer, At, ClientRequest, History, Op};
 
 /// Checks an answer to a client.
@@ -32,18 +32,15 @@ pub fn on_answer(history: &mut History, op: &Op, answer: &Answer, at: At) {
         (ClientRequest::Write(asked), Answer::Write(Err(failure))) => {
             phantoms::on_failed_write(history, asked, failure)
         }
-        (ClientRequest::Write(asked), Answer::Write(Ok(written))) => lifetimes::on_written(history, asked, written, at),
         (ClientRequest::Read(asked), Answer::Read(Ok(read))) => {
             contexts::on_read(history, asked, &read.object, at);
-            if !read.sloppy {
+            if !exclusions::SLOPPY_READ.applies_if(read.sloppy) {
                 read_your_writes::on_read(history, asked, &read.object, at);
                 resurrection::on_read(history, asked, &read.object, at);
-                let must_know = |label: &_| asked.must_cover.iter().any(|(known, _)| known == label);
-                lifetimes::on_object(history, &asked.key, &read.object, must_know, at);
             }
             on_object(history, &asked.key, &read.object, at);
         }
-        (ClientRequest::List(asked), Answer::List(Ok(list))) => listings::on_list(history, asked, list, at),
+        (ClientRequest::List(asked), Answer::List(Ok(list))) => listings::on_list(history, asked, list, op.began..at),
         _ => {}
     }
 }
@@ -63,19 +60,13 @@ pub fn on_key_at_end(history: &mut History, key: &Key, held: &[(usize, Stored)],
     convergence::in_the_end(history, key, held, at);
     acknowledged::in_the_end(history, key, &merged, at);
     resurrection::in_the_end(history, key, &merged, at);
-    lifetimes::on_object(history, key, &merged, |_| true, at);
     on_object(history, key, &merged, at);
 }
 
 /// Returns whether a failure means that no replica applied the write.
-pub(crate) fn is_not_applied(failure: &Failure) -> bool {
+fn is_not_applied(failure: &Failure) -> bool {
     use rondo_coordinator::Outcome::Unknown;
     !matches!(failure, Failure::Unavailable { outcome: Unknown, .. } | Failure::TimedOut { outcome: Unknown, .. })
-}
-
-/// Returns whether the version has expired and lost its value, and with it its label.
-pub(crate) fn is_dropped(sibling: &Sibling) -> bool {
-    sibling.value.is_none() && sibling.metadata.expires_us != 0
 }
 
 /// Returns a label as text.

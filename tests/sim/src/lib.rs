@@ -1,15 +1,18 @@
 //! Simulates whole clusters of real nodes on one thread, under virtual time.
 //!
 //! Each node is the server of the product, with its connections to peers, its store and its data directory. Only its host is
-//! simulated: the scheduler, the clocks, the network and the engine. Clients call it as its HTTP server does.
+//! simulated: the scheduler, the clocks, the network and the engine. The clients of the reference model send it HTTP, and the
+//! others call it as its HTTP server does.
 //!
 //! One of the [`kinds`] of run draws a [`Setup`] from a seed, with a [`plan`] of faults and of changes. The [`clients`] and the
 //! [`operator`] act on the cluster. After the faults everything heals, and the checkers judge the [`invariants`] from the
-//! [`history`] and the contents of the disks. The same seed gives the same run, event by event.
+//! [`history`] and the contents of the disks. The same seed gives the same run, event by event. All that they let
+//! pass is among the [`exclusions`].
 //!
 //! A [mutant](rondo_simulation::mutant) is a deliberate defect. The checker of the invariant that it breaks must find it.
 
 pub mod clients;
+pub mod exclusions;
 pub mod history;
 pub mod invariants;
 pub mod operator;

@@ -15,7 +15,7 @@ use rondo_simulation::{self as simulation, Simulation};
 use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
 
-use crate::clients::watchers;
+use crate::exclusions;
 use crate::history::{History, Violation};
 use crate::invariants::{self, answers, convergence, hints, reaping};
 use crate::operator::{catalogue, upgrades};
@@ -29,6 +29,8 @@ const HEALING: Duration = Duration::from_secs(4);
 const SETTLING: Duration = Duration::from_secs(12);
 /// The time in which a table that is too wide begins to change.
 const NARROWING: Duration = Duration::from_secs(90);
+/// The longest time for which a deleted key remembers a request.
+const RECEIPT_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// The result of a run.
 #[derive(Debug)]
@@ -92,23 +94,22 @@ impl World {
             // The table becomes narrower long after a resize.
             self.run_until(NARROWING, Self::has_narrowest_table).await;
             self.run_until(self.setup.rests_within, Self::is_at_rest).await;
-            // An owner that has dropped an expired value meanwhile has also shortened the row's context.
             self.run_until(SETTLING, Self::has_converged).await;
         }
         self.judge();
-        self.violated(coverage::NAME, self.missing_events());
-        if self.history.is_calm && self.setup.reap_interval < SETTLING {
+        self.judge_coverage();
+        self.survey().await;
+        if !exclusions::ABSENT_MEMBER.applies_if(!self.are_all_members_here()) && self.setup.reap_interval < SETTLING {
             self.judge_reaping().await;
         }
         // This comes last, because new writes hide lost ones.
         let since = self.now;
         self.everything_is_written();
-        self.run_until(SETTLING, |world| world.is_answered() && world.unwatched(since).is_empty()).await;
-        self.violated(watchers::NAME, self.unwatched(since));
+        self.judge_watchers(since, SETTLING).await;
         answers::in_the_end(&mut self.history, self.now);
         self.judge_registers();
         self.judge_races().await;
-        self.judge_documents().await;
+        self.judge_contract().await;
     }
 
     /// Starts the first nodes, and waits until they are a cluster that has its buckets.
@@ -132,6 +133,7 @@ impl World {
                 assert!(self.run_until(3 * SETTLING, exists).await, "{plan:?} is not created");
             }
         }
+        self.create_contract_buckets().await;
         if self.setup.splits_registries {
             self.split_registries().await;
         }
@@ -159,9 +161,7 @@ impl World {
         if let Some(interval) = self.setup.races {
             self.race(interval);
         }
-        if let Some(interval) = self.setup.edits {
-            self.edit_documents(interval);
-        }
+        self.begin_contract();
         if self.setup.changes_catalogue {
             self.change_catalogue();
         }
@@ -217,11 +217,14 @@ impl World {
         let is_dead = |world: &Self, (node, key): &(usize, Key)| {
             Store::decode(&world.process(*node).store.stored(key)).is_some_and(|object| !object.has_value())
         };
-        let keys = || self.setup.buckets.iter().flat_map(|bucket| bucket.keys.clone());
-        let rows = self.running().flat_map(|(node, _)| keys().map(move |key| (node, key)));
+        let keys = self.setup.buckets.iter().flat_map(|bucket| bucket.keys.clone());
+        let keys = keys.chain(self.contract_keys().into_iter().filter(|_| self.setup.outlasts_receipts));
+        let rows = keys.flat_map(|key| self.held(&key).into_iter().map(move |(node, _)| (node, key.clone())));
         let mut dead: Vec<_> = rows.filter(|row| is_dead(self, row)).collect();
-        self.run_until(2 * SETTLING, |world| !dead.iter().any(|row| is_dead(world, row))).await;
+        let patience = 2 * SETTLING + if self.setup.outlasts_receipts { RECEIPT_AGE_MAX } else { Duration::ZERO };
+        self.run_until(patience, |world| !dead.iter().any(|row| is_dead(world, row))).await;
         dead.retain(|row| is_dead(self, row));
+        dead.retain(|_| !exclusions::REAPING_WAITS.applies_if(self.history.times("clock jumps") > 0));
         reaping::in_the_end(&mut self.history, &dead, self.now);
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod facts;
 mod faults;
+mod http;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod process;
@@ -24,7 +25,7 @@ use rondo_ring::{Epoch, NodeId, Random, Topology};
 use rondo_storage::engine::memory::CrashLoss;
 use tokio::time::{Instant, sleep_until};
 
-use crate::clients::documents::Edits;
+use crate::clients::contract::Contract;
 use crate::clients::modes::Race;
 use crate::clients::objects::Client;
 use crate::clients::registers::RegisterHistory;
@@ -60,6 +61,12 @@ pub(crate) struct World {
     pub(crate) waiting_faults: BTreeSet<usize>,
     /// The directions that are cut at the moment: sender and receiver.
     pub(crate) cuts: BTreeSet<(usize, usize)>,
+    /// When the last cuts ended.
+    pub(crate) rejoined_at: At,
+    /// A node whose link is down, and when it returns. Its messages wait until then, as under TCP.
+    pub(crate) stalled: Option<(usize, At)>,
+    /// From when on a node may have followed a wrong clock.
+    pub(crate) clocks_are_wrong_from: Option<At>,
     pub(crate) traffic: Traffic,
     /// The node that has got an old disk with registers, until all members have told it so.
     pub(crate) restored: Option<usize>,
@@ -72,7 +79,7 @@ pub(crate) struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) races: Vec<Race>,
-    pub(crate) edits: Edits,
+    pub(crate) contract: Option<Contract>,
     pub(crate) history: History,
     pub(crate) registers: RegisterHistory,
     pub(crate) catalogue: CatalogueHistory,
@@ -98,6 +105,9 @@ impl World {
             slow_disks: Arc::default(),
             waiting_faults: BTreeSet::new(),
             cuts: BTreeSet::new(),
+            rejoined_at: At::ZERO,
+            stalled: None,
+            clocks_are_wrong_from: None,
             traffic: Traffic::default(),
             restored: None,
             nodes: Vec::new(),
@@ -106,7 +116,7 @@ impl World {
             clients: vec![Client::default(); setup.clients],
             watchers: Vec::new(),
             races: Vec::new(),
-            edits: Edits::default(),
+            contract: None,
             history: History { is_calm: setup.is_calm(), is_healthy: setup.is_healthy(), ..History::default() },
             registers: RegisterHistory::default(),
             catalogue: CatalogueHistory::default(),

@@ -27,9 +27,9 @@ pub(crate) struct RequestIds {
 }
 
 impl RequestIds {
-    /// Starts at a random number, or at `salt` if the system has no random numbers.
-    pub(crate) fn new(salt: u64) -> Self {
-        Self { base: getrandom::u64().unwrap_or(salt), next: AtomicU64::new(0) }
+    /// `base` must be random.
+    pub(crate) fn new(base: u64) -> Self {
+        Self { base, next: AtomicU64::new(0) }
     }
 
     /// The next id: distinct for 2⁶⁴ calls, and unlike the ids before it.

@@ -14,6 +14,8 @@ use serde_json::json;
 
 use crate::clients::objects::LAST_TIMEOUT;
 use crate::clients::registers::plain_change;
+use crate::exclusions::{self, Extent};
+use crate::history::At;
 use crate::operator::catalogue::set_bucket;
 use crate::world::World;
 use crate::world::machine::draw;
@@ -24,6 +26,7 @@ pub const NAME: &str = "a change of the mode hides no write, and leaves a bucket
 /// One race, whose index names its bucket.
 #[derive(Debug, Default)]
 pub(crate) struct Race {
+    began: At,
     written: Option<Written>,
     /// What was wrong when the bucket was last examined.
     verdict: Option<Result<(), String>>,
@@ -133,7 +136,7 @@ impl World {
         let (race, pause) = (self.races.len(), self.random.around(interval));
         self.after(pause, move |world| world.race(interval));
         let Some(node) = self.any_with_catalogue() else { return };
-        self.races.push(Race::default());
+        self.races.push(Race { began: self.now, ..Race::default() });
         if self.random.chance(500) {
             return self.begin_race(race);
         }
@@ -182,8 +185,13 @@ impl World {
     /// Examines a bucket until all is well.
     fn examine_race(&mut self, race: usize) {
         let Some(node) = self.any_answering() else { return };
+        // A late write moves to another key, so any loss may have met it.
+        let has_met =
+            |extent| self.history.losses.iter().any(|it| it.extent == extent && self.races[race].began <= it.until);
         let is_safe = |written: &Written| {
-            !self.history.has_double_loss && (*written != Written::ByOne || self.history.losses == 0)
+            self.races[race].verdict.is_none()
+                || !(exclusions::DOUBLE_LOSS.applies_if(has_met(Extent::AllCopies))
+                    || exclusions::ONLY_COPY.applies_if(*written == Written::ByOne && has_met(Extent::OneDisk)))
         };
         let written = self.races[race].written.filter(is_safe);
         self.ask(

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::{ConsistencyLevel, ListRequest, Now, Origin, QuorumKind, ReadRequest, WriteRequest};
-use rondo_ring::{ClusterVersion, Random, ReplicationFactor};
+use rondo_ring::{Random, ReplicationFactor};
 use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, Condition, Ttl, WallClock};
-use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Sibling};
+use rondo_storage::store::{BlindPut, Change, Condition, WallClock};
+use rondo_storage::versions::{CausalContext, Conflict, Metadata};
 
-use crate::history::{Acknowledged, Answer, ClientRequest, Label, ListRecord, Op, ReadRecord, WriteRecord};
-use crate::invariants::lifetimes::Renewal;
+use crate::exclusions;
+use crate::history::{Acknowledged, Answer, ClientRequest, ListRecord, Op, ReadRecord, WriteRecord};
 use crate::invariants::{self, listings, planned, read_your_writes};
 use crate::world::World;
 
@@ -32,8 +32,6 @@ pub(crate) struct Client {
     pub(crate) waiting: Option<u64>,
     /// What it reads next: the key that it has written, and the lowest R that must find the write.
     reads_back: Option<(Key, u8)>,
-    /// The version that it has read, and gives a new lifetime next.
-    renews: Option<(Key, Sibling)>,
     /// Whether it has only one request, after all faults, which must succeed.
     pub(crate) is_last: bool,
 }
@@ -56,8 +54,6 @@ impl World {
         if let Some((key, r)) = self.clients[client].reads_back.take() {
             let (r, timeout) = (self.level(&key, r), self.timeout());
             self.reads(client, node, key, ReadOptions { r, quorum: QuorumKind::Strict, at_least: None, timeout });
-        } else if let Some((key, version)) = self.clients[client].renews.take().filter(|_| self.can_renew(node)) {
-            self.client_renews(client, node, key, version);
         } else if self.setup.bucket(&key).is_linearizable {
             self.client_uses_register(client, node, key);
         } else if self.setup.writes_until.is_some_and(|until| self.now >= until) {
@@ -148,56 +144,22 @@ impl World {
         let mut change = self.change(client, &key, &label);
         if self.clients[client].is_last {
             (w, required, timeout) = (ConsistencyLevel::Quorum, self.n(&key) / 2 + 1, LAST_TIMEOUT);
-            change =
-                Change { condition: None, blind: BlindPut::Overwrite, value: Some(label.clone()), ttl: None, ..change };
+            change = Change { condition: None, blind: BlindPut::Overwrite, value: Some(label.clone()), ..change };
         }
-        self.writes(client, node, key, (label, change), (w, required), timeout);
-    }
-
-    fn can_renew(&self, node: usize) -> bool {
-        self.process(node).service.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::OVERWRITES)
-    }
-
-    fn client_renews(&mut self, client: usize, node: usize, key: Key, version: Sibling) {
-        let (label, is_long) = (Bytes::from(format!("c{client}-{}", self.serial())), version.dot.counter % 2 == 1);
-        let seconds = 1 + self.random.below(10) + if is_long { 1_000_000 } else { 0 };
-        let change = Change {
-            context: None,
-            condition: ETag::of([version.dot]).map(Condition::Renewing),
-            value: version.value,
-            ttl: Some(Ttl::new(seconds).expect("a valid TTL").into()),
-            ..self.change(client, &key, &version.metadata.content_type)
-        };
-        self.history.key(&key).renewals.insert(label.clone(), Renewal { of: version.dot, is_long, expires_us: None });
-        let (w, timeout) = (self.quorum(&key), self.timeout());
-        self.writes(client, node, key, (label, change), w, timeout);
-    }
-
-    fn writes(
-        &mut self,
-        client: usize,
-        node: usize,
-        key: Key,
-        (label, change): (Label, Change),
-        (w, required): (ConsistencyLevel, u8),
-        timeout: Duration,
-    ) {
         let asked = WriteRecord {
             key: key.clone(),
             label: label.clone(),
             w: required,
             n: self.n(&key),
             durable: change.durability == Durability::Fsync,
-            expires: change.ttl.is_some(),
+            began: self.now,
             deletes: change.value.is_none(),
             sloppy: false,
             conditional: change.condition.is_some(),
         };
-        if !self.history.key(&key).renewals.contains_key(&label) {
-            self.history.key(&key).writes.insert(label.clone(), asked.clone());
-        }
+        self.history.key(&key).writes.insert(label.clone(), asked.clone());
         let op = self.open_op(client, node, ClientRequest::Write(asked), timeout);
-        let write_id = NonZeroU64::new(self.random.bits() | 1).expect("an odd number is not 0");
+        let write_id = NonZeroU64::new(self.random.bits() >> 1 | 1).expect("an odd number is not 0");
         let (n, deadline) = self.n_and_deadline(node, &key, timeout);
         let (quorum, origin) = (self.quorum_kind(), Origin::Client { write_id });
         let is_blind = change.context.is_none() && change.condition.is_none() && change.blind == BlindPut::Overwrite;
@@ -229,8 +191,6 @@ impl World {
             _ => None,
         };
         let deletes = !stays && self.random.chance(self.setup.deletes);
-        let expires = !stays && self.random.chance(if self.setup.renews { 400 } else { 100 });
-        let seconds = 1 + self.random.below(30);
         Change {
             context,
             blind,
@@ -238,7 +198,7 @@ impl World {
             condition,
             value: (!deletes).then(|| label.clone()),
             metadata: Metadata { content_type: label.clone(), ..Metadata::default() },
-            ttl: expires.then(|| Ttl::new(seconds).expect("a valid TTL").into()),
+            ttl: None,
             siblings_max: 12,
             edit: None,
             attempt: Default::default(),
@@ -282,7 +242,8 @@ impl World {
 
     fn reads(&mut self, client: usize, node: usize, key: Key, reading: ReadOptions) {
         let ReadOptions { r: (r, required), quorum, at_least, timeout } = reading;
-        let must_cover = read_your_writes::must_cover(self.history.key(&key), required);
+        let votes = self.informed_votes(node, required);
+        let must_cover = read_your_writes::must_cover(self.history.key(&key), votes);
         let asked =
             ReadRecord { key: key.clone(), r: required, n: self.n(&key), at_least: at_least.clone(), must_cover };
         let op = self.open_op(client, node, ClientRequest::Read(asked), timeout);
@@ -297,13 +258,19 @@ impl World {
         );
     }
 
-    /// Lists the bucket of a key.
+    /// How many of the R votes for a read at this node come from owners that know all that they have acknowledged. A read with
+    /// several votes learns from the others that an owner has an old disk, or was removed.
+    fn informed_votes(&self, node: usize, r: u8) -> u8 {
+        let may_be_stale = r == 1 && (self.has_unnoticed_old_disk(node) || self.counts_on_a_removed_member(node));
+        if exclusions::STALE_VOTE.applies_if(may_be_stale) { 0 } else { r }
+    }
+
+    /// Lists the bucket of a key, often in several pages.
     fn client_lists(&mut self, client: usize, node: usize, key: &Key) {
         let ((r, required), timeout) = (self.quorum(key), self.timeout());
-        let staying: Vec<Key> =
-            self.setup.bucket(key).keys.iter().filter(|key| self.setup.stays(key)).cloned().collect();
-        let must_have = listings::must_have(&mut self.history, &staying, required);
-        let asked = listings::draw(&mut Random::new(self.history.ops.len() as u64), key, must_have);
+        let random = &mut Random::new(self.history.ops.len() as u64);
+        let asked = listings::draw(random, key, self.informed_votes(node, required));
+        let limit = self.setup.bucket(key).keys.len() / [1, 1, 3][random.index(3)] + 1;
         let ListRecord { selection, only_siblings, .. } = asked.clone();
         let op = self.open_op(client, node, ClientRequest::List(asked), timeout);
         let (n, deadline) = self.n_and_deadline(node, key, timeout);
@@ -312,7 +279,7 @@ impl World {
             selection,
             only_siblings,
             after: None,
-            limit: 1_000,
+            limit,
             n,
             r,
             conflict: Conflict::Siblings,
@@ -341,7 +308,7 @@ impl World {
         let Some(op) = self.history.ops.get_mut(&id) else { return };
         op.answers += 1;
         op.ended.get_or_insert(now);
-        let mut op = op.clone();
+        let op = op.clone();
         let mut answer = answer.clone();
         if mutant("denies writes") {
             deny(&mut answer);
@@ -350,9 +317,6 @@ impl World {
         self.history.count(answer.kind());
         let has_left = self.nodes[op.node].id.and_then(|id| self.topology().member(id)).is_none();
         planned::on_answer(&mut self.history, &op, &answer, has_left, now);
-        if self.serves_although_lost() || self.has_unnoticed_old_disk(op.node) {
-            excuse_one_vote(&mut op.request);
-        }
         invariants::on_answer(&mut self.history, &op, &answer, now);
         self.remember(id, &op, &answer);
         if let Some(client) = self.clients.iter().position(|client| client.waiting == Some(id)) {
@@ -368,26 +332,21 @@ impl World {
         let client = self.clients.iter().position(|client| client.waiting == Some(id));
         let (key, context) = match (&op.request, answer) {
             (ClientRequest::Write(asked), Answer::Write(Ok(written))) => {
-                let (dot, began, at) = (written.dot, op.began, self.now);
+                let (dot, at) = (written.dot, self.now);
                 // The answer says whether a fallback counted. If not, the write is as good as one with a strict quorum.
                 let asked_as = WriteRecord { sloppy: written.sloppy, ..asked.clone() };
                 if written.sloppy {
                     self.history.count("sloppy acknowledgements");
                 }
-                let acknowledged = Acknowledged { write: asked_as, dot, began, at };
+                self.history.key(&asked.key).writes.insert(asked.label.clone(), asked_as.clone());
+                let acknowledged = Acknowledged { write: asked_as, dot, at };
                 self.history.key(&asked.key).acknowledged.push(acknowledged);
                 if let Some(client) = client.filter(|_| self.random.chance(self.setup.reads_back)) {
                     self.clients[client].reads_back = Some((asked.key.clone(), asked.n + 1 - asked.w));
                 }
                 (&asked.key, written.context.clone())
             }
-            (ClientRequest::Read(asked), Answer::Read(Ok(read))) => {
-                if let Some(client) = client.filter(|_| self.setup.renews) {
-                    let version = read.object.live(0).find(|version| version.metadata.expires_us != 0);
-                    self.clients[client].renews = version.map(|version| (asked.key.clone(), version.clone()));
-                }
-                (&asked.key, read.object.context.clone())
-            }
+            (ClientRequest::Read(asked), Answer::Read(Ok(read))) => (&asked.key, read.object.context.clone()),
             _ => return,
         };
         if let Some(client) = client {
@@ -419,16 +378,6 @@ impl World {
     }
 }
 
-/// Excuses a read with R=1 from what it must know, while a node serves that was declared lost or has an old disk. The node
-/// may be cut off, and not know that. A read with more votes also asks a node that does. A listing may have R=1 too.
-fn excuse_one_vote(request: &mut ClientRequest) {
-    match request {
-        ClientRequest::Read(read) if read.r == 1 => read.must_cover.clear(),
-        ClientRequest::List(list) => list.must_have.clear(),
-        _ => {}
-    }
-}
-
 /// Turns every failed write into one that was not applied.
 fn deny(answer: &mut Answer) {
     use rondo_coordinator::{Failure, Outcome};
@@ -447,7 +396,7 @@ fn shown(asked: &ClientRequest) -> String {
         ClientRequest::Read(read) => {
             format!("gets {:?} R={} context {}", read.key, read.r, read.at_least.is_some())
         }
-        ClientRequest::List(list) => format!("lists, must contain {:?}", list.must_have),
+        ClientRequest::List(list) => format!("lists {} R={}", list.bucket, list.r),
     }
 }
 

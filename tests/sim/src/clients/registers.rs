@@ -1,6 +1,6 @@
 //! The clients of linearizable buckets, and the history of what they see. [`rondo_linearizability`] judges it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use rondo_linearizability::{Action, CasAnswer, Condition as Expected, Operation,
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, LEASE, Operation as Asked};
-use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object};
+use rondo_storage::versions::{Conflict, ETag, Metadata, Object};
 
 use crate::clients::objects::{AVAILABLE, LAST_TIMEOUT};
+use crate::exclusions::{self, Extent};
 use crate::world::World;
 
 /// Name of the invariant.
@@ -40,17 +41,9 @@ pub(crate) struct RegisterHistory {
     named: BTreeMap<(Key, String), String>,
     /// Requests that are known not to have happened.
     not_applied: Vec<u64>,
-    /// Writes with the context of a 404. A tombstone refuses them too, so a refusal says nothing about the value.
-    with_empty_context: BTreeSet<u64>,
 }
 
 impl RegisterHistory {
-    /// Whether a client has tried to delete the key.
-    fn may_be_deleted(&self, key: &Key) -> bool {
-        let mut actions = self.requests.values().filter(|(of, ..)| of == key).map(|(_, asked, _)| &asked.action);
-        actions.any(|action| matches!(action, Action::Write(None) | Action::Cas { value: None, .. }))
-    }
-
     /// Whether this node was asked to carry out the request.
     pub(crate) fn was_sent_to(&self, id: u64, node: usize) -> bool {
         self.requests.get(&id).is_some_and(|(_, _, asked)| *asked == node)
@@ -105,12 +98,7 @@ impl World {
             65..75 => {
                 let condition = Expected::Is(None);
                 let action = Action::Cas { condition, value: Some(label.clone()), answer: CasAnswer::Done };
-                let mut change = plain_change(Some(Condition::Absent), Some(&label));
-                if !self.registers.may_be_deleted(&key) {
-                    // The context of the 404 of a new key protects as the condition does.
-                    (change.condition, change.context) = (None, Some(CausalContext::default()));
-                }
-                (Asked::Write(Box::new(change)), action)
+                (put(Some(Condition::Absent), Some(&label)), action)
             }
             _ => match seen {
                 Some((etag, value)) => {
@@ -161,7 +149,6 @@ impl World {
         let write_id = NonZeroU64::new(self.random.bits() >> 1 | 1).expect("an odd number is not 0");
         if let Asked::Write(change) | Asked::Add(_, change) = &mut asked {
             change.metadata.write_id = write_id.get();
-            self.registers.with_empty_context.extend(change.context.as_ref().map(|_| id));
         }
         let begin = self.moment();
         let operation = Operation { client: format!("{client}"), action, begin, end: None };
@@ -210,12 +197,6 @@ impl World {
                 seen = Some(ETag::of([write.dot]).zip(value.clone()));
                 operation.end = end;
                 "registers written"
-            }
-            (_, Err(Failure::ConditionFailed { etag: None, .. }))
-                if self.registers.with_empty_context.contains(&id) =>
-            {
-                self.registers.not_applied.push(id);
-                "conditions refused"
             }
             (Action::Cas { answer, .. }, Err(Failure::ConditionFailed { .. })) => {
                 (*answer, operation.end) = (CasAnswer::Refused, end);
@@ -271,23 +252,33 @@ impl World {
 
     /// Every history must be one of a single copy.
     pub(crate) fn judge_registers(&mut self) {
-        if self.history.has_double_loss {
-            return;
-        }
         for key in self.setup.registers() {
             let is_known = |(id, (of, _, _)): &(&u64, &(Key, Operation, usize))| {
                 *of == key && !self.registers.not_applied.contains(id)
             };
             let all = self.registers.requests.iter().filter(is_known).map(|(_, (_, operation, _))| operation.clone());
             let all: Vec<Operation> = all.collect();
-            match check(&all, CHECK_STEPS_MAX) {
-                Verdict::Linearizable => self.history.count("linearizable histories"),
-                Verdict::Violation(violation) => {
+            let double_loss = self.history.losses_of(&key, Duration::ZERO, Extent::AllCopies).map(|loss| loss.at).min();
+            exclusions::DOUBLE_LOSS.applies_if(double_loss.is_some());
+            match check_until(all, double_loss.map_or(u64::MAX, |at| at.as_nanos() as u64)) {
+                None => self.history.count("linearizable histories"),
+                Some(violation) => {
                     let what = format!("{key:?}:\n{violation}");
                     self.history.violated(NAME, self.now, what);
                 }
-                Verdict::Undecided => self.history.count("undecided histories"),
             }
         }
     }
+}
+
+/// Describes the violation in a history as it was known at this time, in ns.
+fn check_until(mut operations: Vec<Operation>, end: u64) -> Option<String> {
+    operations.retain(|operation| operation.begin < end);
+    operations.iter_mut().for_each(|operation| operation.end = operation.end.filter(|ended| *ended < end));
+    let verdict = check(&operations, CHECK_STEPS_MAX);
+    if exclusions::UNDECIDED.applies_if(matches!(verdict, Verdict::Undecided)) {
+        let middle = operations[operations.len() / 2].begin;
+        return check_until(operations, middle);
+    }
+    if let Verdict::Violation(violation) = verdict { Some(violation.to_string()) } else { None }
 }

@@ -8,7 +8,8 @@ use rondo_storage::Key;
 use rondo_storage::versions::Object;
 use std::collections::BTreeMap;
 
-use crate::history::At;
+use crate::exclusions;
+use crate::history::{At, WriteRecord};
 use crate::world::World;
 use crate::world::machine::Machine;
 
@@ -19,6 +20,9 @@ pub const NAME: &str = "a watcher learns of writes, and of nothing else";
 pub(crate) struct Watcher {
     machine: Arc<Machine>,
     bucket: &'static str,
+    began: At,
+    /// When it was last told that writes may be missing.
+    gap: Option<At>,
     /// All that was reported of each key.
     seen: BTreeMap<Key, Object>,
 }
@@ -38,7 +42,8 @@ impl World {
             move |service| async move { service.watches().subscribe(bucket).await },
             move |world, subscribed| {
                 let (Ok(mut subscription), index) = (subscribed, world.watchers.len()) else { return };
-                world.watchers.push(Watcher { machine: machine.clone(), bucket, seen: BTreeMap::new() });
+                let (began, seen) = (world.now, BTreeMap::new());
+                world.watchers.push(Watcher { machine: machine.clone(), bucket, began, gap: None, seen });
                 let here = machine.clone();
                 let reading = async move {
                     while let Ok(event) = subscription.next().await {
@@ -52,7 +57,10 @@ impl World {
 
     fn on_watch_event(&mut self, index: usize, event: &WatchEvent) {
         let watcher = &mut self.watchers[index];
-        let Ok(key) = Key::new(watcher.bucket, &event.key) else { return self.history.count("gaps in watches") };
+        let Ok(key) = Key::new(watcher.bucket, &event.key) else {
+            watcher.gap = Some(self.now);
+            return self.history.count("gaps in watches");
+        };
         self.history.count("events of watches");
         let of_key = self.history.key(&key);
         let is_written = |dot: &_| of_key.dots.get(dot).is_some_and(|label| !of_key.not_applied.contains(label));
@@ -63,15 +71,28 @@ impl World {
         watcher.seen.entry(key).or_default().merge(event.object.clone());
     }
 
-    /// Describes the writes since this time that a watcher has not learnt of.
-    pub(crate) fn unwatched(&self, since: At) -> Vec<String> {
+    /// Waits for the events of the last writes, and checks those of all.
+    pub(crate) async fn judge_watchers(&mut self, last: At, patience: Duration) {
+        let has_all =
+            |world: &Self| world.is_answered() && world.unwatched().iter().all(|(_, write)| write.began < last);
+        self.run_until(patience, has_all).await;
+        let missed = self.unwatched().into_iter().filter(|(watcher, write)| {
+            !exclusions::WATCH_GAP.applies_if(write.began < last && watcher.gap >= Some(write.began))
+                && !self.history.may_be_lost(write)
+        });
+        let missed: Vec<_> = missed.map(|(_, write)| format!("no event for {write:?}")).collect();
+        self.violated(NAME, missed);
+    }
+
+    /// The acknowledged writes during a watch that the watcher has not learnt of.
+    fn unwatched(&self) -> Vec<(&Watcher, &WriteRecord)> {
         let mut missed = Vec::new();
         for watcher in self.watchers.iter().filter(|watcher| watcher.machine.is_alive()) {
             for (key, of_key) in self.history.keys.iter().filter(|(key, _)| key.bucket() == watcher.bucket) {
                 let seen = watcher.seen.get(key).cloned().unwrap_or_default();
-                let writes = of_key.acknowledged.iter().filter(|write| write.began >= since);
+                let writes = of_key.acknowledged.iter().filter(|write| write.write.began > watcher.began);
                 let unknown = writes.filter(|write| !of_key.is_known(&seen, write.dot));
-                missed.extend(unknown.map(|write| format!("{key:?}: no event for {:?}", write.dot)));
+                missed.extend(unknown.map(|write| (watcher, &write.write)));
             }
         }
         missed

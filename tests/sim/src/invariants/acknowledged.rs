@@ -13,8 +13,8 @@ pub const NAME: &str = "no acknowledged write is lost";
 /// Checks the merged objects of all owners at the end of the run.
 pub fn in_the_end(history: &mut History, key: &Key, merged: &Object, at: At) {
     let Some(of_key) = history.keys.get(key) else { return };
-    let kept = of_key.acknowledged.iter().filter(|write| !history.may_be_lost(&write.write));
-    let lost: Vec<String> = kept.filter_map(|write| is_lost(of_key, write, merged)).collect();
+    let loss = |write: &Acknowledged| is_lost(of_key, write, merged).filter(|_| !history.may_be_lost(&write.write));
+    let lost: Vec<String> = of_key.acknowledged.iter().filter_map(loss).collect();
     lost.into_iter().for_each(|what| history.violated(NAME, at, format!("{key:?}: {what}")));
 }
 
@@ -23,13 +23,13 @@ fn is_lost(of_key: &KeyHistory, write: &Acknowledged, merged: &Object) -> Option
     if !of_key.is_known(merged, write.dot) {
         return Some(format!("{} ({:?}) is unknown to every owner", name(label), write.dot));
     }
-    // For a delete, the dot in the context is enough. A value with a lifetime may have expired.
-    if write.write.deletes || write.write.expires || of_key.labels(merged).any(|there| there == label) {
+    // For a delete, the dot in the context is enough.
+    if write.write.deletes || of_key.labels(merged).any(|there| there == label) {
         return None;
     }
     let dots: Vec<_> = of_key.coordinations(label).map(|one| one.dot).collect();
     let is_older =
-        |by: &Label| of_key.acknowledged.iter().any(|other| other.write.label == *by && other.at < write.began);
+        |by: &Label| of_key.acknowledged.iter().any(|other| other.write.label == *by && other.at < write.write.began);
     let coordinated = of_key.coordinated.iter().map(|by| (&by.label, &by.replaces));
     let mut others = coordinated.chain(of_key.overwritten.iter().map(|(by, replaced)| (by, replaced)));
     let is_replaced_by = |(by, replaced): (&Label, &CausalContext)| {

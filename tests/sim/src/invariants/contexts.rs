@@ -14,8 +14,8 @@ pub fn on_read(history: &mut History, asked: &ReadRecord, object: &Object, at: A
     let Some(of_key) = history.keys.get(&asked.key) else { return };
     // Once the owners agree on a stable context without a lost write, they cannot tell it from a deleted one.
     let is_kept = |label| !of_key.writes.get(label).is_some_and(|write| history.may_be_lost(write));
-    let seen = of_key.dots.iter().filter(|(dot, label)| context.contains(**dot) && is_kept(*label));
-    if let Some(dot) = seen.map(|(dot, _)| *dot).find(|dot| !of_key.is_known(object, *dot)) {
+    let mut seen = of_key.dots.iter().filter(|(dot, _)| context.contains(**dot));
+    if let Some((dot, _)) = seen.find(|(dot, label)| !of_key.is_known(object, **dot) && is_kept(*label)) {
         history.violated(NAME, at, format!("{:?}: {:?} does not cover {dot:?}", asked.key, object.context));
     }
 }

@@ -1,5 +1,5 @@
 //! Replicas become equal. After the healing phase all owners of a key hold the same versions and trust them. Each of
-//! them drops expired values, and removes dead rows, at a time of its own.
+//! them removes dead rows at a time of its own.
 
 use bytes::Bytes;
 use rondo_storage::Key;
@@ -14,10 +14,9 @@ pub const NAME: &str = "replicas become equal";
 /// Checks what each owner holds at the end of the run. `held` has the owners' indexes.
 pub fn in_the_end(history: &mut History, key: &Key, held: &[(usize, Stored)], at: At) {
     let bytes = |stored: &Stored| match stored {
-        Stored::Found(envelope) => Object::decode(envelope).ok().map(|mut object| {
-            object.drop_expired(u64::MAX);
-            if object.has_value() { object.encode() } else { Bytes::new() }
-        }),
+        Stored::Found(envelope) => {
+            Object::decode(envelope).ok().map(|object| if object.has_value() { object.encode() } else { Bytes::new() })
+        }
         Stored::Missing => Some(Bytes::new()),
         Stored::Unknown(_) => None,
     };

@@ -1,7 +1,7 @@
 //! A listing is complete. It contains every key that R owners cannot all lack and that no write can have removed. It is
-//! sorted, and it contains no key that was never written.
+//! sorted, and it contains no key that was never written, or that R owners cannot all hold any more.
 
-use std::collections::BTreeSet;
+use std::ops::Range;
 
 use rondo_coordinator::{Failure, ListAnswer, ListRequest};
 use rondo_ring::{ClusterVersion, Random};
@@ -10,29 +10,15 @@ use rondo_storage::Key;
 use rondo_storage::engine::Order;
 use rondo_storage::store::Selection;
 
-use super::read_your_writes;
-use crate::history::{At, History, ListRecord};
+use crate::history::{Acknowledged, At, Coordinated, History, KeyHistory, ListRecord};
 
 /// Name of the invariant.
 pub const NAME: &str = "a listing is complete";
 
-/// Returns those of `keys` that a listing from R owners must contain if it begins now. The keys are never deleted.
-pub fn must_have(history: &mut History, keys: &[Key], r: u8) -> BTreeSet<String> {
-    let mut required = BTreeSet::new();
-    for key in keys {
-        let known = read_your_writes::must_cover(history.key(key), r);
-        let of_key = &history.keys[key];
-        if known.iter().any(|(label, _)| of_key.writes.get(label).is_some_and(|write| !history.may_be_lost(write))) {
-            required.insert(key.key().to_string());
-        }
-    }
-    required
-}
-
-/// Draws the options of a listing, with a delimiter or an end from `key`. `must_have` is for a listing without any.
-pub(crate) fn draw(random: &mut Random, key: &Key, mut must_have: BTreeSet<String>) -> ListRecord {
+/// Draws the options of a listing, with a delimiter or an end from `key`.
+pub(crate) fn draw(random: &mut Random, key: &Key, r: u8) -> ListRecord {
     let mut sometimes = || random.index(4) == 0;
-    let key = key.key();
+    let (bucket, key) = (key.bucket().into(), key.key());
     let selection = Selection {
         prefix: String::new(),
         delimiter: match (sometimes(), sometimes()) {
@@ -43,26 +29,56 @@ pub(crate) fn draw(random: &mut Random, key: &Key, mut must_have: BTreeSet<Strin
         order: if sometimes() { Order::Descending } else { Order::Ascending },
         end: sometimes().then(|| key.to_owned()),
     };
-    let only_siblings = sometimes();
-    must_have.retain(|key| !only_siblings && !selection.ends_before(key));
-    ListRecord { selection, only_siblings, must_have }
+    ListRecord { selection, only_siblings: sometimes(), bucket, r }
 }
 
 /// Lists a bucket. Before the upgrade, the client has to reverse the keys itself.
 pub(crate) async fn list(service: &Service, mut request: ListRequest) -> Result<ListAnswer, Failure> {
     let is_upgraded = service.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::SELECTIONS);
     if is_upgraded || request.selection.order == Order::Ascending {
-        return service.list(request, None).await;
+        return all_pages(service, request).await;
     }
     (request.selection.order, request.after) = (Order::Ascending, request.selection.end.take());
-    let mut answer = service.list(request, None).await?;
+    let mut answer = all_pages(service, request).await?;
     answer.items.reverse();
     answer.folders.reverse();
     Ok(answer)
 }
 
+async fn all_pages(service: &Service, mut request: ListRequest) -> Result<ListAnswer, Failure> {
+    let mut all = ListAnswer::default();
+    loop {
+        let page = service.list(request.clone(), None).await?;
+        all.items.extend(page.items);
+        all.folders.extend(page.folders);
+        request.after = page.next;
+        if request.after.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
+/// Whether the writes that a listing from R owners must know contradict it in having this key, or in lacking it.
+fn is_wrong(history: &History, of_key: &KeyHistory, is_listed: bool, (r, began): (u8, At)) -> bool {
+    let overlaps = |it: &&Acknowledged| it.at < began && !it.write.sloppy && it.write.w + r > it.write.n;
+    let known = || of_key.acknowledged.iter().filter(overlaps);
+    let mut attempted = of_key.writes.values().filter(|write| !of_key.not_applied.contains(&write.label));
+    if !is_listed {
+        return !attempted.any(|write| write.deletes) && known().any(|it| !history.may_be_lost(&it.write));
+    }
+    let removal = |value: &Coordinated| {
+        let replaces = |by: &Coordinated| by.label != value.label && by.replaces.contains(value.dot);
+        known().find(|it| of_key.coordinated.iter().any(|by| by.dot == it.dot && replaces(by)))
+    };
+    let values = of_key.coordinated.iter().rev().filter(|write| !write.deletes);
+    let Some(removals) = values.map(removal).collect::<Option<Vec<_>>>() else { return false };
+    // The dot of a write to a real process is known only from an answer.
+    attempted.all(|write| of_key.coordinations(&write.label).next().is_some())
+        && !removals.iter().any(|removal| history.may_be_lost(&removal.write))
+}
+
 /// Checks a successful listing.
-pub fn on_list(history: &mut History, asked: &ListRecord, list: &ListAnswer, at: At) {
+pub fn on_list(history: &mut History, asked: &ListRecord, list: &ListAnswer, time: Range<At>) {
     history.count("listings");
     let (selection, mut bad) = (&asked.selection, Vec::new());
     let keys: Vec<_> = list.items.iter().map(|item| item.key.clone()).collect();
@@ -71,10 +87,13 @@ pub fn on_list(history: &mut History, asked: &ListRecord, list: &ListAnswer, at:
         bad.push("not in order".to_string());
     }
     let name_of = |key: &str| selection.folder_of(key).unwrap_or(key).to_owned();
-    let names = [keys, list.folders.clone()].concat();
-    for key in &asked.must_have {
-        if list.next.is_none() && !names.contains(&name_of(key)) {
-            bad.push(format!("lacks {key}"));
+    let names = [keys.clone(), list.folders.clone()].concat();
+    for (key, of_key) in history.keys.iter().filter(|(key, _)| key.bucket() == asked.bucket) {
+        let is_listed = keys.iter().any(|listed| listed == key.key());
+        let is_missing =
+            !(asked.only_siblings || selection.ends_before(key.key()) || names.contains(&name_of(key.key())));
+        if (is_listed || is_missing) && is_wrong(history, of_key, is_listed, (asked.r, time.start)) {
+            bad.push(format!("{} {key:?}", if is_listed { "has the deleted" } else { "lacks" }));
         }
     }
     for name in &names {
@@ -85,5 +104,5 @@ pub fn on_list(history: &mut History, asked: &ListRecord, list: &ListAnswer, at:
     if asked.only_siblings && list.items.iter().any(|item| item.siblings < 2) {
         bad.push("has a key without siblings".to_string());
     }
-    bad.into_iter().for_each(|what| history.violated(NAME, at, what));
+    bad.into_iter().for_each(|what| history.violated(NAME, time.end, what));
 }

@@ -35,11 +35,8 @@ fn has_majority(of_key: &KeyHistory, version: &Sibling) -> Option<bool> {
 fn may_hide(history: &History, of_key: &KeyHistory, rival: &Sibling, version: &Sibling) -> bool {
     let acknowledged = |it: &Sibling| of_key.acknowledged.iter().find(|write| write.dot == it.dot);
     let follows = |(first, second): (&Acknowledged, &Acknowledged)| {
-        // An owner that has lost the first, or has replaced the second, cannot tell the second of the first.
-        first.at < second.began
-            && history.losses == 0
-            && !history.may_be_lost(&first.write)
-            && !of_key.is_replaced(second.dot)
+        // An owner that has replaced the second cannot tell it of the first.
+        first.at < second.write.began && !of_key.is_replaced(second.dot) && !history.may_be_lost(&first.write)
     };
     rival.dot != version.dot
         && has_majority(of_key, rival).and(has_majority(of_key, version)).is_some()

@@ -4,7 +4,7 @@ use rondo_coordinator::Failure;
 use rondo_storage::Key;
 use rondo_storage::versions::Object;
 
-use super::{is_dropped, is_not_applied, name};
+use super::{is_not_applied, name};
 use crate::history::{At, History, WriteRecord};
 
 /// Name of the invariant.
@@ -22,7 +22,7 @@ pub fn on_failed_write(history: &mut History, asked: &WriteRecord, failure: &Fai
 pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {
     let mut found = Vec::new();
     let of_key = history.key(key);
-    for sibling in object.siblings.iter().filter(|sibling| !is_dropped(sibling)) {
+    for sibling in &object.siblings {
         let label = &sibling.metadata.content_type;
         let asked = of_key.writes.get(label);
         let fits = |asked: &WriteRecord| match &sibling.value {

@@ -1,4 +1,4 @@
-//! Deleted objects leave the disks. At the end of a run without faults, no row is left of a key that was deleted some
+//! Deleted objects leave the disks. At the end of a run, with all members up, no row is left of a key that was deleted some
 //! time ago.
 
 use rondo_storage::Key;

@@ -49,9 +49,7 @@ pub fn in_the_end(history: &mut History, key: &Key, merged: &Object, at: At) {
 
 /// Finds versions that a known write has replaced.
 ///
-/// Compares by dot on both sides. If the first owner did not answer, a second owner coordinated the same request, and
-/// the request has two dots. A write that replaces one dot has not seen the other, and the two may have replaced
-/// different versions.
+/// This compares dots. The reference model checks that no second copy of a request returns.
 fn shown_in_spite_of(of_key: &KeyHistory, is_known: impl Fn(&Coordinated) -> bool, object: &Object) -> Vec<String> {
     let shown = object.siblings.iter().filter(|sibling| sibling.value.is_some());
     let replacing = |sibling: &Sibling| {

@@ -8,6 +8,7 @@ use rondo_ring::NodeId;
 use rondo_ring::topology::{Change, ChangeRefused, Role};
 use rondo_storage::engine::memory::CrashLoss;
 
+use crate::exclusions::{self, Extent, Loss};
 use crate::plan::members::MemberChange;
 use crate::world::World;
 use crate::world::process::Presence;
@@ -58,8 +59,6 @@ impl World {
             MemberChange::Absence => {
                 let is_first = self.nodes.iter().all(|node| node.presence != Presence::Away);
                 let may_go = is_first && self.has_spare_member() && self.may_lose_votes_of(node);
-                // A write that only this node has acknowledged is as good as lost.
-                self.history.losses += u64::from(may_go);
                 may_go && self.stop_for_good(node, Presence::Away)
             }
             MemberChange::Restore => self.restore_all(),
@@ -70,18 +69,18 @@ impl World {
             _ if self.setup.buckets.iter().any(|bucket| bucket.n == 1) => self.remove_while_away(node, member),
             MemberChange::DoubleLoss => {
                 let Some(other) = self.any_answering().filter(|&other| other != node) else { return false };
-                self.history.has_double_loss = true;
+                self.note_double_loss();
                 self.replace(node) && self.lose_disk(other)
             }
             MemberChange::Replace => self.replace(node),
             _ if !self.has_spare_member() || self.topology().check(&Change::Remove(member)).is_err() => false,
             MemberChange::Remove => {
-                self.history.losses += 1;
                 self.stop_for_good(node, Presence::Gone) && self.begin_request(Change::Remove(member))
             }
             MemberChange::Return => {
-                self.history.losses += 1;
-                self.remove_while_away(node, member)
+                let has_begun = self.remove_while_away(node, member);
+                self.history.losses.push(Loss::of_any_key(self.now, self.nodes[node].removable_until));
+                has_begun
             }
         }
     }
@@ -114,7 +113,6 @@ impl World {
     }
 
     fn replace(&mut self, node: usize) -> bool {
-        self.history.losses += 1;
         if !self.stop_for_good(node, Presence::Gone) {
             return false;
         }
@@ -134,6 +132,8 @@ impl World {
         if !self.may_go_away(node) {
             return false;
         }
+        // Also if the node only stays away, a write that no other one has is as good as lost.
+        self.note_loss(node, Extent::OneDisk);
         self.crash(node, CrashLoss::Process);
         self.nodes[node].presence = presence;
         true
@@ -141,8 +141,9 @@ impl World {
 
     /// Whether the data of a member may be lost. Losses happen one at a time, and each is repaired before the next.
     fn may_lose_a_member(&mut self, node: usize) -> bool {
-        let may_go = self.may_go_away(node) && self.may_lose_votes_of(node);
-        may_go && self.all_disks_are_whole() && self.topology().next().is_none()
+        self.may_go_away(node)
+            && !exclusions::SECOND_LOSS.applies_if(!(self.may_lose_votes_of(node) && self.all_disks_are_whole()))
+            && !exclusions::LOSS_DURING_A_MOVE.applies_if(self.topology().next().is_some())
     }
 
     pub(crate) fn are_all_members_here(&self) -> bool {

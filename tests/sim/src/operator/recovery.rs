@@ -9,6 +9,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::Stored;
 
+use crate::exclusions::{self, Extent};
 use crate::plan::setup::BucketPlan;
 use crate::world::World;
 use crate::world::process::Presence;
@@ -41,11 +42,13 @@ impl World {
         let may_be_two = self.setup.buckets.iter().all(is_known);
         let second = self.random.pick(&members).copied().filter(|_| may_be_two && self.random.chance(850));
         let lost: BTreeSet<NodeId> = second.into_iter().chain([member]).collect();
-        if lost.len() > 1 {
+        if exclusions::LOST_VOTERS.applies_if(lost.len() > 1) {
             self.catalogue.forget_acknowledgements();
         }
-        self.history.losses += 1;
-        self.history.has_double_loss |= lost.len() > 1 || self.setup.has_only_copies();
+        self.note_loss(self.index_of(member), Extent::OneDisk);
+        if lost.len() > 1 || self.setup.has_only_copies() {
+            self.note_double_loss();
+        }
         // An empty node that comes early waits for the recovery if it cannot simply take a member's place.
         let are_early = self.random.chance(300);
         for &id in &lost {
@@ -84,8 +87,9 @@ impl World {
     /// Takes snapshots of all disks at once, and goes back to them later. No node can notice that.
     pub(crate) fn restore_all(&mut self) -> bool {
         let snapshots: Vec<_> = self.nodes.iter().map(|node| node.disk.snapshot()).collect();
+        exclusions::PARTIAL_RESTORE.applies_if(snapshots.len() > 1);
         self.after(SNAPSHOT_AGE, move |world| {
-            world.history.has_double_loss = true;
+            world.note_double_loss();
             for (node, snapshot) in snapshots.into_iter().enumerate() {
                 world.crash(node, CrashLoss::Process);
                 world.nodes[node].disk = snapshot;

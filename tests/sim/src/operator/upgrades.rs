@@ -8,6 +8,7 @@ use rondo_ring::{ClusterVersion, Topology};
 use rondo_server::UpgradeCommand;
 use rondo_storage::engine::memory::CrashLoss;
 
+use crate::exclusions;
 use crate::plan::faults::Fault;
 use crate::world::World;
 use crate::world::process::Presence;
@@ -108,7 +109,7 @@ impl World {
     pub(crate) fn any_with_catalogue(&mut self) -> Option<usize> {
         let node = self.any_answering()?;
         let version = self.process(node).service.view()?.cluster_version();
-        (version >= ClusterVersion::CATALOGUE).then_some(node)
+        (!exclusions::GOSSIPED_CATALOGUE.applies_if(version < ClusterVersion::CATALOGUE)).then_some(node)
     }
 
     /// Returns whether the upgrade is not finished although every member is there.

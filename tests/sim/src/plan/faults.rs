@@ -52,8 +52,13 @@ pub enum Fault {
     /// A file cannot be written for a while.
     BlockedFile,
     /// The partition in which only the messages from one node to one other are lost. For runs without any other fault.
-    /// It happens once: a connection stays silent for 2 s after a lost message, so a second break could cut a node off.
     BrokenLink,
+    /// The link of the first node is down for about a second. Its messages arrive afterwards.
+    Flap,
+    /// The partition in which two nodes reach only each other.
+    Split,
+    /// The partition in which one node is cut off until the end of the faults.
+    Outage,
 }
 
 impl Fault {
@@ -78,7 +83,7 @@ impl Fault {
             Self::Pause => 50,
             Self::PowerLoss | Self::ClockJump | Self::Restart => 35,
             Self::DiskLoss | Self::OldDisk | Self::Damage | Self::BlockedFile => 25,
-            Self::BrokenLink => 0,
+            Self::BrokenLink | Self::Flap | Self::Split | Self::Outage => 0,
         }
     }
 

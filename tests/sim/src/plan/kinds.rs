@@ -4,6 +4,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rondo_gossip::upgrade::UpgradeOptions;
+use rondo_model::Kind::{Linearizable, Lww, Merge, Siblings};
+use rondo_model::{Bucket, Usage, Workload};
 use rondo_ring::{ClusterVersion, Random};
 
 use crate::history::At;
@@ -15,8 +17,10 @@ use crate::plan::setup::{BucketPlan, Setup};
 pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
-pub const ALL: [Kind; 12] =
-    [mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading];
+pub const ALL: [Kind; 16] = [
+    mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
+    flapping, split, thresholds,
+];
 
 fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
     random.duration(Duration::from_millis(low), Duration::from_millis(high))
@@ -52,12 +56,13 @@ pub fn fixed(seed: u64) -> Setup {
         sloppy: [0, 0, 200, 600][random.index(4)],
         writes_until: None,
         reads_back: 0,
-        renews: false,
         changes_catalogue: false,
         splits_registries: false,
         resets: 0,
         races: None,
-        edits: None,
+        workload: None,
+        outlasts_receipts: false,
+        clock_error: Duration::from_secs(1),
         plan: FaultPlan::draw(&mut random, nodes),
         members: MemberPlan::default(),
         upgrade: None,
@@ -183,7 +188,7 @@ pub fn reaping(seed: u64) -> Setup {
         deletes: 550,
         sloppy: [0, 500][random.index(2)],
         reads_back: 200,
-        renews: seed % 2 == 1,
+        workload: (seed % 2 == 1).then(|| Workload::new(some_buckets(&mut random), (4, 1), Duration::from_secs(1))),
         partitions: 8,
         plan: FaultPlan { rates, faults, away_max: 1 },
         ..fixed(seed)
@@ -238,6 +243,104 @@ pub fn earlier_releases(seed: u64) -> &'static [ClusterVersion] {
     }
 }
 
+/// Up to three of the model's buckets. The first one is strict.
+fn some_buckets(random: &mut Random) -> Vec<Bucket> {
+    let mut buckets = Bucket::all();
+    random.shuffle(&mut buckets);
+    buckets.truncate(2);
+    let strict = Bucket::of([Siblings, Lww, Merge, Merge, Linearizable][random.index(5)]);
+    buckets.retain(|bucket| *bucket != strict);
+    [vec![strict], buckets].concat()
+}
+
+/// Gives nearly all of a run's work to the clients of the reference model. With good clocks, it can judge short lifetimes.
+fn with_workload(kind: &'static str, workload: Workload, drawn: Setup) -> Setup {
+    let (buckets, think) = (vec![BucketPlan::new("fruit", drawn.n, 3)], drawn.heals_at / 30);
+    let (workload, clock_error) =
+        (Some(workload), Duration::from_millis([20, 20, 20, 400, 1_000][drawn.seed as usize % 5]));
+    let outlasts_receipts = drawn.seed % 7 == 6;
+    Setup {
+        kind,
+        outlasts_receipts,
+        workload,
+        clock_error,
+        buckets,
+        think,
+        clients: 3,
+        writes: 500,
+        partitions: 8,
+        ..drawn
+    }
+}
+
+/// The clients of the reference model use any bucket in any way. In a third of these setups the members change, and in a third
+/// some requests are a little late while nodes are cut off.
+#[must_use]
+pub fn contract(seed: u64) -> Setup {
+    let random = &mut Random::new(seed ^ 0xc047_4ac7);
+    let mut drawn = if seed % 3 == 2 { moving(seed) } else { fixed(seed) };
+    if seed.is_multiple_of(3) {
+        let rates = Rates { slow_requests: 300, slow_max: Duration::from_millis(200), ..Rates::default() };
+        let plan = FaultPlan { rates, faults: vec![(Fault::Partition, Duration::from_secs(8))], away_max: 1 };
+        drawn = Setup { nodes: 3 + random.index(2), n: 3, plan, heals_at: Duration::from_secs(20), ..drawn };
+    }
+    drawn.plan.faults.extend(random.chance(200).then_some((Fault::Flap, Duration::from_secs(3))));
+    with_workload("contract", Workload::new(some_buckets(random), (6, 2), millis(random, 30, 300)), drawn)
+}
+
+/// A fourth node joins while the link of another one drops and returns about every second.
+#[must_use]
+pub fn flapping(seed: u64) -> Setup {
+    let random = &mut Random::new(seed ^ 0xf1a9);
+    let plan = FaultPlan { faults: vec![(Fault::Flap, Duration::from_secs(2))], ..FaultPlan::default() };
+    let members =
+        MemberPlan { changes: vec![(millis(random, 2_000, 8_000), MemberChange::Join)], ..Default::default() };
+    let workload = Workload::new(some_buckets(random), (6, 2), Duration::from_millis(80));
+    let drawn = Setup { nodes: 3, n: 3, plan, members, heals_at: Duration::from_secs(18), ..fixed(seed) };
+    with_workload("flapping", Workload { has_sessions: random.chance(500), ..workload }, drawn)
+}
+
+/// Five nodes split two against three. Clients reach both sides of a sloppy bucket, and mostly send their last context.
+#[must_use]
+pub fn split(seed: u64) -> Setup {
+    let random = &mut Random::new(seed ^ 0x5917);
+    let plan = FaultPlan { faults: vec![(Fault::Split, Duration::from_secs(4))], ..FaultPlan::default() };
+    let bucket = Bucket { is_sloppy: true, ..Bucket::of([Siblings, Siblings, Lww, Merge][seed as usize % 4]) };
+    let workload = Workload::new(vec![bucket], (0, 4), Duration::from_millis(150));
+    let drawn = Setup { nodes: 5, n: 3, plan, heals_at: Duration::from_secs(20), ..fixed(seed) };
+    with_workload("split", Workload { has_sessions: random.chance(700), ..workload }, drawn)
+}
+
+/// The run passes the thresholds of the product, in turn. A node is cut off for more than five minutes, and clients repeat
+/// requests that late. A counter gets more than 4,096 increments while nodes crash and one is cut off. Values are large.
+#[must_use]
+pub fn thresholds(seed: u64) -> Setup {
+    let (random, seconds) = (&mut Random::new(seed ^ 0x7435), Duration::from_secs);
+    let outage = (Fault::Outage, seconds(1_000));
+    let (workload, fault, heals_at) = match seed % 3 {
+        0 => (
+            Workload { pause_max: seconds(330), ..Workload::new(some_buckets(random), (9, 3), seconds(2)) },
+            outage,
+            360,
+        ),
+        1 => {
+            let busy = Workload::new(
+                vec![Bucket::of([Merge, Merge, Linearizable][random.index(3)])],
+                (0, 0),
+                Duration::from_millis(5),
+            );
+            (Workload { usages: vec![Usage::Counter], pause_max: seconds(20), ..busy }, outage, 70)
+        }
+        _ => {
+            let small = Workload::new([Siblings, Lww].map(Bucket::of).into(), (1, 1), Duration::from_millis(400));
+            (Workload { padding: 100_000 << random.below(5), ..small }, (Fault::Partition, seconds(4)), 15)
+        }
+    };
+    let plan = FaultPlan { faults: vec![(Fault::Crash, seconds(60)), fault], away_max: 1, ..FaultPlan::default() };
+    let drawn = Setup { nodes: 3 + random.index(2), n: 3, plan, heals_at: seconds(heals_at), ..fixed(seed) };
+    with_workload("thresholds", workload, drawn)
+}
+
 /// A random subset of all features and faults (Groce et al., "Swarm Testing", 2012).
 #[must_use]
 pub fn mixed(seed: u64) -> Setup {
@@ -276,8 +379,7 @@ pub fn mixed(seed: u64) -> Setup {
         resets: [0, 0, 4][random.index(3)],
         upgrade: random.chance(150).then(|| UpgradeOptions { settle_s: random.below(3) as u32, hold: false }),
         earlier_releases: earlier_releases(seed),
-        edits: random.chance(400).then_some(Duration::from_millis(150)),
-        renews: random.chance(500),
+        workload: random.chance(600).then(|| Workload::new(some_buckets(random), (2, 1), Duration::from_millis(300))),
         plan,
         members,
         heals_at,

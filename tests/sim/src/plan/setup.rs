@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rondo_gossip::upgrade::UpgradeOptions;
+use rondo_model::{Kind, Workload};
 use rondo_ring::{ClusterVersion, ReplicationFactor};
 use rondo_storage::Key;
 
@@ -45,14 +46,12 @@ pub struct Setup {
     pub writes: u64,
     /// The time at which the clients stop writing. `None` in all drawn setups.
     pub writes_until: Option<Duration>,
-    /// Deletes per thousand writes. With 0, no value expires either.
+    /// Deletes per thousand writes.
     pub deletes: u64,
     /// Reads and writes per thousand that use a sloppy quorum.
     pub sloppy: u64,
     /// Acknowledged writes, per thousand, that their client reads next, with the lowest R that must find them.
     pub reads_back: u64,
-    /// Whether a client that reads a value with a lifetime gives it a new one.
-    pub renews: bool,
     /// Whether an operator changes properties and access tokens.
     pub changes_catalogue: bool,
     /// Whether the members disagree about a bucket and a token before their upgrade.
@@ -61,8 +60,12 @@ pub struct Setup {
     pub resets: u32,
     /// Mean time between two new buckets whose mode changes while a client writes to them.
     pub races: Option<Duration>,
-    /// Mean time between two edits of documents, which have a bucket of their own.
-    pub edits: Option<Duration>,
+    /// What the clients of the reference model do. They have buckets of their own.
+    pub workload: Option<Workload>,
+    /// Whether the run goes on until their deleted keys have left the disks. Those remember requests for minutes.
+    pub outlasts_receipts: bool,
+    /// How far the wall clock of a node is off at most, until it jumps.
+    pub clock_error: Duration,
     /// The faults.
     pub plan: FaultPlan,
     /// The changes of the members.
@@ -168,6 +171,12 @@ impl Setup {
         self.buckets.iter().filter(|bucket| bucket.is_linearizable).flat_map(|bucket| bucket.keys.clone()).collect()
     }
 
+    /// Returns whether any client uses a linearizable bucket.
+    pub(crate) fn has_registers(&self) -> bool {
+        let mut modelled = self.workload.iter().flat_map(|workload| &workload.buckets);
+        self.races.is_some() || !self.registers().is_empty() || modelled.any(|bucket| bucket.kind == Kind::Linearizable)
+    }
+
     /// The number of owners of a key, unless that changes.
     pub(crate) fn fixed_n(&self, key: &Key) -> Option<u8> {
         let bucket = self.bucket(key);
@@ -175,7 +184,7 @@ impl Setup {
         (bucket.resizes.is_empty() && !may_shrink && usize::from(bucket.n) <= self.nodes).then_some(bucket.n)
     }
 
-    /// Returns whether a key is never deleted and never expires. Once written, it must be in every listing.
+    /// Returns whether a key is never deleted. Once written, it must be in every listing.
     pub(crate) fn stays(&self, key: &Key) -> bool {
         self.deletes == 0 || self.bucket(key).keys.iter().step_by(3).any(|one| one == key)
     }

@@ -9,6 +9,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::Engine;
 use rondo_storage::engine::Keyspace;
 
+use crate::exclusions;
 use crate::invariants::{moves, ownership, successors};
 use crate::plan::setup::{BucketPlan, factor};
 use crate::world::World;
@@ -28,10 +29,11 @@ impl World {
             self.trace.event(self.now, node, "decided", topology.epoch().0, || describe(topology));
         }
         successors::on_decision(&mut self.history, &mut self.decided, topology, self.now);
+        self.check_clocks(false);
         if self.has_faults
             && self.random.chance(self.setup.members.naps)
             && self.may_go_away(node)
-            && self.restored.is_none()
+            && !self.an_old_disk_needs_witnesses()
         {
             self.history.count("naps during an installation");
             self.pause(node, Duration::from_secs(15));
@@ -45,22 +47,23 @@ impl World {
     /// Returns the owners that reads of a key ask at present.
     pub(crate) fn owners(&self, key: &Key) -> Vec<usize> {
         let partition = self.topology().current().partition_of(key.token());
-        let placement = self.topology().placement(partition, self.replication(self.setup.bucket(key)));
+        let placement = self.topology().placement(partition, self.replication(key.bucket()));
         placement.read_set().iter().map(|&id| self.index_of(id)).collect()
     }
 
-    fn replication(&self, bucket: &BucketPlan) -> Replication {
+    fn replication(&self, bucket: &str) -> Replication {
         let first = self
             .running()
             .find(|(_, it)| it.service.view().is_some())
-            .map(|(_, it)| it.service.bucket(bucket.name).first_n());
-        self.topology().replication(bucket.name, first.unwrap_or(factor(bucket.n)))
+            .map(|(_, it)| it.service.bucket(bucket).first_n());
+        let planned = self.setup.buckets.iter().find(|plan| plan.name == bucket).map_or(self.setup.n, |plan| plan.n);
+        self.topology().replication(bucket, first.unwrap_or(factor(planned)))
     }
 
     /// Returns whether the bucket has the N that it is to have, in a table that is wide enough.
     pub(crate) fn has_owners(&self, bucket: &BucketPlan) -> bool {
         let n = factor(bucket.wanted_n(self.now));
-        self.replication(bucket) == n.into() && self.topology().current().n() >= n
+        self.replication(bucket.name) == n.into() && self.topology().current().n() >= n
     }
 
     /// Returns whether the table is to have no more owners than the buckets need.
@@ -69,10 +72,14 @@ impl World {
         self.topology().goal().n().get() <= needed
     }
 
-    /// Returns whether a node takes requests although the cluster has declared it lost.
-    pub(crate) fn serves_although_lost(&self) -> bool {
-        let is_lost = |id| self.topology().member(id).is_none_or(|member| member.role == Role::Lost);
-        self.running().any(|(_, process)| process.service.view().is_some() && is_lost(process.service.node_id()))
+    /// Returns whether a node is, or still counts on, a member that was removed in its absence and has come back.
+    pub(crate) fn counts_on_a_removed_member(&self, node: usize) -> bool {
+        let Some(view) = self.process(node).service.view() else { return false };
+        let is_lost = |topology: &Topology, id| topology.member(id).is_none_or(|member| member.role == Role::Lost);
+        let returned = self.nodes.iter().filter(|it| it.presence == Presence::Here && !it.removable_until.is_zero());
+        returned
+            .filter_map(|it| it.id)
+            .any(|id| is_lost(self.topology(), id) && (id == view.this() || !is_lost(view.topology(), id)))
     }
 
     fn partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
@@ -103,8 +110,9 @@ impl World {
         leaving.map(|member| self.index_of(member.id)).collect()
     }
 
-    /// Returns the partitions of which a node holds rows although it does not own them.
-    fn strange_rows(&self) -> Vec<(usize, PartitionId)> {
+    /// Returns the partitions of which a node holds rows although it does not own them. `is_excused` says whether it may
+    /// keep those that it would own with the N of the table.
+    fn strange_rows(&self, is_excused: impl Fn() -> bool) -> Vec<(usize, PartitionId)> {
         let mut strange = Vec::new();
         for (node, process) in self.running() {
             let rows = self.nodes[node].disk.engine.scan(Keyspace::Objects, &[], None, usize::MAX).unwrap_or_default();
@@ -113,13 +121,9 @@ impl World {
                 self.setup.buckets.iter().any(|it| it.name == key.bucket()) && process.service.view().is_some()
             }) {
                 let partition = self.topology().current().partition_of(key.token());
-                // A node that has restarted does not know which buckets it had in an earlier place.
-                let n = if self.history.is_calm {
-                    self.replication(self.setup.bucket(&key))
-                } else {
-                    self.topology().n().into()
-                };
-                if !self.topology().placement(partition, n).takes_writes(process.service.node_id()) {
+                let owns =
+                    |n: Replication| self.topology().placement(partition, n).takes_writes(process.service.node_id());
+                if !(owns(self.replication(key.bucket())) || owns(self.topology().n().into()) && is_excused()) {
                     strange.push((node, partition));
                 }
             }
@@ -168,17 +172,19 @@ impl World {
             && self.setup.buckets.iter().all(|bucket| bucket.exists && self.has_owners(bucket))
             && self.kept_hints().is_empty()
             && !self.awaits_upgrade()
-            && self.strange_rows().is_empty()
+            && self.strange_rows(|| !self.history.is_calm).is_empty()
+            && self.is_contract_idle()
     }
 
     /// Checks where the data is at the end of the run.
     pub(crate) fn judge_moves(&mut self) {
-        let (leaving, strange) = (self.leaving(), self.strange_rows());
+        let (leaving, strange) =
+            (self.leaving(), self.strange_rows(|| exclusions::FOREIGN_ROWS.applies_if(!self.history.is_calm)));
         let describe =
             |partition| format!("{partition:?} {:?}", self.topology().placement(partition, self.topology().n()));
         let mut stuck: Vec<String> = self.stuck().into_iter().map(describe).collect();
         let unfinished = self.setup.buckets.iter().filter(|bucket| !self.has_owners(bucket));
-        stuck.extend(unfinished.map(|bucket| format!("{}, with {:?}", bucket.name, self.replication(bucket))));
+        stuck.extend(unfinished.map(|bucket| format!("{}, with {:?}", bucket.name, self.replication(bucket.name))));
         moves::in_the_end(&mut self.history, &stuck, &leaving, self.now);
         ownership::in_the_end(&mut self.history, &strange, self.now);
         for node in self.restless() {

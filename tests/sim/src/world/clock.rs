@@ -9,6 +9,8 @@ use rondo_ring::Random;
 use rondo_storage::store::WallClock;
 use tokio::time::Instant;
 
+use crate::world::World;
+
 /// Wall-clock time at the beginning of a run, in µs since 1970: a day in 2025.
 const EPOCH_US: u64 = 1_750_000_000_000_000;
 
@@ -22,9 +24,10 @@ pub(crate) struct Wall {
 }
 
 impl Wall {
-    /// Draws the clock of a well-kept machine, which is off by less than a second.
-    pub(crate) fn draw(origin: Instant, random: &mut Random) -> Arc<Self> {
-        let (offset_us, too_fast) = (random.below(2_000_000) as i64 - 1_000_000, random.below(41) as i64 - 20);
+    /// Draws the clock of a well-kept machine, which is off by less than `error`.
+    pub(crate) fn draw(origin: Instant, error: Duration, random: &mut Random) -> Arc<Self> {
+        let error_us = error.as_micros() as u64;
+        let (offset_us, too_fast) = (random.below(2 * error_us) as i64 - error_us as i64, random.below(41) as i64 - 20);
         Arc::new(Self { origin: Some(origin), offset_us: offset_us.into(), too_fast })
     }
 
@@ -45,5 +48,29 @@ impl WallClock for Wall {
 
     fn steady(&self) -> Duration {
         Duration::from_nanos(self.elapsed_us() * (1_000 + self.too_fast) as u64)
+    }
+}
+
+impl World {
+    /// The time since 1970 that a perfect clock would show.
+    pub(crate) fn true_time(&self) -> Duration {
+        Duration::from_micros(EPOCH_US) + self.created.elapsed()
+    }
+
+    /// How far the time that a node goes by may be from the true one. It may follow other clocks, which it knows only from
+    /// messages, and ignores a jump of up to a second.
+    pub(crate) fn clock_error(&self) -> Duration {
+        let may_follow = self.history.times("clock jumps") > 0 || self.setup.clock_error > Duration::from_millis(500);
+        self.setup.clock_error + Duration::from_secs(may_follow.into())
+    }
+
+    /// Notes when the right clocks cannot outvote the wrong ones any more. A node that `starts` may hear a wrong one first.
+    pub(crate) fn check_clocks(&mut self, starts: bool) {
+        let error_us = |node: usize| self.nodes[node].wall.offset_us.load(Ordering::Relaxed).unsigned_abs();
+        let wrong =
+            (0..self.nodes.len()).filter(|&it| Duration::from_micros(error_us(it)) > self.setup.clock_error).count();
+        if wrong > 0 && (starts || 2 * wrong >= self.topology().members().len()) {
+            self.clocks_are_wrong_from.get_or_insert(self.now);
+        }
     }
 }

@@ -118,6 +118,7 @@ impl World {
         let is_blocked = fs::create_dir(&blocker).is_ok();
         let lasts = self.random.duration(Duration::from_millis(100), Duration::from_secs(3));
         self.trace.event(self.now, node, "cannot write", 0, || format!("{:?} for {lasts:?}", blocker.file_name()));
+        self.nodes[node].blocked_until = self.nodes[node].blocked_until.max(self.now + lasts);
         // The disk may have been replaced by then.
         self.after(lasts, |_| drop(fs::remove_dir(blocker)));
         is_blocked

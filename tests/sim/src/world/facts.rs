@@ -48,13 +48,9 @@ impl World {
     }
 
     fn on_coordinated(&mut self, node: usize, (key, change, updated): &Coordinated, hints: Option<&HeldHints>) {
-        if change.edit.is_some() {
-            return self.history.count("edits of documents");
-        }
-        if change.renews() {
-            let of_key = self.history.key(key);
-            of_key.lifetimes_set.push((updated.dot, updated.expires_us));
-            return of_key.claimed.join(&updated.context);
+        // The model needs no dots.
+        if self.setup.workload.iter().flat_map(|it| &it.buckets).any(|bucket| bucket.name() == key.bucket()) {
+            return;
         }
         let (label, now) = (&change.metadata.content_type, self.now);
         dots::on_update(&mut self.history, key, (label, change.value.is_none()), replaces(change), updated, now);

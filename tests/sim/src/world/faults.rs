@@ -7,6 +7,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, Keyspace};
 
+use crate::exclusions::{self, Extent, Loss};
 use crate::plan::faults::{Fault, Rates};
 use crate::world::World;
 use crate::world::machine::SlowDisks;
@@ -16,6 +17,10 @@ use crate::world::process::{Node, Presence};
 const CLIENTS_GO_ON: Duration = Duration::from_secs(2);
 /// Delay before the next attempt at a fault that is not possible now.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// A connection stays silent for 2 s after a lost message. A link that broke sooner after another could cut a node off.
+const LINK_RECOVERS: Duration = Duration::from_secs(5);
+/// The latest beginning of each kind of fault.
+const FIRST_FAULT_MAX: Duration = Duration::from_secs(25);
 /// Furthest that a wall clock is set, in µs.
 const HOUR_US: i64 = 3_600_000_000;
 
@@ -38,7 +43,7 @@ impl World {
         for index in 0..self.setup.plan.faults.len() {
             // Without further writes, faults meet a cluster that has reaped what it can.
             let earliest = self.setup.writes_until.map_or(Duration::from_secs(2), |until| 2 * until);
-            let at = self.random.duration(earliest, self.setup.heals_at / 2);
+            let at = self.random.duration(earliest, FIRST_FAULT_MAX.min(self.setup.heals_at / 2));
             self.at(at, move |world| world.inject_fault(index));
         }
         if self.setup.plan.has(Fault::OldDisk) {
@@ -84,7 +89,8 @@ impl World {
         match fault.loses_a_disk() {
             true => {
                 self.now > self.setup.heals_at / 2
-                    && self.missing_events().iter().any(|it| it.ends_with(Self::name_of(fault)))
+                    && self.has_time_for_all_faults()
+                    && self.missing_faults().contains(&Self::name_of(fault))
             }
             false => fault.takes_a_node_away(),
         }
@@ -100,7 +106,8 @@ impl World {
             Fault::Crash => "crashes",
             Fault::PowerLoss => "power losses",
             Fault::Pause => "pauses",
-            Fault::Partition | Fault::BrokenLink => "partitions",
+            Fault::Partition | Fault::BrokenLink | Fault::Split | Fault::Outage => "partitions",
+            Fault::Flap => "flaps",
             Fault::ClockJump => "clock jumps",
             Fault::DiskLoss => "lost disks",
             Fault::OldDisk => "old disks",
@@ -113,27 +120,30 @@ impl World {
     fn cause(&mut self, fault: Fault) -> bool {
         let running: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.nodes[node].process.is_some()).collect();
         let Some(&node) = self.random.pick(&running) else { return false };
-        if fault.loses_a_disk() && !self.all_disks_are_whole() {
-            return false;
-        }
-        if (fault.takes_a_node_away() || fault == Fault::Partition) && self.an_old_disk_needs_witnesses() {
-            return false;
-        }
-        let keeps_majority = match fault {
-            Fault::OldDisk => self.are_all_members_here(),
-            _ => !fault.loses_a_disk() || self.may_lose_votes_of(node),
+        let is_first_loss = |world: &mut Self| match fault {
+            _ if !world.all_disks_are_whole() => false,
+            Fault::OldDisk => world.are_all_members_here(),
+            _ => fault == Fault::Damage || world.may_lose_votes_of(node),
         };
-        let away_is_allowed = self.may_go_away(node) && keeps_majority;
+        if exclusions::SECOND_LOSS.applies_if(fault.loses_a_disk() && !is_first_loss(self)) {
+            return false;
+        }
+        if (fault.takes_a_node_away() || matches!(fault, Fault::Partition | Fault::Flap))
+            && self.an_old_disk_needs_witnesses()
+        {
+            return false;
+        }
         match fault {
-            Fault::BrokenLink if self.has_caused(fault) => false,
-            Fault::Partition | Fault::BrokenLink => self.partition(fault),
+            Fault::BrokenLink if self.has_caused(fault) && self.now < self.rejoined_at + LINK_RECOVERS => false,
+            Fault::Partition | Fault::BrokenLink | Fault::Split | Fault::Outage => self.partition(fault),
+            Fault::Flap => self.flap(),
             Fault::ClockJump => self.clock_jumps(node),
             Fault::Damage => {
-                let key = self.any_key();
+                let key = self.contract_keys().into_iter().nth_back(node).unwrap_or_else(|| self.any_key());
                 self.damage(node, &key)
             }
             Fault::BlockedFile => self.block_file(node),
-            _ if !away_is_allowed => false,
+            _ if !self.may_go_away(node) => false,
             Fault::Restart => {
                 self.shut_down(node);
                 self.kill(node, CrashLoss::Process)
@@ -191,15 +201,28 @@ impl World {
 
     /// Whether an old disk with registers has yet to hear from a member. Only the others can tell it from a restart, so the
     /// operator keeps them within reach (docs/linearizable.md).
-    fn an_old_disk_needs_witnesses(&mut self) -> bool {
+    pub(crate) fn an_old_disk_needs_witnesses(&mut self) -> bool {
         let waits = |&node: &usize| self.nodes[node].presence == Presence::Here && !self.has_heard_all(node);
         self.restored = self.restored.filter(waits);
-        self.restored.is_some()
+        exclusions::OLD_DISK_ALONE.applies_if(self.restored.is_some())
+    }
+
+    /// Records that what a node holds now is lost. The keys of its hints are not known.
+    pub(crate) fn note_loss(&mut self, node: usize, extent: Extent) {
+        let has_hints = self.process(node).store.hints().counts().into_iter().any(|(_, kept)| kept.count > 0);
+        let rows = self.nodes[node].disk.engine.scan(Keyspace::Objects, &[], None, usize::MAX).ok();
+        let keys = rows.map(|rows| rows.into_iter().filter_map(|(row, _)| Key::from_row(row).ok()).collect());
+        self.history.losses.push(Loss { extent, at: self.now, until: self.now, keys: keys.filter(|_| !has_hints) });
+    }
+
+    /// Records that every copy of any earlier write may be lost.
+    pub(crate) fn note_double_loss(&mut self) {
+        self.history.losses.push(Loss { extent: Extent::AllCopies, ..Loss::of_any_key(self.now, self.now) });
     }
 
     fn kill(&mut self, node: usize, loss: CrashLoss) -> bool {
         if loss == CrashLoss::Power {
-            self.history.power_losses += 1;
+            self.note_loss(node, Extent::Unsynced);
         }
         self.crash(node, loss);
         let away = self.random.duration(Duration::from_millis(100), Duration::from_secs(8));
@@ -209,7 +232,7 @@ impl World {
 
     /// Replaces the disk by an empty one. The node notices that.
     pub(crate) fn lose_disk(&mut self, node: usize) -> bool {
-        self.history.losses += 1;
+        self.note_loss(node, Extent::OneDisk);
         self.crash(node, CrashLoss::Process);
         let lost = &mut self.nodes[node];
         lost.disk.lose_engine();
@@ -222,17 +245,18 @@ impl World {
 
     /// Puts the disk back to an earlier state. The older copy looks healthy to the node.
     fn restore_disk(&mut self, node: usize) -> bool {
-        let has_registers = self.setup.races.is_some() || !self.setup.registers().is_empty();
+        let has_registers = self.setup.has_registers();
         let is_answering = |member: &TopologyMember| self.nodes[self.index_of(member.id)].is_answering(self.now);
-        if has_registers && !(self.cuts.is_empty() && self.topology().members().iter().all(is_answering)) {
+        let is_whole = self.cuts.is_empty() && !self.is_stalled() && self.topology().members().iter().all(is_answering);
+        if exclusions::OLD_DISK_ALONE.applies_if(has_registers && !is_whole) {
             return false;
         }
         let Some(old) = self.nodes[node].old_disk.take() else { return false };
         self.restored = has_registers.then_some(node);
-        self.history.losses += 1;
+        self.note_loss(node, Extent::OneDisk);
         self.crash(node, CrashLoss::Process);
         let restored = &mut self.nodes[node];
-        (restored.disk, restored.has_loss, restored.is_restored) = (old, true, true);
+        (restored.disk, restored.has_loss, restored.is_restored, restored.may_exit) = (old, true, true, true);
         self.trace.event(self.now, node, "gets an old disk", 0, String::new);
         let away = self.random.duration(Duration::from_millis(100), Duration::from_secs(4));
         self.start_later(node, away);
@@ -250,6 +274,7 @@ impl World {
     fn clock_jumps(&mut self, node: usize) -> bool {
         let by_us = self.random.below(2 * HOUR_US as u64) as i64 - HOUR_US;
         self.nodes[node].wall.jump(by_us);
+        self.check_clocks(false);
         self.trace.event(self.now, node, "clock", by_us as u64, || format!("set by {} s", by_us / 1_000_000));
         true
     }
@@ -262,7 +287,7 @@ impl World {
         engine.damage_row(Keyspace::Objects, key.row());
 
         self.trace.event(self.now, node, "damage", 0, || format!("{key:?}"));
-        self.history.losses += 1;
+        self.history.losses.push(Loss { keys: Some([key.clone()].into()), ..Loss::of_any_key(self.now, self.now) });
         self.nodes[node].has_loss = true;
         true
     }
@@ -271,15 +296,21 @@ impl World {
     /// random halves, or the owners of a key from all other nodes. In the last case the other nodes act as fallbacks,
     /// and deliver their hints when the network is whole again.
     fn partition(&mut self, fault: Fault) -> bool {
-        if !self.cuts.is_empty() {
+        if exclusions::SECOND_PARTITION.applies_if(!self.cuts.is_empty()) {
             return false;
         }
         let nodes = self.nodes.len();
         let (one, other) = (self.random.index(nodes), self.random.index(nodes));
-        let kind = if fault == Fault::BrokenLink { 2 } else { self.random.below(6) };
+        let kind = match fault {
+            Fault::Outage => 0,
+            Fault::BrokenLink => 2,
+            Fault::Split => 3,
+            _ => self.random.below(6),
+        };
         let key = &self.any_key();
         let owners = self.owners(key);
         let side: Vec<bool> = match kind {
+            _ if fault == Fault::Split => (0..nodes).map(|node| node == one || node == (one + 1) % nodes).collect(),
             4.. => (0..nodes).map(|node| owners.contains(&node)).collect(),
             _ => (0..nodes).map(|_| self.random.chance(500)).collect(),
         };
@@ -297,12 +328,28 @@ impl World {
             }
         }
         let lasts = self.random.duration(Duration::from_millis(300), Duration::from_secs(12));
+        let lasts = if fault == Fault::Outage { self.setup.heals_at - self.now } else { lasts };
         self.after(lasts, Self::rejoin);
         self.trace.event(self.now, one, "partition", kind, || format!("{:?} for {lasts:?}", self.cuts));
         !self.cuts.is_empty()
     }
 
+    fn is_stalled(&self) -> bool {
+        self.stalled.is_some_and(|(_, until)| self.now < until)
+    }
+
+    fn flap(&mut self) -> bool {
+        if self.is_stalled() {
+            return false;
+        }
+        let lasts = self.random.duration(Duration::from_millis(300), Duration::from_millis(1_500));
+        self.stalled = Some((0, self.now + lasts));
+        self.trace.event(self.now, 0, "link is down", 0, || format!("for {lasts:?}"));
+        true
+    }
+
     fn rejoin(&mut self) {
+        self.rejoined_at = self.now;
         self.cuts.clear();
         self.trace.event(self.now, 0, "rejoined", 0, String::new);
     }

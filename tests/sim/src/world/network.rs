@@ -133,8 +133,10 @@ impl World {
 
     /// Lets a message arrive, unless it is lost. Messages on different connections can overtake each other.
     fn transmit(&mut self, from: usize, to: usize, extra: Duration, arrive: impl FnOnce(&mut Self) + Send + 'static) {
+        let stall = self.stalled.filter(|(node, _)| [from, to].contains(node));
         let delay = Duration::from_millis(1 + self.random.below(2))
             + extra
+            + stall.map_or(Duration::ZERO, |(_, until)| until.saturating_sub(self.now))
             + self.extra_delay(self.rates.slow, self.rates.late);
         let is_too_late = self.has_faults && self.now + delay > self.setup.heals_at + LATE_AFTER_HEALING;
         if !(is_too_late || self.cuts.contains(&(from, to)) || self.random.chance(self.rates.loss)) {

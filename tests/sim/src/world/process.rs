@@ -1,17 +1,19 @@
 //! Starts and ends the processes of nodes. Each is a [`Server`] with one worker.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use rondo_config::Settings;
 use rondo_host::simulated;
+use rondo_http::Http;
 use rondo_peers::{PeerServer, SimulatedSession};
 use rondo_ring::{ClusterVersion, NodeId, PartitionCount};
 use rondo_server::{MembershipEnd, Server, ServerError, Service};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::{DataDirectory, Store};
 
+use crate::exclusions;
 use crate::history::At;
 use crate::plan::setup::factor;
 use crate::world::World;
@@ -24,6 +26,8 @@ use crate::world::tap::Tap;
 const DRAINING: Duration = Duration::from_millis(500);
 /// A large cluster names only some of its nodes as seeds.
 const SEEDS_MAX: usize = 12;
+
+pub(crate) static DEFAULTS: LazyLock<Settings> = LazyLock::new(Settings::default);
 
 /// A node. Everything except `process` outlives the process.
 pub(crate) struct Node {
@@ -44,6 +48,10 @@ pub(crate) struct Node {
     pub(crate) has_loss: bool,
     /// True if that loss is a return to an earlier state.
     pub(crate) is_restored: bool,
+    /// Whether it has not exited since that return.
+    pub(crate) may_exit: bool,
+    /// A file of the node cannot be written until this time.
+    pub(crate) blocked_until: At,
     /// The process is stopped until this time.
     pub(crate) paused_until: At,
     /// Until this time, a request to remove the node may be carried out as soon as it is down.
@@ -66,6 +74,8 @@ pub(crate) enum Presence {
 pub(crate) struct Process {
     pub(crate) machine: Arc<Machine>,
     pub(crate) service: Arc<Service>,
+    /// The handlers for clients, from the first request on.
+    pub(crate) http: Arc<OnceLock<Arc<Http>>>,
     pub(crate) store: Arc<Store>,
     pub(crate) peer_port: Arc<PeerServer>,
     /// The accepted connections. If their clients owned them, two dead processes would keep each other in memory.
@@ -92,11 +102,13 @@ impl World {
             address: ([127, 0, 0, 1], 10_000 + index as u16).into(),
             presence: Presence::Here,
             release: if self.setup.upgrade.is_some() { self.earlier_release(index) } else { ClusterVersion::HIGHEST },
-            wall: Wall::draw(self.created, &mut self.random),
+            wall: Wall::draw(self.created, self.setup.clock_error, &mut self.random),
             disk: Disk::default(),
             old_disk: None,
             has_loss: false,
             is_restored: false,
+            may_exit: false,
+            blocked_until: At::ZERO,
             paused_until: At::ZERO,
             removable_until: At::ZERO,
             process: None,
@@ -115,6 +127,7 @@ impl World {
         }
         self.nodes[node].id = Some(directory.node());
         self.trace.event(self.now, node, "starts", 0, || directory.node().to_string());
+        self.check_clocks(true);
         let machine = Machine::new(self, node);
         let process = simulated::on(machine.clone(), || self.assemble(machine, directory));
         self.nodes[node].process = Some(process.expect("the node starts"));
@@ -145,11 +158,11 @@ impl World {
         let (service, ended) = (Arc::new(service), machine.clone());
         let peer_port = peer_port.behind(|inner| Tap::before(inner, service.clone(), store.clone()));
         machine.call(server.join(), move |world, end| world.on_end(ended, end));
-        Ok(Process { machine, service, store, peer_port, sessions: Vec::new(), is_committing: false, _server: server })
+        let (http, sessions) = Default::default();
+        Ok(Process { machine, service, http, store, peer_port, sessions, is_committing: false, _server: server })
     }
 
     fn settings(&self, index: usize) -> Settings {
-        static DEFAULTS: LazyLock<Settings> = LazyLock::new(Settings::default);
         let (node, setup) = (&self.nodes[index], &self.setup);
         let seeds = self.nodes.iter().filter(|other| other.presence == Presence::Here).take(SEEDS_MAX);
         let mut settings = Settings {
@@ -177,13 +190,15 @@ impl World {
     fn on_end(&mut self, machine: Arc<Machine>, end: Result<MembershipEnd, ServerError>) {
         let node = machine.node;
         self.trace.event(self.now, node, "ends", 0, || format!("{end:?}"));
+        let Node { blocked_until, paused_until, is_restored, may_exit, .. } = self.nodes[node];
+        let was_blocked = blocked_until > At::ZERO && self.now <= blocked_until.max(paused_until);
         match end {
             Ok(MembershipEnd::Left) => self.nodes[node].presence = Presence::Gone,
             Ok(MembershipEnd::Removed) => {}
-            // It could not write a file.
-            Err(ServerError::System(_)) => self.history.count("failed starts"),
-            // An old disk hears of its own later starts only after it has begun to serve (G11).
-            Err(ServerError::Succeeded { .. }) if self.nodes[node].is_restored => {}
+            Err(ServerError::System(_)) if exclusions::FAILED_START.applies_if(was_blocked) => {}
+            Err(ServerError::Succeeded { .. }) if exclusions::OLD_DISK_EXITS.applies_if(is_restored && may_exit) => {
+                self.nodes[node].may_exit = false;
+            }
             Err(error) => self.history.violated("no node gives up", self.now, format!("node {node}: {error}")),
         }
         machine.close();

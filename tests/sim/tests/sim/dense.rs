@@ -52,7 +52,7 @@ pub(crate) fn naps(seed: u64) -> Setup {
 }
 
 pub(crate) fn reaping(seed: u64) -> Setup {
-    let mut setup = Setup { nodes: 3, ..kinds::reaping(seed) };
+    let mut setup = Setup { nodes: 3, workload: None, ..kinds::reaping(seed) };
     let loss = [Fault::OldDisk, Fault::DiskLoss][seed as usize % 2];
     (setup.kind, setup.plan.faults) = ("scene", vec![(Fault::Pause, ms(7_000)), (loss, ms(3_000))]);
     setup

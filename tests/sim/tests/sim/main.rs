@@ -1,5 +1,6 @@
 //! Tests of simulated clusters.
 
+mod contract;
 mod dense;
 mod growth;
 mod mutants;

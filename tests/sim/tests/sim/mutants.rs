@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_sim::clients::{documents, modes, registers};
+use rondo_sim::clients::{contract, modes, registers};
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, recovery, upgrades};
@@ -121,21 +121,26 @@ mutants! {
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 1, planned::NAME;
     forgets_a_leave_in_a_restart: "forgets a leave in a restart", restarted_leavers 7, acknowledged::NAME;
     yields_to_rival_leaders: "yields to rival leaders", links 10, registers::SERVED;
-    unites_documents: "unites documents", edits 0, documents::NAME;
-    keeps_values_above_a_field: "keeps values above a field", edits 3, documents::NAME;
-    replaces_unseen_fields: "replaces unseen fields", edits 0, documents::NAME;
-    writes_unchanged_fields: "writes unchanged fields", edits 0, documents::NAME;
-    edits_only_once: "edits only once", edits 4, documents::NAME;
-    continues_the_tallies_of_others: "continues the tallies of others", edits 0, documents::NAME;
-    notes_nothing_taken: "notes nothing taken", edits 0, documents::NAME;
-    forgets_receipts_at_once: "forgets receipts at once", edits 0, documents::NAME;
-    repeats_increments: "repeats increments", edits 1, documents::NAME;
-    counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 0, documents::NAME;
+    unites_documents: "unites documents", edits 0, contract::NAME;
+    keeps_values_above_a_field: "keeps values above a field", edits 0, contract::NAME;
+    replaces_unseen_fields: "replaces unseen fields", edits 0, contract::NAME;
+    writes_unchanged_fields: "writes unchanged fields", edits 0, contract::NAME;
+    edits_without_reading: "edits without reading", edits 0, contract::NAME;
+    continues_the_tallies_of_others: "continues the tallies of others", edits 0, contract::NAME;
+    notes_nothing_taken: "notes nothing taken", edits 0, contract::NAME;
+    forgets_receipts_at_once: "forgets receipts at once", upgraded_counters 0, contract::NAME;
+    repeats_increments: "repeats increments", upgraded_counters 0, contract::NAME;
+    counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 0, contract::NAME;
+    counts_twins_twice: "counts twins twice", edits 0, contract::NAME;
+    restores_no_objects: "restores no objects", edits 0, contract::NAME;
+    recalls_no_request: "recalls no request", renewals 0, contract::NAME;
+    keeps_replaced_twins: "keeps replaced twins", split 0, contract::NAME;
+    answers_with_what_others_replaced: "answers with what others replaced", split 0, contract::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     hides_any_write: "hides any write", hot_key 0, overwrites::HIDDEN;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
-    renews_as_a_new_version: "renews as a new version", renewals 0, lifetimes::NAME;
-    merges_no_lifetimes: "merges no lifetimes", renewals 0, lifetimes::KEPT;
+    renews_as_a_new_version: "renews as a new version", renewals 0, contract::NAME;
+    merges_no_lifetimes: "merges no lifetimes", renewals 0, contract::NAME;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 1, registers::SERVED;
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-pub(crate) use rondo_sim::kinds::links;
+use rondo_model::{Bucket, Kind, Usage, Workload};
+pub(crate) use rondo_sim::kinds::{links, split};
 use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
 use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
@@ -67,12 +68,25 @@ pub(crate) fn late_overwrites(seed: u64) -> Setup {
 }
 
 pub(crate) fn renewals(seed: u64) -> Setup {
-    Setup { renews: true, deletes: 100, writes: 200, ..cut_off(seed) }
+    Setup { workload: Some(Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 2), ms(60))), ..edits(seed) }
 }
 
 pub(crate) fn edits(seed: u64) -> Setup {
-    let setup = Setup { clients: 2, edits: Some(ms(15)), ..quiet(seed, 4, (3, 1), 5) };
+    let workload = Some(Workload::new(vec![Bucket::of(Kind::Merge)], (6, 8), ms(40)));
+    let setup = Setup { clients: 2, workload, clock_error: ms(20), ..quiet(seed, 4, (3, 1), 5) };
     with_faults(setup, &[Fault::Partition], Rates { broken: 50, ..slow_requests(50) })
+}
+
+/// Below cluster version 8, a counter has receipts of its own.
+pub(crate) fn upgraded_counters(seed: u64) -> Setup {
+    let workload = Workload::new(vec![Bucket::of(Kind::Merge)], (0, 0), ms(40));
+    let workload = Some(Workload { usages: vec![Usage::Counter; 12], ..workload });
+    Setup {
+        workload,
+        upgrade: kinds::upgrading(1).upgrade,
+        earlier_releases: kinds::earlier_releases(1),
+        ..edits(seed)
+    }
 }
 
 pub(crate) fn edits_and_failing_commits(seed: u64) -> Setup {

@@ -131,8 +131,8 @@ fn nothing_comes_back_after_its_row_is_gone() {
 
 #[test]
 fn overwrites_and_new_lifetimes_conflict_with_nothing() {
-    run_these([first(scenes::hot_key, 2), first(scenes::late_overwrites, 1), first(scenes::renewals, 3)])
-        .check(&["overwrites hidden", "lifetimes renewed"]);
+    run_these([first(scenes::hot_key, 2), first(scenes::late_overwrites, 1), first(scenes::renewals, 1)])
+        .check(&["overwrites hidden", "calls that wrote"]);
 }
 
 #[test]
@@ -182,13 +182,13 @@ fn frequent_crashes_leave_a_turn_for_the_loss_of_a_disk() {
     assert!(summary.happened["lost disks"] >= summary.runs as u64, "{summary:?}");
 }
 
-/// A second break could cut a node off, and then requests may fail.
+/// A second break at once could cut a node off, and then requests may fail.
 #[test]
-fn a_link_breaks_only_once_in_a_run() {
+fn a_link_breaks_again_only_after_five_seconds() {
     let scene = |seed| scenes::with_faults(scenes::quiet(seed, 3, (3, 3), 30), &[Fault::BrokenLink], Rates::default());
     let summary = run_these([first(scene, 1)]);
     summary.check(&[]);
-    assert_eq!(summary.happened["partitions"], summary.runs as u64);
+    assert!(summary.happened["partitions"] <= 30 / 5 * summary.runs as u64, "{summary:?}");
 }
 
 #[test]

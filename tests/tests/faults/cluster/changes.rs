@@ -1,5 +1,7 @@
 //! Nodes join, leave and are removed under load, alone and together with faults.
 
+use rondo_sim::exclusions::Loss;
+use rondo_sim::history::At;
 use rondo_tests::{eventually, holds, request};
 use serde_json::json;
 
@@ -44,7 +46,7 @@ fn a_node_that_slept_through_its_removal_does_no_harm() {
     let mut world = World::start(4);
     world.under_load(fault_duration() / 4);
     // What this node alone has acknowledged is lost with it.
-    world.stage.history().losses += 1;
+    world.stage.history().losses.push(Loss::of_any_key(world.stage.now(), At::MAX));
     world.stage.begin_fault(1);
     world.cluster[1].pause();
     let remove = || request("POST", &world.cluster[0].url("/v1/admin/remove")).body(r#"{"node":"n2"}"#).try_send();

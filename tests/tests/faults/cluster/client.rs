@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rondo_coordinator::{ReadAnswer, WriteAnswer};
 use rondo_ring::Random;
 use rondo_sim::history::{Acknowledged, Answer, ClientRequest, ListRecord, ReadRecord, WriteRecord};
-use rondo_sim::invariants::{listings, read_your_writes};
+use rondo_sim::invariants::read_your_writes;
 use rondo_storage::Key;
 use rondo_storage::versions::CausalContext;
 use rondo_tests::Request;
@@ -91,7 +91,7 @@ impl Client {
             w,
             n: self.stage.n,
             durable: true,
-            expires: false,
+            began: self.stage.now(),
             deletes,
             sloppy: false,
             conditional: !deletes && self.random.chance(50),
@@ -109,7 +109,6 @@ impl Client {
         request = last_seen.iter().fold(request, |request, seen| request.context(&seen.token));
         self.stage.will_replace(&label, last_seen.map(|seen| seen.context).unwrap_or_default());
         let op = self.stage.open(node, ClientRequest::Write(asked.clone()), timeout);
-        let began = self.stage.now();
         let answer = match request.try_send() {
             Ok(answer) => answer,
             Err(why) => return self.stage.close(op, Err(&why)),
@@ -119,13 +118,13 @@ impl Client {
             written = written.map_err(|_| rondo_coordinator::Failure::Busy);
         }
         if let Ok(written) = &written {
-            self.on_written(asked, began, written);
+            self.on_written(asked, written);
             self.seen.insert(key, SeenVersions { token: answer.context(), context: written.context.clone() });
         }
         self.stage.close(op, Ok(&Answer::Write(written)));
     }
 
-    fn on_written(&self, asked: WriteRecord, began: Duration, written: &WriteAnswer) {
+    fn on_written(&self, asked: WriteRecord, written: &WriteAnswer) {
         let mut history = self.stage.history();
         let at = self.stage.now();
         let key = asked.key.clone();
@@ -138,7 +137,7 @@ impl Client {
         if written.hinted > 0 {
             history.count("hinted acknowledgements");
         }
-        history.key(&key).acknowledged.push(Acknowledged { write: asked, dot: written.dot, began, at });
+        history.key(&key).acknowledged.push(Acknowledged { write: asked, dot: written.dot, at });
     }
 
     fn reads(&mut self, key: Key) {
@@ -180,10 +179,9 @@ impl Client {
 
     fn lists(&mut self) {
         let (node, timeout, r) = (self.node(), self.timeout(), self.stage.n / 2 + 1);
-        let staying: Vec<Key> = self.stage.keys.iter().filter(|key| stays(key)).cloned().collect();
-        let must_have = listings::must_have(&mut self.stage.history(), &staying, r);
+        let asked = ListRecord { bucket: self.stage.keys[0].bucket().into(), r, ..ListRecord::default() };
         let request = http_history::listing(self.stage.addresses[node], self.stage.keys[0].bucket(), r, timeout);
-        let op = self.stage.open(node, ClientRequest::List(ListRecord { must_have, ..ListRecord::default() }), timeout);
+        let op = self.stage.open(node, ClientRequest::List(asked), timeout);
         match request.try_send() {
             Ok(answer) => self.stage.close(op, Ok(&Answer::List(http_history::listed(&answer)))),
             Err(why) => self.stage.close(op, Err(&why)),

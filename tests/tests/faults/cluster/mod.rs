@@ -8,6 +8,7 @@ mod catalogue;
 mod changes;
 mod checkers;
 mod client;
+mod contract;
 mod crashes;
 mod disks;
 mod http_history;

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rondo_ring::NodeId;
+use rondo_sim::exclusions::Loss;
 use rondo_sim::history::{History, Violation};
 use rondo_sim::invariants::{self, answers, hints};
 use rondo_storage::Key;
@@ -37,6 +38,13 @@ pub(crate) fn stays(key: &Key) -> bool {
 fn setting(name: &str, default: u64) -> u64 {
     let set = std::env::var(name).ok();
     set.map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
+}
+
+/// Returns the seed of the requests, and prints it.
+pub(crate) fn seed() -> u64 {
+    let seed = setting("RONDO_TEST_SEED", std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64);
+    println!("RONDO_TEST_SEED={seed}");
+    seed
 }
 
 /// Returns the duration of a fault.
@@ -93,9 +101,7 @@ impl World {
     }
 
     fn send_clients(&mut self) {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64;
-        let seed = setting("RONDO_TEST_SEED", now);
-        println!("RONDO_TEST_SEED={seed}");
+        let seed = seed();
         let client = |number: usize| Client::new(self.stage.clone(), number, seed);
         let threads = (0..CLIENTS).map(client).map(|client| std::thread::spawn(move || client.run()));
         self.clients = threads.collect();
@@ -138,7 +144,7 @@ impl World {
     pub(crate) fn wipe(&mut self, node: usize) {
         self.cluster[node].kill();
         // The loss counts before the node can answer without its data.
-        self.stage.history().losses += 1;
+        self.stage.history().losses.push(Loss::of_any_key(self.stage.now(), self.stage.now()));
         fs::remove_dir_all(self.cluster[node].data_dir()).unwrap();
         self.count("wipes");
     }

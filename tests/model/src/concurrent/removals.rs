@@ -1,0 +1,87 @@
+//! Which writes may have removed a mark, and which must have (docs/consistency.md, "Conflicts"; docs/documents.md).
+
+use super::Judge;
+use super::marks::{self, Mark};
+use crate::history::{Kind, Operation};
+
+impl Judge<'_> {
+    /// Whether a write asks for the removal of the mark, if it has seen it.
+    fn aims_at(&self, write: usize, mark: &Mark) -> bool {
+        match &self.calls[write].request.operation {
+            Operation::Put(_) | Operation::Delete => !self.marks[write].contains(mark),
+            Operation::Patch(patch) => marks::leaves("", patch).iter().any(|it| it != mark && it.collides_with(mark)),
+            Operation::Get | Operation::Add(..) | Operation::Refresh => false,
+        }
+    }
+
+    /// Whether a write may have taken the place of the mark that `origin` wrote.
+    pub(super) fn may_remove(&self, write: usize, mark: &Mark, origin: usize) -> bool {
+        let (call, began) = (&self.calls[write], self.calls[origin].began);
+        let may_have_seen = match call.request.context {
+            // The clocks decide a race.
+            _ if self.bucket.kind == Kind::Lww => !self.knows(origin, write) && !call.precedes(&self.calls[origin]),
+            None => began <= call.ended,
+            // The answer to a patch does not say which fields its context covers.
+            Some(source) if self.is_document() && self.calls[source].is_acknowledged() => {
+                began <= self.calls[source].ended
+            }
+            Some(source) => self.marks[source].contains(mark),
+        };
+        may_have_seen && self.aims_at(write, mark)
+    }
+
+    /// Whether a write has removed the mark that `origin` wrote, for every read that knows the write.
+    pub(super) fn removes(&self, write: usize, mark: &Mark, origin: usize) -> bool {
+        let call = &self.calls[write];
+        let follows = self.calls[origin].precedes(call);
+        let has_seen = match (call.request.context, &call.request.operation) {
+            (None, _) => follows,
+            // A PUT removes what its client has taken out. It and a patch remove only what an owner within reach has.
+            (Some(source), Operation::Put(_)) if self.is_document() => {
+                follows && self.knows(source, origin) && marks::shown_by(&self.calls[source]).contains(mark)
+            }
+            (Some(source), Operation::Patch(_)) => follows && self.knows(source, origin),
+            (Some(source), _) => self.knows(source, origin),
+        };
+        has_seen && self.aims_at(write, mark) && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
+    }
+
+    /// Whether a write with a context may have met the PUT of a document that its client has not seen. It then leaves whole
+    /// the objects that this PUT has changed.
+    fn has_missed_a_save(&self, write: usize) -> bool {
+        let Some(source) = self.calls[write].request.context else { return false };
+        self.writes_until(write)
+            .any(|save| save != write && self.source_of_save(save).is_some() && !self.knows(source, save))
+    }
+
+    /// For the PUT of a document with a context: the call that the context is from.
+    fn source_of_save(&self, write: usize) -> Option<usize> {
+        let request = &self.calls[write].request;
+        request.context.filter(|_| self.is_document() && matches!(request.operation, Operation::Put(_)))
+    }
+
+    /// Whether a write asks for the removal of an object around the mark.
+    fn removes_object(&self, write: usize, mark: &Mark) -> bool {
+        match &self.calls[write].request.operation {
+            _ if mark.path.is_empty() => false,
+            Operation::Delete => true,
+            Operation::Put(value) => {
+                let parent = mark.path.rsplit_once('/').map_or("", |(parent, _)| parent);
+                self.calls[write].request.context.is_none() || !value.pointer(parent).is_some_and(|it| it.is_object())
+            }
+            Operation::Patch(patch) => marks::leaves("", patch).iter().any(|leaf| mark.is_below(&leaf.path)),
+            Operation::Get | Operation::Add(..) | Operation::Refresh => false,
+        }
+    }
+
+    /// Whether a write is the PUT of a document with a context, and an object around the mark may have been removed since that
+    /// context. The object is then stored whole, or it is gone.
+    pub(super) fn saves_removed_object(&self, save: usize, mark: &Mark, read: usize) -> bool {
+        let Some(source) = self.source_of_save(save) else { return false };
+        let is_its_own = self.origin(mark) == Some(save);
+        // A removal that the PUT must have met cannot take what the PUT has changed.
+        let is_met = |write: usize| is_its_own && self.calls[write].precedes(&self.calls[save]);
+        let is_unseen = |write: &usize| *write != save && !self.calls[*write].precedes(&self.calls[source]);
+        self.writes_until(read).filter(is_unseen).any(|write| !is_met(write) && self.removes_object(write, mark))
+    }
+}

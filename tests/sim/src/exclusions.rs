@@ -1,0 +1,136 @@
+//! Everything that the simulator lets pass, or does not try. Each is a limit that the manual states. The report of a run counts
+//! how often each has applied.
+
+use std::collections::BTreeSet;
+
+use rondo_storage::Key;
+
+use crate::history::{At, History, WriteRecord};
+
+/// A limit, with the name under which it is counted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Exclusion(&'static str);
+
+impl Exclusion {
+    /// Counts the exclusion if the condition holds, and returns the condition.
+    pub(crate) fn applies_if(self, condition: bool) -> bool {
+        if condition {
+            rondo_simulation::reached(self.0);
+        }
+        condition
+    }
+}
+
+// Answers and states that pass.
+
+/// A write is gone with the only disks that had acknowledged it: one with W=1, or several with hints, which no refill brings
+/// back. So is its part in a context (docs/consistency.md, "N, R and W"; docs/deletes.md).
+pub(crate) const ONLY_COPY: Exclusion = Exclusion("excused: the only copy of a write was lost");
+/// A write with `durability: interval` is gone after a node with its key has lost power or its disk (docs/api.md, "Buckets").
+pub(crate) const UNSYNCED: Exclusion = Exclusion("excused: a write that was not synced was lost");
+/// What began before two disks were lost at once is judged only up to then (docs/consistency.md, "N, R and W").
+pub(crate) const DOUBLE_LOSS: Exclusion = Exclusion("excused: two disks were lost at once");
+/// Two nodes may carry out a write with W=1, a sloppy quorum or no answer. After one copy is replaced, a read can show the other
+/// until they have met (docs/consistency.md, "Failed requests").
+pub(crate) const STRAY_COPY: Exclusion = Exclusion("excused: the second copy of a weak write, before the healing");
+/// A read that a fallback has answered need not know acknowledged writes (docs/consistency.md, "Unavailable owners").
+pub(crate) const SLOPPY_READ: Exclusion = Exclusion("excused: a fallback answered a read");
+/// Nor need one with R=1 at a node that cannot know yet that its disk is old, or that an owner was removed
+/// (docs/consistency.md, "Damaged disks").
+pub(crate) const STALE_VOTE: Exclusion = Exclusion("excused: R=1 at an old disk or a removed member");
+/// A node with an old disk exits once, if it hears of its own later starts only while it serves (the same section).
+pub(crate) const OLD_DISK_EXITS: Exclusion = Exclusion("excused: a node with an old disk exited");
+/// A node that has left, and has not exited yet, may answer 503 without any effect (docs/reliability.md, "Simulation").
+pub(crate) const HAS_LEFT: Exclusion = Exclusion("excused: a node that had left refused a request");
+/// A node that cannot write a file of its directory does not start (docs/reliability.md, "File call faults").
+pub(crate) const FAILED_START: Exclusion = Exclusion("excused: a start failed at a blocked file");
+/// Keys with lifetimes, and those of `lww` buckets, are judged only until half of the members have wrong clocks, or until a node
+/// starts while one has (docs/consistency.md, "Values that expire").
+pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of the clocks was right");
+/// Of a key that was written below the highest cluster version, the model checks only that its replicas converge, unless it
+/// is a busy counter (docs/upgrading.md).
+pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
+/// A watcher may lack the writes before a `gap` (docs/api.md, "Watching a bucket").
+pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");
+/// Moves, hints and reaping wait for a member that stays away (docs/deletes.md, docs/membership.md).
+pub(crate) const ABSENT_MEMBER: Exclusion = Exclusion("excused: work waits for an absent member");
+/// A deleted key that remembers requests stays while the clock of a member is behind them (docs/deletes.md).
+pub(crate) const REAPING_WAITS: Exclusion = Exclusion("excused: reaping waits for a wrong clock");
+/// After a restart, a node may keep rows of a bucket with a small N in a partition that it still owns for other buckets
+/// (docs/decisions/0048).
+pub(crate) const FOREIGN_ROWS: Exclusion = Exclusion("excused: a node kept rows of a narrow bucket");
+/// `recover` without most voters may lose changes of the catalogue (docs/membership.md).
+pub(crate) const LOST_VOTERS: Exclusion = Exclusion("excused: the catalogue after a recovery");
+/// The search for an order of a register's requests gives up, and tries the first half of them (docs/checking.md).
+pub(crate) const UNDECIDED: Exclusion = Exclusion("excused: half of an undecided history");
+/// A mixed run, or one in which members or releases change, ends before a fault that it has drawn was possible
+/// (docs/reliability.md, "Simulation").
+pub(crate) const FAULT_NOT_MET: Exclusion = Exclusion("excused: a drawn fault never happened");
+
+// Faults and changes that have to wait, or are not drawn.
+
+/// No disk or member is lost or put back while another loss is not repaired, or while a member is absent. Only `DoubleLoss` and
+/// `Recover` lose two (docs/reliability.md, "Simulation").
+pub(crate) const SECOND_LOSS: Exclusion = Exclusion("not tried: a loss beside another");
+/// No member is lost for good while partitions move (the same section).
+pub(crate) const LOSS_DURING_A_MOVE: Exclusion = Exclusion("not tried: a lost member during a move");
+/// A restore takes all disks, of one moment (the same section).
+pub(crate) const PARTIAL_RESTORE: Exclusion = Exclusion("not tried: a restore of some disks");
+/// Nodes are split into sides in one way at a time. Only a flapping link adds to that (the same section).
+pub(crate) const SECOND_PARTITION: Exclusion = Exclusion("not tried: two network partitions at once");
+/// With registers, an old disk starts only while it can reach all members (docs/linearizable.md, "Limits").
+pub(crate) const OLD_DISK_ALONE: Exclusion = Exclusion("not tried: an old disk with registers out of reach");
+/// Resizes, registers and mixed runs draw no losses if a key may have a single owner (docs/consistency.md, "N, R and W").
+pub(crate) const SINGLE_OWNER: Exclusion = Exclusion("not tried: losses with N=1");
+/// Buckets and tokens do not change below the cluster version of the catalogue (docs/upgrading.md).
+pub(crate) const GOSSIPED_CATALOGUE: Exclusion = Exclusion("not tried: a change of the catalogue during an upgrade");
+
+/// A fault that has destroyed copies.
+#[derive(Clone, Debug)]
+pub struct Loss {
+    /// What was destroyed.
+    pub extent: Extent,
+    /// When that happened.
+    pub at: At,
+    /// Writes that begin after this time are safe. It is later than `at` if a removed member may come back and take writes.
+    pub until: At,
+    /// The keys that had a copy there. `None` if that is not known.
+    pub keys: Option<BTreeSet<Key>>,
+}
+
+/// What a [`Loss`] has destroyed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// What one node had not synced.
+    Unsynced,
+    /// What one node had.
+    OneDisk,
+    /// What several nodes had, or the only owner.
+    AllCopies,
+}
+
+impl Loss {
+    /// The loss of one disk with any keys, which is certain to have happened by `until`.
+    #[must_use]
+    pub fn of_any_key(at: At, until: At) -> Self {
+        Self { extent: Extent::OneDisk, at, until, keys: None }
+    }
+}
+
+impl History {
+    /// The losses that may have destroyed a copy of a write that began at this time.
+    pub(crate) fn losses_of<'a>(&'a self, key: &'a Key, began: At, extent: Extent) -> impl Iterator<Item = &'a Loss> {
+        let has_key = |loss: &&Loss| loss.keys.as_ref().is_none_or(|keys| keys.contains(key));
+        self.losses.iter().filter(move |loss| loss.extent == extent && began <= loss.until).filter(has_key)
+    }
+
+    /// Returns whether a fault may have destroyed an acknowledged write, and counts that. Ask only about one that is missing.
+    #[must_use]
+    pub fn may_be_lost(&self, write: &WriteRecord) -> bool {
+        let [unsynced, disks, doubles] = [Extent::Unsynced, Extent::OneDisk, Extent::AllCopies]
+            .map(|extent| self.losses_of(&write.key, write.began, extent).count());
+        DOUBLE_LOSS.applies_if(doubles > 0)
+            || ONLY_COPY.applies_if((write.w == 1 || write.sloppy) && disks >= write.w.into())
+            || UNSYNCED.applies_if(!write.durable && unsynced + disks > 0)
+    }
+}

@@ -1,0 +1,46 @@
+//! Sends HTTP requests to the handlers of a node, through a pipe in memory.
+
+use std::sync::Arc;
+
+use rondo_http::{Http, Log, SharedHttpState};
+use rondo_metrics::Metrics;
+use rondo_model::{HttpRequest, HttpResponse};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::world::World;
+use crate::world::process::DEFAULTS;
+
+impl World {
+    /// `then` gets the response, unless the process dies first.
+    pub(crate) fn send_http(
+        &self,
+        node: usize,
+        request: HttpRequest,
+        then: impl FnOnce(&mut Self, HttpResponse) + Send + 'static,
+    ) {
+        let http = self.process(node).http.clone();
+        let shared = || SharedHttpState::new(&DEFAULTS, Log::new("off", |_| (), Vec::new), Arc::new(Metrics::new()));
+        self.ask(
+            node,
+            move |service| exchange(http.get_or_init(|| Http::new(service, shared())).clone(), request),
+            then,
+        );
+    }
+}
+
+async fn exchange(http: Arc<Http>, HttpRequest { method, target, headers, body }: HttpRequest) -> HttpResponse {
+    let headers = Vec::from_iter(headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"))).concat();
+    let head = format!("{method} {target} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n{headers}");
+    let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    let ((mut client, server), mut response) = (tokio::io::duplex(usize::MAX), String::new());
+    client.write_all(request.as_bytes()).await.expect("the pipe has no limit");
+    rondo_http::serve_simulated(server, http).await;
+    client.read_to_string(&mut response).await.expect("the values are text");
+    parse(&response).expect("the node answers in HTTP")
+}
+
+fn parse(response: &str) -> Option<HttpResponse> {
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    let headers = head.lines().filter_map(|line| line.split_once(": ")).map(|(name, it)| (name.into(), it.into()));
+    Some(HttpResponse { status: head.split(' ').nth(1)?.parse().ok()?, headers: headers.collect(), body: body.into() })
+}

@@ -1,0 +1,34 @@
+//! The first seeds of the kinds of run in which the reference model judges.
+
+use rondo_sim::kinds;
+use rondo_sim::many::run_all;
+
+#[test]
+fn the_model_allows_every_answer_under_any_faults() {
+    let summary = run_all((0..3).map(kinds::contract), |_| {});
+    summary.check(&["calls that read", "calls that wrote when repeated", "calls refused", "keys judged by the model"]);
+}
+
+#[test]
+fn nothing_returns_while_a_link_flaps_during_a_join() {
+    run_all((0..1).map(kinds::flapping), |_| {}).check(&["calls that wrote", "forwards", "rows copied"]);
+}
+
+#[test]
+fn no_read_goes_back_between_the_sides_of_a_split() {
+    run_all((1..4).map(kinds::split), |_| {}).check(&["calls that read", "calls that wrote", "hints kept"]);
+}
+
+#[test]
+#[ignore = "makes thousands of requests; CI runs it"]
+fn a_counter_stays_exact_beyond_what_a_key_remembers() {
+    let summary = run_all([kinds::thresholds(1)].into_iter(), |_| {});
+    summary.check(&["calls that read", "calls that wrote when repeated"]);
+    assert!(summary.happened["calls that wrote"] > 4_096, "{summary:?}");
+}
+
+#[test]
+#[ignore = "simulates six minutes; CI runs it"]
+fn long_outages_and_large_values_change_no_answer() {
+    run_all([0, 2].map(kinds::thresholds).into_iter(), |_| {}).check(&["calls that read", "calls that wrote"]);
+}
