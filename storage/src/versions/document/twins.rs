@@ -42,7 +42,8 @@ struct Attempt<'a> {
 
 /// Removes from a merge what each side has replaced of another attempt.
 pub(super) fn drop_replaced(merged: &mut Vec<Entry<'_>>, own: Side<'_>, theirs: Side<'_>, receipts: &mut Receipts) {
-    if mutant("keeps replaced twins") {
+    // A copy that has seen all of the other has been through this.
+    if own.context.covers(theirs.context) || theirs.context.covers(own.context) || mutant("keeps replaced twins") {
         return;
     }
     // An object may stem from one attempt, and its last member from a later one. So the latest comes first.
@@ -99,7 +100,7 @@ impl Attempt<'_> {
     fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: Side<'_>, receipts: &Receipts) {
         self.replaced.iter().take(1).for_each(|_| reached("replaced twins of documents"));
         merged.retain(|entry| self.replaced.binary_search(entry).is_err());
-        let life = Life::of(other.entries.iter().copied());
+        let is_twin = |entry: &Entry<'_>| self.twins.iter().any(|twin| fields_dot(twin.dot) == entry.dot);
         // Members come after their object, so they are decided first.
         for place in (0..merged.len()).rev() {
             let entry = merged[place];
@@ -110,7 +111,7 @@ impl Attempt<'_> {
                     !merged[members].iter().any(|member| member.kind.is_field() && !other.context.contains(member.dot))
                         && !entries::here(other.entries, entry.path)
                             .iter()
-                            .any(|it| it.kind == Kind::Object && life.has(it))
+                            .any(|it| it.kind == Kind::Object && is_twin(it))
                 }
                 Kind::Tally => self.leaves_nothing_of(entry, entries::here(merged, entry.path), receipts),
                 _ => false,

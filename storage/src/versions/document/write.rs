@@ -38,6 +38,11 @@ impl Object {
             draft = Draft::new(self, &held, &life, edit, author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
         }
+        // What a PUT leaves out may have gone with its whole object, by a write that has not arrived.
+        let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
+        if may_tear && !merge::torn_objects(&saved, &held, &entries.to_vec(), |_| true).is_empty() {
+            draft.refuse()?;
+        }
         check_growth(&entries, &held, edit)?;
         let receipt = Receipt::new(author.metadata.write_id, author.head, author.now_us);
         let receipt = Receipt { number: draft.counted, trace: draft.trace.encode(), ..receipt };
