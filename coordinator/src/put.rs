@@ -167,6 +167,7 @@ impl Write {
     pub(crate) fn begin_until(&self) -> Now {
         match self.request.origin {
             Origin::Client { .. } => Now::MAX,
+            Origin::Peer { .. } if self.may_begin_late() => self.request.deadline,
             Origin::Peer { begin_until, .. } => begin_until,
         }
     }

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Change;
 use rondo_storage::versions::document::Action as DocumentAction;
@@ -30,6 +31,16 @@ impl Write {
         (may_have_twin || change.edit.is_some() && !mutant("edits without reading"))
             && self.plan.quorum.required() > 1
             && !mutant("repeats without reading")
+    }
+
+    /// Whether a forwarded write may still begin after another owner was asked. Its read then finds the receipt of that attempt.
+    /// Otherwise a read that takes longer than the forwarding node waits would fail the write on every owner.
+    pub(crate) fn may_begin_late(&self) -> bool {
+        let change = &self.request.change;
+        change.request_id().is_some_and(|id| Metadata::is_chosen_by_client(id) || change.edit.is_some())
+            && self.reads_first()
+            && self.needs_majority()
+            && self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
     }
 
     /// Reads the owners. `missing`: what the client has seen, if this node's store has asked for it.

@@ -10,6 +10,12 @@ fn keyed(w: u8, quorum: QuorumKind) -> (Write, Actions) {
     Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO)
 }
 
+fn with_receipts(view: &View) -> Arc<View> {
+    let mut topology = Topology::clone(view.topology());
+    topology.set_cluster_version(ClusterVersion::EXACT_WRITES);
+    Arc::new(View::new(view.this(), topology.into(), |_| Liveness::Up))
+}
+
 fn change_here(actions: &Actions) -> Option<&Change> {
     actions.iter().find_map(|a| if let Action::UpdateHere { change, .. } = a { Some(change) } else { None })
 }
@@ -49,11 +55,19 @@ fn a_write_does_not_begin_after_its_client_has_gone_on() {
 }
 
 #[test]
+fn a_slow_read_does_not_fail_a_forwarded_write() {
+    let origin = Origin::Peer { exclusive_until: ms(400), begin_until: ms(400) };
+    let mut request = write_request(2, QuorumKind::Strict, origin);
+    request.change.metadata.write_id = 1 << 63;
+    let (mut write, _) = Write::start(request, &with_receipts(&views(0).0), &CoordinatorOptions::default(), Now::ZERO);
+    let actions = write.on_event(found(Object::default()), ms(600));
+    assert!(matches!(actions[..], [Action::UpdateHere { begin_until: DEADLINE, .. }]), "{actions:?}");
+}
+
+#[test]
 fn after_two_attempts_only_a_marked_one_is_a_success() {
     let (_, view, owners) = views(0);
-    let mut topology = Topology::clone(view.topology());
-    topology.set_cluster_version(ClusterVersion::EXACT_WRITES);
-    let (mut write, actions) = put(&Arc::new(View::new(view.this(), topology.into(), |_| Liveness::Up)), 2, client());
+    let (mut write, actions) = put(&with_receipts(&view), 2, client());
     let asked = |actions: &Actions| forwards(actions).pop().map(|(to, sent)| (to, sent.change.attempt.is_repeated));
     assert_eq!(asked(&actions), Some((owners[0], false)));
     assert_eq!(asked(&write.on_event(Event::Wake, ms(400))), Some((owners[1], true)));
