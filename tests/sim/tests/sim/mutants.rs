@@ -125,22 +125,22 @@ mutants! {
     keeps_values_above_a_field: "keeps values above a field", edits 0, contract::NAME;
     replaces_unseen_fields: "replaces unseen fields", edits 0, contract::NAME;
     writes_unchanged_fields: "writes unchanged fields", edits 0, contract::NAME;
-    edits_without_reading: "edits without reading", edits 0, contract::NAME;
+    edits_without_reading: "edits without reading", edits 1, contract::NAME;
     continues_the_tallies_of_others: "continues the tallies of others", edits 0, contract::NAME;
     notes_nothing_taken: "notes nothing taken", edits 0, contract::NAME;
     forgets_receipts_at_once: "forgets receipts at once", upgraded_counters 0, contract::NAME;
-    repeats_increments: "repeats increments", upgraded_counters 0, contract::NAME;
+    repeats_increments: "repeats increments", upgraded_counters 2, contract::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 0, contract::NAME;
-    counts_twins_twice: "counts twins twice", edits 0, contract::NAME;
+    counts_twins_twice: "counts twins twice", edits 10, contract::NAME;
     restores_no_objects: "restores no objects", edits 0, contract::NAME;
-    recalls_no_request: "recalls no request", renewals 0, contract::NAME;
+    recalls_no_request: "recalls no request", renewals 2, contract::NAME;
     keeps_replaced_twins: "keeps replaced twins", split 0, contract::NAME;
-    answers_with_what_others_replaced: "answers with what others replaced", split 0, contract::NAME;
+    answers_with_what_others_replaced: "answers with what others replaced", split 11, contract::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     hides_any_write: "hides any write", hot_key 0, overwrites::HIDDEN;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
     renews_as_a_new_version: "renews as a new version", renewals 0, contract::NAME;
-    merges_no_lifetimes: "merges no lifetimes", renewals 0, contract::NAME;
+    merges_no_lifetimes: "merges no lifetimes", renewals 1, contract::NAME;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 1, registers::SERVED;
 }
 
