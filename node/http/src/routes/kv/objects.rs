@@ -243,6 +243,12 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             let detail = "the value is not a whole number, or the sum would be out of range; nothing was written";
             telling(Problem::new(Kind::NotANumber, detail), Outcome::NotApplied)
         }
+        // Clients that were generated from an earlier release expect a context in every 409 of a PUT.
+        Failure::Document(error @ DocumentError::ContextTooOld) => {
+            let refused = asked.context.clone().unwrap_or_default();
+            let token = asked.tokens.seal_with_sight(&asked.key, &refused, &asked.document.sight);
+            telling(Problem::from(error).member("context", &token), Outcome::NotApplied)
+        }
         Failure::Document(error) => telling(error.into(), Outcome::NotApplied),
         Failure::LowDisk => telling(
             Problem::new(Kind::LowDisk, "this node's disk is nearly full; nothing was written, reads still work"),

@@ -28,8 +28,10 @@ errors:
     problems: [too-many-siblings, context-too-old]
     description: >-
       The key would have more versions than the bucket's `max_siblings`. A write with the context of this response
-      resolves them. With `context-too-old`, a document has changed too much for the context of the write: read it again.
+      resolves them. With `context-too-old`, a document has changed too much for the context of the write, which is returned: read
+      the document again.
     headers: {Rondo-Context: $Context}
+    required: [context]
   NoSuchFile: {problems: [no-such-route], description: The console has no such file.}
   NoSuchMember: {problems: [no-such-member], description: No member has this name or id.}
   BackupRefused:
