@@ -31,7 +31,7 @@ pub(crate) const UNSYNCED: Exclusion = Exclusion("excused: a write that was not 
 /// What began before two disks were lost at once is judged only up to then (docs/consistency.md, "N, R and W").
 pub(crate) const DOUBLE_LOSS: Exclusion = Exclusion("excused: two disks were lost at once");
 /// Two nodes may carry out a write with W=1, a sloppy quorum or no answer. After one copy is replaced, a read can show the other
-/// until they have met (docs/consistency.md, "Failed requests").
+/// until they have met (docs/consistency.md, "Repeating a write").
 pub(crate) const STRAY_COPY: Exclusion = Exclusion("excused: the second copy of a weak write, before the healing");
 /// A read that a fallback has answered need not know acknowledged writes (docs/consistency.md, "Unavailable owners").
 pub(crate) const SLOPPY_READ: Exclusion = Exclusion("excused: a fallback answered a read");
