@@ -401,7 +401,7 @@ fn judge(
 ) -> Result<Verdict, StoreError> {
     let (version, id) = (current.register(), change.metadata.write_id);
     if let Some(earlier) = memory.recall(change)? {
-        let judgement = Judgement::Written { dot: earlier.dot, sum: earlier.number };
+        let judgement = Judgement::Written { dot: earlier.dot, sum: earlier.sum };
         let Some(version) = version.filter(|_| change.attempt.is_repeated) else { return Ok(Verdict::Keep(judgement)) };
         memory.note_repetition(earlier);
         return Ok(Verdict::Rewrite(Box::new(version.clone()), judgement));

@@ -54,6 +54,11 @@ impl CausalContext {
         other.ranges.iter().all(|range| self.covers_range(range))
     }
 
+    /// Returns true if the context covers any write of the dot's actor from the counter `first` up to the dot.
+    pub(super) fn has_any(&self, first: u64, last: Dot) -> bool {
+        first <= last.counter && self.range_at(last.actor, first).is_some_and(|range| range.after < last.counter)
+    }
+
     fn covers_range(&self, range: &Range) -> bool {
         self.range_at(range.actor, range.upto).is_some_and(|held| held.after <= range.after)
     }

@@ -21,8 +21,10 @@ pub struct Receipt {
     pub id: u64,
     /// The dot that its client is told.
     pub dot: Dot,
-    /// For an increment: the new total of a register, or the amount that was added to a document.
-    pub number: Option<i64>,
+    /// For an increment: the total that its client is told.
+    pub sum: Option<i64>,
+    /// For an increment of a document: what it has added.
+    pub amount: Option<i64>,
     /// For an edit of a document: what the attempt has written (`document/twins.rs`). Otherwise 0.
     pub trace: u64,
     /// Whether the request is known to have had several attempts.
@@ -34,7 +36,7 @@ pub struct Receipt {
 impl Receipt {
     /// The receipt of a first attempt.
     pub fn new(id: u64, dot: Dot, at_us: u64) -> Self {
-        Self { at_us, id, dot, number: None, trace: 0, is_repeated: false, is_superseded: false }
+        Self { at_us, id, dot, sum: None, amount: None, trace: 0, is_repeated: false, is_superseded: false }
     }
 
     /// For how long after its first attempt a request is recognised, in µs, unless its key is busy. Nodes repeat a write much
@@ -94,7 +96,7 @@ impl Receipts {
         }
         for past in past_writes {
             let dot = Dot { actor: ActorId::REGISTER, counter: past.counter };
-            receipts.add(Receipt { number: past.sum, ..Receipt::new(past.id, dot, past.at_ms.saturating_mul(1_000)) });
+            receipts.add(Receipt { sum: past.sum, ..Receipt::new(past.id, dot, past.at_ms.saturating_mul(1_000)) });
         }
         receipts
     }
@@ -154,7 +156,7 @@ impl Receipts {
             let is_due = |(receipt, later): &(&Receipt, usize)| {
                 let is_register = receipt.dot.actor == ActorId::REGISTER;
                 let has_key = Metadata::is_chosen_by_client(receipt.id);
-                let is_increment = has_key && receipt.number.is_some() && !is_register;
+                let is_increment = has_key && receipt.amount.is_some();
                 let window_us = if is_increment { Self::INCREMENT_US } else { Receipt::window_us(receipt.id) };
                 // A client need not say that it repeats a request, so any of its receipts may have a twin on an absent owner.
                 let may_have_twin = has_key && receipt.at_us > settled_us;
@@ -190,8 +192,7 @@ impl Receipts {
         let at_us = attempts.iter().fold(0, |latest, attempt| latest.max(attempt.at_us));
         let is_repeated = attempts.iter().any(|attempt| attempt.is_repeated || attempt.dot.actor != receipt.dot.actor);
         // An instance carries out a request again only to replace its own earlier version.
-        attempts
-            .sort_unstable_by_key(|attempt| std::cmp::Reverse((attempt.dot, attempt.is_superseded, attempt.number)));
+        attempts.sort_unstable_by_key(|attempt| std::cmp::Reverse((attempt.dot, attempt.is_superseded, attempt.sum)));
         attempts.dedup_by_key(|attempt| attempt.dot.actor);
         let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
         self.kept

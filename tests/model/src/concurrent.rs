@@ -43,6 +43,14 @@ pub(crate) fn judge(history: &KeyHistory, circumstances: &Circumstances) -> Resu
             return Err(Violation { promise, call, what });
         }
     }
+    // An increment is the only one of its amount, so its digit in the sum is 1.
+    for (call, Call { request, answer, .. }) in history.calls.iter().enumerate() {
+        if let (Operation::Add(_, amount), Answer::Written(Some(sum))) = (&request.operation, answer)
+            && sum / amount % 4 != 1
+        {
+            return Err(Violation { promise: "the sum has its own increment", call, what: format!("got {sum}") });
+        }
+    }
     Ok(())
 }
 

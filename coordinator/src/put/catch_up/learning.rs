@@ -69,11 +69,13 @@ impl Write {
         }
     }
 
-    /// The total after an increment.
+    /// The total after an increment. A repetition gets that of the attempt which was carried out.
     pub(crate) fn sum(&mut self) -> Option<i64> {
         self.request.change.edit.as_ref().filter(|edit| matches!(edit.action, DocumentAction::Add(..)))?;
         let written = Object::decode_verified(&self.coordination().updated.as_ref()?.object).ok()?;
-        self.request.change.edit.as_ref()?.sum_in(&written)
+        let change = &self.request.change;
+        let told = change.request_id().and_then(|id| written.receipts().of(id)?.sum);
+        told.or_else(|| change.edit.as_ref()?.sum_in(&written))
     }
 }
 

@@ -62,8 +62,8 @@ impl Memory {
     }
 
     /// Notes that the write was carried out under this dot.
-    pub(in crate::store) fn note(&mut self, change: &Change, dot: Dot, number: Option<i64>) {
-        self.keep(change, Receipt { number, ..Receipt::new(change.metadata.write_id, dot, self.now_us) });
+    pub(in crate::store) fn note(&mut self, change: &Change, dot: Dot, sum: Option<i64>) {
+        self.keep(change, Receipt { sum, ..Receipt::new(change.metadata.write_id, dot, self.now_us) });
     }
 
     /// Keeps the receipt of the write, if it needs one.

@@ -18,7 +18,7 @@ use super::draft::Draft;
 use super::entries::{self, Entry, Kind};
 use super::{Author, DocumentError};
 use crate::versions::wire::{from_zigzag, zigzag};
-use crate::versions::{ActorId, CausalContext, Dot, Metadata, Object, Receipts};
+use crate::versions::{ActorId, CausalContext, Metadata, Object, Receipts};
 use fold::Carry;
 use voids::Increment;
 pub(super) use voids::voids;
@@ -183,7 +183,7 @@ impl<'a> Draft<'a> {
         let age = own.map_or(0, |tally| author.dot.counter.saturating_sub(tally.run.origin));
         self.add_numbers(path, Kind::Tally, [age, zigzag(total)]);
         own.into_iter().for_each(|tally| self.discard(&tally.entry));
-        (self.trace.extent, self.counted) = (age, Some(amount));
+        self.trace.extent = age;
         if self.footing.is_exact {
             self.fold(&counter);
         } else if let Some(id) = id {
@@ -201,9 +201,10 @@ impl<'a> Draft<'a> {
         let run = Tally::of(*entry).run;
         let (upto, taken) = self.counter_at(entry.path).taken_of(run);
         // The counter that follows a tally is that of its head.
-        let first_left = Dot { actor: run.actor, counter: run.origin.max(upto.saturating_add(2)) };
+        let first_left = run.origin.max(upto.saturating_add(2));
         let may_have_any = self.sight.note(run.id()).map_or(!self.sight.is_complete(), |total| total != taken);
-        may_have_any && self.author.has_seen(first_left)
+        // The answer to an increment may cover that one alone, in the middle of its run.
+        may_have_any && self.author.seen.is_none_or(|seen| seen.has_any(first_left, entry.dot))
     }
 
     /// Whether the client has seen a run that has not arrived here. Nothing tells to which counter it belongs.

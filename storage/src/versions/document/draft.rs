@@ -41,8 +41,8 @@ pub(super) struct Draft<'a> {
     kept: Vec<bool>,
     added: Entries,
     pub(super) trace: Trace,
-    /// The amount that an increment has added.
-    pub(super) counted: Option<i64>,
+    /// The amount that an increment has added, and the total after it.
+    pub(super) counted: Option<(i64, i64)>,
 }
 
 impl<'a> Draft<'a> {
@@ -178,7 +178,8 @@ impl<'a> Draft<'a> {
             return Ok(());
         }
         let before = if self.is_alive { shown::number_at(self.held, path)?.unwrap_or(0) } else { 0 };
-        i64::try_from(before.saturating_add(amount.into())).map_err(|_| DocumentError::NotANumber)?;
+        let sum = i64::try_from(before.saturating_add(amount.into())).map_err(|_| DocumentError::NotANumber)?;
+        self.counted = Some((amount, sum));
         path::ancestors(&path.0).for_each(|object| self.ensure_object(object));
         self.increment(&path.0, amount, id)
     }

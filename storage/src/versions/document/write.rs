@@ -45,7 +45,8 @@ impl Object {
         }
         check_growth(&entries, &held, edit)?;
         let receipt = Receipt::new(author.metadata.write_id, author.head, author.now_us);
-        let receipt = Receipt { number: draft.counted, trace: draft.trace.encode(), ..receipt };
+        let (amount, sum) = draft.counted.unzip();
+        let receipt = Receipt { amount, sum, trace: draft.trace.encode(), ..receipt };
         let seen = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
         self.context.insert_range(author.knows_after, author.head);
         if let (Action::Delete, Some(seen)) = (&edit.action, author.seen.filter(|_| !is_spared)) {

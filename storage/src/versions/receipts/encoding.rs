@@ -11,7 +11,7 @@ use crate::versions::{ActorId, Dot, EnvelopeError, Object};
 
 const REPEATED: u64 = 1;
 const SUPERSEDED: u64 = 2;
-const NUMBER: u64 = 4;
+const SUM: u64 = 4;
 const TRACE: u64 = 8;
 /// The index of the actor stands above the flags.
 const FLAG_BITS: u32 = 4;
@@ -47,11 +47,11 @@ impl Receipts {
         self.forgotten.iter().flat_map(|it| [it.at_us, it.counter]).for_each(|number| out.put_varint(number));
         out.put_varint(self.settled_us);
         out.put_varint(self.kept.len() as u64);
-        let (mut actors, mut before) = (SmallVec::<[ActorId; 8]>::new(), (0, 0));
-        for &Receipt { at_us, id, dot, number, trace, is_repeated, is_superseded } in &self.kept {
+        let (mut actors, mut before, mut last_sum) = (SmallVec::<[ActorId; 8]>::new(), (0, 0), 0);
+        for &Receipt { at_us, id, dot, sum, amount, trace, is_repeated, is_superseded } in &self.kept {
             let place = actors.iter().position(|actor| *actor == dot.actor).unwrap_or(actors.len());
             let flags =
-                [(is_repeated, REPEATED), (is_superseded, SUPERSEDED), (number.is_some(), NUMBER), (trace != 0, TRACE)];
+                [(is_repeated, REPEATED), (is_superseded, SUPERSEDED), (sum.is_some(), SUM), (trace != 0, TRACE)];
             out.put_varint(
                 flags.iter().fold((place as u64) << FLAG_BITS, |all, (has, flag)| all | if *has { *flag } else { 0 }),
             );
@@ -62,7 +62,12 @@ impl Receipts {
             out.put_u64(id);
             out.put_varint(at_us - before.0);
             out.put_varint(zigzag(dot.counter.wrapping_sub(base(dot.actor, at_us, before.1)) as i64));
-            number.into_iter().for_each(|number| out.put_varint(zigzag(number)));
+            if let Some(sum) = sum {
+                out.put_varint(zigzag(sum.wrapping_sub(std::mem::replace(&mut last_sum, sum))));
+                if dot.actor != ActorId::REGISTER {
+                    out.put_varint(zigzag(amount.unwrap_or(0)));
+                }
+            }
             if trace != 0 {
                 out.put_varint(trace);
             }
@@ -77,6 +82,7 @@ impl Receipts {
         let (forgotten, settled_us) = ([horizon()?, horizon()?], reader.varint()?);
         let count = reader.count(RECEIPT_BYTES_MIN)?;
         let (mut actors, mut kept) = (SmallVec::<[ActorId; 8]>::new(), Vec::<Receipt>::with_capacity(count + 1));
+        let mut last_sum = 0_i64;
         for _ in 0..count {
             let (flags, before) = (reader.varint()?, kept.last().map_or((0, 0), |last| (last.at_us, last.dot.counter)));
             let place = usize::try_from(flags >> FLAG_BITS).unwrap_or(usize::MAX);
@@ -86,10 +92,22 @@ impl Receipts {
             let actor = *actors.get(place).ok_or(EnvelopeError::Content("a receipt of an unknown actor"))?;
             let (id, at_us) = (reader.u64()?, reader.varint()?.saturating_add(before.0));
             let counter = base(actor, at_us, before.1).wrapping_add_signed(from_zigzag(reader.varint()?));
-            let number = (flags & NUMBER != 0).then(|| reader.varint().map(from_zigzag)).transpose()?;
+            let mut number = |is_there: bool| is_there.then(|| reader.varint().map(from_zigzag)).transpose();
+            let sum = number(flags & SUM != 0)?.map(|step| last_sum.wrapping_add(step));
+            let amount = number(sum.is_some() && actor != ActorId::REGISTER)?;
+            last_sum = sum.unwrap_or(last_sum);
             let trace = if flags & TRACE != 0 { reader.varint()? } else { 0 };
             let (is_repeated, is_superseded) = (flags & REPEATED != 0, flags & SUPERSEDED != 0);
-            kept.push(Receipt { at_us, id, dot: Dot { actor, counter }, number, trace, is_repeated, is_superseded });
+            kept.push(Receipt {
+                at_us,
+                id,
+                dot: Dot { actor, counter },
+                sum,
+                amount,
+                trace,
+                is_repeated,
+                is_superseded,
+            });
         }
         reader.end().map(|()| Self { kept, forgotten, settled_us })
     }

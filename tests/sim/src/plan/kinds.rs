@@ -17,9 +17,9 @@ use crate::plan::setup::{BucketPlan, Setup};
 pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
-pub const ALL: [Kind; 16] = [
+pub const ALL: [Kind; 17] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
-    flapping, split, thresholds,
+    racing, flapping, split, thresholds,
 ];
 
 fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
@@ -286,6 +286,19 @@ pub fn contract(seed: u64) -> Setup {
     }
     drawn.plan.faults.extend(random.chance(200).then_some((Fault::Flap, Duration::from_secs(3))));
     with_workload("contract", Workload::new(some_buckets(random), (6, 2), millis(random, 30, 300)), drawn)
+}
+
+/// Many quick clients race in one bucket, while requests are late or lost and nodes are cut off.
+#[must_use]
+pub fn racing(seed: u64) -> Setup {
+    let random = &mut Random::new(seed ^ 0x4ace);
+    let slow_max = Duration::from_millis([40, 200, 1_500][random.index(3)]);
+    let rates = Rates { broken: 50 * random.below(2), slow_requests: 100, slow_max, ..Rates::default() };
+    let plan = FaultPlan { rates, faults: vec![(Fault::Partition, Duration::from_secs(2))], away_max: 1 };
+    let bucket = Bucket::of([Merge, Siblings, Merge, Lww][seed as usize % 4]);
+    let workload = Workload::new(vec![bucket], (4, 10), millis(random, 10, 60));
+    let drawn = Setup { nodes: 3 + random.index(2), n: 3, plan, heals_at: Duration::from_secs(6), ..fixed(seed) };
+    with_workload("racing", workload, drawn)
 }
 
 /// A fourth node joins while the link of another one drops and returns about every second.

@@ -29,14 +29,14 @@ impl Increment {
     fn of_receipt(receipt: &Receipt) -> Option<Self> {
         let Dot { actor, counter } = fields_dot(receipt.dot);
         let run = Run { actor, origin: counter.saturating_sub(Trace::of(receipt).extent) };
-        Some(Self { counter, run, amount: receipt.number? })
+        Some(Self { counter, run, amount: receipt.amount? })
     }
 }
 
 /// The entries of [`Kind::Void`] that follow from the receipts and are not stored yet. They get this dot.
 pub(in crate::versions::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> Entries {
     let mut voids = Entries::default();
-    let has_twins = receipts.twins().any(|attempts| attempts[0].number.is_some());
+    let has_twins = receipts.twins().any(|attempts| attempts[0].amount.is_some());
     let matters = |entry: &Entry<'_>| entry.kind == Kind::Receipt || has_twins && entry.kind == Kind::Tally;
     for here in entries.chunk_by(|one, other| one.path == other.path).filter(|here| here.iter().any(matters)) {
         let counter = Counter::of(here);
