@@ -20,8 +20,10 @@ impl Call<Add> {
         let operation = self.operation?;
         let first = operation.without_value();
         let (mut attempts, mut seen, mut undecided) = (Attempts::new(&self.client, &first), None, 0);
+        // A further read could use up what a rate limit allows, each time.
+        let mut is_limited = false;
         loop {
-            if !attempts.maybe_applied() {
+            if !attempts.maybe_applied() && !is_limited {
                 match read(&mut attempts, &operation).await {
                     Ok(context) => seen = context,
                     Err(error) => {
@@ -35,6 +37,7 @@ impl Call<Add> {
                 Ok(sum) => return Ok(sum),
                 Err(error) => attempts.last(error, &request),
             };
+            is_limited = error.name() == Some("rate-limited");
             undecided +=
                 usize::from(error.problem().is_some_and(|problem| problem.outcome.as_deref() == Some("unknown")));
             let is_stuck = seen.is_none() || undecided > UNDECIDED_MAX;
