@@ -91,10 +91,17 @@ impl<'a> Draft<'a> {
             Action::Add(path, amount) => self.add_to(path, *amount)?,
             Action::Refresh if !self.is_alive => return Err(DocumentError::Missing),
             Action::Refresh => {}
-            Action::Delete => self.replace_targets()?,
+            Action::Delete => {
+                // An absent owner may count on in such a run, and would bring all of it back.
+                if self.lacks_runs() {
+                    self.refuse()?;
+                }
+                self.replace_targets()?;
+            }
         }
         if self.footing.is_exact {
             self.mark_removed_objects();
+            self.forget_overruled();
         }
         self.add_head(context);
         let mut all: Vec<Entry<'_>> = self.staying().chain(self.added.iter()).collect();
@@ -106,17 +113,31 @@ impl<'a> Draft<'a> {
         Ok(all.into_iter().collect())
     }
 
+    fn forget_overruled(&mut self) {
+        for mark in self.held.iter().filter(|entry| entry.kind == Kind::Overruled) {
+            if !self.shown_at(mark.path).any(|value| value.kind.is_value() && mark.overrules(&value)) {
+                self.discard(mark);
+            }
+        }
+    }
+
     /// Marks the outermost objects that the write removes. A write with a context may leave unseen members of them.
     fn mark_removed_objects(&mut self) {
         let removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
         let mut objects = path::enclosing(removed.map(|(entry, _)| entry.path));
+        // A delete also removes what has yet to arrive.
+        if self.is_behind && self.spared.is_empty() && matches!(self.edit.action, Action::Delete) {
+            objects = vec![&[]];
+        }
         objects.retain(|object| self.edit.action.removes_object(object));
         objects.dedup_by(|inner, outer| inner.starts_with(outer));
         objects.truncate(RAZED_MAX);
         let mut earlier = Vec::from_iter(self.held.iter().filter(|entry| entry.kind == Kind::Razed));
         earlier.sort_by_key(|mark| std::cmp::Reverse(mark.rank()));
         for (later, mark) in (objects.len()..).zip(earlier) {
-            if later >= RAZED_MAX || self.author.is_stable(mark) || objects.iter().any(|it| mark.path.starts_with(it)) {
+            // What has survived the removal would tell a PUT with an old context that its object is still there.
+            let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path);
+            if later >= RAZED_MAX || is_spent || objects.iter().any(|it| mark.path.starts_with(it)) {
                 self.discard(mark);
             }
         }
@@ -234,7 +255,10 @@ impl<'a> Draft<'a> {
 
     fn replace_if_seen(&mut self, place: usize) -> Result<(), DocumentError> {
         let entry = self.held[place];
-        if !self.kept[place] || !entry.is_replaceable() || self.spared.iter().any(|it| entry.path.starts_with(it)) {
+        // A value at the path of an object is its rival, and no part of it.
+        let is_part_of =
+            |object: &&[u8]| entry.path.starts_with(object) && (entry.path != *object || entry.kind <= Kind::Object);
+        if !self.kept[place] || !entry.is_replaceable() || self.spared.iter().any(is_part_of) {
             return Ok(());
         }
         if let (Kind::Tally, Some(seen)) = (entry.kind, self.author.seen) {

@@ -37,15 +37,17 @@ pub(super) enum Kind {
     Receipt,
     Void,
     Carry,
-    /// Marks the removal of a whole object, until every owner has seen it.
+    /// Marks the removal of a whole object.
     Razed,
+    /// Names a concurrent value that a PUT has decided against. That is no conflict any more.
+    Overruled,
     /// A `null` in a patch. It is never stored.
     Removal,
 }
 
 impl Kind {
     /// The place of a kind is its stored byte.
-    const STORED: [Self; 15] = [
+    const STORED: [Self; 16] = [
         Self::Head,
         Self::Deletion,
         Self::Meta,
@@ -61,6 +63,7 @@ impl Kind {
         Self::Void,
         Self::Carry,
         Self::Razed,
+        Self::Overruled,
     ];
 
     pub(super) fn is_head(self) -> bool {
@@ -103,6 +106,10 @@ impl Entry<'_> {
         std::array::from_fn(|_| reader.varint().unwrap_or_default())
     }
 
+    pub(super) fn overrules(&self, value: &Entry<'_>) -> bool {
+        self.kind == Kind::Overruled && self.numbers() == [value.dot.actor.0, value.dot.counter]
+    }
+
     fn check(&self) -> Result<(), EnvelopeError> {
         let is_at_root = self.path.is_empty() || self.kind > Kind::Meta;
         if !is_at_root || self.path.len() > PATH_BYTES_MAX || self.path.last().is_some_and(|last| *last != 0) {
@@ -113,7 +120,7 @@ impl Entry<'_> {
             Kind::Meta => return envelope::decode_user(self.data).map(drop),
             Kind::Head | Kind::Deletion => return Head::read(*self).map(drop),
             Kind::Object | Kind::Term | Kind::Saved | Kind::Pruned | Kind::Razed => 0,
-            Kind::Tally | Kind::Receipt => 2,
+            Kind::Tally | Kind::Receipt | Kind::Overruled => 2,
             Kind::Taken | Kind::Void => 4,
             Kind::Carry => 5,
         };

@@ -53,7 +53,8 @@ pub(super) fn node<'a>(here: &[Entry<'a>], has_members: bool, counts: impl Fn(&E
     plain.sort_by_key(|entry| (entry.kind, std::cmp::Reverse(entry.rank())));
     let mut values = SmallVec::<[Cow<'a, [u8]>; 2]>::new();
     for entry in plain {
-        if !values.iter().any(|value| **value == *entry.data) {
+        let is_overruled = !values.is_empty() && here.iter().any(|mark| mark.overrules(entry));
+        if !is_overruled && !values.iter().any(|value| **value == *entry.data) {
             values.push(entry.data.into());
         }
     }

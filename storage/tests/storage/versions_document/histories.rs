@@ -159,7 +159,8 @@ fn every_owner_counts_each_increment_once_until_it_is_removed() {
 /// D5. Clients write a count only beside a price.
 #[test]
 fn no_owner_shows_a_fragment() {
-    for seed in seeds() {
+    // In the further ones, a delete covers only writes that its owner lacks, and a PUT comes long after a removal.
+    for seed in seeds().chain([2_992, 4_369]) {
         let (mut random, mut owners, mut log) = (Random::new(seed), Owners::new(), format!("seed {seed}"));
         let mut read = (Value::Null, Token::default());
         for turn in 1..60 {

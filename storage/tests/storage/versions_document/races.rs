@@ -191,3 +191,42 @@ fn an_answer_does_not_cover_what_an_unseen_field_has_replaced() {
     owners.write(1, &request(Action::Delete).having(&answer));
     assert_eq!([owners.json(1), owners.healed()], [json!({"x": "a"}), json!({"x": "b"})]);
 }
+
+/// D2.
+#[test]
+fn a_delete_that_cannot_take_the_increments_it_has_seen_is_refused() {
+    let mut owners = Owners::after(&add("n", 1));
+    owners.write(1, &add("n", 1));
+    owners.heal();
+    let in_the_middle = owners.write(0, &add("n", 10).having(&Default::default()));
+    owners.write(0, &add("n", 100));
+    owners.write(2, &add("n", 1_000));
+    for token in [in_the_middle, owners.token(2)] {
+        assert_eq!(owners.try_write(0, &request(Action::Delete).having(&token)), Err(DocumentError::ContextTooOld));
+    }
+}
+
+/// D5.
+#[test]
+fn an_object_stays_whole_if_the_winner_of_its_conflict_is_deleted() {
+    let (mut owners, loser) = (Owners::new(), json!({"count": 1, "price": 3}));
+    owners.write(1, &put(&loser));
+    owners.write(0, &put(json!({"price": 4})));
+    owners.send(0, 1);
+    owners.write(1, &put(owners.json(1)).having(&owners.token(1)));
+    assert_eq!((owners.json(1), owners.copies[1].conflicts().count()), (json!({"count": 1, "price": 4}), 0));
+    owners.write(0, &request(Action::Delete));
+    assert_eq!(owners.healed(), loser);
+}
+
+/// D1 and D5.
+#[test]
+fn a_removal_that_leaves_a_saved_object_whole_still_takes_its_rival() {
+    let mut owners = Owners::after(&put(json!({"line": {"count": 1, "price": 3}})));
+    let saver = owners.token(0);
+    owners.write(0, &patch(json!({"line": "rival"})).having(&Default::default()));
+    let remover = owners.token(0);
+    owners.write(0, &put(json!({"line": {"count": 2, "price": 3}})).having(&saver));
+    owners.write(0, &patch(json!({"line": null})).having(&remover));
+    assert_eq!((owners.json(0), owners.copies[0].conflicts().count()), (json!({"line": {"count": 2, "price": 3}}), 0));
+}

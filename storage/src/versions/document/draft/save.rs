@@ -146,6 +146,7 @@ impl<'a> Draft<'a> {
     /// an unchanged value go only if that is here. Otherwise the field would be missing.
     fn replace_all_but(&mut self, sent: &[Entry<'_>], unchanged: &[&Node<'_>]) -> Result<(), DocumentError> {
         for (place, entry) in self.held.iter().enumerate() {
+            let is_unchanged = unchanged.binary_search_by_key(&entry.path, |leaf| leaf.path).is_ok();
             let stays = entries::here(sent, entry.path).first().is_some_and(|field| match (field.kind, entry.kind) {
                 (_, Kind::Meta) => false,
                 (Kind::Object, kind) => kind == Kind::Object,
@@ -153,15 +154,25 @@ impl<'a> Draft<'a> {
                     let is_sent = |it: &Entry<'_>| spelling::is_same(Some(it.data), Some(field.data));
                     let is_rival =
                         || !is_sent(entry) && self.shown_at(entry.path).any(|it| it.kind.is_value() && is_sent(&it));
-                    unchanged.binary_search_by_key(&entry.path, |leaf| leaf.path).is_ok()
-                        && (self.is_counter(entry.path) || !is_rival())
+                    is_unchanged && (self.is_counter(entry.path) || !is_rival())
                 }
             });
-            if !stays {
-                self.replace_if_seen(place)?;
+            let is_member = entry.kind.is_value() && !entry.path.is_empty();
+            match stays {
+                true => {}
+                false if is_unchanged && is_member && self.footing.is_exact => self.overrule(entry),
+                false => self.replace_if_seen(place)?,
             }
         }
         Ok(())
+    }
+
+    /// Hides the rival of an unchanged value. If it were removed, a delete that has seen only the winner would leave the
+    /// object without this member (D5).
+    fn overrule(&mut self, rival: &Entry<'_>) {
+        if self.has_seen(rival) && !entries::here(self.held, rival.path).iter().any(|mark| mark.overrules(rival)) {
+            self.add_numbers(rival.path, Kind::Overruled, [rival.dot.actor.0, rival.dot.counter]);
+        }
     }
 }
 
