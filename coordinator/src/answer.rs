@@ -27,7 +27,7 @@ pub struct WriteAnswer {
     pub n: u8,
     /// Durable hints for owners that missed the write, here or on other nodes.
     pub hinted: u8,
-    /// True if one of the acknowledgements came from a fallback.
+    /// True if one of the acknowledgements came from a fallback, or if a sloppy write may have missed what the owners hold.
     pub sloppy: bool,
     /// The total after an increment.
     pub sum: Option<i64>,

@@ -302,7 +302,8 @@ impl Write {
                     acks: self.plan.quorum.acked(),
                     n: self.plan.quorum.n(),
                     hinted: self.coordination().hint_count(),
-                    sloppy: self.plan.quorum.counts_fallbacks(),
+                    sloppy: self.plan.quorum.counts_fallbacks()
+                        || self.request.quorum == QuorumKind::Sloppy && self.coordination().is_incomplete,
                     sum: self.sum(),
                 };
                 self.answer(Ok(answer), actions);

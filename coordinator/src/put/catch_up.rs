@@ -183,7 +183,11 @@ impl Write {
         };
         let uncovered = std::mem::take(&mut overwriting.uncovered);
         let is_earlier = uncovered.is_above(updated.dot);
-        if overwriting.has_begun || uncovered.is_empty() || is_sloppy {
+        if overwriting.has_begun || uncovered.is_empty() {
+            return false;
+        }
+        coordination.is_incomplete = is_sloppy || !is_exclusive;
+        if is_sloppy {
             return false;
         }
         if !is_exclusive {

@@ -40,6 +40,8 @@ pub(crate) struct Coordination {
     pub(crate) hinted: u8,
     /// The most values that an owner keeps beside the write, and that this node lacks.
     pub(crate) unseen_siblings: u32,
+    /// Whether the write has gone on without replacing all that a strict one would.
+    pub(crate) is_incomplete: bool,
     /// Nodes that were asked to coordinate this write and have not replied. Mostly none.
     pub(crate) forwarded: Vec<NodeId>,
     /// Owners, possibly including this node, whose next acknowledgement does not count. It is for what they were sent
@@ -84,6 +86,7 @@ impl Coordination {
             missed_owners: SmallVec::new(),
             hinted: 0,
             unseen_siblings: 0,
+            is_incomplete: false,
             forwarded: Vec::new(),
             outdated: Vec::new(),
             overwriting: None,

@@ -16,6 +16,7 @@ use rondo_storage::versions::document::Action as DocumentAction;
 use rondo_storage::versions::{CausalContext, Metadata, Object};
 
 use crate::answer::{Failure, ReadAnswer};
+use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::put::{LocalState, Origin, Write};
 use crate::{Action, Actions, Now};
@@ -59,6 +60,12 @@ impl Write {
     /// Takes the result of that read. Returns false if the write has to fail without it.
     pub(super) fn on_owners_read(&mut self, read: &Result<ReadAnswer, Failure>) -> bool {
         read.iter().for_each(|read| self.note_learnt(read.object.clone()));
+        if self.request.quorum == QuorumKind::Sloppy {
+            // An earlier attempt is not carried out again, and it may have had no read.
+            let Change { attempt, metadata, .. } = &self.request.change;
+            let is_incomplete = attempt.learnt.as_ref().is_none_or(|it| it.receipts().of(metadata.write_id).is_some());
+            self.coordination().is_incomplete = is_incomplete;
+        }
         matches!(read, Ok(_) | Err(Failure::ContextNotReached)) || !self.needs_majority()
     }
 

@@ -1,6 +1,7 @@
 //! C17: writes that another owner may have carried out.
 
 use rondo_ring::{ClusterVersion, Topology};
+use rondo_storage::versions::{Receipt, Receipts};
 
 use super::*;
 
@@ -41,6 +42,24 @@ fn a_node_that_is_cut_off_stores_only_a_sloppy_write() {
     let actions = keyed(2, QuorumKind::Strict).0.on_event(failed(), ms(1));
     assert_eq!((change_here(&actions).is_some(), write_answer(&actions)), (false, unavailable(0, Outcome::NotApplied)));
     assert!(change_here(&keyed(2, QuorumKind::Sloppy).0.on_event(failed(), ms(1))).is_some());
+}
+
+#[test]
+fn a_write_that_goes_on_without_its_read_says_that_it_is_sloppy() {
+    let (mut repeated, mut receipts) = (Object::default(), Receipts::default());
+    receipts.add(Receipt::new(1 << 63, updated().dot, 1));
+    repeated.set_receipts(&receipts);
+    for (read, is_sloppy) in [
+        (found(Object::default()), false),
+        (found(repeated), true),
+        (Event::CaughtUp(Box::new(Err(Failure::Busy))), true),
+    ] {
+        let (mut write, _) = keyed(2, QuorumKind::Sloppy);
+        let events =
+            [read, Event::Updated(Ok(updated())), Event::Durable(Ok(())), reply(views(0).2[1], ReplicaReply::Merged)];
+        let answer = events.into_iter().find_map(|event| write_answer(&write.on_event(event, ms(1))));
+        assert_eq!(answer.unwrap().unwrap().sloppy, is_sloppy);
+    }
 }
 
 #[test]

@@ -339,7 +339,7 @@ pub(crate) fn add_acks(response: &mut Response<Full<Bytes>>, acked: u8, n: u8, s
     response.headers_mut().insert(QUORUM, kind(sloppy));
 }
 
-/// The value of `Rondo-Quorum`. `sloppy` means that a fallback was counted.
+/// The value of `Rondo-Quorum`.
 pub(crate) fn kind(sloppy: bool) -> HeaderValue {
     HeaderValue::from_static(if sloppy { "sloppy" } else { "strict" })
 }

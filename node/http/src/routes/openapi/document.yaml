@@ -275,7 +275,7 @@ headers:
     schema: {type: string, pattern: '^[0-9]/[1-7]$'}
     example: 2/3
   Quorum:
-    description: "`strict`: only the key's owners were counted. `sloppy`: at least one fallback was counted."
+    description: "`strict`: only the key's owners were counted. `sloppy`: at least one fallback was counted, or a sloppy write may have missed a version that the owners hold."
     required: true
     schema: {enum: [strict, sloppy]}
     example: strict
