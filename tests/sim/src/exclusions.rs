@@ -47,14 +47,14 @@ pub(crate) const FAILED_START: Exclusion = Exclusion("excused: a start failed at
 /// Keys with lifetimes, and those of `lww` buckets, are judged only until half of the members have wrong clocks, or until a node
 /// starts while one has (docs/consistency.md, "Values that expire").
 pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of the clocks was right");
-/// Of a key that was written below the highest cluster version, the model checks only that its replicas converge, unless it
-/// is a busy counter (docs/upgrading.md).
+/// Of a key that was written below the highest cluster version, the model checks only that its replicas converge, if it has met
+/// a fault of the earlier releases: with documents, lifetimes, repetitions, or versions that return (docs/upgrading.md).
 pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
 /// A watcher may lack the writes before a `gap` (docs/api.md, "Watching a bucket").
 pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");
 /// Moves, hints and reaping wait for a member that stays away (docs/deletes.md, docs/membership.md).
 pub(crate) const ABSENT_MEMBER: Exclusion = Exclusion("excused: work waits for an absent member");
-/// A deleted key that remembers requests stays while the clock of a member is behind them (docs/deletes.md).
+/// A deleted key that remembers requests stays until the clocks have passed their times (docs/deletes.md).
 pub(crate) const REAPING_WAITS: Exclusion = Exclusion("excused: reaping waits for a wrong clock");
 /// After a restart, a node may keep rows of a bucket with a small N in a partition that it still owns for other buckets
 /// (docs/decisions/0048).

@@ -224,7 +224,12 @@ impl World {
         let patience = 2 * SETTLING + if self.setup.outlasts_receipts { RECEIPT_AGE_MAX } else { Duration::ZERO };
         self.run_until(patience, |world| !dead.iter().any(|row| is_dead(world, row))).await;
         dead.retain(|row| is_dead(self, row));
-        dead.retain(|_| !exclusions::REAPING_WAITS.applies_if(self.history.times("clock jumps") > 0));
+        let has_receipts = |(node, key): &(usize, Key)| {
+            Store::decode(&self.process(*node).store.stored(key))
+                .is_some_and(|it| it.receipts().iter().next().is_some())
+        };
+        let has_jumped = self.history.times("clock jumps") > 0;
+        dead.retain(|row| !exclusions::REAPING_WAITS.applies_if(has_jumped && has_receipts(row)));
         reaping::in_the_end(&mut self.history, &dead, self.now);
     }
 }

@@ -35,6 +35,18 @@ fn key_of(history: &KeyHistory) -> Key {
     Key::new(&history.bucket.name(), &history.key).expect("a valid key")
 }
 
+/// Whether a release before cluster version 8 is known to break this promise for such a key.
+fn is_earlier_fault(history: &KeyHistory, violation: &Violation) -> bool {
+    let is_repeated = history.calls.iter().any(|call| call.request.has_key && call.nodes.len() > 1);
+    let is_plain = |promise| ["no acknowledged write is lost", "a read has only what clients wrote"].contains(promise);
+    match history.bucket.kind {
+        _ if history.usage == Usage::Counter => false,
+        Kind::Merge => true,
+        Kind::Linearizable => is_repeated,
+        Kind::Siblings | Kind::Lww => is_repeated || history.has_lifetimes() || !is_plain(&violation.promise),
+    }
+}
+
 impl World {
     fn contract(&mut self) -> &mut Contract {
         self.contract.as_mut().expect("the run has the model's clients")
@@ -182,7 +194,7 @@ impl World {
         let double_loss = self.history.losses_of(&key, began, Extent::AllCopies).map(|loss| loss.at).min();
         let needs_clocks = history.has_lifetimes() || history.bucket.kind == Kind::Lww;
         let converges = || rondo_model::nodes_agree(history, &circumstances).is_ok();
-        let is_outdated = Some(began) <= outdated_at && history.usage != Usage::Counter;
+        let is_outdated = Some(began) <= outdated_at && verdict.as_ref().is_err_and(|it| is_earlier_fault(history, it));
         let is_excused = exclusions::ONLY_COPY.applies_if(verdict.is_ok())
             || exclusions::WRONG_CLOCKS.applies_if(needs_clocks && holds_until(self.clocks_are_wrong_from))
             || exclusions::DOUBLE_LOSS.applies_if(holds_until(double_loss) && converges())

@@ -10,6 +10,11 @@ fn the_model_allows_every_answer_under_any_faults() {
 }
 
 #[test]
+fn the_model_allows_every_answer_to_racing_clients() {
+    run_all((0..2).map(kinds::racing), |_| {}).check(&["calls that read", "calls that wrote when repeated"]);
+}
+
+#[test]
 fn nothing_returns_while_a_link_flaps_during_a_join() {
     run_all((0..1).map(kinds::flapping), |_| {}).check(&["calls that wrote", "forwards", "rows copied"]);
 }
