@@ -190,6 +190,15 @@ fn a_502_is_survived_also_by_an_addition_to_a_key_with_a_long_past() {
 }
 
 #[test]
+fn an_addition_passes_a_limit_of_one_request_a_second() {
+    let (cluster, _) = shared();
+    let properties = serde_json::json!({"conflict": "merge", "limits": {"requests_per_second": 1}});
+    cluster[0].set_bucket("limited", &properties).expect(200);
+    let (sum, _) = with_proxy(|sent: &Sent| sent.forward(&cluster[0]), |url| ok(only(&[url]).add("limited", "k", 7)));
+    assert_eq!(sum, 7);
+}
+
+#[test]
 fn retry_after_is_obeyed() {
     let busy = |_: &_| page("429 Too Many Requests\r\nretry-after: 60");
     let (error, seen) = with_proxy(busy, |url| wait(only(&[url]).put("b", "k", "v")).unwrap_err());
