@@ -78,6 +78,14 @@ def connect(request, cluster, loop):
 
 
 @pytest.fixture
+def environment(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets a client without arguments reach the cluster, also in another process."""
+    monkeypatch.setenv("RONDO_ENDPOINT", cluster.url())
+    monkeypatch.setenv("RONDO_TOKEN", ADMIN_TOKEN)
+    monkeypatch.setenv("RONDO_CA_FILE", f"{cluster.folder}/certs/ca.pem")
+
+
+@pytest.fixture
 def db(connect):
     return connect()
 

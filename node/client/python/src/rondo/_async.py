@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from typing import Self, Unpack, cast
 
 import httpx
@@ -10,7 +11,8 @@ import httpx
 from . import _calls as calls
 from ._calls import AddOptions, DeleteOptions, Level, ListOptions, PatchOptions, PutOptions
 from ._locks import Holder, Lock
-from ._nodes import Nodes, Plan, Reply, Result, Settings, T
+from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
+from ._pools import AsyncPool, Pools, Use
 from ._values import Entry, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
@@ -20,7 +22,7 @@ class AsyncClient:
 
     def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
         self._nodes = Nodes(endpoints, settings)
-        self._http = httpx.AsyncClient(verify=self._nodes.tls, trust_env=False)
+        self._pools = Pools(partial(AsyncPool, tls=self._nodes.tls), asyncio.get_running_loop)
 
     async def __aenter__(self) -> Self:
         return self
@@ -29,7 +31,8 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        await self._http.aclose()
+        for pool in self._pools.end():
+            await pool.close()
 
     async def get(
         self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, field: str = ""
@@ -80,7 +83,10 @@ class AsyncClient:
         while True:
             result: Result = None
             try:
-                async with aclosing(await self._http.send(watch.request(), stream=True)) as response:
+                async with (
+                    self._pools.of(Use.WATCHES).lend(self._nodes.timeout) as http,
+                    aclosing(await http.send(watch.request(), stream=True)) as response,
+                ):
                     if response.is_success:
                         watch.begin(response)
                         async for piece in response.aiter_bytes():
@@ -102,7 +108,7 @@ class AsyncClient:
                 try:
                     await asyncio.wait_for(ended.wait(), holder.interval)
                 except TimeoutError:
-                    await self._run(holder.renew())
+                    await self._run(holder.renew(), Use.LOCKS)
 
         await self._run(holder.take(wait))
         renewing = asyncio.create_task(renew())
@@ -112,23 +118,26 @@ class AsyncClient:
         finally:
             ended.set()
             await renewing
-            await self._run(holder.free())
+            await self._run(holder.free(), Use.LOCKS)
 
-    async def _run(self, plan: Plan[T]) -> T:
+    async def _run(self, plan: Plan[T], use: Use = Use.CALLS) -> T:
         result: object = None
         while True:
             try:
                 step = plan.send(result)
             except StopIteration as end:
                 return cast(T, end.value)
-            if isinstance(step, httpx.Request):
-                result = await self._send(step)
+            if isinstance(step, Attempt):
+                result = await self._send(step, use)
             else:
                 result = await (step if isinstance(step, Awaitable) else asyncio.sleep(step))
 
-    async def _send(self, request: httpx.Request) -> Result:
+    async def _send(self, attempt: Attempt, use: Use) -> Result:
         try:
-            async with aclosing(await self._http.send(request, stream=True)) as response:
+            async with (
+                self._pools.of(use).lend(attempt.wait) as http,
+                aclosing(await http.send(attempt.request(), stream=True)) as response,
+            ):
                 # A value that was stored with a Content-Encoding stays encoded.
                 return Reply(
                     response.status_code, response.headers, b"".join([piece async for piece in response.aiter_raw()])

@@ -1,6 +1,7 @@
 """Locks with a lifetime and a fencing number, as plans."""
 
 import contextlib
+import os
 import socket
 import time
 
@@ -39,6 +40,7 @@ class Holder:
         self.nodes, self.name, self.ttl, self.bucket = nodes, name, ttl, bucket
         self.lock, self.version = Lock(), Version(None, None)
         self.interval = (ttl - CLOCK_SECONDS) / 4
+        self.process = os.getpid()
 
     def take(self, wait: float) -> Plan[None]:
         deadline, failures = time.monotonic() + wait, 0
@@ -78,6 +80,9 @@ class Holder:
 
     def free(self) -> Plan[None]:
         self.lock._until = 0.0
+        # A forked child leaves the block too, but the lock is its parent's.
+        if os.getpid() != self.process:
+            return
         # A lock that cannot be deleted expires.
         with contextlib.suppress(RondoError):
             timeout = min(self.ttl, self.nodes.timeout)

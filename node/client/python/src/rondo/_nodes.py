@@ -7,7 +7,7 @@ import random
 import ssl
 import time
 import uuid
-from collections.abc import Awaitable, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar
@@ -54,10 +54,18 @@ class Reply:
         return Reply(line.get("status", 502), self.headers, json.dumps(line.get("error", line)).encode())
 
 
+@dataclass(frozen=True)
+class Attempt:
+    """A request that may `wait` some seconds for a connection. It is built afterwards, so its node and age are fresh."""
+
+    wait: float
+    request: Callable[[], httpx.Request]
+
+
 T = TypeVar("T")
 Result = Reply | httpx.TransportError | None
-# A request gets its `Result`, a pause nothing, and an awaitable its value.
-Plan = Generator[httpx.Request | float | Awaitable[object], Any, T]
+# An attempt gets its `Result`, a pause nothing, and an awaitable its value.
+Plan = Generator[Attempt | float | Awaitable[object], Any, T]
 
 
 def backoff(failures: int) -> float:
@@ -121,17 +129,8 @@ class Nodes:
         `repeats` is appended to the path once an attempt may have been carried out.
         """
         attempts = Attempts(self, method, self.timeout if timeout is None else timeout)
-        headers = {**(headers or {}), "Idempotency-Key": None if method == "GET" else uuid.uuid4().hex}
-        attempted = time.monotonic()
         while True:
-            if attempts.maybe_applied:
-                headers = {**headers, "Idempotency-Age": int((time.monotonic() - attempted) * 1000) + 1}
-            else:
-                attempted = time.monotonic()
-            # A node that hangs must leave time for another one.
-            seconds = min(self.attempt_timeout, attempts.seconds_left() / min(2, len(self.urls)))
-            target = path + repeats if attempts.maybe_applied else path
-            result: Result = yield attempts.request(target, headers, body, max(seconds, PAUSE_SECONDS_MIN))
+            result = yield from attempts.make(path + repeats if attempts.maybe_applied else path, headers or {}, body)
             if isinstance(result, Reply) and path == BATCH and result.status == 200 and not result.is_web_page():
                 result = result.of_line()
             if isinstance(result, Reply) and result.status < 300:
@@ -148,9 +147,29 @@ class Attempts:
         self.nodes, self.method, self.deadline = nodes, method, time.monotonic() + timeout
         self.node, self.failures, self.maybe_applied = nodes.current, 0, False
         self.not_before = [0.0] * len(nodes.urls)
+        self.idempotency_key = None if method == "GET" else uuid.uuid4().hex
+        # When the first attempt began that may have been carried out.
+        self.attempted = 0.0
 
     def seconds_left(self) -> float:
         return self.deadline - time.monotonic()
+
+    def make(self, path: str, headers: Mapping[str, str | int | None], body: bytes) -> Plan[Result]:
+        """Makes the next attempt."""
+
+        def request() -> httpx.Request:
+            if not self.failures:
+                self.node = self.nodes.current
+            if not self.maybe_applied:
+                self.attempted = time.monotonic()
+            age = int((time.monotonic() - self.attempted) * 1000) + 1 if self.maybe_applied else None
+            marks = {"Idempotency-Key": self.idempotency_key, "Idempotency-Age": age}
+            # A node that hangs must leave time for another one.
+            seconds = min(self.nodes.attempt_timeout, self.seconds_left() / min(2, len(self.nodes.urls)))
+            return self.request(path, {**marks, **headers}, body, max(seconds, PAUSE_SECONDS_MIN))
+
+        result: Result = yield Attempt(max(0.0, self.seconds_left()), request)
+        return result
 
     def request(self, path: str, headers: Mapping[str, str | int | None], body: bytes, seconds: float) -> httpx.Request:
         headers = {**headers, "Authorization": f"Bearer {self.nodes.token}" if self.nodes.token else None}
@@ -163,6 +182,8 @@ class Attempts:
 
     def fail(self, result: Result) -> float:
         """Turns to the next node, and returns the seconds to wait. Raises if there is no next attempt."""
+        if isinstance(result, httpx.PoolTimeout):
+            raise Unavailable(str(result), None, self.maybe_applied)
         pause, problem = backoff(self.failures // len(self.not_before)), {}
         if isinstance(result, Reply):
             problem = {"context": result.headers.get("Rondo-Context"), **result.json(), "status": result.status}

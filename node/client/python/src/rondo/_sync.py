@@ -1,9 +1,11 @@
 """The client for threads."""
 
+import os
 import threading
 import time
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Self, Unpack, cast
 
 import httpx
@@ -11,17 +13,18 @@ import httpx
 from . import _calls as calls
 from ._calls import AddOptions, DeleteOptions, Level, ListOptions, PatchOptions, PutOptions
 from ._locks import Holder, Lock
-from ._nodes import Nodes, Plan, Reply, Result, Settings, T
+from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
+from ._pools import Pool, Pools, Use
 from ._values import Entry, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
 
 class Client:
-    """A connection to a cluster, which threads can share."""
+    """A connection to a cluster, which threads and forked processes can share."""
 
     def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
         self._nodes = Nodes(endpoints, settings)
-        self._http = httpx.Client(verify=self._nodes.tls, trust_env=False)
+        self._pools = Pools(partial(Pool, tls=self._nodes.tls))
 
     def __enter__(self) -> Self:
         return self
@@ -30,7 +33,8 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        self._http.close()
+        for pool in self._pools.end():
+            pool.close()
 
     def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, field: str = "") -> Entry:
         """Reads a key, or the `field` of its JSON, such as `/a/b`. With `after`, the result is not older than that version."""
@@ -73,12 +77,19 @@ class Client:
         watch = Watch(self._nodes, bucket, prefix, options)
         while True:
             result: Result = None
+            process = os.getpid()
             try:
-                with closing(self._http.send(watch.request(), stream=True)) as response:
+                with (
+                    self._pools.of(Use.WATCHES).lend(self._nodes.timeout) as http,
+                    closing(http.send(watch.request(), stream=True)) as response,
+                ):
                     if response.is_success:
                         watch.begin(response)
                         for piece in response.iter_bytes():
                             yield from watch.read(piece)
+                            # A forked child must not take events from its parent's connection.
+                            if os.getpid() != process:
+                                break
                     else:
                         result = Reply(response.status_code, response.headers, response.read())
             except httpx.TransportError as error:
@@ -92,7 +103,7 @@ class Client:
 
         def renew() -> None:
             while not ended.wait(holder.interval):
-                self._run(holder.renew())
+                self._run(holder.renew(), Use.LOCKS)
 
         self._run(holder.take(wait))
         renewing = threading.Thread(target=renew, daemon=True)
@@ -103,25 +114,28 @@ class Client:
         finally:
             ended.set()
             renewing.join()
-            self._run(holder.free())
+            self._run(holder.free(), Use.LOCKS)
 
-    def _run(self, plan: Plan[T]) -> T:
+    def _run(self, plan: Plan[T], use: Use = Use.CALLS) -> T:
         result: object = None
         while True:
             try:
                 step = plan.send(result)
             except StopIteration as end:
                 return cast(T, end.value)
-            if isinstance(step, httpx.Request):
-                result = self._send(step)
+            if isinstance(step, Attempt):
+                result = self._send(step, use)
             elif isinstance(step, Awaitable):
                 raise TypeError("only an AsyncClient can call an async function")
             else:
                 time.sleep(step)
 
-    def _send(self, request: httpx.Request) -> Result:
+    def _send(self, attempt: Attempt, use: Use) -> Result:
         try:
-            with closing(self._http.send(request, stream=True)) as response:
+            with (
+                self._pools.of(use).lend(attempt.wait) as http,
+                closing(http.send(attempt.request(), stream=True)) as response,
+            ):
                 # A value that was stored with a Content-Encoding stays encoded.
                 return Reply(response.status_code, response.headers, b"".join(response.iter_raw()))
         except httpx.TransportError as error:
