@@ -4,14 +4,15 @@ import contextlib
 import select
 import signal
 import socket
+import ssl
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from cluster import eventually
+from cluster import Cluster, eventually
 
-from rondo import ConditionFailed, RondoError, Unavailable
+from rondo import Client, ConditionFailed, RondoError, Unavailable
 
 
 @contextlib.contextmanager
@@ -117,6 +118,22 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
         connect([url, other], timeout=120, attempt_timeout=60).add("counters", name)
     assert raised.value.maybe_applied and statuses in ([503], [504])
     assert db.get("counters", name).value.json() == 132
+
+
+def test_a_node_with_a_bad_certificate_is_passed_over(cluster: Cluster, connect: type[Client], name: str) -> None:
+    cluster.run("cert", name)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(f"{cluster.folder}/certs/{name}.pem", f"{cluster.folder}/certs/{name}-key.pem")
+    with ThreadingHTTPServer(("127.0.0.1", 0), BaseHTTPRequestHandler) as server:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
+        bad = f"https://127.0.0.1:{server.server_port}"
+        assert connect([bad, cluster.url()]).put(name, "k", "v").etag
+        assert next(connect([bad, cluster.url()]).watch(name)).kind == "watching"
+        with pytest.raises(RondoError, match="CERTIFICATE") as raised:
+            connect([bad, bad], timeout=3600).put(name, "k", "v")
+        assert not raised.value.maybe_applied
+        server.shutdown()
 
 
 def test_retry_after_is_obeyed(connect):

@@ -8,13 +8,14 @@ import ssl
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar
 
 import httpx
 
 from ._errors import ConditionFailed, RondoError, Unavailable
+from ._values import Version
 
 BATCH = "/v1/batch"
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
@@ -43,6 +44,10 @@ class Reply:
         except ValueError:
             return {}
         return parsed if isinstance(parsed, dict) else {}
+
+    def version(self) -> Version:
+        etag = self.headers.get("ETag", "").removeprefix("W/").strip('"')
+        return Version(etag or None, self.headers.get("Rondo-Context"))
 
     def is_web_page(self) -> bool:
         """True for a page that is no stored value, such as the login form of a proxy."""
@@ -140,6 +145,36 @@ class Nodes:
             yield attempts.fail(result)
 
 
+@dataclass(frozen=True)
+class Failure:
+    """What a failed attempt means for its request."""
+
+    cause: str
+    problem: dict[str, Any]
+    is_unknown: bool
+    is_retryable: bool
+    retry_after: int = 0
+
+    @staticmethod
+    def of(result: Result) -> "Failure":
+        if not isinstance(result, Reply):
+            is_valid = not isinstance(result, httpx.LocalProtocolError)
+            return Failure(repr(result), {}, not isinstance(result, NOT_SENT), is_valid)
+        problem = {"context": result.headers.get("Rondo-Context"), **result.json(), "status": result.status}
+        problem.setdefault("etag", result.version().etag)
+        cause = f"{result.status} {problem.get('detail', httpx.codes.get_reason_phrase(result.status))}"
+        is_unknown = problem.get("outcome", "unknown" if result.status >= 500 else None) == "unknown"
+        is_retryable = result.status in RETRYABLE and problem.get("type") != FORGOTTEN
+        # The line of a batch has no headers.
+        asked = result.headers.get("Retry-After", "")
+        retry_after = int(asked) if asked.isdecimal() else 1 if result.status == 429 else 0
+        return Failure(cause, problem, is_unknown, is_retryable, retry_after)
+
+    def error(self, url: str, maybe_applied: bool) -> RondoError:
+        final = ConditionFailed if self.problem.get("status") == 412 else RondoError
+        return (Unavailable if self.is_retryable else final)(f"{url}: {self.cause}", self.problem, maybe_applied)
+
+
 class Attempts:
     """The attempts of one request."""
 
@@ -147,6 +182,7 @@ class Attempts:
         self.nodes, self.method, self.deadline = nodes, method, time.monotonic() + timeout
         self.node, self.failures, self.maybe_applied = nodes.current, 0, False
         self.not_before = [0.0] * len(nodes.urls)
+        self.is_distrusted = [False] * len(nodes.urls)
         self.idempotency_key = None if method == "GET" else uuid.uuid4().hex
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
@@ -184,29 +220,17 @@ class Attempts:
         """Turns to the next node, and returns the seconds to wait. Raises if there is no next attempt."""
         if isinstance(result, httpx.PoolTimeout):
             raise Unavailable(str(result), None, self.maybe_applied)
-        pause, problem = backoff(self.failures // len(self.not_before)), {}
-        if isinstance(result, Reply):
-            problem = {"context": result.headers.get("Rondo-Context"), **result.json(), "status": result.status}
-            problem.setdefault("etag", result.headers.get("ETag", "").removeprefix("W/").strip('"') or None)
-            cause = f"{result.status} {problem.get('detail', httpx.codes.get_reason_phrase(result.status))}"
-            is_unknown = problem.get("outcome", "unknown" if result.status >= 500 else None) == "unknown"
-            is_retryable = result.status in RETRYABLE and problem.get("type") != FORGOTTEN
-            if (asked := result.headers.get("Retry-After", "")).isdecimal():
-                pause += int(asked)
-            elif result.status == 429:
-                # The line of a batch has no headers.
-                pause += 1
-        else:
-            cause, is_unknown = repr(result), not isinstance(result, NOT_SENT)
-            is_retryable = not isinstance(result, httpx.LocalProtocolError) and "CERTIFICATE_VERIFY" not in cause
-        self.maybe_applied |= is_unknown and self.method != "GET"
-        cause = f"{self.nodes.urls[self.node]}: {cause}"
-        if not is_retryable:
-            raise (ConditionFailed if problem.get("status") == 412 else RondoError)(cause, problem, self.maybe_applied)
+        failure, url = Failure.of(result), self.nodes.urls[self.node]
+        self.maybe_applied |= failure.is_unknown and self.method != "GET"
+        # One bad certificate is the fault of its node. If all are bad, waiting does not help.
+        self.is_distrusted[self.node] = isinstance(result, httpx.ConnectError) and "CERTIFICATE_VERIFY" in failure.cause
+        if not failure.is_retryable or all(self.is_distrusted):
+            raise replace(failure, is_retryable=False).error(url, self.maybe_applied)
+        pause = backoff(self.failures // len(self.not_before)) + failure.retry_after
         self.failures += 1
         self.not_before[self.node] = time.monotonic() + pause
         self.node = self.nodes.current = self.not_before.index(min(self.not_before))
         pause = max(0.0, self.not_before[self.node] - time.monotonic())
         if pause >= self.seconds_left():
-            raise Unavailable(cause, problem, self.maybe_applied)
+            raise failure.error(url, self.maybe_applied)
         return pause
