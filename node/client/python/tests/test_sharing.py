@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-from cluster import Cluster, eventually
+from cluster import Answer, Cluster, eventually
+from relay import Forward, relay
 
-from rondo import AsyncClient, Client, Unavailable
+from rondo import AsyncClient, Client, RondoError, Unavailable
 from rondo._pools import CONNECTIONS_MAX, Use
 
 pytestmark = pytest.mark.usefixtures("environment")
@@ -108,3 +109,46 @@ def test_a_call_without_a_free_connection_ends(connect: type[Client], monkeypatc
         with pytest.raises(Unavailable, match="are in use") as raised:
             call()
         assert not raised.value.maybe_applied
+
+
+@pytest.mark.parametrize("arrives", ["before", "afterwards"])
+@pytest.mark.parametrize("step", range(5), ids=["bucket", "take", "read fence", "add fence", "confirm"])
+def test_a_task_that_is_cancelled_again_and_again_frees_its_lock(
+    cluster: Cluster, name: str, step: int, arrives: str
+) -> None:
+    delayed: list[Forward] = []
+    ended = threading.Event()
+
+    async def job(db: AsyncClient) -> None:
+        async with db.lock(name, ttl=300):
+            await asyncio.Event().wait()
+
+    async def cancel(url: str) -> None:
+        async with AsyncClient(url) as db:
+            task = asyncio.create_task(job(db))
+            await asyncio.to_thread(eventually, "the request", lambda: delayed)
+            while task.cancel():
+                await asyncio.sleep(0)
+            assert task.cancelled()
+
+    def decide(number: int, forward: Forward) -> Answer | None:
+        answer = forward() if number != step or arrives == "before" else None
+        if number != step:
+            return answer
+        delayed.append(forward)
+        ended.wait(60)
+        return None
+
+    with relay(cluster, decide) as url:
+        asyncio.run(cancel(url))
+        ended.set()
+    if arrives == "afterwards":
+        delayed[0]()
+    assert cluster.send("GET", f"/v1/kv/locks/{name}").status == 404
+
+
+def test_a_lock_that_gets_no_fence_is_freed(db: Client, name: str) -> None:
+    db.put("locks", f"fences/{name}", "no number")
+    with pytest.raises(RondoError, match="409"), db.lock(name, ttl=300):
+        pass
+    assert not db.get("locks", name)

@@ -23,6 +23,7 @@ class AsyncClient:
     def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
         self._nodes = Nodes(endpoints, settings)
         self._pools = Pools(partial(AsyncPool, tls=self._nodes.tls), asyncio.get_running_loop)
+        self._freeing: set[asyncio.Task[None]] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -31,6 +32,8 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
+        if freeing := [task for task in self._freeing if task.get_loop() is asyncio.get_running_loop()]:
+            await asyncio.wait(freeing)
         for pool in self._pools.end():
             await pool.close()
 
@@ -42,11 +45,11 @@ class AsyncClient:
 
     async def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
-        return await self._run(calls.put(self._nodes, bucket, key, value, options))
+        return await self._run(calls.write(self._nodes, calls.put(bucket, key, value, options)))
 
     async def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Version:
         """Deletes a key. It need not exist."""
-        return await self._run(calls.delete(self._nodes, bucket, key, options))
+        return await self._run(calls.write(self._nodes, calls.delete(bucket, key, options)))
 
     async def update(self, bucket: str, key: str, change: Callable[[Entry], object]) -> Entry:
         """Stores what `change`, which may be async, makes of the key. Calls it again after a concurrent write."""
@@ -56,7 +59,7 @@ class AsyncClient:
         self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]
     ) -> Version:
         """Sets fields of a JSON document, and removes those that are `None` (RFC 7396)."""
-        return await self._run(calls.patch(self._nodes, bucket, key, changes, options))
+        return await self._run(calls.write(self._nodes, calls.patch(bucket, key, changes, options)))
 
     async def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> int:
         """Adds to a number, or to one in a `field`, and returns the sum."""
@@ -110,15 +113,23 @@ class AsyncClient:
                 except TimeoutError:
                     await self._run(holder.renew(), Use.LOCKS)
 
-        await self._run(holder.take(wait))
-        renewing = asyncio.create_task(renew())
+        async def free() -> None:
+            if renewing:
+                await asyncio.wait([renewing])
+            await self._run(holder.free(), Use.LOCKS)
+
+        renewing: asyncio.Task[None] | None = None
         try:
+            await self._run(holder.take(wait))
+            renewing = asyncio.create_task(renew())
             yield holder.lock
             holder.check()
         finally:
             ended.set()
-            await renewing
-            await self._run(holder.free(), Use.LOCKS)
+            # A task of its own goes on if the caller is cancelled now.
+            self._freeing.add(freeing := asyncio.create_task(free()))
+            freeing.add_done_callback(self._freeing.discard)
+            await asyncio.shield(freeing)
 
     async def _run(self, plan: Plan[T], use: Use = Use.CALLS) -> T:
         result: object = None

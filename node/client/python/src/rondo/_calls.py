@@ -11,8 +11,9 @@ from typing import TypedDict
 from urllib.parse import quote
 
 from ._errors import ConditionFailed, Conflict, RondoError, Unavailable
+from ._exchange import Line, exchange
 from ._lines import line_of
-from ._nodes import BATCH, Nodes, Plan, Reply, backoff, check_names
+from ._nodes import Attempts, Nodes, Plan, Reply, backoff, check_names
 from ._values import Entry, Page, Value, Version
 
 Level = int | str | None
@@ -116,25 +117,28 @@ def get(
     raise Unavailable("the values of the key change faster than they can be read")
 
 
-def write(nodes: Nodes, line: dict[str, object], options: DeleteOptions, timeout: float | None = None) -> Plan[Version]:
+def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Version]:
     """Sends the line of a batch, because no header can say when exactly a value expires."""
+    yield from exchange(attempts or Attempts(nodes, "POST"), [line])
+    if isinstance(line.result, RondoError):
+        raise line.result
+    return Version(line.result.etag, line.result.context)
+
+
+def with_options(line: dict[str, object], options: DeleteOptions) -> Line:
     if (after := options.get("after")) is not None:
         line["context"] = after.context
     if "if_unchanged" in options:
         etag = options["if_unchanged"].etag
         line |= {"if_match": etag} if etag else {"if_none_match": "*"}
-    body = Value.of(line | {"w": options.get("w")}).data
-    written = (yield from nodes.send("POST", BATCH, body=body, timeout=timeout)).json()
-    return Version(written.get("etag"), written.get("context"))
+    return Line(line | {"w": options.get("w")})
 
 
 def in_words(ttl: Lifetime) -> int | str | None:
     return math.ceil(ttl.total_seconds()) if isinstance(ttl, timedelta) else ttl
 
 
-def put(
-    nodes: Nodes, bucket: str, key: str, value: object, options: PutOptions, timeout: float | None = None
-) -> Plan[Version]:
+def put(bucket: str, key: str, value: object, options: PutOptions) -> Line:
     check_names(options, PutOptions)
     line = line_of(bucket, key, Value.of(value)) | {"ttl": in_words(options.get("ttl"))}
     # `null` would mean never, and not the bucket's lifetime.
@@ -142,21 +146,21 @@ def put(
         del line["expires"]
     if options.get("if_absent"):
         line["if_none_match"] = "*"
-    return write(nodes, line, options, timeout)
+    return with_options(line, options)
 
 
-def delete(nodes: Nodes, bucket: str, key: str, options: DeleteOptions, timeout: float | None = None) -> Plan[Version]:
+def delete(bucket: str, key: str, options: DeleteOptions) -> Line:
     check_names(options, DeleteOptions)
-    return write(nodes, {"op": "delete", "bucket": bucket, "key": key}, options, timeout)
+    return with_options({"op": "delete", "bucket": bucket, "key": key}, options)
 
 
-def patch(nodes: Nodes, bucket: str, key: str, changes: Mapping[str, object], options: PatchOptions) -> Plan[Version]:
+def patch(bucket: str, key: str, changes: Mapping[str, object], options: PatchOptions) -> Line:
     check_names(options, PatchOptions)
     # Any other JSON would replace the whole document.
     if not isinstance(changes, Mapping):
         raise TypeError(f"a patch is a dict, not {type(changes).__name__}")
     line: dict[str, object] = {"op": "patch", "bucket": bucket, "key": key, "value": dict(changes)}
-    return write(nodes, line | {"ttl": in_words(options.get("ttl")), "keep_ttl": options.get("keep_ttl")}, options)
+    return with_options(line | {"ttl": in_words(options.get("ttl")), "keep_ttl": options.get("keep_ttl")}, options)
 
 
 def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object]) -> Plan[Entry]:
@@ -169,13 +173,13 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
         if changed is None:
             raise TypeError("the function has returned None, and not the new value")
         new = Value.of(changed)
-        writing = put(nodes, bucket, key, new, {"if_unchanged": old})
+        line = put(bucket, key, new, {"if_unchanged": old})
         if old and not isinstance(changed, Value):
             encoding = old.values[-1].content_encoding if isinstance(changed, bytes) else None
             new = replace(old.values[-1], data=new.data, content_encoding=encoding)
-            writing = write(nodes, line_of(bucket, key, new), {"if_unchanged": old})
+            line = with_options(line_of(bucket, key, new), {"if_unchanged": old})
         try:
-            written = yield from writing
+            written = yield from write(nodes, line)
             # Without an ETag, the value has expired meanwhile and nothing was written.
             if written.etag:
                 return Entry(written.etag, written.context, (new,))

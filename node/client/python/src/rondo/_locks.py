@@ -7,7 +7,7 @@ import time
 
 from . import _calls as calls
 from ._errors import ConditionFailed, Locked, LockLost, RondoError
-from ._nodes import Nodes, Plan, backoff
+from ._nodes import Attempts, Nodes, Plan, backoff
 from ._values import Version
 
 # The clocks of two nodes can differ by this much, so a lock can seem to expire early.
@@ -41,6 +41,8 @@ class Holder:
         self.lock, self.version = Lock(), Version(None, None)
         self.interval = (ttl - CLOCK_SECONDS) / 4
         self.process = os.getpid()
+        # The attempts of a write that may have been carried out without this client knowing its version.
+        self.unanswered: Attempts | None = None
 
     def take(self, wait: float) -> Plan[None]:
         deadline, failures = time.monotonic() + wait, 0
@@ -62,10 +64,20 @@ class Holder:
             failures += 1
 
     def write(self, timeout: float) -> Plan[None]:
-        began, text = time.monotonic(), f"{socket.gethostname()} {self.lock.fence}"
-        options: calls.PutOptions = {"if_unchanged": self.version, "ttl": self.ttl}
-        self.version = yield from calls.put(self.nodes, self.bucket, self.name, text, options, timeout)
+        began, self.unanswered = time.monotonic(), Attempts(self.nodes, "POST", timeout)
+        yield from self.send(self.unanswered)
         self.lock._until = began + self.ttl - CLOCK_SECONDS
+
+    def send(self, attempts: Attempts) -> Plan[None]:
+        text = f"{socket.gethostname()} {self.lock.fence}"
+        line = calls.put(self.bucket, self.name, text, {"if_unchanged": self.version, "ttl": self.ttl})
+        try:
+            self.version = yield from calls.write(self.nodes, line, attempts)
+        except RondoError as error:
+            if isinstance(error, ConditionFailed) or not error.maybe_applied:
+                self.unanswered = None
+            raise
+        self.unanswered = None
 
     def renew(self) -> Plan[None]:
         try:
@@ -79,11 +91,19 @@ class Holder:
             raise LockLost(f"the lock {self.name!r} could not be renewed")
 
     def free(self) -> Plan[None]:
+        """Frees the lock, wherever `take` or `renew` was interrupted."""
         self.lock._until = 0.0
         # A forked child leaves the block too, but the lock is its parent's.
         if os.getpid() != self.process:
             return
-        # A lock that cannot be deleted expires.
-        with contextlib.suppress(RondoError):
-            timeout = min(self.ttl, self.nodes.timeout)
-            yield from calls.delete(self.nodes, self.bucket, self.name, {"if_unchanged": self.version}, timeout)
+        timeout = min(self.ttl, self.nodes.timeout)
+        # A repetition tells the version, and keeps an attempt that is still on its way from taking the lock later.
+        if (attempts := self.unanswered) and attempts.attempted:
+            attempts.maybe_applied, attempts.deadline = True, time.monotonic() + timeout
+            with contextlib.suppress(RondoError):
+                yield from self.send(attempts)
+        if self.version.etag:
+            line = calls.delete(self.bucket, self.name, {"if_unchanged": self.version})
+            # A lock that cannot be deleted expires.
+            with contextlib.suppress(RondoError):
+                yield from calls.write(self.nodes, line, Attempts(self.nodes, "POST", timeout))

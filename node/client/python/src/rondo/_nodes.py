@@ -17,7 +17,6 @@ import httpx
 from ._errors import ConditionFailed, RondoError, Unavailable
 from ._values import Version
 
-BATCH = "/v1/batch"
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
 RETRYABLE = {408, 429, 500, 502, 503, 504, 507}
 FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
@@ -52,11 +51,6 @@ class Reply:
     def is_web_page(self) -> bool:
         """True for a page that is no stored value, such as the login form of a proxy."""
         return self.headers.get("Content-Type", "").startswith("text/html") and "Rondo-Context" not in self.headers
-
-    def of_line(self) -> "Reply":
-        """The reply to the only line of a batch."""
-        line = self.json()
-        return Reply(line.get("status", 502), self.headers, json.dumps(line.get("error", line)).encode())
 
 
 @dataclass(frozen=True)
@@ -126,21 +120,16 @@ class Nodes:
         path: str,
         headers: Mapping[str, str | int | None] | None = None,
         body: bytes = b"",
-        timeout: float | None = None,
         repeats: str = "",
     ) -> Plan[Reply]:
         """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success.
 
         `repeats` is appended to the path once an attempt may have been carried out.
         """
-        attempts = Attempts(self, method, self.timeout if timeout is None else timeout)
+        attempts = Attempts(self, method)
         while True:
             result = yield from attempts.make(path + repeats if attempts.maybe_applied else path, headers or {}, body)
-            if isinstance(result, Reply) and path == BATCH and result.status == 200 and not result.is_web_page():
-                result = result.of_line()
             if isinstance(result, Reply) and result.status < 300:
-                if result.is_web_page():
-                    raise attempts.not_from_a_node()
                 return result
             yield attempts.fail(result)
 
@@ -178,7 +167,8 @@ class Failure:
 class Attempts:
     """The attempts of one request."""
 
-    def __init__(self, nodes: Nodes, method: str, timeout: float) -> None:
+    def __init__(self, nodes: Nodes, method: str, timeout: float | None = None) -> None:
+        timeout = nodes.timeout if timeout is None else timeout
         self.nodes, self.method, self.deadline = nodes, method, time.monotonic() + timeout
         self.node, self.failures, self.maybe_applied = nodes.current, 0, False
         self.not_before = [0.0] * len(nodes.urls)
@@ -205,6 +195,8 @@ class Attempts:
             return self.request(path, {**marks, **headers}, body, max(seconds, PAUSE_SECONDS_MIN))
 
         result: Result = yield Attempt(max(0.0, self.seconds_left()), request)
+        if isinstance(result, Reply) and result.status < 300 and result.is_web_page():
+            raise self.not_from_a_node()
         return result
 
     def request(self, path: str, headers: Mapping[str, str | int | None], body: bytes, seconds: float) -> httpx.Request:

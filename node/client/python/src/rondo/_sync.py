@@ -42,11 +42,11 @@ class Client:
 
     def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
-        return self._run(calls.put(self._nodes, bucket, key, value, options))
+        return self._run(calls.write(self._nodes, calls.put(bucket, key, value, options)))
 
     def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Version:
         """Deletes a key. It need not exist."""
-        return self._run(calls.delete(self._nodes, bucket, key, options))
+        return self._run(calls.write(self._nodes, calls.delete(bucket, key, options)))
 
     def update(self, bucket: str, key: str, change: Callable[[Entry], object]) -> Entry:
         """Stores what `change` makes of the key. Calls it again if another client has written meanwhile."""
@@ -54,7 +54,7 @@ class Client:
 
     def patch(self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]) -> Version:
         """Sets fields of a JSON document, and removes those that are `None` (RFC 7396)."""
-        return self._run(calls.patch(self._nodes, bucket, key, changes, options))
+        return self._run(calls.write(self._nodes, calls.patch(bucket, key, changes, options)))
 
     def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> int:
         """Adds to a number, or to one in a `field`, and returns the sum."""
@@ -105,15 +105,16 @@ class Client:
             while not ended.wait(holder.interval):
                 self._run(holder.renew(), Use.LOCKS)
 
-        self._run(holder.take(wait))
         renewing = threading.Thread(target=renew, daemon=True)
-        renewing.start()
         try:
+            self._run(holder.take(wait))
+            renewing.start()
             yield holder.lock
             holder.check()
         finally:
             ended.set()
-            renewing.join()
+            if renewing.is_alive():
+                renewing.join()
             self._run(holder.free(), Use.LOCKS)
 
     def _run(self, plan: Plan[T], use: Use = Use.CALLS) -> T:

@@ -1,0 +1,85 @@
+"""One request to `/v1/batch`, with its repetitions. Only the lines that may still pass are repeated."""
+
+import json
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from itertools import chain, repeat
+
+from ._errors import RondoError, Unavailable
+from ._lines import members, values_in
+from ._nodes import Attempts, Failure, Plan, Reply, Result
+from ._values import Entry, Value
+
+# Keeps the place of a line that is done: a node knows a repeated write by the Idempotency-Key and the line's number.
+DONE = b'{"end":true}'
+# For a read, these problems are answers.
+ANSWERS = {f"urn:rondo:problem:{name}" for name in ("no-such-key", "deleted", "siblings")}
+
+
+class Line:
+    """A line during the attempts. It is open while it needs another one."""
+
+    def __init__(self, fields: Mapping[str, object]) -> None:
+        self.op, self.name, self.text = fields["op"], (fields["bucket"], fields["key"]), Value.of(fields).data
+        self.is_open, self.maybe_applied = True, False
+        self.result: Entry | RondoError = Unavailable("the call was not sent, because earlier ones have failed")
+
+    def read(self, reply: Reply) -> Entry | Reply:
+        """The entry in a line of the response, or the reply that a single request would have failed with."""
+        try:
+            answer = members(reply.body.decode())
+            status, problem = int(answer["status"]), answer.get("error", "{}")
+        except (ValueError, LookupError, TypeError):
+            return replace(reply, status=502, body=b"")
+        if status >= 300 and not (self.op == "get" and json.loads(problem).get("type") in ANSWERS):
+            return replace(reply, status=status, body=problem.encode())
+        etag, context = (json.loads(answer.get(name, "null")) for name in ("etag", "context"))
+        return Entry(etag, context, values_in(answer))
+
+    def note(self, result: Entry | Result, url: str) -> None:
+        if isinstance(result, Entry):
+            self.result, self.is_open = result, False
+            return
+        failure = Failure.of(result)
+        self.maybe_applied |= failure.is_unknown and self.op != "get"
+        self.result = failure.error(url, self.maybe_applied)
+        # Below cluster version 8, a repeated addition could count twice.
+        self.is_open = failure.is_retryable and not (self.op == "add" and self.maybe_applied)
+
+
+def attempt(attempts: Attempts, lines: Sequence[Line]) -> Plan[dict[Line, Result]]:
+    """Sends the open lines. Returns the failures of those that another attempt could mend."""
+    body = b"\n".join(line.text if line.is_open else DONE for line in lines)
+    whole = yield from attempts.make("/v1/batch", {}, body)
+    reply = whole if isinstance(whole, Reply) and whole.status < 300 else None
+    failures: dict[Line, Result] = {}
+    for line, text in zip(lines, chain(reply.body.split(b"\n") if reply else (), repeat(b"")), strict=False):
+        if line.is_open:
+            result = line.read(replace(reply, body=text)) if reply else whole
+            line.note(result, attempts.nodes.urls[attempts.node])
+            if isinstance(result, Entry):
+                # A bucket with a limit lets a few lines through each second, which is no reason to give up.
+                attempts.deadline = time.monotonic() + attempts.nodes.timeout
+            elif Failure.of(result).is_retryable:
+                failures[line] = result
+    return failures
+
+
+def exchange(attempts: Attempts, lines: Sequence[Line]) -> Plan[None]:
+    """Gives each line its result. Lines stay open if no node has decided on them in time."""
+    try:
+        while failures := (yield from attempt(attempts, lines)):
+            attempts.maybe_applied |= any(line.maybe_applied for line in failures)
+            # Also if no line is left, so that the next call does not begin at a node that has failed.
+            pause = attempts.fail(max(failures.values(), key=lambda result: Failure.of(result).retry_after))
+            if not any(line.is_open for line in failures):
+                return
+            yield pause
+    except Unavailable:
+        # Each line has its own last failure.
+        return
+    except RondoError as error:
+        for line in lines:
+            if line.is_open:
+                line.result = error
