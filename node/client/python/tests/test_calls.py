@@ -12,9 +12,10 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from cluster import ADMIN_TOKEN, eventually
+from cluster import ADMIN_TOKEN, Answer, Cluster, eventually
+from relay import Forward, relay
 
-from rondo import AsyncClient, ConditionFailed, Conflict, Locked, LockLost, RondoError, Value
+from rondo import AsyncClient, Client, ConditionFailed, Conflict, Locked, LockLost, RondoError, Value
 
 KEYS = ["..", ".", "a/../b", "/", "a b+c?d#e%2F", "é\u2028\x85\n"]
 
@@ -84,6 +85,43 @@ def test_a_document_changes_field_by_field(db, bucket, name):
     assert (value.json(), value.expires) == ({"by": "Zoë", "items": {"egg": 6, "jam": 1}, "views": 7}, expires)
     with pytest.raises(TypeError, match="dict"):
         db.patch(bucket, name, '{"items":null}')
+
+
+@pytest.mark.parametrize("bucket", ["documents", "counters"])
+def test_an_absent_field_is_claimed_once(db: Client, bucket: str, name: str) -> None:
+    db.patch(bucket, name, {"task": "mail"}, if_unchanged=db.get(bucket, name, field="/owner"))
+    free = db.get(bucket, name, field="/owner")
+    db.patch(bucket, name, {"owner": "ann"}, if_unchanged=free)
+    with pytest.raises(ConditionFailed):
+        db.patch(bucket, name, {"owner": "bob"}, if_unchanged=free)
+    assert not free
+
+
+@pytest.mark.parametrize("step", range(3))
+def test_an_absent_field_never_has_the_etag_of_a_value_with_it(
+    cluster: Cluster, connect: type[Client], db: Client, name: str, step: int
+) -> None:
+    def write_meanwhile(number: int, forward: Forward) -> Answer:
+        answer = forward()
+        if number <= step:
+            db.patch("counters", name, {"owner" if number == step else "other": number})
+        return answer
+
+    db.put("counters", name, {})
+    with relay(cluster, write_meanwhile) as url:
+        owner = connect(url).get("counters", name, field="/owner")
+    now = db.get("counters", name, field="/owner")
+    assert owner.etag and (owner.etag != now.etag or owner.values == now.values)
+
+
+@pytest.mark.parametrize("kind", [{"conflict": "merge"}, {"mode": "linearizable"}])
+def test_additions_pass_a_limit_of_one_request_a_second(
+    cluster: Cluster, connect: type[Client], name: str, kind: dict[str, str]
+) -> None:
+    properties = json.dumps({**kind, "limits": {"requests_per_second": 1}}).encode()
+    assert cluster.send("PUT", f"/v1/buckets/{name}", properties).status == 200
+    db = connect(cluster.url())
+    assert [db.add(name, "k"), db.add(name, "k")] == [1, 2]
 
 
 def test_concurrent_writes_are_kept_until_an_update_merges_them(db, name):

@@ -16,14 +16,16 @@ from rondo import Client, ConditionFailed, RondoError, Unavailable
 
 
 @contextlib.contextmanager
-def killed(cluster):
-    cluster.kill("n1")
-    cluster.processes["n1"].wait()
+def killed(cluster, nodes=("n1",)):
+    for node in nodes:
+        cluster.kill(node)
+        cluster.processes[node].wait()
     try:
         yield
     finally:
-        cluster.start("n1")
-        eventually("the node to be back", lambda: cluster.is_ready("n1"))
+        for node in nodes:
+            cluster.start(node)
+        eventually("the nodes to be back", lambda: all(map(cluster.is_ready, nodes)))
 
 
 @contextlib.contextmanager
@@ -134,6 +136,12 @@ def test_a_node_with_a_bad_certificate_is_passed_over(cluster: Cluster, connect:
             connect([bad, bad], timeout=3600).put(name, "k", "v")
         assert not raised.value.maybe_applied
         server.shutdown()
+
+
+def test_an_addition_needs_only_w_owners(cluster: Cluster, db: Client, name: str) -> None:
+    with killed(cluster, ("n2", "n3")):
+        assert [db.add("documents", name, field=field, w=1) for field in ("/a", "/b", "/a")] == [1, 1, 2]
+    eventually("a healthy cluster", lambda: cluster.get("/v1/cluster")["health"] == "healthy")
 
 
 def test_retry_after_is_obeyed(connect):

@@ -86,9 +86,32 @@ def value_of(reply: Reply) -> Value:
     return Value(reply.body, exact["content-type"], exact.get("content-encoding"), meta, expires)
 
 
+def head(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None = None) -> Plan[Version]:
+    """Reads the version of a key, without its values."""
+    headers = {"Rondo-R": r, "Rondo-Context": None if after is None else after.context}
+    try:
+        return (yield from nodes.send("HEAD", path_of(bucket, key), headers)).version()
+    except RondoError as error:
+        if error.problem.get("status") not in (404, 409) or error.problem["context"] is None:
+            raise
+        return Version(error.problem["etag"], error.problem["context"])
+
+
 def get(
     nodes: Nodes, bucket: str, key: str, r: Level = None, after: Version | None = None, field: str = ""
 ) -> Plan[Entry]:
+    entry = yield from read(nodes, bucket, key, r, after, field)
+    if isinstance(entry, Entry):
+        return entry
+    whole = yield from head(nodes, bucket, key, r, entry)
+    # An ETag from after the read could be that of a value with the field. With one from before, a condition only fails.
+    if whole.context != entry.context:
+        entry = yield from read(nodes, bucket, key, r, whole, field)
+    return entry if isinstance(entry, Entry) else Entry(whole.etag, entry.context, ())
+
+
+def read(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None, field: str) -> Plan[Entry | Version]:
+    """Returns no `Entry` if the value lacks the field, and the node does not tell its ETag."""
     path, deadline = path_of(bucket, key), time.monotonic() + nodes.timeout
     headers = {"Rondo-R": r, "Rondo-Context": None if after is None else after.context}
     while time.monotonic() < deadline:
@@ -100,16 +123,17 @@ def get(
             if kind_of(error) not in ("no-such-key", "no-such-field", "deleted", "siblings"):
                 raise
             problem = error.problem
+            if kind_of(error) == "no-such-field" and not problem["etag"]:
+                return Version(None, problem["context"])
         else:
-            etag = reply.headers["ETag"].removeprefix("W/").strip('"')
-            return Entry(etag, reply.headers["Rondo-Context"], (value_of(reply),))
+            return Entry(reply.version().etag, reply.headers["Rondo-Context"], (value_of(reply),))
         try:
             # The problem has the values too, but not byte for byte.
             values = []
             for sibling in problem.get("siblings", ()):
                 reply = yield from nodes.send("GET", f"{path}?sibling={escaped(sibling['etag'])}", headers)
                 values.append(value_of(reply))
-            return Entry(problem["etag"] if values else None, problem["context"], tuple(values))
+            return Entry(problem["etag"], problem["context"], tuple(values))
         except RondoError as error:
             if error.problem.get("status") != 404:
                 raise
@@ -197,7 +221,8 @@ def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -
     check_names(options, AddOptions)
     query = query_of({**options, "add": operator.index(amount), "ttl": in_words(options.get("ttl"))})
     # A key remembers only its last writes. With a context, the node refuses a repetition that could count twice.
-    seen = yield from get(nodes, bucket, key, field=options.get("field", ""))
+    # An old context only makes it refuse sooner, so one owner is enough. A linearizable bucket takes neither R nor W.
+    seen = yield from read(nodes, bucket, key, 1 if options.get("w") else None, None, options.get("field", ""))
     repeats = f"&repeats={escaped(seen.context or '')}"
     return int((yield from nodes.send("POST", path_of(bucket, key) + query, repeats=repeats)).body)
 

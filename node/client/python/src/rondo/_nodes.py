@@ -18,6 +18,7 @@ from ._errors import ConditionFailed, RondoError, Unavailable
 from ._values import Version
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
+READS = ("GET", "HEAD")
 RETRYABLE = {408, 429, 500, 502, 503, 504, 507}
 FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
 NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
@@ -173,7 +174,7 @@ class Attempts:
         self.node, self.failures, self.maybe_applied = nodes.current, 0, False
         self.not_before = [0.0] * len(nodes.urls)
         self.is_distrusted = [False] * len(nodes.urls)
-        self.idempotency_key = None if method == "GET" else uuid.uuid4().hex
+        self.idempotency_key = None if method in READS else uuid.uuid4().hex
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
 
@@ -213,7 +214,7 @@ class Attempts:
         if isinstance(result, httpx.PoolTimeout):
             raise Unavailable(str(result), None, self.maybe_applied)
         failure, url = Failure.of(result), self.nodes.urls[self.node]
-        self.maybe_applied |= failure.is_unknown and self.method != "GET"
+        self.maybe_applied |= failure.is_unknown and self.method not in READS
         # One bad certificate is the fault of its node. If all are bad, waiting does not help.
         self.is_distrusted[self.node] = isinstance(result, httpx.ConnectError) and "CERTIFICATE_VERIFY" in failure.cause
         if not failure.is_retryable or all(self.is_distrusted):
