@@ -25,7 +25,7 @@ class Blocking:
 
         return asyncio.run_coroutine_threadsafe(run(), self.loop).result()
 
-    def items(self, generator):
+    def each(self, generator):
         try:
             while (item := self.wait(anext(generator, None))) is not None:
                 yield item
@@ -43,7 +43,7 @@ class Blocking:
     def __getattr__(self, name):
         def call(*arguments, **options):
             result = getattr(self.client, name)(*arguments, **options)
-            return self.items(result) if inspect.isasyncgen(result) else self.wait(result)
+            return self.each(result) if inspect.isasyncgen(result) else self.wait(result)
 
         return call
 

@@ -40,6 +40,8 @@ def test_a_listing_has_several_pages(cluster, db, name):
     cluster.send("POST", "/v1/batch", "\n".join(lines).encode())
     assert list(db.keys(name)) == keys
     assert list(db.keys(name, after="9", reverse=True)) == keys[::-1]
+    assert list(db.keys(name, limit=3, reverse=True)) == keys[:-4:-1]
+    assert [item.key for item in db.items(name, after="0009", limit=150)] == keys[10:160]
 
 
 def test_a_listing_has_folders_and_ends(db, name):
@@ -124,12 +126,60 @@ def test_additions_pass_a_limit_of_one_request_a_second(
     assert [db.add(name, "k"), db.add(name, "k")] == [1, 2]
 
 
+@pytest.mark.parametrize("bucket", ["eventual", "documents", "counters"])
+def test_a_lifetime_is_renewed_only_while_there_is_a_value(db: Client, bucket: str, name: str) -> None:
+    assert db.renew(bucket, name, 60) is None
+    old, written = db.put(bucket, name, [1]), db.put(bucket, name, [2], ttl="1h")
+    with pytest.raises(ConditionFailed):
+        db.renew(bucket, name, 60, if_unchanged=old)
+    renewed = db.renew(bucket, name, timedelta(days=2), if_unchanged=written)
+    value = db.get(bucket, name).value
+    assert value.json() == [2] and value.expires > datetime.now(UTC) + timedelta(days=1)
+    db.delete(bucket, name, if_unchanged=renewed)
+    assert db.renew(bucket, name, "1h") is None and not db.get(bucket, name)
+
+
+@pytest.mark.parametrize("bucket", ["documents", "counters"])
+def test_every_write_can_demand_that_its_key_exists(db: Client, bucket: str, name: str) -> None:
+    writes = [
+        lambda: db.put(bucket, name, {"a": 1}, if_exists=True),
+        lambda: db.patch(bucket, name, {"a": 2}, if_exists=True),
+        lambda: db.add(bucket, name, field="/a", if_exists=True),
+        lambda: db.delete(bucket, name, if_exists=True),
+    ]
+    db.patch(bucket, name, {"a": 0}, if_absent=True)
+    with pytest.raises(ConditionFailed):
+        db.add(bucket, name, field="/a", if_absent=True)
+    assert all(write() for write in writes)
+    for write in writes:
+        with pytest.raises(ConditionFailed):
+            write()
+    assert not db.get(bucket, name)
+
+
+def test_a_request_reaches_any_route_at_most_once(
+    cluster: Cluster, connect: type[Client], db: Client, name: str
+) -> None:
+    assert db.request("PUT", f"/v1/buckets/{name}", {"ttl": "1h"}).json()["ttl"] == 3600
+    created = db.request("post", f"/v1/kv/{name}", "a,b", headers={"content-type": "text/csv"}).headers
+    part = db.request("GET", created["Location"], headers={"Range": "bytes=2-"})
+    assert (part.status, part.headers["Content-Type"], part.body) == (206, "text/csv", b"b")
+    assert db.request("GET", created["Location"], headers={"If-None-Match": created["ETag"]}).status == 304
+    with pytest.raises(ValueError, match="slash"):
+        db.request("GET", "?limit=1")
+    with relay(cluster, lambda _, forward: forward() and None) as url, pytest.raises(RondoError) as raised:
+        connect([url, cluster.url()]).request("POST", f"/v1/kv/{name}", "c")
+    assert raised.value.maybe_applied and len(list(db.keys(name))) == 2
+
+
 def test_concurrent_writes_are_kept_until_an_update_merges_them(db, name):
     nothing = db.get(name, "cart")
     db.put(name, "cart", ["tea"], after=nothing)
     db.put(name, "cart", ["figs"], after=nothing)
     with pytest.raises(Conflict):
         db.get(name, "cart").value.json()
+    with pytest.raises(Conflict):
+        db.renew(name, "cart", 60)
     db.update(name, "cart", lambda cart: sorted(item for value in cart.values for item in value.json()))
     assert db.get(name, "cart").value.json() == ["figs", "tea"]
 

@@ -1,23 +1,30 @@
 """Client of Rondo. `Client` and `AsyncClient` have the same calls."""
 
 from ._async import AsyncClient
+from ._batch import Batch, BatchFailed
 from ._errors import ConditionFailed, Conflict, Locked, LockLost, RondoError, Unavailable
 from ._locks import Lock
+from ._nodes import Reply
 from ._sync import Client
-from ._values import Entry, Page, Value, Version
+from ._values import Entry, Item, KeyInfo, Page, Value, Version
 from ._watch import Event
 
 __all__ = [
     "AsyncClient",
+    "Batch",
+    "BatchFailed",
     "Client",
     "ConditionFailed",
     "Conflict",
     "Entry",
     "Event",
+    "Item",
+    "KeyInfo",
     "Lock",
     "LockLost",
     "Locked",
     "Page",
+    "Reply",
     "RondoError",
     "Unavailable",
     "Value",

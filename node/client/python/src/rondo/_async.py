@@ -3,17 +3,20 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
+from datetime import timedelta
 from functools import partial
 from typing import Self, Unpack, cast
 
 import httpx
 
 from . import _calls as calls
-from ._calls import AddOptions, DeleteOptions, Level, ListOptions, PatchOptions, PutOptions
+from ._batch import Batch, carry_out
+from ._calls import AddOptions, DeleteOptions, Level, PatchOptions, PutOptions, WriteOptions
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import AsyncPool, Pools, Use
-from ._values import Entry, Page, Version
+from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many
+from ._values import Entry, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
 
@@ -65,12 +68,37 @@ class AsyncClient:
         """Adds to a number, or to one in a `field`, and returns the sum."""
         return await self._run(calls.add(self._nodes, bucket, key, amount, options))
 
-    async def pages(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[Page]:
+    async def renew(
+        self, bucket: str, key: str, ttl: int | str | timedelta, **options: Unpack[WriteOptions]
+    ) -> Version | None:
+        """Gives a value a new lifetime, counted from now. Returns `None` if the key has no value."""
+        return await self._run(calls.renew(self._nodes, bucket, key, ttl, options))
+
+    async def batch(self, batch: Batch) -> list[Entry]:
+        """Carries out many calls in few requests. It is no transaction. Raises `BatchFailed` if any call fails."""
+        return await self._run(carry_out(self._nodes, batch))
+
+    async def delete_many(self, bucket: str, prefix: str, **options: Unpack[DeleteManyOptions]) -> int:
+        """Deletes the keys with a prefix, or all with an empty one. Returns how many the last attempt has deleted."""
+        return await self._run(delete_many(self._nodes, bucket, prefix, options))
+
+    async def request(
+        self, method: str, path: str, body: object = None, *, headers: Mapping[str, str] | None = None
+    ) -> Reply:
+        """Sends a request to any route. A write is not repeated once it may have been carried out."""
+        return await self._run(calls.request(self._nodes, method, path, body, headers))
+
+    async def pages(self, bucket: str, prefix: str = "", **options: Unpack[PageOptions]) -> AsyncIterator[Page]:
         """Lists keys and folders in byte order. There is at least one page, and any can be empty."""
-        cursor: str | None = ""
-        while cursor is not None:
-            page, cursor = await self._run(calls.page(self._nodes, bucket, prefix, options, cursor))
-            yield page
+        listing = Listing(self._nodes, bucket, prefix, options)
+        while listing.left > 0:
+            yield await self._run(listing.page())
+
+    async def items(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[Item]:
+        """Lists keys with their values, in byte order."""
+        async for page in self.pages(bucket, prefix, values=True, **options):
+            for item in page.items:
+                yield item
 
     async def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[str]:
         """Lists keys in byte order. With a `delimiter`, folders are among them, and end with it."""

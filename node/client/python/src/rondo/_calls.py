@@ -13,19 +13,22 @@ from urllib.parse import quote
 from ._errors import ConditionFailed, Conflict, RondoError, Unavailable
 from ._exchange import Line, exchange
 from ._lines import line_of
-from ._nodes import Attempts, Nodes, Plan, Reply, backoff, check_names
-from ._values import Entry, Page, Value, Version
+from ._nodes import Attempts, Failure, Nodes, Plan, Reply, backoff, check_names, version_of
+from ._values import Entry, Value, Version
 
 Level = int | str | None
 Lifetime = int | str | timedelta | None
 META = "rondo-meta-"
-PAGE_KEYS = 1000
 
 
-class DeleteOptions(TypedDict, total=False):
-    after: Version | None
+class WriteOptions(TypedDict, total=False):
     if_unchanged: Version
+    if_exists: bool
     w: Level
+
+
+class DeleteOptions(WriteOptions, total=False):
+    after: Version | None
 
 
 class PutOptions(DeleteOptions, total=False):
@@ -33,26 +36,15 @@ class PutOptions(DeleteOptions, total=False):
     ttl: Lifetime
 
 
-class PatchOptions(DeleteOptions, total=False):
-    ttl: Lifetime
+class PatchOptions(PutOptions, total=False):
     keep_ttl: bool
 
 
-class AddOptions(TypedDict, total=False):
+class AddOptions(WriteOptions, total=False):
     field: str
+    if_absent: bool
     ttl: Lifetime
     keep_ttl: bool
-    w: Level
-
-
-class ListOptions(TypedDict, total=False):
-    delimiter: str
-    after: str
-    end: str
-    reverse: bool
-    siblings: bool
-    watch: bool
-    r: Level
 
 
 def query_of(parameters: Mapping[str, object]) -> str:
@@ -90,7 +82,7 @@ def head(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None = 
     """Reads the version of a key, without its values."""
     headers = {"Rondo-R": r, "Rondo-Context": None if after is None else after.context}
     try:
-        return (yield from nodes.send("HEAD", path_of(bucket, key), headers)).version()
+        return version_of((yield from nodes.send("HEAD", path_of(bucket, key), headers)))
     except RondoError as error:
         if error.problem.get("status") not in (404, 409) or error.problem["context"] is None:
             raise
@@ -126,7 +118,7 @@ def read(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None, f
             if kind_of(error) == "no-such-field" and not problem["etag"]:
                 return Version(None, problem["context"])
         else:
-            return Entry(reply.version().etag, reply.headers["Rondo-Context"], (value_of(reply),))
+            return Entry(version_of(reply).etag, reply.headers["Rondo-Context"], (value_of(reply),))
         try:
             # The problem has the values too, but not byte for byte.
             values = []
@@ -149,13 +141,25 @@ def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Ve
     return Version(line.result.etag, line.result.context)
 
 
+def condition(options: WriteOptions) -> dict[str, str]:
+    """The condition of a write, as fields of a line. The node refuses one that contradicts itself."""
+    fields = {"if_match": "*"} if options.get("if_exists") else {}
+    if options.get("if_absent"):
+        fields["if_none_match"] = "*"
+    if "if_unchanged" in options:
+        etag = options["if_unchanged"].etag
+        fields |= {"if_match": etag} if etag else {"if_none_match": "*"}
+    return fields
+
+
+def condition_headers(options: WriteOptions) -> dict[str, str]:
+    return {name.replace("_", "-"): etag if etag == "*" else f'"{etag}"' for name, etag in condition(options).items()}
+
+
 def with_options(line: dict[str, object], options: DeleteOptions) -> Line:
     if (after := options.get("after")) is not None:
         line["context"] = after.context
-    if "if_unchanged" in options:
-        etag = options["if_unchanged"].etag
-        line |= {"if_match": etag} if etag else {"if_none_match": "*"}
-    return Line(line | {"w": options.get("w")})
+    return Line(line | condition(options) | {"w": options.get("w")})
 
 
 def in_words(ttl: Lifetime) -> int | str | None:
@@ -168,8 +172,6 @@ def put(bucket: str, key: str, value: object, options: PutOptions) -> Line:
     # `null` would mean never, and not the bucket's lifetime.
     if line["ttl"] is not None or line["expires"] is None:
         del line["expires"]
-    if options.get("if_absent"):
-        line["if_none_match"] = "*"
     return with_options(line, options)
 
 
@@ -217,21 +219,48 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
         failures += 1
 
 
-def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -> Plan[int]:
+def addition(amount: int, options: AddOptions) -> dict[str, object]:
+    """The parameters of an addition, which are also the fields of its line."""
     check_names(options, AddOptions)
-    query = query_of({**options, "add": operator.index(amount), "ttl": in_words(options.get("ttl"))})
+    plain = {name: options.get(name) for name in ("field", "keep_ttl", "w")}
+    return plain | {"add": operator.index(amount), "ttl": in_words(options.get("ttl"))}
+
+
+def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -> Plan[int]:
+    path = path_of(bucket, key) + query_of(addition(amount, options))
     # A key remembers only its last writes. With a context, the node refuses a repetition that could count twice.
     # An old context only makes it refuse sooner, so one owner is enough. A linearizable bucket takes neither R nor W.
     seen = yield from read(nodes, bucket, key, 1 if options.get("w") else None, None, options.get("field", ""))
     repeats = f"&repeats={escaped(seen.context or '')}"
-    return int((yield from nodes.send("POST", path_of(bucket, key) + query, repeats=repeats)).body)
+    return int((yield from nodes.send("POST", path, condition_headers(options), repeats=repeats)).body)
 
 
-def page(nodes: Nodes, bucket: str, prefix: str, options: ListOptions, cursor: str) -> Plan[tuple[Page, str | None]]:
-    """Returns some keys, and the cursor of the next ones. The first cursor is empty."""
-    check_names(options, ListOptions)
-    position = {"cursor": cursor, "after": None} if cursor else {}
-    query = query_of({**options, "prefix": prefix, "limit": PAGE_KEYS, **position})
-    listed = (yield from nodes.send("GET", f"/v1/kv/{escaped(bucket)}{query}")).json()
-    keys = [item["key"] for item in listed["items"]]
-    return Page(keys, listed.get("folders", []), listed.get("watch_id")), listed["next"]
+def renew(nodes: Nodes, bucket: str, key: str, ttl: Lifetime, options: WriteOptions) -> Plan[Version | None]:
+    check_names(options, WriteOptions)
+    path = path_of(bucket, key) + query_of({"ttl": in_words(ttl), "w": options.get("w")})
+    try:
+        return version_of((yield from nodes.send("PATCH", path, condition_headers(options))))
+    except RondoError as error:
+        if kind_of(error) == "siblings":
+            raise Conflict("the key has several values", error.problem, error.maybe_applied) from None
+        if kind_of(error) not in ("no-such-key", "deleted"):
+            raise
+        return None
+
+
+def request(nodes: Nodes, method: str, path: str, body: object, headers: Mapping[str, str] | None) -> Plan[Reply]:
+    # Anything else would become a part of the endpoint's address.
+    if not path.startswith("/"):
+        raise ValueError(f"a path begins with a slash: {path!r}")
+    value, attempts = None if body is None else Value.of(body), Attempts(nodes, method.upper())
+    sent = {"Content-Type": value.content_type} if value else {}
+    sent |= {name.title(): text for name, text in (headers or {}).items()}
+    while True:
+        result = yield from attempts.make(path, sent, value.data if value else b"")
+        if isinstance(result, Reply) and (result.status < 300 or result.status == 304):
+            return result
+        url, pause = nodes.urls[attempts.node], attempts.fail(result)
+        # Not every route recognises a repetition.
+        if attempts.maybe_applied:
+            raise Failure.of(result).error(url, maybe_applied=True)
+        yield pause

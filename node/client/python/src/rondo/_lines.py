@@ -51,7 +51,7 @@ def members(text: str) -> dict[str, str]:
 
 
 def values_in(line: dict[str, str]) -> tuple[Value, ...]:
-    """The values among the members of a dump's line, byte for byte."""
+    """The values among the members of a line. Those of a dump come byte for byte."""
     if "siblings" in line:
         return tuple(value for sibling in parts(line["siblings"]) for value in values_in(members(sibling)))
     read = {name: json.loads(text) for name, text in line.items() if name != "value"}
@@ -62,6 +62,6 @@ def values_in(line: dict[str, str]) -> tuple[Value, ...]:
     else:
         return ()
     encoding, expires = read.get("content_encoding"), read.get("expires")
-    meta = {name: from_json(text) for name, text in read.get("meta", {}).items()}
+    meta = {name: from_json(text) for name, text in read.get("meta", read.get("metadata", {})).items()}
     kind = from_json(read["content_type"])
     return (Value(data, kind, encoding and from_json(encoding), meta, expires and datetime.fromisoformat(expires)),)

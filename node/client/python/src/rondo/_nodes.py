@@ -33,6 +33,8 @@ class Settings(TypedDict, total=False):
 
 @dataclass(frozen=True)
 class Reply:
+    """The response to a request."""
+
     status: int
     headers: httpx.Headers
     body: bytes
@@ -45,13 +47,15 @@ class Reply:
             return {}
         return parsed if isinstance(parsed, dict) else {}
 
-    def version(self) -> Version:
-        etag = self.headers.get("ETag", "").removeprefix("W/").strip('"')
-        return Version(etag or None, self.headers.get("Rondo-Context"))
 
-    def is_web_page(self) -> bool:
-        """True for a page that is no stored value, such as the login form of a proxy."""
-        return self.headers.get("Content-Type", "").startswith("text/html") and "Rondo-Context" not in self.headers
+def version_of(reply: Reply) -> Version:
+    etag = reply.headers.get("ETag", "").removeprefix("W/").strip('"')
+    return Version(etag or None, reply.headers.get("Rondo-Context"))
+
+
+def is_web_page(headers: httpx.Headers) -> bool:
+    """True for a page that is no stored value, such as the login form of a proxy."""
+    return headers.get("Content-Type", "").startswith("text/html") and "Rondo-Context" not in headers
 
 
 @dataclass(frozen=True)
@@ -151,7 +155,7 @@ class Failure:
             is_valid = not isinstance(result, httpx.LocalProtocolError)
             return Failure(repr(result), {}, not isinstance(result, NOT_SENT), is_valid)
         problem = {"context": result.headers.get("Rondo-Context"), **result.json(), "status": result.status}
-        problem.setdefault("etag", result.version().etag)
+        problem.setdefault("etag", version_of(result).etag)
         cause = f"{result.status} {problem.get('detail', httpx.codes.get_reason_phrase(result.status))}"
         is_unknown = problem.get("outcome", "unknown" if result.status >= 500 else None) == "unknown"
         is_retryable = result.status in RETRYABLE and problem.get("type") != FORGOTTEN
@@ -196,7 +200,7 @@ class Attempts:
             return self.request(path, {**marks, **headers}, body, max(seconds, PAUSE_SECONDS_MIN))
 
         result: Result = yield Attempt(max(0.0, self.seconds_left()), request)
-        if isinstance(result, Reply) and result.status < 300 and result.is_web_page():
+        if isinstance(result, Reply) and result.status < 300 and is_web_page(result.headers):
             raise self.not_from_a_node()
         return result
 

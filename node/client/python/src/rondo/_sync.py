@@ -5,17 +5,20 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from datetime import timedelta
 from functools import partial
 from typing import Self, Unpack, cast
 
 import httpx
 
 from . import _calls as calls
-from ._calls import AddOptions, DeleteOptions, Level, ListOptions, PatchOptions, PutOptions
+from ._batch import Batch, carry_out
+from ._calls import AddOptions, DeleteOptions, Level, PatchOptions, PutOptions, WriteOptions
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import Pool, Pools, Use
-from ._values import Entry, Page, Version
+from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many
+from ._values import Entry, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
 
@@ -60,12 +63,36 @@ class Client:
         """Adds to a number, or to one in a `field`, and returns the sum."""
         return self._run(calls.add(self._nodes, bucket, key, amount, options))
 
-    def pages(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[Page]:
+    def renew(
+        self, bucket: str, key: str, ttl: int | str | timedelta, **options: Unpack[WriteOptions]
+    ) -> Version | None:
+        """Gives a value a new lifetime, counted from now. Returns `None` if the key has no value."""
+        return self._run(calls.renew(self._nodes, bucket, key, ttl, options))
+
+    def batch(self, batch: Batch) -> list[Entry]:
+        """Carries out many calls in few requests. It is no transaction. Raises `BatchFailed` if any call fails."""
+        return self._run(carry_out(self._nodes, batch))
+
+    def delete_many(self, bucket: str, prefix: str, **options: Unpack[DeleteManyOptions]) -> int:
+        """Deletes the keys with a prefix, or all with an empty one. Returns how many the last attempt has deleted."""
+        return self._run(delete_many(self._nodes, bucket, prefix, options))
+
+    def request(
+        self, method: str, path: str, body: object = None, *, headers: Mapping[str, str] | None = None
+    ) -> Reply:
+        """Sends a request to any route. A write is not repeated once it may have been carried out."""
+        return self._run(calls.request(self._nodes, method, path, body, headers))
+
+    def pages(self, bucket: str, prefix: str = "", **options: Unpack[PageOptions]) -> Iterator[Page]:
         """Lists keys and folders in byte order. There is at least one page, and any can be empty."""
-        cursor: str | None = ""
-        while cursor is not None:
-            page, cursor = self._run(calls.page(self._nodes, bucket, prefix, options, cursor))
-            yield page
+        listing = Listing(self._nodes, bucket, prefix, options)
+        while listing.left > 0:
+            yield self._run(listing.page())
+
+    def items(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[Item]:
+        """Lists keys with their values, in byte order."""
+        for page in self.pages(bucket, prefix, values=True, **options):
+            yield from page.items
 
     def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[str]:
         """Lists keys in byte order. With a `delimiter`, folders are among them, and end with it."""

@@ -58,17 +58,50 @@ class Entry(Version):
     @property
     def value(self) -> Value:
         """The only value. Raises `KeyError` for none, and `Conflict` for several."""
-        if not self.values:
-            raise KeyError("the key has no value")
-        if len(self.values) > 1:
-            raise Conflict(f"the key has {len(self.values)} values; merge `values` into one")
-        return self.values[0]
+        return only(self.values)
+
+
+def only(values: tuple[Value, ...]) -> Value:
+    if not values:
+        raise KeyError("the key has no value")
+    if len(values) > 1:
+        raise Conflict(f"the key has {len(values)} values; merge `values` into one")
+    return values[0]
+
+
+@dataclass(frozen=True)
+class Item:
+    """A key of a listing, with its values. It is no `Version`, because such a listing has no ETags."""
+
+    key: str
+    values: tuple[Value, ...]
+
+    @property
+    def value(self) -> Value:
+        """The only value. Raises `Conflict` for several."""
+        return only(self.values)
+
+
+@dataclass(frozen=True)
+class KeyInfo:
+    """What a listing tells of a key: the number of its values, their size together, and the time of the latest."""
+
+    key: str
+    etag: str
+    siblings: int
+    bytes: int
+    modified: datetime
 
 
 @dataclass(frozen=True)
 class Page:
-    """A part of a listing. A watch after `watch_id` reports every write that the listing may lack."""
+    """A part of a listing. A watch after `watch_id` reports every write that the listing may lack.
+
+    A listing with values fills `items`, and any other `details`.
+    """
 
     keys: list[str]
     folders: list[str]
     watch_id: str | None
+    details: list[KeyInfo] = field(default_factory=list, compare=False)
+    items: list[Item] = field(default_factory=list)

@@ -10,7 +10,7 @@ import httpx
 from ._calls import escaped, query_of
 from ._errors import RondoError
 from ._lines import members, values_in
-from ._nodes import Attempts, Nodes, Reply, check_names
+from ._nodes import Attempts, Nodes, check_names, is_web_page
 from ._values import Value
 
 # Nodes send a heartbeat every 15 s.
@@ -54,7 +54,7 @@ class Watch:
 
     def begin(self, response: httpx.Response) -> None:
         """Takes the head of a successful response. Only from now on may the node be silent for long."""
-        if Reply(response.status_code, response.headers, b"").is_web_page():
+        if is_web_page(response.headers):
             raise self.attempts.not_from_a_node()
         response.request.extensions["timeout"]["read"] = self.silence
 

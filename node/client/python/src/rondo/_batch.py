@@ -1,0 +1,90 @@
+"""Many calls in few requests."""
+
+import copy
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Self, Unpack
+
+from . import _calls as calls
+from ._calls import AddOptions, DeleteOptions, Level, PatchOptions, PutOptions
+from ._errors import RondoError
+from ._exchange import Line, exchange
+from ._nodes import Attempts, Nodes, Plan
+from ._values import Entry, Version
+
+REQUEST_LINES_MAX = 1000
+# A longer line goes alone.
+REQUEST_BYTES_MAX = 4 << 20
+
+
+class BatchFailed(RondoError):
+    """Calls of a batch have failed. `results` has the `Entry` or the error of every call, in their order."""
+
+    results: list[Entry | RondoError]
+
+
+class Batch:
+    """Collects calls for the `batch` of a client. They have the arguments of the client's own calls."""
+
+    def __init__(self) -> None:
+        self._lines: list[Line] = []
+
+    def __len__(self) -> int:
+        return len(self._lines)
+
+    def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None) -> Self:
+        context = None if after is None else after.context
+        return self._with(Line({"op": "get", "bucket": bucket, "key": key, "r": r, "context": context}))
+
+    def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Self:
+        return self._with(calls.put(bucket, key, value, options))
+
+    def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Self:
+        return self._with(calls.delete(bucket, key, options))
+
+    def patch(self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]) -> Self:
+        return self._with(calls.patch(bucket, key, changes, options))
+
+    def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> Self:
+        line = {"op": "add", "bucket": bucket, "key": key, **calls.addition(amount, options)}
+        return self._with(Line(line | calls.condition(options)))
+
+    def _with(self, line: Line) -> Self:
+        self._lines.append(line)
+        return self
+
+
+def requests(lines: Sequence[Line]) -> Iterator[list[Line]]:
+    """No request has a key twice. Otherwise a repeated line could undo a later one that has passed."""
+    rounds: dict[int, list[Line]] = defaultdict(list)
+    calls_of: Counter[object] = Counter()
+    for line in lines:
+        rounds[calls_of[line.name]].append(line)
+        calls_of[line.name] += 1
+    for distinct in rounds.values():
+        first, size = 0, 0
+        for place, line in enumerate(distinct):
+            size += len(line.text)
+            if place - first == REQUEST_LINES_MAX or (size > REQUEST_BYTES_MAX and place > first):
+                yield distinct[first:place]
+                first, size = place, len(line.text)
+        yield distinct[first:]
+
+
+def carry_out(nodes: Nodes, batch: Batch) -> Plan[list[Entry]]:
+    lines = [copy.copy(line) for line in batch._lines]
+    for request in requests(lines):
+        yield from exchange(Attempts(nodes, "POST"), request)
+        # In an outage, each further request would take the whole timeout too.
+        if any(line.is_open for line in request):
+            break
+    results = [line.result for line in lines]
+    entries = [result for result in results if isinstance(result, Entry)]
+    if not (errors := [result for result in results if isinstance(result, RondoError)]):
+        return entries
+    failed = BatchFailed(f"{len(errors)} of {len(lines)} calls have failed, first: {errors[0]}", errors[0].problem)
+    failed.results = results
+    failed.maybe_applied = any(
+        line.op != "get" and (line.maybe_applied or isinstance(line.result, Entry)) for line in lines
+    )
+    raise failed

@@ -1,0 +1,103 @@
+"""Listings and deletes of many keys, as plans."""
+
+import json
+import operator
+import sys
+from dataclasses import replace
+from datetime import datetime
+from typing import TypedDict
+
+from ._calls import Level, escaped, query_of
+from ._lines import members, values_in
+from ._nodes import Attempts, Nodes, Plan, Reply, check_names
+from ._values import Item, KeyInfo, Page
+
+PAGE_KEYS = 1000
+# A page is in memory as a whole, and each value can have 4 MiB.
+PAGE_VALUES = 100
+
+
+class RangeOptions(TypedDict, total=False):
+    after: str
+    end: str
+    r: Level
+
+
+class ListOptions(RangeOptions, total=False):
+    delimiter: str
+    reverse: bool
+    siblings: bool
+    watch: bool
+    limit: int | None
+
+
+class PageOptions(ListOptions, total=False):
+    values: bool
+
+
+class DeleteManyOptions(RangeOptions, total=False):
+    w: Level
+
+
+def stream(nodes: Nodes, method: str, path: str) -> Plan[tuple[list[bytes], Reply]]:
+    """Repeats a request until its stream is complete. Returns the lines before the last, and that one as a reply."""
+    attempts = Attempts(nodes, method)
+    while True:
+        result = yield from attempts.make(path, {"Accept": "application/x-ndjson"}, b"")
+        if isinstance(result, Reply) and result.status < 300:
+            *lines, last = result.body.rstrip().split(b"\n")
+            result = replace(result, body=last)
+            if result.json().get("end"):
+                return lines, result
+            problem = result.json().get("error", {"status": 502, "detail": "the response was cut off"})
+            attempts.maybe_applied |= method == "DELETE"
+            result = replace(result, status=problem["status"], body=json.dumps(problem).encode())
+        yield attempts.fail(result)
+
+
+class Listing:
+    """The position of a listing."""
+
+    def __init__(self, nodes: Nodes, bucket: str, prefix: str, options: PageOptions) -> None:
+        check_names(options, PageOptions)
+        self.nodes, self.path = nodes, f"/v1/kv/{escaped(bucket)}"
+        self.parameters: dict[str, object] = {**options, "prefix": prefix}
+        self.left = sys.maxsize if (limit := options.get("limit")) is None else operator.index(limit)
+        if self.left < 1:
+            raise ValueError("a limit is at least 1")
+
+    def page(self) -> Plan[Page]:
+        page, cursor = yield from (self.values() if self.parameters.get("values") else self.keys())
+        self.left = self.left - len(page.keys) - len(page.folders) if cursor else 0
+        self.parameters |= {"cursor": cursor, "after": None}
+        return page
+
+    def target(self, size: int) -> str:
+        return self.path + query_of(self.parameters | {"limit": min(size, self.left)})
+
+    def keys(self) -> Plan[tuple[Page, str | None]]:
+        listed = (yield from self.nodes.send("GET", self.target(PAGE_KEYS))).json()
+        details = [
+            KeyInfo(
+                item["key"], item["etag"], item["siblings"], item["bytes"], datetime.fromisoformat(item["modified"])
+            )
+            for item in listed["items"]
+        ]
+        keys = [each.key for each in details]
+        return Page(keys, listed.get("folders", []), listed.get("watch_id"), details), listed["next"]
+
+    def values(self) -> Plan[tuple[Page, str | None]]:
+        lines, end = yield from stream(self.nodes, "GET", self.target(PAGE_VALUES))
+        items = [Item(json.loads(line["key"]), values_in(line)) for line in map(members, map(bytes.decode, lines))]
+        page = Page([item.key for item in items], [], end.headers.get("Rondo-Watch-Id"), items=items)
+        return page, end.json().get("next")
+
+
+def delete_many(nodes: Nodes, bucket: str, prefix: str, options: DeleteManyOptions) -> Plan[int]:
+    check_names(options, DeleteManyOptions)
+    # An empty variable must not widen the range.
+    if not isinstance(prefix, str) or not options.get("after", True) or not options.get("end", True):
+        raise ValueError("the prefix is a text, and neither `after` nor `end` may be empty")
+    query = f"?prefix={escaped(prefix)}" + query_of(options).replace("?", "&")
+    _, end = yield from stream(nodes, "DELETE", f"/v1/kv/{escaped(bucket)}{query}")
+    return int(end.json()["deleted"])
