@@ -29,6 +29,8 @@ pub struct WriteAnswer {
     pub hinted: u8,
     /// True if one of the acknowledgements came from a fallback, or if a sloppy write may have missed what the owners hold.
     pub sloppy: bool,
+    /// Whether the document [has counters](Object::has_counters).
+    pub has_counters: bool,
     /// The total after an increment.
     pub sum: Option<i64>,
 }

@@ -299,6 +299,7 @@ impl Write {
                     siblings: u32::try_from(updated.siblings).unwrap_or(u32::MAX).saturating_add(unseen),
                     modified_us: updated.modified_us,
                     expires_us: updated.expires_us,
+                    has_counters: updated.has_counters,
                     acks: self.plan.quorum.acked(),
                     n: self.plan.quorum.n(),
                     hinted: self.coordination().hint_count(),

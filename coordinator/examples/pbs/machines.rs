@@ -260,5 +260,6 @@ fn updated() -> Updated {
         modified_us: 0,
         expires_us: 0,
         hinted: 0,
+        has_counters: false,
     }
 }

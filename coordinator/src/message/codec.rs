@@ -390,7 +390,12 @@ fn put_answer(out: &mut Vec<u8>, answer: &WriteAnswer) {
     out.extend_from_slice(&answer.siblings.to_le_bytes());
     out.extend_from_slice(&answer.modified_us.to_le_bytes());
     out.extend_from_slice(&answer.expires_us.to_le_bytes());
-    out.extend_from_slice(&[answer.acks, answer.n, answer.hinted, u8::from(answer.sloppy)]);
+    out.extend_from_slice(&[
+        answer.acks,
+        answer.n,
+        answer.hinted,
+        u8::from(answer.sloppy) | u8::from(answer.has_counters) << 1,
+    ]);
     put_context(out, &answer.context);
 }
 
@@ -399,13 +404,24 @@ fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
     let siblings = take_u32(input)?;
     let (modified_us, expires_us) = (take_u64(input)?, take_u64(input)?);
     let (acks, n, hinted) = (take_u8(input)?, take_u8(input)?, take_u8(input)?);
-    let sloppy = match take_u8(input)? {
-        0 => false,
-        1 => true,
+    let (sloppy, has_counters) = match take_u8(input)? {
+        flags @ 0..4 => (flags & 1 != 0, flags & 2 != 0),
         _ => return Err(WireError::Value("kind of quorum")),
     };
     let context = take_context(input)?;
-    Ok(WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum: None })
+    Ok(WriteAnswer {
+        dot,
+        context,
+        siblings,
+        modified_us,
+        expires_us,
+        acks,
+        n,
+        hinted,
+        sloppy,
+        has_counters,
+        sum: None,
+    })
 }
 
 fn put_failure(out: &mut Vec<u8>, failure: &Failure) {

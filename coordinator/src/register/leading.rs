@@ -387,6 +387,7 @@ impl Register {
                     hinted: 0,
                     sloppy: false,
                     sum: None,
+                    has_counters: false,
                 };
                 Ok(RegisterAnswer::Written { write, sum: *sum })
             }

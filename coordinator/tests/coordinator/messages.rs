@@ -273,6 +273,7 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
             hinted,
             sloppy,
             sum: None,
+            has_counters: hinted % 2 == 1,
         },
     );
     let value = prop_oneof![

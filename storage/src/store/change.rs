@@ -162,6 +162,7 @@ impl Change {
             modified_us: earlier.metadata.modified_us,
             expires_us: earlier.metadata.expires_us,
             hinted: 0,
+            has_counters: held.has_counters(),
         }
     }
 }
@@ -185,6 +186,8 @@ pub struct Updated {
     pub expires_us: u64,
     /// The number of hints stored here for other owners. They are as durable as the write itself.
     pub hinted: u8,
+    /// Whether the document [has counters](Object::has_counters).
+    pub has_counters: bool,
 }
 
 impl Updated {

@@ -38,6 +38,7 @@ pub use edit::{Action, Edit};
 pub use json::{Fields, select};
 pub use path::Path;
 pub use shown::Conflicts;
+pub use sight::note_counters;
 
 use super::wire::{Length, Reader, Sink};
 use super::{ActorId, CausalContext, Dot, EnvelopeError, Metadata, Object, Sibling, envelope};

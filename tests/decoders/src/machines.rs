@@ -194,7 +194,16 @@ fn updated() -> Updated {
     let object = object();
     let dot = Dot { actor: ActorId(1), counter: 7 };
     let (modified_us, expires_us) = (1, 0);
-    Updated { object: object.encode(), dot, context: object.context, siblings: 1, modified_us, expires_us, hinted: 0 }
+    Updated {
+        object: object.encode(),
+        dot,
+        context: object.context,
+        siblings: 1,
+        modified_us,
+        expires_us,
+        hinted: 0,
+        has_counters: false,
+    }
 }
 
 fn list(reply: &ReplicaReply, options: &CoordinatorOptions) {

@@ -85,6 +85,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         n: 3,
         hinted: 1,
         sloppy: true,
+        has_counters: false,
     };
     let rows = [("apple", Some(several.clone().summary())), ("fig", None)];
     let rows = rows.map(|(key, summary)| Listed { key: key.into(), summary }).into();

@@ -30,6 +30,7 @@ fn a_write_is_forwarded_to_the_next_owner_only_where_that_is_safe() {
         hinted: 0,
         sloppy: false,
         sum: None,
+        has_counters: false,
     };
     let actions = write.on_event(reply(third, ReplicaReply::Forwarded(Ok(answer.clone()))), ms(500));
     assert_eq!(write_answer(&actions), Some(Ok(answer.clone())));
@@ -100,6 +101,7 @@ fn owners_to_whom_it_came_too_late_are_asked_again() {
         hinted: 0,
         sloppy: false,
         sum: None,
+        has_counters: false,
     };
     let actions = write.on_event(reply(owners[1], ReplicaReply::Forwarded(Ok(answer.clone()))), ms(at + 110));
     assert_eq!(write_answer(&actions), Some(Ok(answer)));

@@ -82,6 +82,7 @@ fn updated() -> Updated {
         modified_us: 7,
         expires_us: 9,
         hinted: 0,
+        has_counters: false,
     }
 }
 

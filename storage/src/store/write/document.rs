@@ -62,6 +62,15 @@ impl Inner {
         let live = held.live(now_us).next();
         let (siblings, expires_us) = (live.iter().count(), live.map_or(0, |version| version.metadata.expires_us));
         let (object, dot) = (held.encode(), author.head);
-        Ok(Updated { object, dot, context, siblings, modified_us: now_us, expires_us, hinted: 0 })
+        Ok(Updated {
+            object,
+            dot,
+            context,
+            siblings,
+            modified_us: now_us,
+            expires_us,
+            hinted: 0,
+            has_counters: held.has_counters(),
+        })
     }
 }

@@ -43,7 +43,7 @@ impl Inner {
         }
         writing.sign(held, dot);
         let (object, context) = (held.encode(), held.answer_context(&seen, dot));
-        Ok(Updated { object, dot, context, siblings, modified_us: now_us, expires_us, hinted: 0 })
+        Ok(Updated { object, dot, context, siblings, modified_us: now_us, expires_us, hinted: 0, has_counters: false })
     }
 }
 

@@ -28,7 +28,19 @@ const VOIDS_MAX: usize = 8;
 /// The most notes of removed tallies in a document.
 const TAKEN_MAX: usize = 1_024;
 
+/// Whether a note of what was taken is all that is left of some run.
+pub(super) fn has_removed_runs(entries: &[Entry<'_>]) -> bool {
+    let mut taken = entries.iter().filter(|entry| entry.kind == Kind::Taken);
+    taken.any(|entry| !Counter::of(entries::here(entries, entry.path)).has_run(Taken::of(*entry).run))
+}
+
 impl Object {
+    /// Whether this is a document of cluster version 8 with increments, or with notes of removed ones.
+    pub fn has_counters(&self) -> bool {
+        self.as_document().entries.iter().any(|entry| matches!(entry.kind, Kind::Tally | Kind::Taken))
+            && self.has_lineage()
+    }
+
     /// Whether the receipt of an increment that came after `seen` may be gone, or may go before the next write is done.
     pub fn may_forget_increments_after(&self, seen: &CausalContext) -> bool {
         let is_later = |entry: &Entry<'_>| entry.kind == Kind::Receipt && !seen.contains(entry.dot);

@@ -92,8 +92,8 @@ impl<'a> Draft<'a> {
             Action::Refresh if !self.is_alive => return Err(DocumentError::Missing),
             Action::Refresh => {}
             Action::Delete => {
-                // An absent owner may count on in such a run, and would bring all of it back.
-                if self.lacks_runs() {
+                // An absent owner may count on in a run that is unknown here, and would bring all of it back.
+                if self.lacks_runs() || self.is_behind && self.sight.has_further_runs() {
                     self.refuse()?;
                 }
                 self.replace_targets()?;

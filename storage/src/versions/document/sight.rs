@@ -5,7 +5,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::counter::Tally;
+use super::counter::{self, Tally};
 use super::entries::{self, Entry, Kind};
 use super::life::Life;
 use super::shown::{self, Node, leaves};
@@ -23,6 +23,8 @@ const DOUBTS_MAX: usize = 6;
 const VALUES: u64 = 1 << 63;
 /// This note says that no other one was left out.
 const COMPLETE: u64 = VALUES + 1;
+/// This one says that the context covers increments, or their removal, of runs that have no note.
+const FURTHER_RUNS: u64 = VALUES + 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Sight {
@@ -36,6 +38,15 @@ pub(super) fn of_fields(fields: &[Entry<'_>]) -> Vec<u8> {
     encode(&shown::nodes(fields), std::iter::empty())
 }
 
+/// Completes the sight for the answer to a write, if the document [has counters](crate::versions::Object::has_counters).
+pub fn note_counters(sight: &mut Vec<u8>) {
+    if sight.is_empty() {
+        sight.put_varint(0);
+    }
+    sight.put_u64(FURTHER_RUNS);
+    sight.put_varint(0);
+}
+
 /// Encodes the sight of a client that has read these entries.
 pub(super) fn of_entries(entries: &[Entry<'_>]) -> Vec<u8> {
     let (life, nodes) = (Life::of(entries.iter().copied()), shown::nodes(entries));
@@ -44,7 +55,9 @@ pub(super) fn of_entries(entries: &[Entry<'_>]) -> Vec<u8> {
     let objects = path::enclosing(nodes.iter().map(|node| node.path));
     let unusual =
         objects.into_iter().map(|path| (object_id(path), count(path) as i64)).filter(|(_, count)| *count != 1);
-    encode(&nodes, tallies.map(|tally| (tally.run.id(), tally.total)).chain(unusual).chain([(COMPLETE, 0)]))
+    let further = counter::has_removed_runs(entries).then_some((FURTHER_RUNS, 0));
+    let totals = tallies.map(|tally| (tally.run.id(), tally.total));
+    encode(&nodes, further.into_iter().chain(totals).chain(unusual).chain([(COMPLETE, 0)]))
 }
 
 fn encode(nodes: &[Node<'_>], notes: impl Iterator<Item = (u64, i64)>) -> Vec<u8> {
@@ -115,6 +128,11 @@ impl Sight {
     /// The ids of the runs whose totals it has.
     pub(super) fn runs(&self) -> impl Iterator<Item = u64> {
         self.notes.iter().map(|(id, _)| *id).filter(|id| *id < VALUES)
+    }
+
+    /// Whether the context is known to cover more of the counters than the totals tell.
+    pub(super) fn has_further_runs(&self) -> bool {
+        self.note(FURTHER_RUNS).is_some() || !self.is_complete() && self.runs().next().is_some()
     }
 
     /// Whether the client has seen no other runs.

@@ -1,7 +1,7 @@
 //! Three owners of one document, with clocks of their own. A test decides what each of them learns, and when.
 
 use rondo_storage::store::StableContext;
-use rondo_storage::versions::document::{Action, Author, DocumentError, Edit, Fields, Footing, Path};
+use rondo_storage::versions::document::{Action, Author, DocumentError, Edit, Fields, Footing, Path, note_counters};
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object};
 use serde_json::Value;
 
@@ -90,7 +90,7 @@ impl Owners {
     pub(super) fn try_write(&mut self, at: usize, request: &Request) -> Result<Token, DocumentError> {
         self.now_us += 10_000;
         let (copy, now_us, id) = (&mut self.copies[at], self.now_us + 3_000 * at as u64, request.metadata.write_id);
-        let sight = if let Action::Replace(fields) = &request.edit.action { fields.sight() } else { Vec::new() };
+        let mut sight = if let Action::Replace(fields) = &request.edit.action { fields.sight() } else { Vec::new() };
         let mut receipts = copy.receipts();
         if let Some(earlier) = receipts.of(id) {
             return Ok((copy.context_of_repetition(request.seen.as_ref(), &earlier), sight));
@@ -108,6 +108,9 @@ impl Owners {
             receipts.add(receipt);
         }
         copy.set_receipts(&receipts);
+        if copy.has_counters() {
+            note_counters(&mut sight);
+        }
         Ok((context, sight))
     }
 

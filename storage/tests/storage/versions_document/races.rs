@@ -200,8 +200,10 @@ fn a_delete_that_cannot_take_the_increments_it_has_seen_is_refused() {
     owners.heal();
     let in_the_middle = owners.write(0, &add("n", 10).having(&Default::default()));
     owners.write(0, &add("n", 100));
-    owners.write(2, &add("n", 1_000));
-    for token in [in_the_middle, owners.token(2)] {
+    let written = owners.write(2, &add("n", 1_000));
+    owners.send(2, 1);
+    owners.write(1, &patch(json!({"n": null})));
+    for token in [in_the_middle, written, owners.token(2), owners.token(1)] {
         assert_eq!(owners.try_write(0, &request(Action::Delete).having(&token)), Err(DocumentError::ContextTooOld));
     }
 }

@@ -45,6 +45,7 @@ pub(crate) fn written(tokens: &ContextTokens, key: &Key, answer: &Answer) -> Res
         n,
         hinted: number("Rondo-Hinted") as u8,
         sloppy: is_sloppy(answer),
+        has_counters: false,
     })
 }
 

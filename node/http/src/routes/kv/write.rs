@@ -11,7 +11,7 @@ use rondo_coordinator::{Failure, Origin, Outcome, ReadAnswer, WriteAnswer, Write
 use rondo_ring::ClusterVersion;
 use rondo_server::Answered;
 use rondo_storage::store::{Change, Condition};
-use rondo_storage::versions::document::Action;
+use rondo_storage::versions::document::{self, Action};
 use rondo_storage::versions::{ETag, Metadata, Sibling};
 
 use crate::admission::Class;
@@ -43,7 +43,7 @@ pub(crate) struct Written {
 pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> HandlerResult {
     let Write { asked, kind, preferred, .. } = write;
     // A client that replaces a document has seen the fields that it sends.
-    let sight = match write.change.edit.as_ref().map(|edit| &edit.action) {
+    let mut sight = match write.change.edit.as_ref().map(|edit| &edit.action) {
         Some(Action::Replace(fields)) => fields.sight(),
         _ => Vec::new(),
     };
@@ -53,6 +53,9 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         && let Ok(response) = Box::pin(read_back(state, asked, &written.answer, timing)).await
     {
         return Ok(represented(response));
+    }
+    if written.answer.has_counters {
+        document::note_counters(&mut sight);
     }
     Ok(response(asked, kind, written, &sight))
 }
@@ -191,7 +194,8 @@ async fn read_back(
 }
 
 fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Response<Full<Bytes>> {
-    let WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum } = written.answer;
+    let WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum, .. } =
+        written.answer;
     let mut response = match (kind, written.content) {
         (WriteKind::Put | WriteKind::Renew, Some((value, metadata))) => {
             let stored = Sibling { dot, value, metadata: Metadata { modified_us, expires_us, ..metadata } };
