@@ -255,8 +255,8 @@ impl Write {
     /// Writes a new version. Its dot is later than those of all versions that it replaces, this write's first one
     /// included.
     fn rewrite(&mut self, actions: &mut Actions) {
-        let updated = &self.coordination().updated;
-        self.request.change.context = updated.as_ref().map(|updated| updated.context.clone());
+        let first = self.coordination().updated.as_ref().map(|updated| (updated.context.clone(), updated.dot));
+        (self.request.change.context, self.request.change.attempt.first_round) = first.unzip();
         self.update(actions);
     }
 }

@@ -62,6 +62,8 @@ pub struct Attempt {
     pub learnt: Option<Arc<Object>>,
     /// Whether the store must do with that. Otherwise it can ask for more with [`Behind`](super::StoreError::Behind).
     pub is_final: bool,
+    /// The dot that the write got in its first round, if it is written again.
+    pub first_round: Option<Dot>,
 }
 
 impl Change {

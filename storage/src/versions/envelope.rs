@@ -48,6 +48,8 @@ const MORE_FLAGS: u8 = 128;
 /// The flags in a second byte, from cluster version 7 on. Its other bits are reserved for later formats and must be 0.
 const OVERWRITE: u8 = 1;
 const RENEWED: u8 = 2;
+/// From cluster version 8 on.
+const REWRITTEN: u8 = 4;
 /// The smallest past write: id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
@@ -216,6 +218,9 @@ fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     if metadata.renewed_us != 0 {
         sink.put_u64(metadata.renewed_us);
     }
+    if metadata.first_counter != 0 {
+        sink.put_u64(metadata.first_counter);
+    }
     if metadata.write_id != 0 {
         sink.put_u64(metadata.write_id);
     }
@@ -262,14 +267,16 @@ fn flags_of(sibling: &Sibling) -> u8 {
 }
 
 fn more_flags_of(metadata: &Metadata) -> u8 {
-    (if metadata.is_overwrite { OVERWRITE } else { 0 }) | if metadata.renewed_us != 0 { RENEWED } else { 0 }
+    (if metadata.is_overwrite { OVERWRITE } else { 0 })
+        | (if metadata.renewed_us != 0 { RENEWED } else { 0 })
+        | if metadata.first_counter != 0 { REWRITTEN } else { 0 }
 }
 
 fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibling, EnvelopeError> {
     let flags = reader.u8()?;
     let has = |flag: u8| flags & flag != 0;
     let more = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
-    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED) != 0) {
+    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN) != 0) {
         return Err(EnvelopeError::Content("unknown flags"));
     }
     let modified_us = reader.u64()?;
@@ -278,6 +285,7 @@ fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibl
         expires_us: if has(EXPIRES) { non_zero(reader)? } else { 0 },
         is_overwrite: more & OVERWRITE != 0,
         renewed_us: if more & RENEWED != 0 { non_zero(reader)? } else { 0 },
+        first_counter: if more & REWRITTEN != 0 { non_zero(reader)? } else { 0 },
         write_id: if has(WRITE_ID) { non_zero(reader)? } else { 0 },
         past_writes: if has(PAST_WRITES) { read_past_writes(reader, dot, modified_us)? } else { Vec::new() },
         content_type: if has(CONTENT_TYPE) { non_empty(reader, whole)? } else { Bytes::new() },

@@ -83,10 +83,10 @@ impl Object {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
         self.rejoin_twins();
         let seen: SmallVec<[u64; 1]> =
-            self.siblings.iter().filter(|s| context.contains(s.dot)).map(|s| s.metadata.write_id).collect();
+            self.siblings.iter().filter(|s| s.is_seen_in(context)).map(|s| s.metadata.write_id).collect();
         let replaced = |s: &Sibling| {
             let request_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
-            s.is_tombstone() || request_seen || context.contains(s.dot)
+            s.is_tombstone() || request_seen || s.is_seen_in(context)
         };
         self.siblings.retain(|s| !replaced(s));
         self.context.join(context);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
-use super::{ActorId, Dot, PastWrite};
+use super::{ActorId, CausalContext, Dot, PastWrite};
 
 /// Overwrites that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
 const RACE_US_MAX: u64 = 5_000_000;
@@ -33,6 +33,8 @@ pub struct Metadata {
     pub is_overwrite: bool,
     /// Rises with each new lifetime of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
     pub renewed_us: u64,
+    /// For an overwrite that was written again in its second round: the counter of its first dot. Otherwise 0.
+    pub first_counter: u64,
 }
 
 impl Metadata {
@@ -111,6 +113,12 @@ impl Sibling {
     pub(super) fn drop_value(&mut self) {
         let Metadata { content_type, content_encoding, user, .. } = &mut self.metadata;
         (self.value, *content_type, *content_encoding, *user) = Default::default();
+    }
+
+    /// Whether a client with this context has seen the version, under either of its dots.
+    pub(super) fn is_seen_in(&self, context: &CausalContext) -> bool {
+        let first = Dot { counter: self.metadata.first_counter, ..self.dot };
+        context.contains(self.dot) || first.counter != 0 && context.contains(first)
     }
 
     /// Returns true if both are the same client request, coordinated twice.

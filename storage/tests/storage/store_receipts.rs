@@ -221,3 +221,17 @@ fn a_write_at_an_owner_that_missed_a_renewal_erases_nothing() {
         assert_eq!(heal(&[&a, &stale]), ["other", "renewed"]);
     }
 }
+
+#[test]
+fn a_context_with_the_first_round_of_an_overwrite_replaces_its_second() {
+    let ([a, b, _], _) = owners();
+    let earlier = write(&a, &key("a"), put("old"));
+    let first = write(&a, &key("a"), put("new"));
+    let attempt = Attempt { first_round: Some(first.dot), ..Attempt::default() };
+    write(&a, &key("a"), Change { attempt, context: Some(first.context.clone()), ..put("new") });
+    send(&a, &b);
+    for (context, left) in [(earlier.context, vec!["new"]), (first.context, vec![])] {
+        write(&b, &key("a"), Change { context: Some(context), ..delete() });
+        assert_eq!(heal(&[&a, &b]), left);
+    }
+}

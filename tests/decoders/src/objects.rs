@@ -81,6 +81,7 @@ pub(crate) fn sample_objects() -> [Object; 3] {
         past_writes: Vec::new(),
         is_overwrite: true,
         renewed_us: 4,
+        first_counter: 1,
     };
     let (mut one, mut several, mut register) = (Object::default(), Object::default(), Object::default());
     one.update(&CausalContext::default(), sibling(1, 1, metadata));

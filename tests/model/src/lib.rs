@@ -36,6 +36,8 @@ pub struct Circumstances {
     /// Whether a write with W=1, a sloppy quorum or no answer may show again after it was replaced, until the cluster has healed. Two nodes
     /// may have carried it out, and neither knows of the other.
     pub allows_stray_copies: bool,
+    /// Whether an overwrite without an `Idempotency-Key` may outlast the write of a client that has read it before it was complete.
+    pub allows_second_rounds: bool,
 }
 
 /// An answer that the contract does not allow.

@@ -33,6 +33,8 @@ pub(crate) const DOUBLE_LOSS: Exclusion = Exclusion("excused: two disks were los
 /// Two nodes may carry out a write with W=1, a sloppy quorum or no answer. After one copy is replaced, a read can show the other
 /// until they have met (docs/consistency.md, "Repeating a write").
 pub(crate) const STRAY_COPY: Exclusion = Exclusion("excused: the second copy of a weak write, before the healing");
+/// An overwrite without an `Idempotency-Key` outlasts a write that knows only its first round (docs/consistency.md, "Conflicts").
+pub(crate) const SECOND_ROUND: Exclusion = Exclusion("excused: an overwrite was replaced before its second round");
 /// A read that a fallback has answered need not know acknowledged writes (docs/consistency.md, "Unavailable owners").
 pub(crate) const SLOPPY_READ: Exclusion = Exclusion("excused: a fallback answered a read");
 /// Nor need one with R=1 at a node that cannot know yet that its disk is old, or that an owner was removed

@@ -5,7 +5,7 @@ use rondo_simulation::mutant;
 use super::Writing;
 use crate::store::status::add_one;
 use crate::store::{Condition, Inner, StoreError, Updated};
-use crate::versions::{CausalContext, Metadata, Object, Sibling};
+use crate::versions::{CausalContext, Dot, Metadata, Object, Sibling};
 
 /// How many expired versions a row keeps beyond its siblings, while no quorum can confirm that they have expired.
 const EXPIRED_MAX: usize = 100;
@@ -32,7 +32,10 @@ impl Inner {
         let resolving = (held.siblings.len() >= max).then(|| held.seen().into_owned());
         // This instance has written nothing to the key in between, so the client's context needs no gap there.
         seen.insert_range(held.context.highest(dot.actor).max(session.knows_after), dot);
-        let metadata = Metadata { modified_us: now_us, expires_us, ..change.metadata.clone() };
+        // After a failed commit, the second round is that of another storage instance.
+        let is_own = |first: &Dot| first.actor == dot.actor && self.keeps_receipts(held);
+        let first_counter = change.attempt.first_round.filter(is_own).map_or(0, |first| first.counter);
+        let metadata = Metadata { modified_us: now_us, expires_us, first_counter, ..change.metadata.clone() };
         held.update_knowing(session.knows_after, &covered, Sibling { dot, value: change.value.clone(), metadata });
         let siblings = count(held);
         let is_beyond = siblings > max.max(before.0) || held.siblings.len() > (max + EXPIRED_MAX).max(before.1);

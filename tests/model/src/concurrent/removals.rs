@@ -2,7 +2,7 @@
 
 use super::Judge;
 use super::marks::{self, Mark};
-use crate::history::{Kind, Operation};
+use crate::history::{Kind, Operation, Request};
 
 impl Judge<'_> {
     /// Whether a write asks for the removal of the mark, if it has seen it.
@@ -41,9 +41,20 @@ impl Judge<'_> {
                 follows && self.knows(source, origin) && marks::shown_by(&self.calls[source]).contains(mark)
             }
             (Some(source), Operation::Patch(_)) => follows && self.knows(source, origin),
-            (Some(source), _) => self.knows(source, origin),
+            (Some(source), _) => self.knows(source, origin) && !self.may_miss_second_round(write, source, origin),
         };
         has_seen && self.aims_at(write, mark) && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
+    }
+
+    /// Whether neither a write nor the call that its context is from must have met the last form of an overwrite.
+    fn may_miss_second_round(&self, write: usize, source: usize, origin: usize) -> bool {
+        let (write, overwrite) = (&self.calls[write], &self.calls[origin]);
+        let Request { context, condition, has_key, .. } = &overwrite.request;
+        let is_blind = self.bucket.kind == Kind::Lww || self.bucket.kind == Kind::Siblings && context.is_none();
+        let is_met = write.client == overwrite.client
+            || self.calls[source].request.operation == Operation::Get && overwrite.precedes(&self.calls[source])
+            || write.request.has_key && overwrite.precedes(write);
+        self.circumstances.allows_second_rounds && is_blind && condition.is_none() && !has_key && !is_met
     }
 
     /// Whether a write with a context may have met the PUT of a document that its client has not seen. It then leaves whole

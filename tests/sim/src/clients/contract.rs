@@ -187,6 +187,10 @@ impl World {
         if exclusions::STRAY_COPY.applies_if(judge(history, &circumstances).is_ok()) {
             return Ok(());
         }
+        circumstances.allows_second_rounds = true;
+        if exclusions::SECOND_ROUND.applies_if(judge(history, &circumstances).is_ok()) {
+            return Ok(());
+        }
         let (key, began) = (key_of(history), history.calls[0].began);
         circumstances.losses.extend(self.history.losses_of(&key, began, Extent::OneDisk).map(|it| it.at..=it.until));
         let verdict = judge(history, &circumstances);

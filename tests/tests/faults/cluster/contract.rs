@@ -118,8 +118,12 @@ fn the_model_allows_every_answer_while_nodes_are_cut_off_and_killed() {
     for is_batched in [false, true] {
         assert!(driver.written(|call| call.request.is_batched == is_batched && call.nodes.len() > 1) > 0);
     }
-    let circumstances =
-        Circumstances { clock_error: Duration::from_millis(100), losses: Vec::new(), allows_stray_copies: true };
+    let circumstances = Circumstances {
+        clock_error: Duration::from_millis(100),
+        losses: Vec::new(),
+        allows_stray_copies: true,
+        allows_second_rounds: true,
+    };
     let clients = driver.clients.into_inner().unwrap();
     let wrong = clients.histories().iter().filter_map(|it| Some(it.transcript(&judge(it, &circumstances).err()?)));
     let wrong: Vec<_> = wrong.collect();
