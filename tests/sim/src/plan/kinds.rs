@@ -17,9 +17,9 @@ use crate::plan::setup::{BucketPlan, Setup};
 pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
-pub const ALL: [Kind; 17] = [
+pub const ALL: [Kind; 18] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
-    racing, flapping, split, thresholds,
+    racing, expiring, flapping, split, thresholds,
 ];
 
 fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
@@ -299,6 +299,14 @@ pub fn racing(seed: u64) -> Setup {
     let workload = Workload::new(vec![bucket], (4, 10), millis(random, 10, 60));
     let drawn = Setup { nodes: 3 + random.index(2), n: 3, plan, heals_at: Duration::from_secs(6), ..fixed(seed) };
     with_workload("racing", workload, drawn)
+}
+
+/// Values live for two seconds unless they are renewed. Nodes are cut off for longer, and take sloppy writes meanwhile.
+#[must_use]
+pub fn expiring(seed: u64) -> Setup {
+    let (kind, ttl) = ([Merge, Siblings][seed as usize % 2], Some(Duration::from_secs(2)));
+    let workload = Workload::new(vec![Bucket { kind, ttl, is_sloppy: true }], (0, 30), Duration::from_millis(1_200));
+    with_workload("expiring", workload, split(seed))
 }
 
 /// A fourth node joins while the link of another one drops and returns about every second.

@@ -133,6 +133,9 @@ mutants! {
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 0, contract::NAME;
     counts_twins_twice: "counts twins twice", edits 10, contract::NAME;
     restores_no_objects: "restores no objects", edits 0, contract::NAME;
+    keeps_fragments: "keeps fragments", racing 0, contract::NAME;
+    repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
+    trusts_its_own_expiry: "trusts its own expiry", expiring 0, contract::NAME;
     recalls_no_request: "recalls no request", renewals 2, contract::NAME;
     keeps_replaced_twins: "keeps replaced twins", split 0, contract::NAME;
     answers_with_what_others_replaced: "answers with what others replaced", split 11, contract::NAME;
