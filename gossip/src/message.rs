@@ -142,6 +142,16 @@ pub enum Message {
     Catalogue(Box<catalogue::Request>),
     /// The answer to a request about the catalogue.
     CatalogueAnswer(Box<catalogue::Answer>),
+    /// Asks for the time, from cluster version 8 on. The reply is `Time`. The number is the sender's monotonic clock in µs, by
+    /// which it recognises a late reply.
+    AskTime(u64),
+    /// The sender's time, in µs since 1970.
+    Time {
+        /// Its wall clock.
+        wall_us: u64,
+        /// The time on which the clocks of a majority have agreed, if it knows one.
+        confirmed_us: Option<u64>,
+    },
 }
 
 /// A request to send.

@@ -77,7 +77,7 @@ pub use recovery::quarantine::PartitionSyncStatus;
 pub use recovery::rebuild::Rebuild;
 pub use register::{Consulted, Judgement, Operation, Proposal, Proposed};
 pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
-pub use rows::clock::{ClusterClock, WallClock};
+pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
 pub use rows::in_flight::EarlierWrites;
 pub use rows::observer::WriteObserver;
 pub use scan::{IoMode, ScanPage};

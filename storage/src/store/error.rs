@@ -32,6 +32,8 @@ pub enum StoreError {
     Damaged,
     #[error("this node may lack writes of the key, so it cannot judge a condition: another owner must coordinate")]
     Distrusted,
+    #[error("this node has heard no other clock, so it cannot judge a lifetime: another owner must lead")]
+    UnknownTime,
     #[error("the call would have to wait for the disk, which it must not; nothing was done")]
     NeedsDisk,
     #[error("the operation was planned with a topology too old or too new for its partition; nothing was done")]

@@ -222,7 +222,7 @@ impl Inner {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Proposed, StoreError> {
         let mut current = held.object.clone();
-        let now_us = self.clock.now_us();
+        let (is_time_unknown, now_us) = (self.clock.is_unknown(), self.clock.now_us());
         if let Some(greatest) = first_touch.and_then(|(consulted, _)| consulted.greatest.as_ref()) {
             current.merge(Object::decode(greatest)?);
         }
@@ -232,9 +232,13 @@ impl Inner {
         if let Some(later) = current.register().map(|version| Round::of(version.dot)).filter(|later| *later > round) {
             return Err(StoreError::Outvoted(later));
         }
+        let expires = current.register().is_some_and(|version| version.metadata.expires_us != 0);
+        if is_time_unknown && proposal.change().is_some_and(|change| expires || change.ttl.is_some()) {
+            return Err(StoreError::UnknownTime);
+        }
         let mut memory = proposal.change().map(|_| self.memory(&proposal.key, &current, now_us));
         let verdict = match proposal.change().zip(memory.as_mut()) {
-            Some((change, memory)) => judge(proposal, change, &current, memory, now_us)?,
+            Some((change, memory)) => judge(proposal, change, &current, memory, now_us, self.clock.latest_us(now_us))?,
             None => Verdict::Keep(Judgement::Read),
         };
         let memory = memory.filter(|_| self.keeps_receipts(&current));
@@ -338,7 +342,8 @@ impl Inner {
         let earlier = earlier.map_or(&[][..], |version| &version.metadata.past_writes);
         let write = PastWrite { id: change.metadata.write_id, counter: 0, sum, at_ms: now_us / 1_000 };
         let past_writes = PastWrite::remember(earlier, write);
-        let expires_us = change.ttl.filter(|_| value.is_some()).map_or(0, |ttl| ttl.after(now_us));
+        let expires_us =
+            change.ttl.filter(|_| value.is_some()).map_or(0, |ttl| ttl.after(self.clock.latest_us(now_us)));
         let mut metadata =
             Metadata { modified_us: now_us, expires_us, write_id: 0, past_writes, ..change.metadata.clone() };
         if let (Some(edit), Some(before)) = (&change.edit, current.live(now_us).next()) {
@@ -391,13 +396,14 @@ fn sign(
     judgement
 }
 
-/// Decides what a write does to the register.
+/// Decides what a write does to the register. A new lifetime counts from `latest_us`.
 fn judge(
     proposal: &Proposal,
     change: &Change,
     current: &Object,
     memory: &mut Memory,
     now_us: u64,
+    latest_us: u64,
 ) -> Result<Verdict, StoreError> {
     let (version, id) = (current.register(), change.metadata.write_id);
     if let Some(earlier) = memory.recall(change)? {
@@ -420,7 +426,7 @@ fn judge(
         return Ok(Verdict::Keep(Judgement::Refused { etag, context }));
     }
     if let Some(mut version) = version.filter(|_| change.renews()).cloned() {
-        version.metadata.expires_us = change.expires_us(now_us);
+        version.metadata.expires_us = change.expires_us(latest_us);
         let judgement = Judgement::Written { dot: version.name(), sum: None };
         return Ok(Verdict::Rewrite(Box::new(version), judgement));
     }

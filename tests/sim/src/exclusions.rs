@@ -47,7 +47,7 @@ pub(crate) const HAS_LEFT: Exclusion = Exclusion("excused: a node that had left 
 /// A node that cannot write a file of its directory does not start (docs/reliability.md, "File call faults").
 pub(crate) const FAILED_START: Exclusion = Exclusion("excused: a start failed at a blocked file");
 /// Keys with lifetimes, and those of `lww` buckets, are judged only until half of the members have wrong clocks, or until a node
-/// starts while one has (docs/consistency.md, "Values that expire").
+/// serves without a confirmed time while one has (docs/consistency.md, "Values that expire").
 pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of the clocks was right");
 /// Of a key that was written below the highest cluster version, the model checks only that its replicas converge, if it has met
 /// a fault of the earlier releases: with documents, lifetimes, repetitions, or versions that return (docs/upgrading.md).

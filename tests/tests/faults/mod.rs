@@ -1,6 +1,7 @@
 //! Nodes, disks and networks that fail.
 
 mod anti_entropy;
+mod clocks;
 pub(crate) mod cluster;
 mod damage;
 mod disk;

@@ -5,22 +5,30 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rondo_ring::NodeId;
-use rondo_storage::store::WallClock;
+use rondo_gossip::Message;
+use rondo_ring::{ClusterVersion, NodeId};
+use rondo_simulation::{mutant, reached};
+use rondo_storage::store::{ClusterTime, WallClock};
 
 use super::durable::Owner;
 use super::member::Member;
+use super::topology::ASK_INTERVAL;
 use crate::time::SystemClock;
 
 /// A late message looks like a clock that was set back. So an earlier origin counts only if it lasts this long.
 const CONFIRM_AFTER: Duration = Duration::from_secs(2);
+/// Clocks agree if they are at most this far apart, in µs: each may be wrong by a second.
+const AGREEMENT_US: u64 = 2_000_000;
+/// An answer that takes longer says too little about the time, in µs.
+const ANSWER_US_MAX: u64 = 1_000_000;
 
 /// The wall clocks of the other members, as they told them.
 #[derive(Debug, Default)]
 pub(super) struct MemberClocks {
     told: BTreeMap<NodeId, Told>,
-    /// The origin that lifetimes follow. `None` while no other member has told its clock.
-    followed_us: Option<u64>,
+    /// The origin on which a majority has agreed, as this node has seen or another member has told it.
+    confirmed_us: Option<u64>,
+    next_ask: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -32,6 +40,10 @@ struct Told {
 
 fn origin_us(wall_us: u64, now: Duration) -> u64 {
     wall_us.saturating_sub(now.as_micros() as u64)
+}
+
+fn time_us(origin_us: u64, now: Duration) -> u64 {
+    origin_us.saturating_add(now.as_micros() as u64)
 }
 
 impl MemberClocks {
@@ -50,18 +62,32 @@ impl MemberClocks {
         }
     }
 
-    /// Follows the median of all clocks. Of two in the middle, that is the one that has not jumped, or at first the
-    /// earlier one. Returns a time that this node and most members have reached, once most have told theirs. `others`
-    /// is sorted.
-    fn agree(&mut self, others: &[NodeId], own_us: u64, now: Duration) -> Option<u64> {
+    /// Returns the time to follow. Once most members have told their clocks, also returns a time that they and this node have
+    /// reached. `others` is sorted.
+    ///
+    /// Of the clocks that may be the median of all, this node follows the one that is nearest to the confirmed time. So
+    /// only a majority moves that time.
+    fn agree(&mut self, others: &[NodeId], own_us: u64, now: Duration) -> (ClusterTime, Option<u64>) {
         self.told.retain(|node, _| others.binary_search(node).is_ok());
         let mut origins = Vec::from_iter(self.told.values().map(|told| told.origin_us).chain([origin_us(own_us, now)]));
         origins.sort_unstable();
-        let (earlier, later) = (origins[(origins.len() - 1) / 2], origins[origins.len() / 2]);
-        let before = self.followed_us.unwrap_or(earlier);
-        let nearer = if later.abs_diff(before) < earlier.abs_diff(before) { later } else { earlier };
-        self.followed_us = (origins.len() > 1).then_some(nearer);
-        (2 * origins.len() > others.len() + 1).then(|| own_us.min(earlier.saturating_add(now.as_micros() as u64)))
+        let majority = others.len().div_ceil(2) + 1;
+        let medians = origins.len().checked_sub(majority).map(|spare| &origins[spare..majority]);
+        let possible = medians.unwrap_or(&origins);
+        let (earliest, latest) = (possible[0], possible[possible.len() - 1]);
+        if let Some(medians) = medians {
+            let agreed = (latest - earliest <= AGREEMENT_US).then(|| medians[(medians.len() - 1) / 2]);
+            let before =
+                if mutant("follows the earlier clock") { Some(earliest) } else { self.confirmed_us.or(agreed) };
+            self.confirmed_us = before.and_then(|before| medians.iter().copied().min_by_key(|it| it.abs_diff(before)));
+        }
+        let time = match self.confirmed_us {
+            _ if others.is_empty() => ClusterTime::Own,
+            Some(origin_us) => ClusterTime::Confirmed(time_us(origin_us, now)),
+            None if self.told.is_empty() => ClusterTime::Unknown,
+            None => ClusterTime::Between(time_us(earliest, now), time_us(latest, now)),
+        };
+        (time, medians.map(|_| own_us.min(time_us(earliest, now))))
     }
 }
 
@@ -70,13 +96,46 @@ impl Member {
     pub(super) fn agree_on_time(&mut self) {
         let members = self.chain.in_force.members().iter().map(|member| member.id);
         let others = Vec::from_iter(members.filter(|&id| id != self.task.this.id));
-        if let Some(agreed_us) = self.clocks.agree(&others, SystemClock.now_us(), self.now()) {
-            self.task.store.set_agreed_time(agreed_us);
-        }
-        let by_now = |origin_us: u64| origin_us.saturating_add(self.now().as_micros() as u64);
-        self.task.store.clock().follow(self.clocks.followed_us.map(by_now));
+        let (now, store) = (self.now(), &self.task.store);
+        let (time, reached_us) = self.clocks.agree(&others, SystemClock.now_us(), now);
+        reached_us.into_iter().for_each(|reached_us| store.set_agreed_time(reached_us));
+        store.clock().follow(time);
         let slowest_us = self.clocks.told.values().map(|told| told.origin_us).min();
-        self.task.store.clock().note_slowest(slowest_us.map_or(u64::MAX, by_now));
+        store.clock().note_slowest(slowest_us.map_or(u64::MAX, |origin_us| time_us(origin_us, now)));
+    }
+
+    /// Whether this node has no confirmed time, and can ask for one.
+    pub(super) fn seeks_time(&self) -> bool {
+        self.clocks.confirmed_us.is_none() && self.topology().cluster_version() >= ClusterVersion::CONFIRMED_TIME
+    }
+
+    /// Asks other members for the time until it is confirmed. Must be called often.
+    pub(super) fn ask_for_time(&mut self, now: Duration) {
+        if self.seeks_time() && now >= self.clocks.next_ask {
+            self.clocks.next_ask = now + ASK_INTERVAL;
+            for member in self.chain.members_to_ask(self.task.this.id) {
+                self.call_member(member, Message::AskTime(now.as_micros() as u64));
+            }
+        }
+    }
+
+    pub(super) fn answer_time(&self) -> Message {
+        let confirmed_us = self.clocks.confirmed_us.map(|origin_us| time_us(origin_us, self.now()));
+        Message::Time { wall_us: SystemClock.now_us(), confirmed_us }
+    }
+
+    /// Takes the answer to a question that this node has asked at `asked_us`.
+    pub(super) fn on_time(&mut self, from: NodeId, asked_us: u64, answer: &Message) {
+        let (now, &Message::Time { wall_us, confirmed_us }) = (self.now(), answer) else { return };
+        if now > Duration::from_micros(asked_us + ANSWER_US_MAX) {
+            return;
+        }
+        if let (None, Some(confirmed_us)) = (self.clocks.confirmed_us, confirmed_us) {
+            reached("confirmed times taken over");
+            self.clocks.confirmed_us = Some(origin_us(confirmed_us, now));
+        }
+        self.clocks.hear(from, wall_us, now);
+        self.agree_on_time();
     }
 }
 
@@ -92,18 +151,47 @@ mod tests {
     #[test]
     fn one_wrong_clock_decides_nothing() {
         let mut clocks = MemberClocks::default();
-        assert_eq!(clocks.agree(&OTHERS, NOW_US, START), None, "no other member has told its clock");
+        assert_eq!(
+            clocks.agree(&OTHERS, NOW_US, START),
+            (ClusterTime::Unknown, None),
+            "no other member has told its clock"
+        );
         clocks.hear(NodeId(2), 0, START);
-        assert_eq!(clocks.agree(&OTHERS, NOW_US, START), None, "0 is no time");
+        assert_eq!(clocks.agree(&OTHERS, NOW_US, START), (ClusterTime::Unknown, None), "0 is no time");
         for member in OTHERS {
             clocks.hear(member, NOW_US, START);
-            for own_us in [NOW_US + DAY_US, NOW_US, NOW_US - DAY_US] {
-                assert_eq!(clocks.agree(&OTHERS, own_us, START), Some(own_us.min(NOW_US)));
-                assert_eq!(clocks.followed_us, Some(NOW_US));
+            for own_us in [NOW_US, NOW_US + DAY_US, NOW_US - DAY_US] {
+                let expected = (ClusterTime::Confirmed(NOW_US), Some(own_us.min(NOW_US)));
+                assert_eq!(clocks.agree(&OTHERS, own_us, START), expected);
             }
         }
         // The others are not heard again before it matters.
-        assert_eq!(clocks.agree(&OTHERS, NOW_US + DAY_US, Duration::from_secs(10)), Some(NOW_US + 10_000_000));
+        assert_eq!(clocks.agree(&OTHERS, NOW_US + DAY_US, Duration::from_secs(10)).1, Some(NOW_US + 10_000_000));
+    }
+
+    /// Tries every minority of wrong clocks, and hears the members one by one.
+    #[test]
+    fn a_minority_of_wrong_clocks_never_excludes_the_true_time() {
+        for (members, code) in (3..=7).flat_map(|members| (0..3_u64.pow(members)).map(move |code| (members, code))) {
+            let walls = Vec::from_iter((0..members).map(|at| NOW_US - DAY_US + code / 3_u64.pow(at) % 3 * DAY_US));
+            if 2 * walls.iter().filter(|wall| **wall != NOW_US).count() >= walls.len() {
+                continue;
+            }
+            let others = Vec::from_iter((1..members.into()).map(NodeId));
+            for confirmed_us in [None, Some(NOW_US)] {
+                let mut clocks = MemberClocks { confirmed_us, ..MemberClocks::default() };
+                for heard in 1..walls.len() {
+                    clocks.hear(others[heard - 1], walls[heard], START);
+                    match clocks.agree(&others, walls[0], START).0 {
+                        ClusterTime::Between(earliest, latest) if confirmed_us.is_none() && heard < others.len() => {
+                            let has_right_one = walls[..=heard].contains(&NOW_US);
+                            assert!((earliest..=latest).contains(&NOW_US) || !has_right_one, "{walls:?}");
+                        }
+                        time => assert_eq!(time, ClusterTime::Confirmed(NOW_US), "{walls:?}"),
+                    }
+                }
+            }
+        }
     }
 
     #[test]
@@ -121,6 +209,6 @@ mod tests {
     fn a_node_alone_has_only_its_own_clock_and_members_that_left_do_not_count() {
         let mut clocks = MemberClocks::default();
         clocks.hear(NodeId(2), 5, START);
-        assert_eq!((clocks.agree(&[], DAY_US, START), clocks.followed_us), (Some(DAY_US), None));
+        assert_eq!(clocks.agree(&[], DAY_US, START), (ClusterTime::Own, Some(DAY_US)));
     }
 }

@@ -88,6 +88,7 @@ impl Forming {
         };
         member.begin_catalogue(catalogue);
         member.announce_topology();
+        member.agree_on_time();
         member
     }
 }

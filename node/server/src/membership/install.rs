@@ -41,7 +41,8 @@ impl Member {
         let latest =
             self.chain.durable().filter(|latest| latest.epoch() > self.chain.in_force.epoch()).cloned().map(Arc::new);
         let has_catalogue = self.catalogue.as_ref().is_none_or(|catalogue| self.chain.has_waited_for(catalogue, now));
-        let is_informed = self.chain.is_informed(self.task.this.id, now) && has_catalogue;
+        let has_time = !self.seeks_time() || self.chain.has_waited_for_answers(now);
+        let is_informed = self.chain.is_informed(self.task.this.id, now) && has_catalogue && has_time;
         if !self.serving && !is_informed {
             if let Some(latest) = latest {
                 let before = std::mem::replace(&mut self.chain.in_force, latest);

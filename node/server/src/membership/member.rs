@@ -92,6 +92,7 @@ impl Member {
             Message::AskVersion(question) => {
                 return self.answer_version(question, |_, answer| drop(reply.send(answer)));
             }
+            Message::AskTime(_) => self.answer_time(),
             Message::Join(info, highest) => self.answer_join(from, *info, highest),
             Message::Report(report) => {
                 self.chain.reports.take(from, *report, now);
@@ -110,6 +111,8 @@ impl Member {
             self.on_decision_answer(from, asked, message);
         } else if let Message::Catalogue(asked) = &request.message {
             self.on_catalogue_answer(from, asked, message);
+        } else if let Message::AskTime(asked_us) = request.message {
+            self.on_time(from, asked_us, &message);
         } else if let Message::AskVersion(_) = request.message {
             self.upgrade.machine.reply(from, &message);
         } else {
@@ -125,6 +128,7 @@ impl Member {
         }
         self.gossip.set_wall_clock(SystemClock.now_us());
         self.gossip.tick(now);
+        self.ask_for_time(now);
         self.tick_topology();
         self.invite(now);
         self.tick_catalogue();

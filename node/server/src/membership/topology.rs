@@ -34,7 +34,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Interval at which a node that does not vote proposes a renewal. Usually its disk is confirmed before the first one.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node that is starting asks the others for the latest topology. It may have missed many decisions.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// It asks at most this many members, because each answers with its whole topology.
 const ASKED_MAX: usize = 16;
 /// A node that is ready to serve waits this long for half of them to answer. It may be no member any more.
@@ -142,6 +142,11 @@ impl TopologyChain {
         self.able_since.is_some_and(|able| now >= able + ASK_MAX || self.informants.len() >= others.div_ceil(2))
     }
 
+    /// Whether the members have had their time to answer this node before it serves.
+    pub(super) fn has_waited_for_answers(&self, now: Duration) -> bool {
+        self.able_since.is_some_and(|able| now >= able + ASK_MAX)
+    }
+
     /// Whether this node has done what it can to learn the latest catalogue.
     pub(super) fn has_waited_for(&self, catalogue: &CatalogueChain, now: Duration) -> bool {
         let has_waited = |time| self.able_since.is_some_and(|able| now >= able + time);
@@ -170,11 +175,11 @@ impl TopologyChain {
         self.log_conflict(heard);
     }
 
-    /// Asks the voters for their topology, and other members that differ from node to node.
-    fn ask(&mut self, this: NodeId) {
+    /// The members that a starting node asks: the voters, and others that differ from node to node.
+    pub(super) fn members_to_ask(&self, this: NodeId) -> BTreeSet<NodeId> {
         let mut asked = Vec::from_iter(self.in_force.members().iter().map(|member| member.id).filter(|&id| id != this));
         asked.sort_by_key(|id| (!self.in_force.voters().contains(id), id.0 ^ this.0));
-        self.decisions.ask(asked.into_iter().take(ASKED_MAX).collect::<BTreeSet<_>>());
+        asked.into_iter().take(ASKED_MAX).collect()
     }
 
     /// Judges the disk, for the votes on both chains. `reported`: the members that have told all they remember of it.
@@ -277,7 +282,7 @@ impl Member {
             return;
         }
         self.chain.next_ask = now + ASK_INTERVAL;
-        self.chain.ask(self.task.this.id);
+        self.chain.decisions.ask(self.chain.members_to_ask(self.task.this.id));
         for address in self.task.seeds.iter().filter(|address| **address != self.task.this.peer_addr) {
             let message = Message::Decision(Box::new(Request::Ask));
             self.task.call(bootstrap::Request { address: address.clone(), node: None, message });

@@ -2,7 +2,7 @@
 //! Clocks", 2014).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The clocks of the machine. The caller provides them, so that tests and the simulator control the time.
@@ -19,25 +19,68 @@ pub trait WallClock: Send + Sync + 'static {
 /// A clock that differs more than this from those of most members is wrong. Gossip measures to about 50 ms.
 const TOLERANCE_US: u64 = 1_000_000;
 
+/// What a node knows of the present time of its cluster, in µs since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterTime {
+    /// There is no other member, so the machine's clock counts.
+    Own,
+    /// No other member has told its clock.
+    Unknown,
+    /// No majority has agreed on a time. Lifetimes end by the earliest clock and begin by the latest, so none is too short.
+    Between(u64, u64),
+    /// The clocks of a majority have agreed on this time.
+    Confirmed(u64),
+}
+
 /// The machine's clock while it agrees with most members, and otherwise their time. That runs on the steady clock, so a
 /// jump of the machine's clock has no effect even before the next message.
 pub struct ClusterClock {
     machine: Arc<dyn WallClock>,
     /// The time of most members at the zero of the steady clock, in µs since 1970. 0 while it is not known.
     origin_us: AtomicU64,
+    /// The same for the latest clock that may be right. 0 unless the time is [`ClusterTime::Between`].
+    latest_origin_us: AtomicU64,
+    is_unknown: AtomicBool,
     /// How far the slowest clock among the members is behind this one, in µs.
     lead_us: AtomicU64,
 }
 
 impl ClusterClock {
     pub(in crate::store) fn new(machine: Arc<dyn WallClock>) -> Self {
-        Self { machine, origin_us: AtomicU64::new(0), lead_us: AtomicU64::new(0) }
+        let (origin_us, latest_origin_us, is_unknown, lead_us) = Default::default();
+        Self { machine, origin_us, latest_origin_us, is_unknown, lead_us }
     }
 
-    /// Sets the present time of most members. `None`: only the machine's clock counts.
-    pub fn follow(&self, agreed_us: Option<u64>) {
-        let origin_us = agreed_us.unwrap_or_default().saturating_sub(self.steady().as_micros() as u64);
-        self.origin_us.store(origin_us, Ordering::Relaxed);
+    /// Sets the present time of the cluster.
+    pub fn follow(&self, time: ClusterTime) {
+        let (followed_us, latest_us) = match time {
+            ClusterTime::Own | ClusterTime::Unknown => (0, 0),
+            ClusterTime::Between(earliest_us, latest_us) => (earliest_us, latest_us),
+            ClusterTime::Confirmed(time_us) => (time_us, 0),
+        };
+        let steady_us = self.steady().as_micros() as u64;
+        // The latest time rises first and falls last, so that a concurrent write gets no lifetime that is too short.
+        self.latest_origin_us.fetch_max(latest_us.saturating_sub(steady_us), Ordering::Release);
+        self.origin_us.store(followed_us.saturating_sub(steady_us), Ordering::Release);
+        self.latest_origin_us.store(latest_us.saturating_sub(steady_us), Ordering::Release);
+        self.is_unknown.store(time == ClusterTime::Unknown, Ordering::Release);
+    }
+
+    /// Whether the clocks of a majority have agreed on the time.
+    pub fn is_confirmed(&self) -> bool {
+        !self.is_unknown() && self.latest_origin_us.load(Ordering::Acquire) == 0
+    }
+
+    /// See [`ClusterTime::Unknown`].
+    pub(in crate::store) fn is_unknown(&self) -> bool {
+        self.is_unknown.load(Ordering::Acquire)
+    }
+
+    /// The time from which the lifetime of a write at `now_us` counts.
+    pub(in crate::store) fn latest_us(&self, now_us: u64) -> u64 {
+        let origin_us = Some(self.latest_origin_us.load(Ordering::Acquire)).filter(|origin_us| *origin_us != 0);
+        let latest_us = origin_us.map(|origin_us| origin_us.saturating_add(self.steady().as_micros() as u64));
+        latest_us.filter(|latest_us| latest_us.saturating_sub(now_us) > TOLERANCE_US).unwrap_or(now_us)
     }
 
     /// The time in µs since 1970.
@@ -62,7 +105,7 @@ impl ClusterClock {
     }
 
     fn corrected(&self, own_us: u64) -> u64 {
-        let origin_us = self.origin_us.load(Ordering::Relaxed);
+        let origin_us = self.origin_us.load(Ordering::Acquire);
         let agreed_us = origin_us.saturating_add(self.steady().as_micros() as u64);
         if origin_us == 0 || own_us.abs_diff(agreed_us) <= TOLERANCE_US { own_us } else { agreed_us }
     }

@@ -39,7 +39,7 @@ impl Inner {
             head,
             knows_after: session.knows_after,
             now_us,
-            expires_us: change.ttl.map_or(0, |ttl| ttl.after(now_us)),
+            expires_us: change.ttl.map_or(0, |ttl| ttl.after(self.clock.latest_us(now_us))),
             seen: change.context.as_ref(),
             metadata: &change.metadata,
             stable: &stable.seen,

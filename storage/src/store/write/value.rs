@@ -17,7 +17,7 @@ impl Inner {
         let mut seen = change.seen(held);
         let covered = writing.with_expired(held, seen.clone())?;
         let dot = self.fresh_dot(session, held, &seen, now_us)?;
-        let expires_us = change.expires_us(now_us);
+        let expires_us = change.expires_us(self.clock.latest_us(now_us));
         if change.renews() {
             // A renewal has read a quorum, so counting orders it after all that were acknowledged. By the clock, an attempt that
             // failed could win over a later renewal.

@@ -29,7 +29,7 @@ impl World {
             self.trace.event(self.now, node, "decided", topology.epoch().0, || describe(topology));
         }
         successors::on_decision(&mut self.history, &mut self.decided, topology, self.now);
-        self.check_clocks(false);
+        self.check_clocks();
         if self.has_faults
             && self.random.chance(self.setup.members.naps)
             && self.may_go_away(node)

@@ -10,9 +10,12 @@ use rondo_storage::store::WallClock;
 use tokio::time::Instant;
 
 use crate::world::World;
+use crate::world::process::Process;
 
 /// Wall-clock time at the beginning of a run, in µs since 1970: a day in 2025.
 const EPOCH_US: u64 = 1_750_000_000_000_000;
+/// How often the time of a starting node is checked while a clock is wrong.
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The wall clock of one node.
 #[derive(Debug, Default)]
@@ -64,13 +67,23 @@ impl World {
         self.setup.clock_error + Duration::from_secs(may_follow.into())
     }
 
-    /// Notes when the right clocks cannot outvote the wrong ones any more. A node that `starts` may hear a wrong one first.
-    pub(crate) fn check_clocks(&mut self, starts: bool) {
+    /// Notes when the right clocks cannot outvote the wrong ones any more: they are no majority, or a node has to serve before it
+    /// has heard enough of them.
+    pub(crate) fn check_clocks(&mut self) {
         let error_us = |node: usize| self.nodes[node].wall.offset_us.load(Ordering::Relaxed).unsigned_abs();
         let wrong =
             (0..self.nodes.len()).filter(|&it| Duration::from_micros(error_us(it)) > self.setup.clock_error).count();
-        if wrong > 0 && (starts || 2 * wrong >= self.topology().members().len()) {
-            self.clocks_are_wrong_from.get_or_insert(self.now);
+        if wrong == 0 || self.clocks_are_wrong_from.is_some() {
+            return;
+        }
+        let serves = |process: &Process| process.service.view().is_some();
+        let is_unsure = self.running().any(|(_, process)| serves(process) && !process.store.clock().is_confirmed());
+        if 2 * wrong >= self.topology().members().len() {
+            self.clocks_are_wrong_from = Some(self.now);
+        } else if is_unsure {
+            self.clocks_are_wrong_from = Some(self.now.saturating_sub(CHECK_INTERVAL));
+        } else if self.running().any(|(_, process)| !serves(process)) {
+            self.after(CHECK_INTERVAL, Self::check_clocks);
         }
     }
 }

@@ -274,7 +274,7 @@ impl World {
     fn clock_jumps(&mut self, node: usize) -> bool {
         let by_us = self.random.below(2 * HOUR_US as u64) as i64 - HOUR_US;
         self.nodes[node].wall.jump(by_us);
-        self.check_clocks(false);
+        self.check_clocks();
         self.trace.event(self.now, node, "clock", by_us as u64, || format!("set by {} s", by_us / 1_000_000));
         true
     }

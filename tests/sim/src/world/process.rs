@@ -127,10 +127,10 @@ impl World {
         }
         self.nodes[node].id = Some(directory.node());
         self.trace.event(self.now, node, "starts", 0, || directory.node().to_string());
-        self.check_clocks(true);
         let machine = Machine::new(self, node);
         let process = simulated::on(machine.clone(), || self.assemble(machine, directory));
         self.nodes[node].process = Some(process.expect("the node starts"));
+        self.check_clocks();
         self.take_facts(node);
     }
 

@@ -114,6 +114,7 @@ mutants! {
     takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
     takes_over_the_latest_mode: "takes over the latest mode", split_registries 0, catalogue::NAME;
     takes_over_no_revocation: "takes over no revocation", split_registries 0, catalogue::NAME;
+    follows_the_earlier_clock: "follows the earlier clock", starting_clocks 0, contract::NAME;
     awaits_earlier_refills: "awaits earlier refills", two_damages 0, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 0, moves::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;

@@ -71,6 +71,15 @@ pub(crate) fn renewals(seed: u64) -> Setup {
     Setup { workload: Some(Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 2), ms(60))), ..edits(seed) }
 }
 
+/// Nodes start while another one is away, and a clock is wrong.
+pub(crate) fn starting_clocks(seed: u64) -> Setup {
+    let mut setup =
+        with_faults(Setup { nodes: 3, heals_at: ms(12_000), ..renewals(seed) }, &[Fault::Crash], Rates::default());
+    setup.plan.faults.push((Fault::ClockJump, ms(600_000)));
+    setup.plan.away_max = 2;
+    setup
+}
+
 pub(crate) fn edits(seed: u64) -> Setup {
     let workload = Some(Workload::new(vec![Bucket::of(Kind::Merge)], (6, 8), ms(40)));
     let setup = Setup { clients: 2, workload, clock_error: ms(20), ..quiet(seed, 4, (3, 1), 5) };
