@@ -7,7 +7,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rondo_tests::{Cluster, Node, copy_directory, eventually, for_a_while, holds, request};
+use rondo_tests::{Cluster, Node, copy_directory, eventually, for_a_while, holds, request, rondo};
+
+use crate::membership::checks::says;
 
 const KEYS: usize = 6;
 /// Longest time until a node has written to its disk what it remembers of other nodes. It does so about once a second.
@@ -154,5 +156,25 @@ fn a_source_with_a_restored_disk_is_refilled_before_a_new_member_copies_from_it(
     cluster[2].start();
     cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
     cluster.still();
+    everything_is(&cluster, "newest");
+}
+
+/// The old disk waits for the lost member, and without its vote that member cannot be replaced.
+#[test]
+fn the_status_names_the_way_out_of_an_old_disk_and_a_lost_member() {
+    let mut cluster = start();
+    let old = snapshot(&cluster, 1);
+    cluster[1].restart();
+    cluster.settled(&[0, 1, 2], "healthy");
+    write(&cluster, &[0], "newest", 3);
+    cluster.nodes_mut()[1..].iter_mut().for_each(Node::kill);
+    put_back(&cluster[1], &old);
+    fs::remove_dir_all(cluster[2].data_dir()).unwrap();
+    cluster.nodes_mut()[1..].iter_mut().for_each(Node::start);
+
+    says(&cluster[0], "n2 has an old disk, and too few voters are left");
+    cluster.settled(&[0], "unavailable");
+    says(&cluster[0], "rondo recover --lost n3");
+    rondo(["recover", "--lost", "n3", "--yes", "--endpoint", &cluster[0].url("")]).run().expect(0);
     everything_is(&cluster, "newest");
 }

@@ -42,7 +42,7 @@ enum Health {
     Healthy,
     /// A partition lacks an owner, or a bucket has an N above the number of members.
     Degraded,
-    /// A partition is below its quorum.
+    /// A partition is below its quorum. Owners that wait for a refill do not count.
     Unavailable,
 }
 
@@ -80,7 +80,10 @@ pub(crate) fn checked(
     let set = service.buckets().all();
     let buckets = || set.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
     let named = || buckets().filter(|(name, _)| is_shown(name));
-    let health = health(partitions, &view, buckets().map(|(_, bucket)| bucket));
+    let health = match quorum_check::do_defaults_fail(service, &view, &findings) {
+        true => Health::Unavailable,
+        false => health(partitions, &view, buckets().map(|(_, bucket)| bucket)),
+    };
     let mut cluster = Cluster {
         cluster_id: format!("{:032x}", service.cluster_id().ok_or_else(|| state.not_ready())?),
         health: health.name().into(),
@@ -103,7 +106,11 @@ pub(crate) fn checked(
         members: members(&service.members(), &view, is_failing),
     };
     let of_buckets = quorum_check::check(service, &view, &findings, &is_shown);
-    add_advice(&mut cluster, of_buckets.into_iter().chain(findings.into_values().flat_map(|found| found.advice)));
+    add_advice(&mut cluster, of_buckets.into_iter().chain(findings.values().flat_map(|found| found.advice.clone())));
+    // These members have given their own advice.
+    let waiting = findings.iter().filter(|(_, found)| health == Health::Unavailable && !found.untrusted.is_empty());
+    let waiting = waiting.filter_map(|(node, _)| present(&view, *node));
+    cluster.reasons.extend(waiting.map(|member| format!("{} waits for a refill", member.name)));
     Ok(cluster)
 }
 

@@ -222,7 +222,7 @@ fn obstacle(topology: &Topology, is_down: impl Fn(NodeId) -> bool) -> String {
         .filter_map(|voter| topology.member(*voter).map(|member| member.name.as_str()))
         .collect();
     if 2 * down.len() < topology.voters().len() {
-        return "the voters have not decided yet".into();
+        return "the voters have not decided yet; if that lasts, `rondo status` says what they need".into();
     }
     format!("no majority of the voters is left; start {}, or give them up with `rondo recover`", down.join(", "))
 }

@@ -259,6 +259,7 @@ impl Member {
             installed: self.chain.installation.installed,
             is_given_up: self.is_given_up(),
             are_hints_given_up: self.are_hints_given_up(),
+            lacks_votes: self.chain.decisions.state().lacks_votes,
             upgrade: self.upgrade_status(),
             end: self.end.clone(),
         });

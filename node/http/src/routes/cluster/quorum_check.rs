@@ -47,9 +47,7 @@ pub(crate) fn check(
         let names = groups.entry(Needs::of(service, view, &name, &bucket)).or_default();
         names.extend(is_shown(&name).then_some(name));
     }
-    let members = view.topology().members().iter().map(|member| member.id);
-    let serving = members.filter(|node| is_serving(view, *node) && !service.is_failing(*node));
-    let serving = serving.map(|node| (node, findings.get(&node).map_or(&[][..], |found| &found.untrusted))).collect();
+    let serving = serving(service, view, findings);
     let advise = |(needs, names): (Needs, Vec<String>)| {
         let (count, what) = shortfall(view, needs, &serving)?;
         let buckets = if needs == usual { "buckets with the default N, R and W".into() } else { listed(&names) };
@@ -57,6 +55,22 @@ pub(crate) fn check(
         Some(Check::Quorum.advice(problem, "Too many of their owners are away or lack data. Bring those back"))
     };
     groups.into_iter().filter_map(advise).collect()
+}
+
+/// Whether requests with the default N, R and W must fail in some partition.
+pub(crate) fn do_defaults_fail(service: &Service, view: &View, findings: &BTreeMap<NodeId, Findings>) -> bool {
+    let needs = Needs::of(service, view, "", &service.buckets().defaults());
+    shortfall(view, needs, &serving(service, view, findings)).is_some()
+}
+
+fn serving<'a>(
+    service: &Service,
+    view: &View,
+    findings: &'a BTreeMap<NodeId, Findings>,
+) -> BTreeMap<NodeId, &'a [u16]> {
+    let members = view.topology().members().iter().map(|member| member.id);
+    let serving = members.filter(|node| is_serving(view, *node) && !service.is_failing(*node));
+    serving.map(|node| (node, findings.get(&node).map_or(&[][..], |found| &found.untrusted))).collect()
 }
 
 /// How many partitions lack owners, and for what. `serving` has the members that answer, each with the partitions in

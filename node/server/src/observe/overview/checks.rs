@@ -31,6 +31,8 @@ pub(super) struct Checks {
     hints: Mutex<Standstill<u64>>,
     /// Follows the epoch, the copied bytes, and the number of partitions to remove.
     moves: Mutex<Standstill<(Epoch, u64, usize)>>,
+    /// Follows the epoch while this node lacks votes.
+    votes: Mutex<Standstill<Epoch>>,
     /// The last findings of the other members, and when they were complete. Locked while new ones are collected.
     collected: tokio::sync::Mutex<Option<(Now, BTreeMap<NodeId, Findings>)>>,
 }
@@ -77,6 +79,7 @@ impl Reporter {
             Check::Memory.advice(problem, "Raise its memory limit, or lower the settings that take memory")
         }));
         advice.extend(self.wrong_clock(&this));
+        advice.extend(self.stuck_votes(&view, &this));
         advice.extend(self.stuck_move(&view, &this));
         advice.extend(self.stuck_hints(&view, &this, store.hints_delivered_total));
         advice.extend(self.parts.backups.advice(&this));
@@ -92,6 +95,19 @@ impl Reporter {
         let (seconds, side) = ((error_us as f64 / 1e6).abs(), if error_us > 0 { "ahead of" } else { "behind" });
         let problem = format!("the clock of {this} is {seconds:.0} s {side} the other members");
         Some(Check::Clock.advice(problem, "Synchronise the clocks (NTP). Until then, lifetimes follow most members"))
+    }
+
+    /// An old disk votes again after a decision of the other voters, or of all members. One that is down can prevent both.
+    fn stuck_votes(&self, view: &View, this: &str) -> Option<Advice> {
+        let mark = self.parts.membership.now().lacks_votes.then(|| view.topology().epoch());
+        let stood = self.checks.votes.lock().note(mark, self.parts.clock.now());
+        let down = others(view).filter(|node| view.liveness(*node) == Liveness::Down);
+        let down = Vec::from_iter(down.map(|node| name_of(view, node))).join(",");
+        (stood >= STUCK_AFTER && !down.is_empty()).then(|| {
+            let problem = format!("no member can be replaced: {this} has an old disk, and too few voters are left");
+            let remedy = format!("Start {down}. If their disks are lost for good: rondo recover --lost {down}");
+            Check::Member.advice(problem, remedy)
+        })
     }
 
     fn stuck_hints(&self, view: &View, this: &str, delivered: u64) -> Option<Advice> {
