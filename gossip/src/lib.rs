@@ -55,6 +55,8 @@
 //! - **G23** The voters of the catalogue follow those of the topology, also through a recovery.
 //!   The catalogue also recovers, with the agreement of all members, if most of its voters lack votes (G14).
 //! - **G24** The catalogue replaces the registries only after it has the entries of every member.
+//! - **G25** If most voters get old disks and no member tells them, the chain branches. All members end with the entries of one
+//!   branch, and with the generations and revocations of both (`node/server/src/catalogue/amendments.rs`).
 
 pub mod bootstrap;
 mod consensus;

@@ -33,6 +33,8 @@ impl ClusterVersion {
     pub const EXACT_WRITES: Self = Self(8);
     /// Release 0.3.0: a node that starts asks the members for the time.
     pub const CONFIRMED_TIME: Self = Self(8);
+    /// Release 0.3.0: the catalogue remembers the tokens that were revoked or replaced.
+    pub const ENDED_TOKENS: Self = Self(8);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

@@ -1,4 +1,4 @@
-//! The catalogue: bucket properties and access tokens, as the voters have decided them (G21 to G24).
+//! The catalogue: bucket properties and access tokens, as the voters have decided them (G21 to G25).
 //!
 //! It is a second chain of [`Decisions`], so a change moves no partition and waits for none. The decided values are
 //! [`Edition`]s. Any member proposes the edits of its clients.
@@ -23,7 +23,7 @@ use rondo_ring::{Epoch, NodeId, Random, Topology};
 
 use crate::consensus::decisions::{self, AcceptorState, Decided, Decisions};
 use crate::records::registry::{Entry, Registry};
-pub use edition::{Base, Edition, Entries, Table, Writes};
+pub use edition::{Amended, Base, Edition, Entries, Table, Writes};
 use edits::Edits;
 pub use edits::{Edit, EditError, Edited};
 use fetch::Fetch;
@@ -194,6 +194,9 @@ impl Catalogue {
         }
         match answer {
             Known(edition) if self.lacks_base(&edition) => self.begin_fetch(from, edition, now),
+            Known(edition) if edition.position() == self.known().position() && edition != *self.known() => {
+                self.upkeep.forked_at = Some(edition.position());
+            }
             // Two recoveries that refuse each other do so in the topology too, which reports them.
             answer => _ = self.learning(|decisions| decisions.reply(from, request, answer, now)),
         }

@@ -1,4 +1,4 @@
-//! G21 to G24: the catalogues of five members, on a network that loses, delays and reorders messages.
+//! G21 to G25: the catalogues of five members, on a network that loses, delays and reorders messages.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -239,5 +239,24 @@ fn the_members_go_on_after_most_voters_had_old_disks() {
         world.edited(4).unwrap();
         assert_eq!(world.entries(4)["log"], " 1 2");
         assert_eq!(world.nodes[4].state().known.epoch().recovery(), u16::from(2 * old_disks > voters.len()));
+    }
+}
+
+/// G25. Branches of similar lengths have their bases at the same positions.
+#[test]
+fn the_members_agree_again_after_old_disks_have_decided_a_second_time() {
+    for (first, second) in [(1, 1), (2, 5), (5, 2), (7, 7), (7, 8), (8, 7), (7, 45)] {
+        let mut world = World::new(1, ClusterVersion::CATALOGUE);
+        let snapshots = World::new(2, ClusterVersion::CATALOGUE).nodes;
+        (0..first).for_each(|_| drop(world.edited(0).unwrap()));
+        world.run(40);
+        world.nodes.splice(1.., snapshots.into_iter().skip(1));
+        world.cut = [id(0)].into();
+        (0..second).for_each(|_| drop(world.edited(1).unwrap()));
+        world.cut.clear();
+        // A node that starts asks the others for their editions.
+        world.packets.push((id(0), id(1), Request::Decision(rondo_gossip::decisions::Request::Ask), None));
+        world.run(400);
+        (1..NODES).for_each(|node| assert_eq!(world.entries(node), world.entries(0), "{first} and {second} edits"));
     }
 }

@@ -1,6 +1,7 @@
 //! Bucket properties and access tokens, as this node applies and changes them.
 
 pub(crate) mod access;
+pub(crate) mod amendments;
 pub(crate) mod bucket_change;
 pub(crate) mod buckets;
 pub(crate) mod late_writes;

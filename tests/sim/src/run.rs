@@ -137,6 +137,9 @@ impl World {
         if self.setup.splits_registries {
             self.split_registries().await;
         }
+        if self.setup.forks_catalogue {
+            self.fork_catalogue().await;
+        }
         self.reset_time();
     }
 

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rondo_tests::{Cluster, Node, copy_directory, eventually, for_a_while, holds, request, rondo};
+use serde_json::json;
 
 use crate::membership::checks::says;
 
@@ -177,4 +178,44 @@ fn the_status_names_the_way_out_of_an_old_disk_and_a_lost_member() {
     says(&cluster[0], "rondo recover --lost n3");
     rondo(["recover", "--lost", "n3", "--yes", "--endpoint", &cluster[0].url("")]).run().expect(0);
     everything_is(&cluster, "newest");
+}
+
+/// Two old disks decide more changes of the catalogue than they have forgotten, while the intact member is away.
+#[test]
+fn a_mode_and_a_revocation_outlast_two_old_disks() {
+    let mut cluster = start();
+    let token = json!({"name": "leaked", "scopes": ["read"], "buckets": ["*"]});
+    request("POST", &cluster[0].url("/v1/tokens")).body(token.to_string()).send().expect(201);
+    write(&cluster, &[0], "value", 3);
+    cluster.nodes_mut().iter_mut().for_each(Node::kill);
+    let copies = [1, 2].map(|node| (node, cluster.directory().join(format!("snapshot-{node}"))));
+    copies.iter().for_each(|(node, copy)| copy_directory(cluster[*node].data_dir(), copy));
+    cluster.start_missing();
+    request("DELETE", &cluster[0].url("/v1/tokens/leaked")).send().expect(204);
+    cluster[0].set_bucket("carts", &json!({"conflict": "merge"})).expect(200);
+    cluster[0].object("PUT", "carts", "ann").header("Content-Type", "application/json").body("{}").send().expect(204);
+    cluster.nodes_mut().iter_mut().for_each(Node::kill);
+    copies.iter().for_each(|(node, copy)| put_back(&cluster[*node], copy));
+    cluster.nodes_mut()[1..].iter_mut().for_each(Node::start);
+    for ttl in 1..10 {
+        eventually(SOON, "a change without the intact member", || {
+            let set = cluster[1].set_bucket("other", &json!({"ttl": ttl}));
+            holds(set.status == 200, || set.text())
+        });
+    }
+
+    eventually(2 * SOON, "the document, and no token", || {
+        // A node exits if it hears of its own later start only while it serves.
+        for node in cluster.nodes_mut() {
+            if !node.is_running() {
+                node.start();
+            }
+        }
+        cluster.nodes().iter().try_for_each(|node| {
+            let tokens = request("GET", &node.url("/v1/tokens")).try_send()?.text();
+            let cart = node.object("GET", "carts", "ann").r(3).try_send()?;
+            holds(cart.status == 200 && !tokens.contains("leaked"), || tokens + &cart.text())
+        })
+    });
+    everything_is(&cluster, "value");
 }

@@ -106,11 +106,22 @@ impl Edition {
         Table { edition: self, base }
     }
 
+    /// Whether this edition is the earlier one, or is known to descend from it. Positions do not show that: voters with old
+    /// disks can decide a second time (G25).
+    pub fn follows(&self, earlier: &Self) -> bool {
+        earlier.proposals.first().is_none_or(|last| self.proposals.contains(last))
+    }
+
+    /// Whether the proposer of this edition knew a later topology.
+    pub fn is_ahead_of(&self, topology: &Topology) -> bool {
+        self.topology > topology.epoch()
+    }
+
     /// The names whose values may differ from those of an earlier edition. `None` if this one does not reach back so far.
     pub fn changed_since(&self, earlier: &Self) -> Option<Vec<&str>> {
-        let follows =
+        let reaches_back =
             earlier.recovery_id() == self.recovery_id() && (self.base.epoch..=self.epoch).contains(&earlier.epoch);
-        follows.then(|| self.recent.keys().map(String::as_str).collect())
+        (reaches_back && self.follows(earlier)).then(|| self.recent.keys().map(String::as_str).collect())
     }
 
     /// Whether the proposal with this id became the successor of the edition `after`. `None` if that is too long ago.
@@ -184,6 +195,28 @@ impl Entries for Table<'_> {
     fn count(&self) -> usize {
         let (base, recent) = (&self.base.entries, &self.edition.recent);
         base.len() + recent.values().flatten().count() - recent.keys().filter(|name| base.contains_key(*name)).count()
+    }
+
+    fn are_decided(&self) -> bool {
+        true
+    }
+}
+
+/// Entries with changes that are not decided. `None` removes an entry.
+#[derive(Clone, Copy, Debug)]
+pub struct Amended<'a>(pub Table<'a>, pub &'a BTreeMap<String, Option<String>>);
+
+impl Entries for Amended<'_> {
+    fn value(&self, name: &str) -> Option<&str> {
+        self.1.get(name).map_or_else(|| self.0.value(name), Option::as_deref)
+    }
+
+    fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        changed(self.0.values(), self.1)
+    }
+
+    fn starting_with(&self, prefix: &'static str) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        Box::new(changed(self.0.starting_with(prefix), self.1).filter(move |(name, _)| name.starts_with(prefix)))
     }
 
     fn are_decided(&self) -> bool {

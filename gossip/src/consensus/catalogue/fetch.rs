@@ -35,7 +35,9 @@ impl Catalogue {
     pub(super) fn lacks_base(&self, edition: &Edition) -> bool {
         let known = self.known().position();
         let is_later = edition.position().compare(known).is_ok_and(|order| order.is_gt());
-        is_later && !edition.rests_on(&self.base) && edition.base != known
+        let has_position = edition.rests_on(&self.base) || edition.base == known;
+        // On another branch, the same position has other entries.
+        is_later && !(has_position && edition.follows(self.known()))
     }
 
     pub(super) fn begin_fetch(&mut self, from: NodeId, edition: Edition, now: Duration) {

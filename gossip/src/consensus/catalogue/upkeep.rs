@@ -25,6 +25,8 @@ pub(super) struct Upkeep {
     stalled: Option<(Epoch, Duration)>,
     /// The voters that have said so, and after which edition.
     without_votes: Option<(Position, BTreeSet<NodeId>)>,
+    /// A position at which a member knows another edition. Only a further decision makes them equal (G25).
+    pub(super) forked_at: Option<Position>,
 }
 
 impl Catalogue {
@@ -91,7 +93,9 @@ impl Catalogue {
         if !situation.is_serving || self.decisions.is_proposing() || self.edits.are_proposed() {
             return;
         }
-        let is_due = is_stalled || has_registries || is_driver && self.known().lags_behind(situation.topology);
+        let is_forked = self.upkeep.forked_at == Some(self.known().position());
+        let is_due =
+            is_stalled || is_forked || has_registries || is_driver && self.known().lags_behind(situation.topology);
         if self.needs_recovery(situation) {
             self.recover(situation, now);
         } else if is_due && self.has_live_majority(situation) {

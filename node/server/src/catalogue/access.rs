@@ -2,6 +2,8 @@
 //!
 //! The entries have numbers for names, and a new token takes the place of a revoked one.
 
+pub(crate) mod revocations;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -357,7 +359,7 @@ impl TokenChange {
 
 /// Whether the entry with this name is about access tokens, and not a bucket.
 pub(crate) fn is_token(entry: &str) -> bool {
-    entry.starts_with(ENTRY) || entry == REVOKED
+    entry.starts_with(ENTRY) || entry == REVOKED || entry == revocations::ENDED
 }
 
 fn tokens_in(entries: &dyn Entries) -> impl Iterator<Item = (&str, &str)> {

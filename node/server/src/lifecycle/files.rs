@@ -4,12 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use rondo_gossip::bootstrap::Admission;
-use rondo_gossip::catalogue::{Base, Edition};
+use rondo_gossip::catalogue::{Amended, Base, Edition};
 use rondo_gossip::decisions::{AcceptorState, Decided};
 use rondo_gossip::{Entry, Founding, FoundingState, NodeInfo};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
 use tokio::sync::mpsc;
+
+use crate::catalogue::amendments::Amendments;
 
 pub(crate) const FOUNDING: &str = "cluster.json";
 const TOPOLOGY: &str = "topology.json";
@@ -19,6 +21,7 @@ pub(crate) const MEMBERS: &str = "members.json";
 const REGISTRY: &str = "buckets.json";
 const CATALOGUE: &str = "catalogue.json";
 const CATALOGUE_BASE: &str = "catalogue-base.json";
+const AMENDMENTS: &str = "catalogue-amendments.json";
 const ADDRESSES: &str = "addresses.json";
 
 /// The cluster's files in a data directory.
@@ -37,6 +40,14 @@ pub(crate) struct Files {
 pub(crate) struct StoredCatalogue {
     pub(crate) votes: AcceptorState<Edition>,
     pub(crate) base: Arc<Base>,
+    pub(crate) amendments: Amendments,
+}
+
+impl StoredCatalogue {
+    /// The entries that this node puts into force.
+    pub(crate) fn entries(&self) -> Amended<'_> {
+        Amended(self.votes.known.table(&self.base), &self.amendments)
+    }
 }
 
 /// The addresses on which this process listens, for scripts that start it with port 0.
@@ -218,7 +229,13 @@ impl Files {
             let reason = format!("it is missing, or older than {CATALOGUE}");
             return Err(DirectoryError::Damaged { path: self.directory.path().join(CATALOGUE_BASE), reason });
         }
-        Ok(Some(StoredCatalogue { votes, base: Arc::new(base) }))
+        let amendments = self.directory.get_record(AMENDMENTS)?.unwrap_or_default();
+        Ok(Some(StoredCatalogue { votes, base: Arc::new(base), amendments }))
+    }
+
+    /// Stores the amendments durably. They come before the edition that needs them.
+    pub(crate) fn save_amendments(&self, amendments: &Amendments) -> Result<(), DirectoryError> {
+        self.directory.put_record(AMENDMENTS, amendments)
     }
 
     /// Stores a new base durably, with the first votes that need it.

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use rondo_gossip::Message;
 use rondo_gossip::catalogue::{Answer, Base, Catalogue, Edit, Edited, Edition, Entries, Request, Situation, Writes};
 use rondo_gossip::decisions::{self, AcceptorState, Decided};
+use rondo_ring::topology::Role;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId};
-use rondo_simulation::mutant;
+use rondo_simulation::{mutant, reached};
 use rondo_storage::store::EarlierWrites;
 use tokio::sync::oneshot;
 
@@ -19,11 +20,14 @@ use super::member::Member;
 use super::task::random_id;
 use super::{Membership, MembershipEvent};
 use crate::BucketError;
+use crate::catalogue::amendments::{self, Amendments};
 use crate::catalogue::buckets::is_linearizable;
 use crate::lifecycle::files::StoredCatalogue;
 
 /// Time limit for an edit. Only an edit of the registry can take so long, on a disk that hangs.
 const EDIT_MAX: Duration = Duration::from_secs(13);
+/// Interval at which a node proposes its amendments.
+const AMEND_INTERVAL: Duration = Duration::from_secs(2);
 
 type Apply = Box<dyn FnMut(&dyn Entries) -> Writes + Send>;
 
@@ -75,6 +79,7 @@ pub(super) struct CatalogueChain {
     revoked: Epoch,
     /// The writes that began before the fences of the buckets were in force.
     before_fences: Option<EarlierWrites>,
+    next_amendment: Duration,
 }
 
 impl CatalogueChain {
@@ -85,6 +90,33 @@ impl CatalogueChain {
     /// Whether the latest edition that this node has heard of is in force.
     pub(super) fn is_up_to_date(&self) -> bool {
         !self.machine.is_fetching() && self.in_force().map(Edition::epoch) == Some(self.machine.state().known.epoch())
+    }
+
+    /// What the latest edition lacks of the entries in force (G25).
+    fn amendments(&self) -> Amendments {
+        let Some(durable) = self.writes.durable.as_ref().filter(|_| self.is_complete()) else {
+            return Amendments::new();
+        };
+        let follows = durable.amendments.is_empty() && self.machine.state().known.follows(&durable.votes.known);
+        if follows || mutant("amends no catalogue") {
+            return Amendments::new();
+        }
+        amendments::between(&durable.entries(), &self.machine.table()).into_iter().collect()
+    }
+
+    fn propose_amendments(&mut self, now: Duration) {
+        let is_due = |durable: &&StoredCatalogue| !durable.amendments.is_empty() && now >= self.next_amendment;
+        let Some(durable) = self.writes.durable.as_ref().filter(is_due).cloned() else { return };
+        tracing::warn!(
+            entries = durable.amendments.len(),
+            "the voters have forgotten modes or revocations: proposing them again"
+        );
+        reached("amendments proposed");
+        let apply = Box::new(move |entries: &dyn Entries| {
+            amendments::between(&durable.entries(), entries).into_iter().take(amendments::PROPOSED_MAX).collect()
+        });
+        self.machine.edit(Box::new(PendingEdit { apply, reply: oneshot::channel().0 }), now);
+        self.next_amendment = now + AMEND_INTERVAL;
     }
 
     /// Whether the catalogue has replaced the registry on this node.
@@ -101,19 +133,20 @@ impl Member {
         if is_early || self.catalogue.is_some() || mutant("gossips the catalogue") {
             return;
         }
-        let StoredCatalogue { votes, base } = durable.clone().unwrap_or_else(|| {
+        let StoredCatalogue { votes, base, .. } = durable.clone().unwrap_or_else(|| {
             let founded =
                 self.founding.topology().expect("invariant: no node accepts a founding without a valid topology");
             // An old copy of the disk may be from before the first vote.
             let lacks_votes = self.chain.decisions.state().lacks_votes;
             let votes = AcceptorState { lacks_votes, ..AcceptorState::new(Edition::first(&founded)) };
-            StoredCatalogue { votes, base: Arc::new(Base::default()) }
+            StoredCatalogue { votes, base: Arc::new(Base::default()), amendments: Amendments::new() }
         });
         self.catalogue = Some(CatalogueChain {
             machine: Catalogue::new(self.task.this.id, votes, base, is_linearizable, random_id() as u64),
             writes: durable::Writes::new(durable),
             revoked: Epoch(0),
             before_fences: None,
+            next_amendment: Duration::ZERO,
         });
         self.put_catalogue_in_force(None);
         self.store::<StoredCatalogue>();
@@ -136,6 +169,11 @@ impl Member {
         let Some(catalogue) = &mut self.catalogue else { return };
         // With a disk that fails, this node cannot vote.
         situation.down.extend((self.task.now() < catalogue.writes.paused_until).then_some(self.task.this.id));
+        // Members that were given up may have gone on by themselves. Their branch does not count.
+        let is_member = topology.member(self.task.this.id).is_some_and(|member| member.role != Role::Lost);
+        if self.serving && is_member && !catalogue.machine.state().known.is_ahead_of(topology) {
+            catalogue.propose_amendments(self.task.now());
+        }
         let requests = catalogue.machine.tick(&situation, self.task.now());
         let known = &catalogue.machine.state().known;
         if known.is_complete() && std::mem::replace(&mut catalogue.revoked, known.epoch()) != known.epoch() {
@@ -193,7 +231,7 @@ impl Member {
     fn put_catalogue_in_force(&mut self, before: Option<Edition>) {
         let Some(catalogue) = self.catalogue.as_mut().filter(|catalogue| catalogue.is_complete()) else { return };
         let Some(durable) = &catalogue.writes.durable else { return };
-        let table = durable.votes.known.table(&durable.base);
+        let table = durable.entries();
         match before.and_then(|before| durable.votes.known.changed_since(&before)) {
             Some(names) => self.task.buckets.change(&table, &names, &self.task.store),
             None => self.task.buckets.take(&table, &self.task.store),
@@ -217,10 +255,16 @@ impl Durable<Member> for StoredCatalogue {
         if writes.durable.as_ref().is_some_and(|durable| durable.votes == *machine.state()) {
             return None;
         }
-        let state = Self { votes: machine.state().clone(), base: machine.base().clone() };
+        let state =
+            Self { votes: machine.state().clone(), base: machine.base().clone(), amendments: catalogue.amendments() };
+        let has_amendments = writes.durable.as_ref().is_none_or(|durable| durable.amendments == state.amendments);
         let is_first_base = || *state.base == Base::default();
-        let has_base = catalogue.in_force().map_or_else(is_first_base, |edition| edition.rests_on(&state.base));
+        let has_base =
+            writes.durable.as_ref().map_or_else(is_first_base, |durable| Arc::ptr_eq(&durable.base, &state.base));
         Some(Box::new(move |files| {
+            if !has_amendments {
+                files.save_amendments(&state.amendments)?;
+            }
             if !has_base {
                 files.save_catalogue_base(&state)?;
             }
@@ -229,7 +273,7 @@ impl Durable<Member> for StoredCatalogue {
     }
 
     fn on_stored(member: &mut Member, before: Option<Self>) {
-        let before = before.map(|before| before.votes.known);
+        let before = before.filter(|before| before.amendments.is_empty()).map(|before| before.votes.known);
         if member.catalogue.as_ref().and_then(CatalogueChain::in_force) != before.as_ref() {
             member.put_catalogue_in_force(before.filter(Edition::is_complete));
         }

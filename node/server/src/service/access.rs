@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use rondo_config::AccessToken;
+use rondo_ring::ClusterVersion;
 use rondo_storage::store::Store;
 
 use crate::BucketError;
-use crate::catalogue::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused};
+use crate::catalogue::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused, revocations};
 use crate::membership::Membership;
 use crate::observe::audit::{AuditEntry, AuditLog};
 use crate::time::Clock;
@@ -70,10 +71,13 @@ impl Access {
     }
 
     async fn change(&self, change: TokenChange) -> Result<bool, BucketError> {
-        self.membership.now().view.as_ref().ok_or(BucketError::NotServing)?;
+        let version = self.membership.now().view.as_ref().ok_or(BucketError::NotServing)?.cluster_version();
         let random = rondo_host::random();
         let edited = self.membership.edit(move |entries, writes| {
             *writes = change.entries(entries, random)?;
+            if version >= ClusterVersion::ENDED_TOKENS {
+                revocations::note(entries, writes);
+            }
             Ok(!writes.is_empty())
         });
         Ok(edited.await?.0)

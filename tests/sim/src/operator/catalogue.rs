@@ -6,6 +6,7 @@ use std::time::Duration;
 use rondo_config::AccessToken;
 use rondo_host::simulated;
 use rondo_server::{BucketError, Grant, Scope, Service};
+use rondo_storage::engine::memory::CrashLoss;
 use serde_json::{Value, json};
 
 use crate::history::At;
@@ -155,17 +156,47 @@ impl World {
             let ahead_us = AHEAD_US * node as i64;
             self.nodes[node].wall.jump(ahead_us);
             let assignment = Assignment { value: value.clone(), began: At::ZERO, acknowledged: Some(At::ZERO) };
-            self.ask(
-                node,
-                move |service| async move { subject.set(&service, value).await },
-                move |_, is_set| assert!(is_set, "{subject:?} is not set"),
-            );
-            self.run_until(Duration::from_millis(500), |_| false).await;
+            self.set_and_wait(node, subject, value).await;
             self.nodes[node].wall.jump(-ahead_us);
             if subject != bucket("ttl") {
                 self.catalogue.0.insert(subject, vec![assignment]);
             }
         }
+    }
+
+    /// All nodes but the first go back to disks from before a revocation and a change of a mode, and decide on other changes
+    /// without it. The first one returns, and crashes once more while it learns of them.
+    pub(crate) async fn fork_catalogue(&mut self) {
+        let (token, mode) = (Subject::Token(9), Subject::Field("forked", "mode"));
+        self.set_and_wait(0, token, json!(true)).await;
+        let snapshots: Vec<_> = self.nodes.iter().map(|node| node.disk.snapshot()).collect();
+        for (subject, value) in [(token, json!(false)), (mode, json!("linearizable"))] {
+            self.set_and_wait(0, subject, value.clone()).await;
+            self.catalogue.0.insert(subject, vec![Assignment { value, began: At::ZERO, acknowledged: Some(At::ZERO) }]);
+        }
+        (0..self.nodes.len()).for_each(|node| self.crash(node, CrashLoss::Process));
+        for (node, snapshot) in snapshots.into_iter().enumerate().skip(1) {
+            self.nodes[node].disk = snapshot;
+            self.start(node);
+        }
+        self.run_until(Duration::from_secs(15), |_| false).await;
+        for ttl in 1..=self.setup.seed % 6 {
+            self.set_and_wait(1, Subject::Field("other", "ttl"), ttl.into()).await;
+        }
+        for lives in [self.random.duration(Duration::ZERO, Duration::from_millis(200)), Duration::from_secs(30)] {
+            self.crash(0, CrashLoss::Process);
+            self.start(0);
+            self.run_until(lives, |_| false).await;
+        }
+    }
+
+    async fn set_and_wait(&mut self, node: usize, subject: Subject, value: Value) {
+        self.ask(
+            node,
+            move |service| async move { subject.set(&service, value).await },
+            move |_, is_set| assert!(is_set, "{subject:?} is not set"),
+        );
+        self.run_until(Duration::from_millis(500), |_| false).await;
     }
 
     /// Gives this many new buckets a property, and resets each before the next.

@@ -58,6 +58,7 @@ pub fn fixed(seed: u64) -> Setup {
         reads_back: 0,
         changes_catalogue: false,
         splits_registries: false,
+        forks_catalogue: false,
         resets: 0,
         races: None,
         workload: None,

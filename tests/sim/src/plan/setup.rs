@@ -56,6 +56,8 @@ pub struct Setup {
     pub changes_catalogue: bool,
     /// Whether the members disagree about a bucket and a token before their upgrade.
     pub splits_registries: bool,
+    /// Whether old disks have begun a second branch of the catalogue before the run.
+    pub forks_catalogue: bool,
     /// Number of further buckets that get a property and are reset, one after the other.
     pub resets: u32,
     /// Mean time between two new buckets whose mode changes while a client writes to them.

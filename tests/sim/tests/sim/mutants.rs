@@ -115,6 +115,7 @@ mutants! {
     takes_over_the_latest_mode: "takes over the latest mode", split_registries 0, catalogue::NAME;
     takes_over_no_revocation: "takes over no revocation", split_registries 0, catalogue::NAME;
     follows_the_earlier_clock: "follows the earlier clock", starting_clocks 0, contract::NAME;
+    amends_no_catalogue: "amends no catalogue", forked_catalogue 4, catalogue::NAME;
     awaits_earlier_refills: "awaits earlier refills", two_damages 0, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 0, moves::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
@@ -155,4 +156,12 @@ fn a_member_that_was_given_up_brings_nothing_back() {
         let report = run(Setup { mutant: "gives up majorities", ..scenes::removal_of_an_only_owner(seed) });
         assert!(report.violations.iter().any(|it| it.invariant == acknowledged::NAME), "{}", report.complaint());
     }
+}
+
+/// The seeds make the second branch shorter than the first, as long, and longer.
+#[test]
+fn either_branch_of_the_catalogue_ends_with_the_modes_and_revocations_of_both() {
+    let summary = rondo_sim::many::run_all((2..6).map(scenes::forked_catalogue), |_| {});
+    summary.check(&["reads answered"]);
+    assert!(summary.happened.contains_key("amendments proposed"), "{summary:?}");
 }

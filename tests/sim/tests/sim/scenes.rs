@@ -297,6 +297,10 @@ pub(crate) fn split_registries(seed: u64) -> Setup {
     Setup { clients: 1, splits_registries: true, upgrade: kinds::upgrading(0).upgrade, ..quiet(seed, 3, (3, 3), 4) }
 }
 
+pub(crate) fn forked_catalogue(seed: u64) -> Setup {
+    Setup { clients: 1, forks_catalogue: true, ..quiet(seed, 3, (3, 3), 2) }
+}
+
 pub(crate) fn two_damages(seed: u64) -> Setup {
     with_changes(Setup { think: ms(100), deletes: 0, ..quiet(seed, 5, (3, 12), 15) }, &[TwoDamages], 0)
 }
