@@ -196,7 +196,7 @@ impl Topology {
         &self.voters
     }
 
-    /// All members, sorted by id. Members that leave or were lost are included as long as they own a partition.
+    /// All members, sorted by id. Members that leave or were lost are included at least while they own a partition.
     pub fn members(&self) -> &[TopologyMember] {
         &self.members
     }

@@ -86,9 +86,12 @@ impl Topology {
             new.begin_resize(facts);
         }
         new.begin_moves(facts);
-        // A member that leaves must know that it was asked to, and not removed, before it is none any more.
+        // A member that leaves must know that it was asked to, and not removed, before it is none any more. One that is
+        // down stays until it returns or is removed, because its hints may be the only copies of writes.
         let knows = |id: &NodeId| self.has_role(*id, Role::Leaving) && facts.have_installed(&[*id], self.epoch);
-        new.release_members(|member| member.role == Role::Lost || facts.down.contains(&member.id) || knows(&member.id));
+        new.release_members(|member| {
+            member.role == Role::Lost || !facts.down.contains(&member.id) && knows(&member.id)
+        });
         if new == *self {
             return None;
         }

@@ -54,7 +54,7 @@ pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of th
 pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
 /// A watcher may lack the writes before a `gap` (docs/api.md, "Watching a bucket").
 pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");
-/// Moves, hints and reaping wait for a member that stays away (docs/deletes.md, docs/membership.md).
+/// Moves, leaves, hints and reaping wait for a member that stays away (docs/deletes.md, docs/membership.md).
 pub(crate) const ABSENT_MEMBER: Exclusion = Exclusion("excused: work waits for an absent member");
 /// A deleted key that remembers requests stays until the clocks have passed their times (docs/deletes.md).
 pub(crate) const REAPING_WAITS: Exclusion = Exclusion("excused: reaping waits for a wrong clock");

@@ -65,6 +65,17 @@ fn a_leaver_is_a_member_until_it_owns_nothing() {
 }
 
 #[test]
+fn a_leaver_that_is_down_is_a_member_until_it_is_removed() {
+    let leaving = after(&cluster(5, 16), &[Change::Leave(node(2))], &[]);
+    let before_release = settle(leaving).into_iter().rfind(|topology| topology.member(node(2)).is_some());
+    let next = |now: &Topology| now.advance(&Facts { down: [node(2)].into(), ..all_done(now) });
+    let waiting = std::iter::successors(before_release, next).last().unwrap();
+    assert!(waiting.next().is_none(), "it owns nothing");
+    assert_eq!(waiting.member(node(2)).map(|member| member.role), Some(Role::Leaving));
+    assert_eq!(after(&waiting, &[Change::Remove(node(2))], &[2]).member(node(2)), None);
+}
+
+#[test]
 fn a_replacement_gets_the_places_of_the_lost_member() {
     let start = cluster(5, 64);
     let by = TopologyMember { name: "n2".into(), ..member(7, "here") };

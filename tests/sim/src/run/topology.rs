@@ -107,7 +107,10 @@ impl World {
     fn leaving(&self) -> Vec<usize> {
         let is_blocked = self.topology().next().is_some() && self.stuck().is_empty();
         let leaving = self.topology().members().iter().filter(|member| member.role != Role::Normal && !is_blocked);
-        leaving.map(|member| self.index_of(member.id)).collect()
+        let is_away = |id| self.nodes[self.index_of(id)].presence == Presence::Away;
+        let due =
+            leaving.filter(|it| !exclusions::ABSENT_MEMBER.applies_if(it.role == Role::Leaving && is_away(it.id)));
+        due.map(|member| self.index_of(member.id)).collect()
     }
 
     /// Returns the partitions of which a node holds rows although it does not own them. `is_excused` says whether it may
