@@ -143,6 +143,8 @@ pub struct Settings {
     pub backup_encrypt_to: Option<String>,
     /// Hours without a complete backup after which `rondo status` and an alert say so. 0: the cluster needs no backups.
     pub backup_age_hours: u32,
+    /// Members whose disks were restored from snapshots, each as `NAME:LABEL`, 64 at most. Each restore needs a new label.
+    pub restored: Vec<String>,
     /// Allows listening beyond loopback without TLS, and without access tokens.
     pub insecure: bool,
     /// Origins whose web pages may use this node from a browser, such as `https://shop.example`, 64 at most. `*` allows
@@ -208,6 +210,7 @@ impl Default for Settings {
             backup_target: None,
             backup_encrypt_to: None,
             backup_age_hours: 26,
+            restored: Vec::new(),
             insecure: false,
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
@@ -298,6 +301,10 @@ impl Settings {
                 add_invalid(invalid, key, "1 to 64 of A-Z a-z 0-9 . _ - are allowed");
             }
         }
+        let is_valid = |entry: &str| entry.split_once(':').is_some_and(|(name, label)| is_name(name) && is_name(label));
+        if !self.restored.iter().all(|entry| is_valid(entry)) {
+            add_invalid(invalid, "restored", "a member's name and a label are needed, such as n2:2026-05-17");
+        }
         if self.data_dir.as_os_str().is_empty() {
             add_invalid(invalid, "data_dir", "a directory is needed");
         }
@@ -316,8 +323,12 @@ impl Settings {
         if self.bootstrap_expect.is_some_and(|k| !(1..=64).contains(&k)) {
             add_invalid(invalid, "bootstrap_expect", "1 to 64 is allowed");
         }
-        let lists =
-            [("seeds", &self.seeds), ("cors_origins", &self.cors_origins), ("allowed_hosts", &self.allowed_hosts)];
+        let lists = [
+            ("seeds", &self.seeds),
+            ("cors_origins", &self.cors_origins),
+            ("allowed_hosts", &self.allowed_hosts),
+            ("restored", &self.restored),
+        ];
         for (key, list) in lists {
             if list.len() > 64 {
                 add_invalid(invalid, key, "at most 64 are allowed");

@@ -34,6 +34,7 @@ image:
 imagePullSecrets: []
 
 # Settings of the nodes, as in rondo.toml: docs/configuration.md lists them. Example: {n: 5, disk: {hint_bytes: 1073741824}}
+# Before a pod starts on a snapshot of its volume, name it with a new label: {restored: ["rondo-1:2026-05-17"]}
 config:
   log: {format: json}
   # The network policy below limits who can connect. Clients need tokens in any case, but Prometheus does not.

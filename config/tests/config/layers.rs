@@ -226,3 +226,11 @@ fn the_shipped_file_shows_every_default() {
 fn starts_a_key(text: &str) -> bool {
     text.split(" = ").next().is_some_and(|key| key.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_')))
 }
+
+#[test]
+fn a_restore_needs_a_member_and_a_label() {
+    assert_eq!(given("", &[("RONDO_RESTORED", "n1:may,n2:may")], &[]).load().settings.restored.len(), 2);
+    for wrong in ["true", "n1", "n1:", ":may"] {
+        assert!(given("", &[("RONDO_RESTORED", wrong)], &[]).errors()[0].contains("a label"), "{wrong}");
+    }
+}

@@ -10,4 +10,5 @@ pub(crate) mod join;
 pub mod memory;
 pub mod panics;
 pub(crate) mod reexec;
+pub(crate) mod restores;
 pub(crate) mod start;

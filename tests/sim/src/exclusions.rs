@@ -80,8 +80,9 @@ pub(crate) const LOSS_DURING_A_MOVE: Exclusion = Exclusion("not tried: a lost me
 pub(crate) const PARTIAL_RESTORE: Exclusion = Exclusion("not tried: a restore of some disks");
 /// Nodes are split into sides in one way at a time. Only a flapping link adds to that (the same section).
 pub(crate) const SECOND_PARTITION: Exclusion = Exclusion("not tried: two network partitions at once");
-/// With registers, an old disk starts only while it can reach all members (docs/linearizable.md, "Limits").
-pub(crate) const OLD_DISK_ALONE: Exclusion = Exclusion("not tried: an old disk with registers out of reach");
+/// With registers, an old disk starts only while it can reach all members, or with the setting `restored`
+/// (docs/linearizable.md, "Limits").
+pub(crate) const OLD_DISK_ALONE: Exclusion = Exclusion("not tried: an undeclared old disk with registers out of reach");
 /// Resizes, registers and mixed runs draw no losses if a key may have a single owner (docs/consistency.md, "N, R and W").
 pub(crate) const SINGLE_OWNER: Exclusion = Exclusion("not tried: losses with N=1");
 /// Buckets and tokens do not change below the cluster version of the catalogue (docs/upgrading.md).

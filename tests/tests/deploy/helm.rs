@@ -189,10 +189,11 @@ fn values_do_what_their_names_say() {
     let settings = ["config.disk.hint_bytes=1073741824", "config.gossip.suspect_phi=9", "config.n=5", "replicaCount=5"];
     let monitored =
         ["serviceMonitor.enabled=true", "dashboard.enabled=true", "existingSecret=mine", "backup.enabled=true"];
-    let all = rendered("rondo", &[&settings[..], &monitored].concat());
+    let all = rendered("rondo", &[&settings[..], &monitored, &["config.restored={rondo-1:may,rondo-2:may}"]].concat());
     let pod = Pod::of(&serde_yaml_ng::to_value(&all["StatefulSet rondo"]).unwrap(), 0, "shop", &[]);
     let variable = |name: &str| pod.variable(name).unwrap().to_string();
     assert_eq!(variable("RONDO_DISK__HINT_BYTES"), "1073741824", "a large number keeps its digits");
+    assert_eq!(variable("RONDO_RESTORED"), "rondo-1:may,rondo-2:may");
     assert_eq!((variable("RONDO_GOSSIP__SUSPECT_PHI"), variable("RONDO_N")), ("9".into(), "5".into()));
     assert_eq!(all["PodDisruptionBudget rondo"]["spec"]["maxUnavailable"], 1, "a running cluster may have another N");
     assert!(!secrets_job(&all).contains(&"--cluster"));

@@ -219,3 +219,32 @@ fn a_mode_and_a_revocation_outlast_two_old_disks() {
     });
     everything_is(&cluster, "value");
 }
+
+/// The only member that has seen the later state of the disk is away.
+#[test]
+fn a_disk_that_is_declared_as_restored_is_no_vote_until_it_is_refilled() {
+    let take = |node: &Node| node.object("PUT", "locks", "door").header("If-None-Match", "*").body("mine").send();
+    let mut cluster = start();
+    cluster.make_linearizable("locks");
+    write(&cluster, &[0], "old", 3);
+    cluster[0].kill();
+    let old = snapshot(&cluster, 2);
+    cluster.settled(&[1, 2], "degraded");
+    write(&cluster, &[1], "newest", 2);
+    take(&cluster[1]).expect(204);
+    cluster.nodes_mut()[1..].iter_mut().for_each(Node::kill);
+    put_back(&cluster[2], &old);
+    cluster.nodes_mut().iter_mut().for_each(|node| node.variable("RONDO_RESTORED", "n3:today"));
+    [0, 2].into_iter().for_each(|node| cluster[node].start());
+    cluster[0].wait_ready();
+    says(&cluster[0], "n2 is down");
+    never_old(&cluster[0], "newest");
+    take(&cluster[0]).expect_any(&[503, 504]);
+
+    cluster.start_missing();
+    everything_is(&cluster, "newest");
+    take(&cluster[0]).expect(412);
+    cluster[2].restart();
+    let times = cluster.nodes().iter().map(|node| node.log_text().matches("this disk was restored").count());
+    assert_eq!(Vec::from_iter(times), [0, 0, 1]);
+}

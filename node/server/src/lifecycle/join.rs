@@ -17,6 +17,7 @@ use crate::catalogue::buckets::follow_replication;
 use crate::control::{Acceptance, PeerControl};
 use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::disk_records::DiskRecords;
+use crate::lifecycle::restores::Restores;
 use crate::service::{Readiness, SharedServices};
 use crate::time::Clock;
 
@@ -31,6 +32,7 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes this node a member of its cluster.
 pub(crate) struct Joining {
+    pub(crate) restores: Restores,
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) clock: Clock,
     pub(crate) store: Arc<Store>,
@@ -80,7 +82,14 @@ impl Joining {
         let records = disk_records.ask().await;
         let others = self.shared.membership.now().members.len() - 1;
         self.check_refused(records.is_empty() && others > 0)?;
+        self.restores.check_names(&self.shared.membership.now().members);
+        let is_restored = directory.starts().has_served() && self.restores.is_due(directory)?;
         let verdict = match judge_start(&directory.starts(), records.values().map(|peer| peer.reported)) {
+            _ if is_restored => {
+                tracing::warn!("the settings say that this disk was restored: it does not vote until it is refilled");
+                let seen = records.values().filter_map(|peer| peer.reported).map(|seen| seen.start.counter);
+                StartVerdict::Stale { highest_seen: seen.max().unwrap_or(0) }
+            }
             // A member that did not answer may hold later writes of this instance, which new dots would cover.
             StartVerdict::Confirmed if records.len() < others => StartVerdict::Unconfirmed,
             verdict => verdict,
@@ -90,7 +99,11 @@ impl Joining {
             self.shared.membership.distrust_disk().await?;
         }
         let (store, directory, partitions) = (self.store.clone(), directory.clone(), founding.layout.partitions());
-        let begin = move || store.begin(verdict, partitions).map(|()| directory.starts());
+        let restores = self.restores.clone();
+        let begin = move || {
+            store.begin(verdict, partitions)?;
+            restores.note(&directory).map(|()| directory.starts())
+        };
         let starts = spawn_blocking(begin).await.expect("invariant: the store does not panic")?;
         follow_replication(&self.store, &self.shared.buckets.factors());
         disk_records.merge_missing(records).await;

@@ -34,6 +34,7 @@ use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::files::{self, Files};
 use crate::lifecycle::join::Joining;
 use crate::lifecycle::reexec::reexec;
+use crate::lifecycle::restores::Restores;
 use crate::membership::admin::Admin;
 use crate::membership::{self, MembershipConfig, ProcessEnd};
 use crate::observe::audit::AuditLog;
@@ -385,6 +386,7 @@ impl Server {
         });
         self.credentials.follow(self.network.identity(), &self.shared);
         let joining = Joining {
+            restores: Restores::of(&self.settings),
             credentials: self.credentials.clone(),
             clock: self.clock,
             store,

@@ -87,7 +87,7 @@ impl StartHistory {
     }
 
     /// Returns true if any start served, or if the history does not go back to the first start.
-    pub(in crate::store) fn has_served(&self) -> bool {
+    pub fn has_served(&self) -> bool {
         self.lived.len() >= Self::KEPT || self.lived.iter().any(|lived| lived.served)
     }
 

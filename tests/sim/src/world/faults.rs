@@ -248,11 +248,11 @@ impl World {
         let has_registers = self.setup.has_registers();
         let is_answering = |member: &TopologyMember| self.nodes[self.index_of(member.id)].is_answering(self.now);
         let is_whole = self.cuts.is_empty() && !self.is_stalled() && self.topology().members().iter().all(is_answering);
-        if exclusions::OLD_DISK_ALONE.applies_if(has_registers && !is_whole) {
-            return false;
-        }
         let Some(old) = self.nodes[node].old_disk.take() else { return false };
-        self.restored = has_registers.then_some(node);
+        let is_declared = exclusions::OLD_DISK_ALONE.applies_if(has_registers && !is_whole);
+        let entry = format!("{}:{}", self.nodes[node].name, self.now.as_micros());
+        self.nodes[node].declared_restores = Vec::from_iter(is_declared.then_some(entry));
+        self.restored = (has_registers && !is_declared).then_some(node);
         self.note_loss(node, Extent::OneDisk);
         self.crash(node, CrashLoss::Process);
         let restored = &mut self.nodes[node];

@@ -50,6 +50,8 @@ pub(crate) struct Node {
     pub(crate) is_restored: bool,
     /// Whether it has not exited since that return.
     pub(crate) may_exit: bool,
+    /// The setting `restored`.
+    pub(crate) declared_restores: Vec<String>,
     /// A file of the node cannot be written until this time.
     pub(crate) blocked_until: At,
     /// The process is stopped until this time.
@@ -108,6 +110,7 @@ impl World {
             has_loss: false,
             is_restored: false,
             may_exit: false,
+            declared_restores: Vec::new(),
             blocked_until: At::ZERO,
             paused_until: At::ZERO,
             removable_until: At::ZERO,
@@ -174,6 +177,7 @@ impl World {
             partitions: PartitionCount::new(setup.partitions).expect("a power of two"),
             n: factor(setup.n),
             worker_threads: 2,
+            restored: node.declared_restores.clone(),
             upgrade: setup.upgrade.clone().unwrap_or_default(),
             ..DEFAULTS.clone()
         };
