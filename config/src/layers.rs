@@ -72,7 +72,7 @@ pub struct Sources {
 pub struct Loaded {
     /// The settings.
     pub settings: Settings,
-    /// A line for the user about each retired setting that was given.
+    /// A line for the user about each retired setting that was given, and each that weakens a guarantee.
     pub notices: Vec<String>,
     origins: BTreeMap<String, Origin>,
 }
@@ -228,6 +228,7 @@ impl Layers {
             self.invalid(&setting.key, &value, setting.allowed, origin);
         }
         if self.errors.is_empty() {
+            self.notices.extend(crate::timing::notices(&settings));
             Ok(Loaded { settings, notices: self.notices, origins: self.origins })
         } else {
             Err(ConfigErrors(self.errors))

@@ -22,6 +22,7 @@ mod schema;
 pub mod secret;
 pub mod settings;
 mod spelling;
+mod timing;
 
 pub use access_token::AccessToken;
 pub use error::{ConfigError, ConfigErrors};

@@ -35,7 +35,7 @@ pub(crate) use coordination::{Coordination, LocalState};
 use forward::Forwarding;
 
 /// Assumed minimum time that a client waits before it gives up without closing its connection.
-const CLIENT_PATIENCE_MIN: Now = Now::from_secs(2);
+pub const CLIENT_PATIENCE_MIN: Now = Now::from_secs(2);
 
 /// A write from a client or from another node.
 #[derive(Clone, Debug)]

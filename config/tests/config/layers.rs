@@ -234,3 +234,15 @@ fn a_restore_needs_a_member_and_a_label() {
         assert!(given("", &[("RONDO_RESTORED", wrong)], &[]).errors()[0].contains("a label"), "{wrong}");
     }
 }
+
+#[test]
+fn a_setting_that_weakens_a_rule_gets_a_notice() {
+    for (key, safe, weak) in [
+        ("anti_entropy.reap_interval_ms", 60_000, 59_999),
+        ("limits.timeout_max_ms", 60_000, 60_001),
+        ("coordinator.forward_patience_ms", 2_000, 2_001),
+    ] {
+        let [safe, weak] = [safe, weak].map(|value| given(&format!("{key} = {value}"), &[], &[]).load().notices);
+        assert!(safe.is_empty() && weak.len() == 1 && weak[0].contains(key), "{safe:?} {weak:?}");
+    }
+}
