@@ -174,6 +174,14 @@ groups:
           summary: "{{ $labels.instance }} cannot deliver its hints"
           description: "A member is up, but does not take the writes that it has missed."
           runbook: docs/alerts.md#rondohintsstuck
+      - alert: RondoKeyNeedsWrite
+        expr: 'rondo_check_failing{check="keys"} == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a key that needs a write"
+          description: "The versions of a key take more than 64 MiB, or its only copy was damaged."
+          runbook: docs/alerts.md#rondokeyneedswrite
       - alert: RondoBackupFails
         expr: 'max by (namespace, job) (rondo_check_failing{check="backup"}) == 1'
         for: 15m

@@ -39,7 +39,7 @@ pub enum WireError {
 /// The format version of the messages.
 pub const VERSION: u8 = 1;
 /// The maximum length of an object or value, in bytes: the most that the engine accepts.
-pub const OBJECT_BYTES_MAX: usize = 64 << 20;
+pub const OBJECT_BYTES_MAX: usize = rondo_storage::engine::VALUE_BYTES_MAX;
 /// The maximum length of a metadata text, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 16 << 10;
 /// The maximum length of an encoded context, in bytes.

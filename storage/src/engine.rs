@@ -29,9 +29,9 @@ pub use options::EngineOptions;
 /// Maximum length of a key in bytes. The minimum is 1.
 pub const KEY_BYTES_MAX: usize = 4_096;
 /// Maximum length of a value in bytes.
-pub const VALUE_BYTES_MAX: usize = 64 << 20;
+pub const VALUE_BYTES_MAX: usize = 256 << 20;
 /// Maximum size of the keys and values in one batch, in bytes.
-pub const BATCH_BYTES_MAX: u64 = 256 << 20;
+pub const BATCH_BYTES_MAX: u64 = 512 << 20;
 
 /// Maximum size of the values in one page of a scan.
 const SCAN_BYTES_MAX: usize = 4 << 20;
@@ -62,7 +62,7 @@ pub struct Write {
     pub keyspace: Keyspace,
     /// The key, 1 to 4,096 bytes.
     pub key: Bytes,
-    /// The new value, at most 64 MiB. `None` removes the row.
+    /// The new value, at most [`VALUE_BYTES_MAX`]. `None` removes the row.
     pub value: Option<Bytes>,
 }
 

@@ -75,6 +75,7 @@ pub use recovery::disk_report::{DiskProgress, DiskReport};
 pub use recovery::peer_disks::DiskRecord;
 pub use recovery::quarantine::PartitionSyncStatus;
 pub use recovery::rebuild::Rebuild;
+pub use recovery::troubled_keys::KeyTrouble;
 pub use register::{Consulted, Judgement, Operation, Proposal, Proposed};
 pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
 pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
@@ -83,6 +84,7 @@ pub use rows::observer::WriteObserver;
 pub use scan::{IoMode, ScanPage};
 pub use status::StoreStatus;
 pub use ttl::{Lifetime, Ttl, TtlError};
+pub use write::size::{LARGE_ROW_BYTES, siblings_bytes_max};
 
 use crate::Key;
 use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions};
@@ -93,7 +95,7 @@ use partitions::merkle::Trees;
 use partitions::{fence, stable};
 use reclaim::sweep::Sweep;
 use recovery::read_eligibility::{ReadEligibility, UntrustedPartitions};
-use recovery::{backoff, peer_disks, rebuild};
+use recovery::{backoff, peer_disks, rebuild, troubled_keys};
 use rows::in_flight::InFlightWrites;
 use rows::session::Session;
 use rows::{clock, session, stripes, sync_progress, value_cache};
@@ -157,6 +159,7 @@ struct Inner {
     guard: disk_space::DiskGuard,
     hints: hints::HintAccount,
     counters: status::Counters,
+    troubled: troubled_keys::TroubledKeys,
     peer_disks: peer_disks::PeerDisks,
     lifecycle: Option<Lifecycle>,
     observer: OnceLock<Arc<dyn WriteObserver>>,
@@ -283,6 +286,7 @@ impl Store {
             guard,
             hints,
             counters: status::Counters::default(),
+            troubled: troubled_keys::TroubledKeys::default(),
             peer_disks,
             lifecycle,
             observer: OnceLock::new(),

@@ -10,7 +10,7 @@ use rondo_ring::topology::Change;
 use rondo_ring::{NodeId, PartitionId};
 use rondo_storage::Key;
 use rondo_storage::engine::{Batch, Durability, Engine, Keyspace, Write};
-use rondo_storage::store::{PartitionSyncStatus, StableContext};
+use rondo_storage::store::{KeyTrouble, PartitionSyncStatus, StableContext};
 use rondo_storage::versions::{self, Dot};
 
 use crate::moves::{Cluster, Fault, member};
@@ -104,6 +104,32 @@ fn a_copy_waits_until_a_row_that_its_source_cannot_decode_is_repaired() {
     cluster.world.build_trees(source);
     cluster.world.refill(source, |_, _| true);
     check_copy_ends_whole(&mut cluster, partition, source);
+}
+
+#[test]
+fn an_undecodable_row_is_set_aside_and_the_copy_goes_on() {
+    for is_lost in [false, true] {
+        let (mut cluster, partition, source) = joining();
+        let (row, envelope) = cluster.rows_of(source, partition).remove(0);
+        cluster.world.nodes.iter().filter(|_| is_lost).for_each(|node| overwrite(node, &row, None));
+        overwrite(&cluster.world.nodes[source], &row, Some("garbage".into()));
+        let troubled = |world: &World| {
+            (0..5).for_each(|_| world.nodes[source].store.tick());
+            world.build_trees(source);
+            world.nodes[source].store.recovery().troubled_keys()
+        };
+        for _ in 0..2 {
+            check_copy_waits(&mut cluster, partition, |_| Fault::None);
+            troubled(&cluster.world);
+        }
+        cluster.world.refill(source, |_, _| true);
+        check_copy_ends_whole(&mut cluster, partition, source);
+        assert_eq!(cluster.world.nodes[NEW].store.row(&row), Ok((!is_lost).then_some(envelope)));
+        let key = Key::from_row(row).unwrap();
+        assert_eq!(troubled(&cluster.world), Vec::from_iter(is_lost.then(|| (key.clone(), KeyTrouble::Undecodable))));
+        cluster.world.write(source, &key, None);
+        assert_eq!(troubled(&cluster.world), []);
+    }
 }
 
 /// Node 0 has a key. Node 1 has seen it, but now has this in its row.

@@ -1,6 +1,7 @@
 //! The merge of all replies to a read, and what each replica lacks.
 
 use bytes::Bytes;
+use rondo_storage::store::LARGE_ROW_BYTES;
 use rondo_storage::versions::{CausalContext, Object};
 use smallvec::SmallVec;
 
@@ -103,9 +104,10 @@ impl MergedReplies {
         }
     }
 
-    /// Returns the merged envelope and its digest if the replica's state differs from it.
+    /// Returns the merged envelope and its digest if the replica's state differs from it. A large row is left to
+    /// anti-entropy: it would fill the queue that the writes of clients need.
     pub(crate) fn repair_for(&self, holds: Held) -> Option<(Bytes, u64)> {
-        let (envelope, digest) = self.envelope.as_ref()?;
+        let (envelope, digest) = self.envelope.as_ref().filter(|(envelope, _)| envelope.len() <= LARGE_ROW_BYTES)?;
         let behind = match holds {
             Held::Nothing => true,
             Held::Digest(held) => held != *digest,

@@ -39,6 +39,8 @@ checks! {
     Hints = "hints", "warning";
     /// Deleted objects stay on the disks.
     Reaping = "reaping", "warning";
+    /// A key has very large siblings, or a row that could not be decoded.
+    Keys = "keys", "warning";
     /// A clock differs from those of most members.
     Clock = "clock", "warning";
     /// A certificate expires soon, or has expired.

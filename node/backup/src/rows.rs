@@ -11,7 +11,7 @@ pub(crate) const MAGIC: &[u8; 12] = b"RONDOROW\x01\0\0\0";
 /// Length of the two lengths before each row.
 const HEADER: usize = 6;
 /// Largest envelope that a node can store, in bytes.
-const ENVELOPE_BYTES_MAX: usize = 64 << 20;
+const ENVELOPE_BYTES_MAX: usize = rondo_storage::engine::VALUE_BYTES_MAX;
 /// Rows are handed on once they have this many bytes.
 const PIECE_BYTES: usize = 256 << 10;
 

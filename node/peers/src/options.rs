@@ -8,8 +8,8 @@ use super::TrafficClass;
 
 /// Maximum size of one operation: an object with its key and frame.
 pub(super) const OP_BYTES_MAX: usize = OBJECT_BYTES_MAX + (256 << 10);
-/// Maximum size of one control message. The largest ones, of anti-entropy, have half a mebibyte and one object.
-pub(super) const CONTROL_BYTES_MAX: usize = OP_BYTES_MAX + (1 << 20);
+/// Maximum size of one control message. The largest ones, of anti-entropy, have two mebibytes and one object.
+pub(super) const CONTROL_BYTES_MAX: usize = OP_BYTES_MAX + (3 << 20);
 /// Maximum number of operations in a batch that a server accepts.
 pub(super) const BATCH_OPS_MAX: usize = 4_096;
 

@@ -154,10 +154,12 @@ impl DiskEngine {
         self.check_open().map(|()| entry)
     }
 
-    /// Reserves space in the queue for a batch. Fails if there is not enough.
+    /// Reserves space in the queue for a batch. Fails if there is not enough. Half of the queue is enough for any batch,
+    /// or a large row would have to wait until no client writes.
     fn reserve(&self, bytes: u64) -> Result<(), EngineError> {
         let before = self.core.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before > 0 && before + bytes > self.core.options.queue_bytes {
+        let bytes_max = self.core.options.queue_bytes;
+        if before + bytes.min(bytes_max / 2) > bytes_max {
             self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(EngineError::Busy);
         }

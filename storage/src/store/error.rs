@@ -14,7 +14,9 @@ use crate::versions::{CausalContext, ETag, Round};
 #[derive(Clone, Debug, thiserror::Error, PartialEq)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum StoreError {
-    #[error("{count} siblings would remain, {max} are allowed; write with the context to resolve them")]
+    #[error(
+        "{count} siblings would remain, which are more than {max} or too large; write with the context to resolve them"
+    )]
     TooManySiblings { count: usize, max: u16, context: CausalContext },
     #[error("the write's condition does not hold")]
     ConditionFailed { etag: Option<ETag>, context: CausalContext },

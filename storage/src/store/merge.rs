@@ -201,7 +201,7 @@ impl Inner {
         }
     }
 
-    fn record_lost_row(&self, key: &Key) -> Result<(), StoreError> {
+    pub(super) fn record_lost_row(&self, key: &Key) -> Result<(), StoreError> {
         let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
         let partition = serving.trees.partitions().partition_of(key.token());
         self.record_loss(serving, &[partition]).map_err(|error| EngineError::Write(error.to_string()).into())

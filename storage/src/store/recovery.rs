@@ -8,6 +8,7 @@ pub(super) mod peer_disks;
 pub(super) mod quarantine;
 pub(super) mod read_eligibility;
 pub(super) mod rebuild;
+pub(super) mod troubled_keys;
 
 use rondo_ring::PartitionId;
 

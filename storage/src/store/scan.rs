@@ -106,10 +106,12 @@ impl Inner {
 
     /// `None` only if the disk has to be read and `mode` does not allow it.
     pub(super) fn row(&self, key: &Key, mode: IoMode) -> Option<Result<Option<Bytes>, EngineError>> {
-        match mode {
-            IoMode::NonBlocking => self.engine.get_from_memory(Keyspace::Objects, key.row()),
-            IoMode::Blocking => Some(self.engine.get(Keyspace::Objects, key.row())),
-        }
+        let row = match mode {
+            IoMode::NonBlocking => self.engine.get_from_memory(Keyspace::Objects, key.row())?,
+            IoMode::Blocking => self.engine.get(Keyspace::Objects, key.row()),
+        };
+        row.iter().flatten().for_each(|envelope| self.troubled.note_read(key, envelope));
+        Some(row)
     }
 
     pub(super) fn scan(
@@ -142,6 +144,7 @@ impl Inner {
                     }
                     Err(_) => {
                         page.damaged += 1;
+                        self.troubled.note_undecodable(&row);
                         self.counters.note_damage();
                     }
                 }

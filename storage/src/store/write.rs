@@ -3,9 +3,11 @@
 
 mod document;
 mod repetition;
+pub(super) mod size;
 mod value;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId};
@@ -17,6 +19,7 @@ use super::directory::disk_space::AllowedWrites;
 use super::hints::{HintRow, QueuedHint, StoredHints};
 use super::partitions::merkle::ReplacedRow;
 use super::recovery::read_eligibility::UntrustedPartitions;
+use super::recovery::troubled_keys;
 use super::rows::in_flight::{EnteredWrite, Turn};
 use super::rows::index::{Counters, IndexChange, IndexEntries};
 use super::rows::stripes::{StripeGuard, notify};
@@ -340,6 +343,10 @@ impl Inner {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
         let KeyAccess { stripe, session, entered, .. } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
+        let is_large = object.len() > size::LARGE_ROW_BYTES;
+        if is_large && !self.has_exact_writes.load(Ordering::Relaxed) {
+            return Err(EngineError::Write(format!("the row of {key:?} is too large for this cluster version")).into());
+        }
         let interval = durability == Durability::Interval;
         // A copy, because a key from a peer is a slice of a large network buffer.
         let row = Bytes::copy_from_slice(key.row());
@@ -355,6 +362,7 @@ impl Inner {
         let value = (!object.is_empty()).then_some(object);
         let mut batch: Batch = smallvec![Write { keyspace: Keyspace::Objects, key: row.clone(), value }];
         index.write(&row, &mut batch);
+        batch.extend(is_large.then(|| troubled_keys::mark(&row, after)));
         let hints = self.push_hints(&stripe, session, hints, durability, &mut batch);
         let undo = hints.clone();
         let counters = index.after.counters;
@@ -389,7 +397,7 @@ impl Inner {
                 if let Some(sync_point) = queueing.sync_point {
                     self.sync_progress.on_synced(sync_point, self.engine.published());
                 }
-                if queueing.replaced == ReplacedRow::Unreadable {
+                if queueing.replaced == ReplacedRow::Unreadable && after.is_some() {
                     add_one(&self.counters.repaired);
                 }
             }

@@ -285,6 +285,11 @@ impl Object {
         self.all().any(|s| s.value.is_some())
     }
 
+    /// The size of all values together, in bytes.
+    pub fn values_bytes(&self) -> usize {
+        self.all().filter_map(|s| s.value.as_ref()).map(Bytes::len).sum()
+    }
+
     /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. A
     /// document keeps its fields to the end.
     pub fn is_dead(&self, expired_us: u64) -> bool {

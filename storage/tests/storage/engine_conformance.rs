@@ -219,12 +219,12 @@ fn keys_and_values_out_of_range_are_refused<S: Subject>() {
     let subject = S::new();
     let engine = subject.engine().as_ref();
     let refused = |key: usize, value: usize| {
-        let (key, value) = (Bytes::from(vec![1; key]), Some(Bytes::from(vec![1; value])));
+        let (key, value) = (Bytes::from(vec![1; key]), Some(Bytes::from(vec![0; value])));
         commit(engine, Batch::from_vec(vec![Write { keyspace: Keyspace::Meta, key, value }])).unwrap_err().to_string()
     };
     assert!(refused(0, 1).contains("a key has 0 bytes; 1 to 4096 are allowed"));
     assert!(refused(4_097, 1).contains("a key has 4097 bytes"));
-    assert!(refused(1, (64 << 20) + 1).contains("a value has 67108865 bytes"));
+    assert!(refused(1, (256 << 20) + 1).contains("a value has 268435457 bytes"));
     assert_eq!(engine.generation(), 0, "a refused batch is not a failed write");
     assert_eq!(engine.get(Keyspace::Meta, b""), Ok(None));
     assert_eq!(engine.get(Keyspace::Meta, &[1; 5_000]), Ok(None));

@@ -34,6 +34,7 @@ mod store_registers;
 mod store_removal;
 mod store_restart;
 mod store_seen;
+mod store_sizes;
 mod store_space;
 mod store_support;
 mod store_writes;

@@ -8,6 +8,7 @@ mod disk;
 mod disk_full;
 mod handoff;
 mod kill;
+mod large_siblings;
 mod panics;
 mod quorum;
 mod reaping;

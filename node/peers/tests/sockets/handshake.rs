@@ -88,7 +88,7 @@ async fn control_messages_are_bounded_in_size_and_time() {
     let control = Control::new(&one.network);
     let hung = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = hung.local_addr().unwrap().to_string();
-    let large = control.call_address(&address, Bytes::from(vec![0; OBJECT_BYTES_MAX + (2 << 20)]), LIMIT).await;
+    let large = control.call_address(&address, Bytes::from(vec![0; OBJECT_BYTES_MAX + (4 << 20)]), LIMIT).await;
     assert!(matches!(large, Err(PeerError::TooLarge(_))), "{large:?}");
     let silent = control.call_address(&address, Bytes::new(), Duration::from_millis(20)).await;
     assert!(matches!(silent, Err(PeerError::HandshakeTimedOut)), "{silent:?}");

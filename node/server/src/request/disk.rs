@@ -29,6 +29,8 @@ const WAITING_MAX: usize = 1_024;
 /// A job without an answer for this long is refused. A busy disk takes less. The timeouts of other nodes are much
 /// longer, so they get the refusal before they suspect this node.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// The same for a job that reads a very large row. Otherwise no client could read or replace it.
+const BULKY_PATIENCE: Duration = Duration::from_secs(10);
 /// How often the jobs are checked, as long as there are any.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -263,7 +265,9 @@ impl Shared {
     }
 
     fn is_late(&self, running: &Option<QueuedJob>, now: Now) -> bool {
-        running.as_ref().is_some_and(|entry| now >= entry.since + self.patience)
+        let Some(QueuedJob { since, job }) = running else { return false };
+        let is_bulky = || job.key().is_some_and(|key| self.store.recovery().is_bulky(key));
+        now >= *since + self.patience && (now >= *since + BULKY_PATIENCE || !is_bulky())
     }
 }
 

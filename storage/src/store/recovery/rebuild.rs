@@ -39,6 +39,8 @@ pub(in crate::store) struct Passes {
     quarantine: QuarantineReader,
     names: PagedPass<NameIndexRepair>,
     sweep: PagedPass<Sweep>,
+    /// The second in which troubled keys are reviewed next.
+    review_due: u64,
     digests: Option<PendingScan>,
     expiry: PagedPass<Expiry>,
     reaping: PagedPass<Reaping>,
@@ -50,6 +52,7 @@ impl Passes {
             quarantine: QuarantineReader::default(),
             names: PagedPass::new(NameIndexRepair),
             sweep: PagedPass::new(sweep),
+            review_due: 0,
             digests: None,
             expiry: PagedPass::new(Expiry::default()),
             reaping: PagedPass::new(Reaping),
@@ -63,11 +66,12 @@ impl Recovery<'_> {
     /// it after [`begin`](crate::store::Store::begin) until it is finished, and from time to time later.
     pub fn rebuild(&self) -> Rebuild {
         let Some(mut passes) = self.store.passes.try_lock() else { return Rebuild::Waiting };
-        let steps: [fn(&mut Passes, &Store) -> Rebuild; 6] = [
+        let steps: [fn(&mut Passes, &Store) -> Rebuild; 7] = [
             |passes, store| passes.quarantine.step(store),
             |passes, store| passes.names.step(&store.inner),
             |passes, store| passes.sweep.step(&store.inner),
             |passes, store| store.inner.digest_step(&mut passes.digests),
+            |passes, store| store.inner.review_step(&mut passes.review_due),
             |passes, store| passes.expiry.step(&store.inner),
             |passes, store| passes.reaping.step(&store.inner),
         ];

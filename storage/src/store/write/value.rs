@@ -3,6 +3,7 @@
 use rondo_simulation::mutant;
 
 use super::Writing;
+use super::size::ALONE_BYTES_MAX;
 use crate::store::status::add_one;
 use crate::store::{Condition, Inner, StoreError, Updated};
 use crate::versions::{CausalContext, Dot, Metadata, Object, Sibling};
@@ -29,7 +30,9 @@ impl Inner {
         }
         let count = |object: &Object| object.shown(now_us, change.conflict).count();
         let (max, before) = (usize::from(change.siblings_max), (count(held), held.siblings.len()));
-        let resolving = (held.siblings.len() >= max).then(|| held.seen().into_owned());
+        let bytes = held.values_bytes();
+        let may_be_refused = held.siblings.len() >= max || bytes + change.value_bytes() > ALONE_BYTES_MAX;
+        let resolving = may_be_refused.then(|| held.seen().into_owned());
         // This instance has written nothing to the key in between, so the client's context needs no gap there.
         seen.insert_range(held.context.highest(dot.actor).max(session.knows_after), dot);
         // After a failed commit, the second round is that of another storage instance.
@@ -39,7 +42,11 @@ impl Inner {
         held.update_knowing(session.knows_after, &covered, Sibling { dot, value: change.value.clone(), metadata });
         let siblings = count(held);
         let is_beyond = siblings > max.max(before.0) || held.siblings.len() > (max + EXPIRED_MAX).max(before.1);
-        if let Some(context) = resolving.filter(|_| is_beyond) {
+        let is_too_large = !change.may_grow(bytes, held.values_bytes());
+        if is_too_large && !change.knows_quorum() && !change.attempt.is_final {
+            return Err(StoreError::Behind(CausalContext::default()));
+        }
+        if let Some(context) = resolving.filter(|_| is_beyond || is_too_large) {
             add_one(&self.counters.too_many_siblings);
             let count = if siblings > max { siblings } else { held.siblings.len() };
             return Err(StoreError::TooManySiblings { count, max: change.siblings_max, context });

@@ -56,6 +56,7 @@ pub(super) struct Content {
     pub(super) lost: u64,
     value_bytes_max: u64,
     versions_max: usize,
+    versions_bytes_max: u64,
 }
 
 /// How the keys of a bucket are written.
@@ -126,6 +127,7 @@ impl Plan {
             content.lost = content.lost.saturating_sub(entry.is_live(finished).into());
             content.value_bytes_max = entry.sizes().fold(content.value_bytes_max, u64::max);
             content.versions_max = content.versions_max.max(entry.versions.len());
+            content.versions_bytes_max = content.versions_bytes_max.max(entry.sizes().sum());
             keys += 1;
             progress.set(keys, None);
         }
@@ -257,6 +259,7 @@ impl Content {
     /// Whether a bucket with these properties takes all keys.
     pub(super) fn fits(&self, bucket: &Bucket) -> bool {
         self.versions_max <= bucket.max_siblings.into()
+            && self.versions_bytes_max <= rondo_storage::store::siblings_bytes_max(bucket.max_siblings) as u64
             && bucket.limits.value_bytes.is_none_or(|max| self.value_bytes_max <= max.get())
     }
 }

@@ -296,8 +296,8 @@ fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -
 
 fn too_many_siblings(count: u32, max: u16, context: &CausalContext, asked: &ObjectRequest) -> Problem {
     let token = asked.tokens.seal(&asked.key, context);
-    let detail =
-        format!("the key would have {count} versions, {max} are allowed; write with this context to resolve them");
+    let why = if count > max.into() { format!("{max} are allowed") } else { "which are too large together".into() };
+    let detail = format!("the key would have {count} versions, {why}; write with this context to resolve them");
     Problem::new(Kind::TooManySiblings, detail).member("context", &token).header(CONTEXT, header_text(token))
 }
 

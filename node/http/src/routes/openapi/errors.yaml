@@ -27,7 +27,7 @@ errors:
   TooManySiblings:
     problems: [too-many-siblings, context-too-old]
     description: >-
-      The key would have more versions than the bucket's `max_siblings`. A write with the context of this response
+      The key would have more versions than the bucket's `max_siblings`, or too large ones. A write with the context of this response
       resolves them. With `context-too-old`, a document has changed too much for the context of the write, which is returned: read
       the document again.
     headers: {Rondo-Context: $Context}

@@ -9,6 +9,7 @@ use rondo_api::reports::{Findings, Question};
 use rondo_api::{Advice, Check};
 use rondo_coordinator::Now;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
+use rondo_storage::store::{KeyTrouble, LARGE_ROW_BYTES};
 
 use super::{Overview, REUSE_FOR, Reporter, others};
 use crate::Server;
@@ -19,6 +20,8 @@ use crate::lifecycle::memory;
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// The same for a move without a known obstacle. Another member may be copying a large partition.
 const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
+/// The number of troubled keys that a node names at a time.
+const KEYS_NAMED_MAX: usize = 5;
 
 /// A check of something outside of the server.
 type AddedCheck = Box<dyn Fn() -> Option<Advice> + Send>;
@@ -78,6 +81,7 @@ impl Reporter {
             let problem = format!("{this} refuses requests for lack of memory");
             Check::Memory.advice(problem, "Raise its memory limit, or lower the settings that take memory")
         }));
+        advice.extend(self.troubled_keys(&this));
         advice.extend(self.wrong_clock(&this));
         advice.extend(self.stuck_votes(&view, &this));
         advice.extend(self.stuck_move(&view, &this));
@@ -88,6 +92,22 @@ impl Reporter {
             advice,
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
         }
+    }
+
+    fn troubled_keys(&self, this: &str) -> impl Iterator<Item = Advice> {
+        self.parts.store.recovery().troubled_keys().into_iter().take(KEYS_NAMED_MAX).map(move |(key, trouble)| {
+            let key = format!("key {:?} in bucket {}", key.key(), key.bucket());
+            match trouble {
+                KeyTrouble::Large => Check::Keys.advice(
+                    format!("the versions of {key} take more than {} MiB on {this}", LARGE_ROW_BYTES >> 20),
+                    "At that node, read the key and write one value with its context, or delete it",
+                ),
+                KeyTrouble::Undecodable => Check::Keys.advice(
+                    format!("{key} was damaged on {this}, and no other owner has sent a copy"),
+                    "If this lasts, restore the key from a backup, write it again, or delete it",
+                ),
+            }
+        })
     }
 
     fn wrong_clock(&self, this: &str) -> Option<Advice> {

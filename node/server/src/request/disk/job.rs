@@ -13,6 +13,11 @@ use smallvec::SmallVec;
 
 /// An operation that may have to wait for the disk.
 pub(crate) trait Job: Send + Sync + 'static {
+    /// The key whose row the job reads, if that is known.
+    fn key(&self) -> Option<&Key> {
+        None
+    }
+
     /// Carries out the job and answers it, unless it has been refused.
     fn run(self: Arc<Self>, store: &Store);
 
@@ -103,6 +108,10 @@ impl<F: FnOnce(Result<KeyHints, StoreError>) + Send + 'static> ReadJob<F, KeyHin
 }
 
 impl<R: 'static, F: FnOnce(Result<R, StoreError>) + Send + 'static> Job for ReadJob<F, R> {
+    fn key(&self) -> Option<&Key> {
+        Some(&self.key)
+    }
+
     fn run(self: Arc<Self>, store: &Store) {
         let result = (self.read)(store, &self.key, self.planned);
         if let Some(reply) = self.reply.take() {
@@ -176,6 +185,10 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> MergeJob<F>
 }
 
 impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for MergeJob<F> {
+    fn key(&self) -> Option<&Key> {
+        Some(&self.key)
+    }
+
     fn run(self: Arc<Self>, store: &Store) {
         let claim = |concurrent| -> Option<WriteCallback> {
             let later = self.clone();
@@ -285,6 +298,10 @@ where
     F: FnOnce(Result<Updated, StoreError>) + Send + 'static,
     D: FnOnce(Result<(), EngineError>) + Send + 'static,
 {
+    fn key(&self) -> Option<&Key> {
+        Some(&self.key)
+    }
+
     fn run(self: Arc<Self>, store: &Store) {
         let claim = || -> Option<WriteCallback> {
             let later = self.clone();

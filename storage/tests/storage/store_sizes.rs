@@ -1,0 +1,50 @@
+//! Clients cannot pile up bytes in a key, and what they have written on different nodes fits into one row.
+
+use std::sync::Arc;
+
+use rondo_ring::ClusterVersion;
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{Attempt, Change, KeyTrouble, StoreError};
+
+use crate::store_support::*;
+
+/// A sibling whose coordinator has reached no quorum.
+fn alone(mebibytes: usize) -> Change {
+    let attempt = Attempt { is_final: true, ..Attempt::default() };
+    Change { value: Some(vec![0; mebibytes << 20].into()), attempt, ..sibling("") }
+}
+
+fn with_quorum(mebibytes: usize) -> Change {
+    Change { attempt: Attempt { learnt: Some(Arc::default()), ..Attempt::default() }, ..alone(mebibytes) }
+}
+
+#[test]
+fn siblings_are_bounded_in_bytes_and_more_so_without_a_quorum() {
+    let (store, key) = (store_over(&Arc::default(), 1), key("a"));
+    write(&store, &key, alone(15));
+    write(&store, &key, alone(1));
+    assert!(matches!(refused(&store, &key, sibling("x")), StoreError::Behind(_)));
+    assert!(matches!(refused(&store, &key, alone(1)), StoreError::TooManySiblings { count: 3, .. }));
+    write(&store, &key, with_quorum(16));
+    let StoreError::TooManySiblings { context, .. } = refused(&store, &key, with_quorum(32)) else { panic!() };
+    assert_eq!(write(&store, &key, Change { context: Some(context), ..alone(17) }).siblings, 1);
+}
+
+#[test]
+fn a_large_row_needs_cluster_version_8_and_is_named_until_it_is_resolved() {
+    let (engine, key) = (Arc::default(), key("a"));
+    let store = store_over(&engine, 1);
+    write(&store, &key, alone(32));
+    let theirs = write(&store_over(&Arc::default(), 2), &key, alone(32)).object;
+    assert!(store.merge_copy(&key, &theirs, Durability::Fsync, Box::new(drop)).is_err());
+    store.follow_cluster_version(ClusterVersion::EXACT_WRITES);
+    merge(&store, &key, &theirs);
+    let restarted = store_over(&engine, 3);
+    seconds(&restarted, 1);
+    assert_eq!(restarted.recovery().troubled_keys(), [(key.clone(), KeyTrouble::Large)]);
+    assert!(!restarted.recovery().is_bulky(&key));
+    write(&restarted, &key, put("resolved"));
+    assert!(restarted.recovery().is_bulky(&key));
+    seconds(&restarted, 5);
+    assert_eq!(restarted.recovery().troubled_keys(), []);
+}
