@@ -11,6 +11,7 @@ mod busy;
 mod moves;
 mod repair;
 mod replica;
+mod sloppy;
 mod slow;
 
 use replica::{Pending, Replica};
@@ -65,6 +66,8 @@ pub struct Read {
     give_up_at: Option<Now>,
     /// When the busy owners are asked again, if the read needs them.
     retry_at: Option<Now>,
+    /// When a sloppy read next asks other nodes in place of silent ones.
+    pass_over_at: Option<Now>,
     /// The time of the wake-up that was requested last.
     wakes_at: Now,
     began: Now,
@@ -113,6 +116,7 @@ impl Read {
         Self {
             plan,
             replicas,
+            pass_over_at: (!fallbacks.available().is_empty()).then(|| now + options.forward_patience() / 2),
             fallbacks,
             merged: MergedReplies::default(),
             give_up_at: None,
@@ -154,6 +158,7 @@ impl Read {
             Event::Wake if now >= self.request.deadline => self.time_out(&mut actions),
             Event::Wake => {
                 self.forgive_busy(now);
+                self.pass_over_silent(now, &mut actions);
                 self.check_late_replicas(now, &mut actions);
             }
             Event::MayHedge(true) if !self.answered => {
@@ -265,6 +270,7 @@ impl Read {
     fn count_votes(&mut self) {
         for replica in &self.replicas {
             match replica.holds {
+                Held::Nothing if replica.is_fallback && self.needs_owner() => {}
                 holds if self.merged.accounts_for(holds) => self.plan.quorum.ack(replica.node),
                 Held::Untrusted(_) | Held::Failed => self.plan.quorum.fail(replica.node),
                 Held::NoReply | Held::Nothing | Held::Digest(_) => {}
@@ -281,37 +287,6 @@ impl Read {
                 self.ask(index, self.next_want(), now, actions);
             }
         }
-    }
-
-    /// Returns true if only fallbacks voted and none keeps anything of the key. This does not tell what the owners
-    /// hold.
-    fn found_nothing(&self) -> bool {
-        self.plan.quorum.counts_fallbacks() && self.plan.quorum.acked_by_owners() == 0 && self.merged.is_empty()
-    }
-
-    /// Asks fallbacks in place of failed owners until the quorum can be met again. Returns true if it can. Strict
-    /// quorums have no fallbacks.
-    fn ask_fallbacks(&mut self, now: Now, actions: &mut Actions) -> bool {
-        let mut index = 0;
-        while self.plan.quorum.decision() == Decision::Impossible
-            && let Some(&Replica { node: owner, is_fallback: stands_in, .. }) = self.replicas.get(index)
-        {
-            if !stands_in && self.plan.quorum.has_failed(owner) {
-                let Some(node) = self.fallbacks.assign(owner, &mut self.plan.quorum) else { break };
-                self.ask_fallback(node, now, actions);
-            }
-            index += 1;
-        }
-        let possible = self.plan.quorum.decision() != Decision::Impossible;
-        if possible {
-            self.ask_as_needed(now, actions);
-        }
-        possible
-    }
-
-    fn ask_fallback(&mut self, node: NodeId, now: Now, actions: &mut Actions) {
-        self.replicas.push(Replica { is_fallback: true, ..Replica::new(node, Liveness::Up, None) });
-        self.ask(self.replicas.len() - 1, Want::Object, now, actions);
     }
 
     /// Asks for permission to hedge if an owner is late and another one can be asked. The same owner counts as late
@@ -472,7 +447,11 @@ impl Read {
     /// wake-up that was already requested is kept.
     fn schedule_wake(&mut self, actions: &mut Actions) {
         let late = self.replicas.iter().filter(|r| r.node != self.plan.this && r.is_waiting()).map(|r| r.late_at);
-        let next = late.chain(self.give_up_at).chain(self.retry_at).fold(self.request.deadline, Now::min);
+        let next = late
+            .chain(self.give_up_at)
+            .chain(self.retry_at)
+            .chain(self.pass_over_at)
+            .fold(self.request.deadline, Now::min);
         if !self.answered && next < self.wakes_at {
             self.wakes_at = next;
             actions.push(Action::WakeAt(next));

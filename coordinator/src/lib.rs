@@ -38,6 +38,8 @@
 //!   that was acknowledged before it began.
 //! - **C17** With W above 1, a write that may have been attempted before reads a quorum first. A node that has sent a write to
 //!   several owners reports success only after an attempt that was marked as a repetition (V12).
+//! - **C18** A sloppy request passes over several silent nodes within a second, with the default settings, even if they are
+//!   believed to be up. The limit of C9 does not hold it back.
 
 pub mod answer;
 pub mod bucket;

@@ -68,6 +68,11 @@ impl CoordinatorOptions {
         Duration::from_millis(self.forward_patience_ms.into())
     }
 
+    /// Returns how long a sloppy request waits for a fallback before it asks the next one too.
+    pub(crate) fn fallback_patience(&self) -> Duration {
+        self.forward_patience() / 8
+    }
+
     /// Returns the pause before owners are asked again that have refused because they were too slow.
     pub(crate) fn retry_pause(&self) -> Duration {
         self.forward_patience() / 4

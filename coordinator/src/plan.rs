@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{MovedOwners, ZonedNode};
 use crate::quorum::Quorum;
-pub(crate) use fallbacks::Fallbacks;
+pub(crate) use fallbacks::{FOR_SILENCE_MAX, Fallbacks};
 
 /// The maximum number of moves that a request follows. A partition changes hands in three steps.
 const MOVES_MAX: u8 = 4;

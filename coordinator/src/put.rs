@@ -32,7 +32,7 @@ use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
 use crate::{Action, Actions, Event, Now};
 pub(crate) use coordination::{Coordination, LocalState};
-use forward::Forwarding;
+use forward::{Forwarding, Probes};
 
 /// Assumed minimum time that a client waits before it gives up without closing its connection.
 pub const CLIENT_PATIENCE_MIN: Now = Now::from_secs(2);
@@ -88,6 +88,9 @@ pub struct Write {
     pub(crate) fallbacks: Fallbacks,
     /// Until this time the client waits for this node, and no other node carries out the same request.
     pub(crate) exclusive_until: Now,
+    /// When the write reached this node.
+    pub(crate) began: Now,
+    pub(crate) probes: Probes,
     pub(crate) answered: bool,
 }
 
@@ -112,7 +115,17 @@ impl Write {
             Origin::Client { .. } => now + CLIENT_PATIENCE_MIN,
         };
         let options = options.clone();
-        let mut write = Self { request, plan, options, role, fallbacks, exclusive_until, answered: false };
+        let mut write = Self {
+            request,
+            plan,
+            options,
+            role,
+            fallbacks,
+            exclusive_until,
+            began: now,
+            probes: Probes::default(),
+            answered: false,
+        };
         let mut actions = Actions::new();
         write.begin(now, &mut actions);
         (write, actions)
@@ -180,6 +193,7 @@ impl Write {
                 self.time_out(&mut actions);
                 self.give_up_retries(now, &mut actions);
             }
+            (_, Event::Reply { from, result }) if self.probes.take_reply(from, &result) => {}
             (Role::Forwarding(_), event) => self.on_forward_event(event, now, &mut actions),
             (_, Event::Updated(Ok(updated))) => self.on_updated(updated, now, &mut actions),
             (_, Event::Updated(Err(StoreError::Behind(missing)))) => self.ask_owners(Some(missing), now, &mut actions),

@@ -257,6 +257,11 @@ impl Quorum {
         self.owners.iter().any(silent) && !self.fallbacks.iter().any(|fallback| fallback.owner == owner)
     }
 
+    /// Returns true if a reply of the owner, or of a fallback for it, is outstanding and would count.
+    pub(crate) fn is_pending(&self, owner: NodeId) -> bool {
+        self.count(self.set_of(|node| node == owner), &[Vote::Asked, Vote::FallbackAsked]) > 0
+    }
+
     /// Returns true if a fallback cast one of the votes.
     pub fn counts_fallbacks(&self) -> bool {
         self.fallbacks.iter().any(|fallback| fallback.counts)

@@ -4,11 +4,15 @@
 //! Each fallback replaces one owner of a request. An owner, the coordinating node included, is never a fallback,
 //! because a node counts once.
 
+use rondo_ring::view::NodeList;
 use rondo_ring::{Liveness, NodeId, Replication, Token, View};
 use smallvec::SmallVec;
 
 use crate::bucket::QuorumKind;
 use crate::quorum::Quorum;
+
+/// Silence makes a request ask at most this many fallbacks. If all nodes are slow, more would only add to their load.
+pub(crate) const FOR_SILENCE_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fallbacks {
@@ -47,6 +51,14 @@ impl Fallbacks {
         let fallback = self.available.pop()?;
         self.assign_to(fallback, owner, quorum);
         Some(fallback)
+    }
+
+    /// Assigns one more fallback to each of these silent owners, first to those with the fewest. Returns the new fallbacks,
+    /// each with its owner.
+    pub(crate) fn pass_over(&mut self, mut owners: NodeList, quorum: &mut Quorum) -> Vec<(NodeId, NodeId)> {
+        owners.sort_by_key(|owner| self.asked.iter().filter(|(_, replaced)| replaced == owner).count());
+        owners.truncate(FOR_SILENCE_MAX.saturating_sub(self.asked.len()));
+        owners.into_iter().map_while(|owner| Some((self.assign(owner, quorum)?, owner))).collect()
     }
 
     /// Assigns this fallback to an owner.

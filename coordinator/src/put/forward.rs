@@ -13,7 +13,7 @@
 //! certainly waits.
 //!
 //! In a sloppy quorum the fallbacks are asked after the owners, in the order of the preference list. This node may be
-//! one of them (`hints.rs`).
+//! one of them (`hints.rs`). Nodes that seem to be cut off are left out (`forward/probes.rs`).
 //!
 //! Every node sends a conditional write to the same owner: the first in the preference list that is up. That owner
 //! judges the writes of all clients one after the other (`catch_up.rs`). This is exact while the nodes agree on which
@@ -23,6 +23,7 @@
 //! know yet that it has become an owner is asked again after a while.
 
 mod attempts;
+mod probes;
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{ClusterVersion, Liveness, NodeId};
@@ -36,6 +37,7 @@ use crate::plan::Plan;
 use crate::{Action, Actions, Event, Now};
 pub(crate) use attempts::Forwarding;
 use attempts::{BEGUN_MAX, ForwardContext};
+pub(crate) use probes::Probes;
 
 impl Write {
     /// Returns true if a client's conditional write goes to another owner although this node is an owner.
@@ -164,7 +166,18 @@ impl Write {
             let (request, plan, options) = (&self.request, &self.plan, &self.options);
             let (quorum, exclusive_until) = (&plan.quorum, self.exclusive_until);
             let marks = marks_repetitions(plan);
-            let context = ForwardContext { request, quorum, epoch: plan.epoch, options, exclusive_until, marks, now };
+            let (probes, fallbacks) = (&self.probes, self.fallbacks.available());
+            let context = ForwardContext {
+                request,
+                probes,
+                fallbacks,
+                quorum,
+                epoch: plan.epoch,
+                options,
+                exclusive_until,
+                marks,
+                now,
+            };
             step(forwarding, &context, actions);
             self.answered = matches!(actions.last(), Some(Action::AnswerWrite(_)));
         }
@@ -173,6 +186,7 @@ impl Write {
         {
             self.coordinate_here(now, actions);
         }
+        self.probe(now, actions);
     }
 
     /// Coordinates the write here, because no node that was asked has done so. Some of them may have begun it.

@@ -17,11 +17,11 @@
 use std::time::Duration;
 
 use rondo_ring::NodeId;
+use rondo_simulation::reached;
 use smallvec::SmallVec;
 
 use super::coordination::Retries;
-use super::{Coordination, LocalState, Role, Write, vote};
-use crate::bucket::QuorumKind;
+use super::{Coordination, LocalState, Origin, Role, Write, vote};
 use crate::message::ReplicaRequest;
 use crate::quorum::Decision;
 use crate::{Action, Actions, Now};
@@ -129,8 +129,11 @@ impl Write {
             self.send_hint(to, owner, now, actions);
         }
         if !self.answered {
-            let patience = now + self.options.forward_patience();
-            actions.push(Action::WakeAt(patience.min(self.request.deadline)));
+            // A forwarded write must be answered before its sender turns to another node.
+            let is_forwarded = matches!(self.request.origin, Origin::Peer { .. });
+            let patience = self.options.forward_patience() / if is_forwarded { 2 } else { 1 };
+            let at = (self.began + patience).max(now + self.options.fallback_patience());
+            actions.push(Action::WakeAt(at.min(self.request.deadline)));
         }
     }
 
@@ -144,16 +147,22 @@ impl Write {
         actions.push(Action::Send { to, request, deadline });
     }
 
-    /// Asks a fallback for each silent owner, if the quorum is sloppy. The first of the two to acknowledge counts.
+    /// Asks one more fallback for each owner whose vote is outstanding, if the quorum is sloppy (C18). The first of them
+    /// to acknowledge counts.
     pub(crate) fn replace_silent_owners(&mut self, now: Now, actions: &mut Actions) {
-        if self.request.quorum == QuorumKind::Sloppy && !self.answered && !self.is_fallback() {
-            for owner in self.plan.silent_in_write_set() {
-                if !self.send_to_fallback(owner, now, actions) {
-                    break;
-                }
-            }
+        if self.answered || self.coordination().updated.is_none() {
+            return self.wake_at_deadline(actions);
         }
-        self.wake_at_deadline(actions);
+        let own = self.fallbacks.replaced_owner(self.plan.this).unwrap_or(self.plan.this);
+        let owners = self.plan.write_set().map(|owner| owner.node);
+        let silent = owners.filter(|&owner| owner != own && self.plan.quorum.is_pending(owner)).collect();
+        let mut wake_at = self.request.deadline;
+        for (to, owner) in self.fallbacks.pass_over(silent, &mut self.plan.quorum) {
+            reached("silent nodes passed over by writes");
+            self.send_hint(to, owner, now, actions);
+            wake_at = wake_at.min(now + self.options.fallback_patience());
+        }
+        actions.push(Action::WakeAt(wake_at));
     }
 
     /// Returns true if this node coordinates the write in place of an owner.

@@ -3,6 +3,7 @@
 use rondo_ring::{Epoch, NodeId};
 use smallvec::SmallVec;
 
+use super::Probes;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::message::{ForwardedWrite, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
@@ -16,6 +17,8 @@ pub(super) const BEGUN_MAX: usize = 3;
 /// The data that every step needs about its write.
 pub(super) struct ForwardContext<'a> {
     pub(super) request: &'a WriteRequest,
+    pub(super) probes: &'a Probes,
+    pub(super) fallbacks: &'a [NodeId],
     pub(super) quorum: &'a Quorum,
     /// The epoch of the owners that are asked.
     pub(super) epoch: Epoch,
@@ -283,7 +286,14 @@ impl Forwarding {
             let was_asked_once = |node: &NodeId| self.asked.iter().filter(|&asked| asked == node).count() == 1;
             self.candidates.extend(self.expired.drain(..).rev().filter(was_asked_once));
         }
-        let Some(to) = self.candidates.pop() else { return self.give_up(context, actions) };
+        if self.candidates.is_empty() {
+            return self.give_up(context, actions);
+        }
+        let Some(to) = self.take_candidate(context) else {
+            self.candidates.extend(self.expired.drain(..).rev());
+            self.next_ask_at = context.now + context.options.retry_pause();
+            return self.schedule_wake(context, actions);
+        };
         if to == self.this {
             self.is_own_turn = true;
             return;
@@ -298,6 +308,15 @@ impl Forwarding {
         self.next_ask_at = context.now + context.options.forward_patience();
         actions.push(Action::Send { to, request: forwarded(context, is_first), deadline: context.request.deadline });
         self.schedule_wake(context, actions);
+    }
+
+    /// Takes the first candidate that is not silent. A fallback passes silent ones only if the fallbacks alone can reach W.
+    fn take_candidate(&mut self, context: &ForwardContext<'_>) -> Option<NodeId> {
+        let index = self.candidates.iter().rposition(|&node| !context.probes.is_silent(node))?;
+        let fallbacks = context.fallbacks.iter().filter(|&&node| !context.probes.is_silent(node)).count();
+        let can_succeed =
+            !context.fallbacks.contains(&self.candidates[index]) || fallbacks >= context.quorum.required().into();
+        (can_succeed || index + 1 == self.candidates.len()).then(|| self.candidates.remove(index))
     }
 
     fn schedule_wake(&self, context: &ForwardContext<'_>, actions: &mut Actions) {
