@@ -253,7 +253,7 @@ pub trait Engine: Send + Sync + 'static {
     ) -> Result<Rows, EngineError>;
 
     /// Like [`scan`](Self::scan), but in either order, and ends at the first removed row after `examined_max` rows.
-    /// Removed rows take time until the engine has merged their tables.
+    /// Removed rows take time until the engine has merged their tables, but long runs of removed names do so only once.
     ///
     /// By default a descending scan reads the whole range, which suits only an engine with few rows.
     fn scan_part(

@@ -26,6 +26,7 @@ mod damaged_files;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod gaps;
 mod levels;
 mod log;
 mod log_syncer;

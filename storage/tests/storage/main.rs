@@ -6,6 +6,7 @@ mod engine_conformance;
 mod engine_copies;
 mod engine_damage;
 mod engine_files;
+mod engine_gaps;
 mod engine_generations;
 mod engine_hooks;
 mod engine_kill;

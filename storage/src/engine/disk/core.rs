@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::catalogue::Catalogue;
 use super::contents::{Contents, RowLookup};
+use super::gaps::{Gap, GapFinder, Gaps};
 use super::log::LogShared;
 use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
@@ -53,6 +55,8 @@ pub(super) struct Core {
     pub(super) failing: AtomicBool,
     /// True if the log syncer knows of writes that are not on disk yet.
     pub(super) syncer_has_work: AtomicBool,
+    /// Locked before `snapshots`.
+    pub(super) gaps: Mutex<Gaps>,
     pub(super) snapshots: Snapshots,
     pub(super) space: Space,
     /// True if a flush would free space. The log syncer tells the writer.
@@ -86,6 +90,7 @@ impl Core {
             entering: AtomicU64::new(0),
             failing: AtomicBool::new(false),
             syncer_has_work: AtomicBool::new(false),
+            gaps: Mutex::default(),
             snapshots: Snapshots::default(),
             wants_flush: AtomicBool::new(false),
             flushing_from: AtomicU64::new(u64::MAX),
@@ -155,27 +160,39 @@ impl Core {
         limits: ScanLimits,
     ) -> Result<ScanPart, EngineError> {
         let (mut part, mut bytes) = (ScanPart::default(), 0);
-        if limits.rows == 0 || to.is_some_and(|to| to <= from) {
-            return Ok(part);
-        }
-        let (snapshot, contents) = Snapshot::take(self, keyspace);
-        for row in contents.scan(keyspace, from, to, order, snapshot.number) {
-            let row = row?;
-            part.examined += 1;
-            let key = row.key.clone();
-            match contents.values.read(row, IoMode::Blocking)? {
-                Some(value) => {
-                    bytes += value.len();
-                    part.rows.push((key, value));
-                    if part.rows.len() == limits.rows || bytes >= limits.bytes {
-                        break;
-                    }
+        let (mut finder, (snapshot, contents)) = GapFinder::begin(&self.gaps, || Snapshot::take(self, keyspace));
+        let mut jump: Option<Arc<Gap>> = None;
+        loop {
+            let gap = jump.take();
+            let (from, to) = match (&gap, order) {
+                (None, _) => (from, to),
+                (Some(gap), Order::Ascending) => (&gap.to[..], to),
+                (Some(gap), Order::Descending) => (from, Some(&gap.from[..])),
+            };
+            if limits.rows == 0 || to.is_some_and(|to| to <= from) {
+                return Ok(part);
+            }
+            let mut rows = contents.scan(keyspace, from, to, order, snapshot.number);
+            while jump.is_none() {
+                let Some(row) = rows.next().transpose()? else { return Ok(part) };
+                part.examined += 1;
+                let (key, value) = (row.key.clone(), contents.values.read(row, IoMode::Blocking)?);
+                if keyspace == Keyspace::Names {
+                    jump = finder.meet(&key, value.is_none());
                 }
-                None if part.examined >= limits.examined => return Ok(ScanPart { stopped_at: Some(key), ..part }),
-                None => {}
+                match value {
+                    Some(value) => {
+                        bytes += value.len();
+                        part.rows.push((key, value));
+                        if part.rows.len() == limits.rows || bytes >= limits.bytes {
+                            return Ok(part);
+                        }
+                    }
+                    None if part.examined >= limits.examined => return Ok(ScanPart { stopped_at: Some(key), ..part }),
+                    None => {}
+                }
             }
         }
-        Ok(part)
     }
 
     /// See [`crate::engine::Engine::scan_summaries`].

@@ -19,7 +19,7 @@ use super::memtable::Memtables;
 use super::record;
 use super::signal::BackgroundWork;
 use super::space::MEASUREMENTS_PER_MEMTABLE;
-use crate::engine::{Batch, BatchCallback, Durability, EngineError, stale};
+use crate::engine::{Batch, BatchCallback, Durability, EngineError, Keyspace, stale};
 
 /// Maximum number of batches in a group.
 const GROUP_BATCHES_MAX: usize = 1_024;
@@ -213,9 +213,13 @@ impl Writer {
     /// most. Then calls the callbacks.
     fn apply(&mut self, first: u64) {
         for (sequence, pending) in (first..).zip(&mut self.group) {
+            let mut gaps = self.core.gaps.lock();
             let snapshots = self.core.snapshots.lock();
             // If a batch writes a key twice, the later write counts.
             for write in pending.batch.drain(..) {
+                if write.keyspace == Keyspace::Names && write.value.is_some() {
+                    gaps.fill(&write.key);
+                }
                 let at = write.keyspace as usize;
                 self.active.insert(sequence, write, &snapshots[at]);
             }
