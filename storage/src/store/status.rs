@@ -32,6 +32,9 @@ pub struct StoreStatus {
     pub repaired_total: u64,
     /// Rows of deleted and expired objects that are gone from this disk.
     pub reaped_total: u64,
+    /// Expired documents that wait to be reaped, at the last count.
+    pub expired_documents: u64,
+    pub expired_documents_bytes: u64,
     /// Partitions whose reads do not count.
     pub untrusted_partitions: usize,
     /// Engines that were moved aside and are still in the directory.
@@ -91,6 +94,8 @@ pub(super) struct Counters {
     pub(super) damaged: AtomicU64,
     pub(super) repaired: AtomicU64,
     pub(super) reaped: AtomicU64,
+    pub(super) expired_documents: AtomicU64,
+    pub(super) expired_bytes: AtomicU64,
 }
 
 impl Counters {
@@ -122,6 +127,8 @@ impl Store {
             damaged_total: read(&inner.counters.damaged),
             repaired_total: read(&inner.counters.repaired),
             reaped_total: read(&inner.counters.reaped),
+            expired_documents: read(&inner.counters.expired_documents),
+            expired_documents_bytes: read(&inner.counters.expired_bytes),
             untrusted_partitions: inner.eligibility.untrusted().len(),
             quarantined_engines: inner.lifecycle.as_ref().map_or(0, |lifecycle| lifecycle.quarantined),
             digests_ready: inner.serving.get().map_or(0, |serving| serving.trees.ready()),

@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use crate::store_support::*;
 use bytes::Bytes;
+use rondo_ring::ClusterVersion;
 use rondo_storage::engine::{Engine, Keyspace, MemoryEngine};
-use rondo_storage::store::{Change, Store, Ttl};
+use rondo_storage::store::{Attempt, BucketRule, BucketRules, Change, StableContext, Store, Ttl};
+use rondo_storage::versions::Conflict;
+use rondo_storage::versions::document::{Action, Edit, Fields};
 
 const SECOND_US: u64 = 1_000_000;
 
@@ -123,4 +126,60 @@ fn only_keys_with_a_value_have_a_name() {
     let deleted = write(&other, &key("a"), delete());
     merge(&store, &key("a"), &deleted.object);
     assert_eq!(names(&engine), ["b", "c"]);
+}
+
+fn document(seconds: u64) -> Change {
+    let edit = Edit::new(Action::Patch(Fields::of_patch(br#"{"a":1}"#).unwrap()));
+    let attempt = Attempt { learnt: Some(Arc::default()), ..Attempt::default() };
+    Change {
+        edit: Some(Box::new(Edit { keeps_lifetime: false, ..edit })),
+        conflict: Conflict::Merge,
+        attempt,
+        ..lasting("{}", seconds)
+    }
+}
+
+fn store_of_documents(engine: &Arc<MemoryEngine>, clock: &Arc<TestClock>, actor: u64) -> Store {
+    let store = store_at(engine, clock, actor);
+    store.follow_cluster_version(ClusterVersion::EXACT_WRITES);
+    let rule = BucketRule { holds_documents: true, ..BucketRule::default() };
+    store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
+    store
+}
+
+/// A listing reads one row for each name.
+#[test]
+fn expired_documents_are_counted_and_have_no_name_until_they_are_renewed() {
+    let (engine, clock) = (Arc::default(), TestClock::at(NOW_US));
+    let (store, absent) = (store_of_documents(&engine, &clock, 1), store_of_documents(&Arc::default(), &clock, 2));
+    let bytes: usize = (0..300).map(|n| write(&store, &key(&n.to_string()), document(10)).object.len()).sum();
+    merge(&absent, &key("7"), &object(&store, &key("7")).encode());
+    let renewed = write(&absent, &key("7"), document(3_600));
+    clock.set(NOW_US + 71 * SECOND_US);
+    let kept = |store: &Store| {
+        seconds(store, 12);
+        (store.status().expired_documents, store.status().expired_documents_bytes as usize)
+    };
+    assert_eq!((kept(&store), names(&engine).len()), ((300, bytes), 0));
+
+    let restarted = store_of_documents(&engine, &clock, 3);
+    assert_eq!(kept(&restarted), (300, bytes));
+    merge(&restarted, &key("7"), &renewed.object);
+    write(&restarted, &key("8"), Change { ttl: None, ..document(1) });
+    assert_eq!((kept(&restarted).0, names(&engine)), (298, vec!["7".into(), "8".into()]));
+}
+
+#[test]
+fn a_document_gets_its_name_back_when_wrong_clocks_are_put_right() {
+    let (engine, clock) = (Arc::default(), TestClock::at(NOW_US));
+    let store = store_of_documents(&engine, &clock, 1);
+    let seen = write(&store, &key("a"), document(1_000)).context;
+    clock.set(NOW_US + 2_000 * SECOND_US);
+    seconds(&store, 1);
+    assert!(names(&engine).is_empty());
+    clock.set(NOW_US);
+    let agreed = (q(8).partition_of(key("a").token()), StableContext { seen, ..StableContext::default() });
+    store.stability().join(vec![agreed], store.stability().moment(), Box::new(Result::unwrap)).unwrap();
+    seconds(&store, 12);
+    assert_eq!((names(&engine), store.status().expired_documents), (vec!["a".into()], 0));
 }

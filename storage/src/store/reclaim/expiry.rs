@@ -3,7 +3,11 @@
 //!
 //! Each replica does this by its own clock, but never before the members agree that the time has come. If a replica has
 //! dropped a value too early all the same, it comes back from the others.
+//!
+//! A document stays whole until it is reaped, because another owner may have renewed it. It only loses its name, so that
+//! listings do not read it. Its entry in the index of expiry times stays, and gets its size as a value.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -14,7 +18,7 @@ use smallvec::{SmallVec, smallvec};
 use crate::Key;
 use crate::engine::{Batch, Durability, Keyspace, Write};
 use crate::store::directory::disk_space::AllowedWrites;
-use crate::store::rows::index::{IndexChange, IndexEntries, expiry_row, row_expiring};
+use crate::store::rows::index::{IndexChange, IndexEntries, expiry_row, name_row, row_expiring, time_of_expiry};
 use crate::store::rows::pass::{Cursor, Job};
 use crate::store::scan::IoMode;
 use crate::store::write::{Cause, QueuedRow, StoredState, digest_of};
@@ -24,33 +28,61 @@ use crate::store::{Inner, StoreError};
 const KEPT_FOR_US: u64 = 60_000_000;
 /// Pause in seconds after everything is dropped.
 const PAUSE_SECONDS: u64 = 10;
+/// Expired documents are counted anew at this average rate, so that a long outage costs no more than a short one.
+const COUNTED_PER_SECOND: u64 = 1_000;
 
 /// Goes through the index of expiry times, up to the present.
 #[derive(Default)]
 pub(in crate::store) struct Expiry {
     /// The next pass begins at this second.
     next_pass: u64,
+    /// The second in which a pass last began at the start of the index. The others go on where the last one has ended.
+    counted_at: u64,
+    done_until_us: u64,
+    /// The expired documents that were met since then, and their size.
+    documents: u64,
+    bytes: u64,
 }
 
 impl Job for Expiry {
-    type Subject = ();
+    /// Expiry times, in µs since 1970.
+    type Subject = Range<u64>;
 
-    fn take_due(&mut self, store: &Inner) -> Option<()> {
-        (store.seconds.now() >= self.next_pass).then_some(())
+    fn take_due(&mut self, store: &Inner) -> Option<Range<u64>> {
+        let now = Some(store.seconds.now()).filter(|now| *now >= self.next_pass)?;
+        let until_us = store.dropped_until_us();
+        if now >= self.counted_at + self.documents / COUNTED_PER_SECOND || until_us < self.done_until_us {
+            *self = Self { counted_at: now, ..Self::default() };
+        }
+        Some(std::mem::replace(&mut self.done_until_us, until_us)..until_us)
     }
 
-    fn page(&mut self, store: &Arc<Inner>, (): &(), cursor: &mut Cursor) -> Result<(), StoreError> {
+    fn page(&mut self, store: &Arc<Inner>, times: &Range<u64>, cursor: &mut Cursor) -> Result<(), StoreError> {
         self.next_pass = store.seconds.now() + PAUSE_SECONDS;
         store.check_space(AllowedWrites::Deletes)?;
-        let until_us = store.dropped_until_us();
-        let expired = cursor.read(store, Keyspace::Meta, &expiry_row(0, &[]), Some(&expiry_row(until_us, &[])))?;
-        expired.iter().try_for_each(|(expiry, _)| match Key::from_row(row_expiring(expiry)) {
-            Ok(key) => store.drop_values(&key, expiry, until_us),
-            Err(_) => store.remove_entry(expiry, cursor.generation),
-        })
+        // The clock may have been put right since the pass began.
+        let until_us = times.end.min(store.dropped_until_us());
+        let [from, to] = [times.start, until_us].map(|time| expiry_row(time, &[]));
+        let expired = cursor.read(store, Keyspace::Meta, &from, Some(&to))?;
+        for (expiry, size) in &expired {
+            let kept = match (size.first_chunk(), Key::from_row(row_expiring(expiry))) {
+                // The entry of a damaged row outlives it. Once the owners have agreed on its expiry, the row is looked up.
+                (Some(size), Ok(key)) if !store.is_agreed(&key, expiry) => Some(u64::from_le_bytes(*size)),
+                (_, Ok(key)) => store.drop_values(&key, expiry, until_us)?,
+                (_, Err(_)) => store.remove_entry(expiry, cursor.generation).map(|()| None)?,
+            };
+            self.documents += u64::from(kept.is_some());
+            self.bytes += kept.unwrap_or(0);
+        }
+        if expired.is_empty() {
+            store.counters.expired_documents.store(self.documents, Ordering::Relaxed);
+            store.counters.expired_bytes.store(self.bytes, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
-    fn postpone(&mut self, _: &Inner, (): (), error: &StoreError) {
+    fn postpone(&mut self, _: &Inner, _: Range<u64>, error: &StoreError) {
+        *self = Self { next_pass: self.next_pass, ..Self::default() };
         tracing::debug!(%error, "expired values are dropped later");
     }
 }
@@ -61,25 +93,49 @@ impl Inner {
         self.clock.now_us().min(self.agreed_us.load(Ordering::Relaxed)).saturating_sub(KEPT_FOR_US)
     }
 
-    fn drop_values(self: &Arc<Self>, key: &Key, expiry: &Bytes, until_us: u64) -> Result<(), StoreError> {
+    /// Whether all owners know that the time of this entry has passed.
+    fn is_agreed(&self, key: &Key, expiry: &[u8]) -> bool {
+        time_of_expiry(expiry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
+    }
+
+    /// Returns the size of the row if it is a document, which stays.
+    fn drop_values(self: &Arc<Self>, key: &Key, expiry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
         let generation = access.session.generation;
         // The entry of a row that is gone or unreadable has no other use.
         let StoredState::Found { envelope, mut object, .. } = self.stored_state(&access, key, IoMode::Blocking)? else {
-            return self.remove_entry(expiry, generation);
+            return self.remove_entry(expiry, generation).map(|()| None);
         };
         if object.is_document() && object.is_dead(until_us) {
             // It is reaped whole, once no owner can have a later lifetime for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
+            // An earlier release would not give a renewed document its name again.
+            if self.has_exact_writes.load(Ordering::Relaxed) && object.expiries_us().eq(time_of_expiry(expiry)) {
+                let bytes = envelope.len() as u64;
+                return self.unlist(key, expiry, bytes, generation).map(|()| Some(bytes));
+            }
         }
         let before = Some(IndexEntries::of(&object));
         if !object.drop_expired(until_us) {
-            return self.remove_entry(expiry, generation);
+            return self.remove_entry(expiry, generation).map(|()| None);
         }
         let index = IndexChange { before, after: IndexEntries::of(&object) };
         let (replaced, object, hints) = (digest_of(&envelope), object.encode(), SmallVec::new());
         let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, cause: Cause::Upkeep };
-        self.commit(access, key, row, Box::new(|_| ()))
+        self.commit(access, key, row, Box::new(|_| ())).map(|()| None)
+    }
+
+    /// Removes the name of an expired document, and notes its size. The key must be locked.
+    fn unlist(self: &Arc<Self>, key: &Key, expiry: &[u8], bytes: u64, generation: u64) -> Result<(), StoreError> {
+        let size = Some(Bytes::copy_from_slice(&bytes.to_le_bytes()));
+        if self.engine.get(Keyspace::Meta, expiry)? == size {
+            return Ok(());
+        }
+        let entries = smallvec![
+            Write { keyspace: Keyspace::Names, key: Bytes::copy_from_slice(&name_row(key.row())), value: None },
+            Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(expiry), value: size },
+        ];
+        self.write_entries(entries, generation, Durability::Interval)
     }
 
     /// Removes an entry of the index for which there is no row any more. `generation`: from before that was known (E6).

@@ -60,7 +60,11 @@ impl Inner {
             return self.remove_entry(entry, access.session.generation);
         };
         if object.has_value() && !object.is_dead(self.clock.now_us()) {
-            return self.remove_entry(entry, access.session.generation);
+            // All entries are written anew, because wrong clocks may have cost a document its name.
+            let (index, mut entries) =
+                (IndexChange { before: None, after: IndexEntries::of(&object) }, SmallVec::new());
+            index.write(&Bytes::copy_from_slice(key.row()), &mut entries);
+            return self.write_entries(entries, access.session.generation, Durability::Interval);
         }
         if !self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).can_reap(&object) {
             return Ok(());

@@ -44,6 +44,7 @@ enum RowKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct IndexEntries {
     kind: RowKind,
+    is_document: bool,
     /// The expiry times of the values, in µs since 1970.
     expiries_us: SmallVec<[u64; 1]>,
     pub(in crate::store) counters: Counters,
@@ -57,6 +58,7 @@ impl IndexEntries {
                 false if object.context.is_empty() => RowKind::Absent,
                 false => RowKind::Dead,
             },
+            is_document: object.is_document(),
             expiries_us: object.expiries_us().collect(),
             counters: counters_of(object).collect(),
         }
@@ -83,9 +85,11 @@ impl IndexChange {
         let (before, after) = (self.before.as_ref(), &self.after);
         let changes = |kind| before.is_none_or(|before| (before.kind == kind) != (after.kind == kind));
         let entry = |kind| (after.kind == kind).then(Bytes::new);
-        if changes(RowKind::Valued) {
-            let name = row.slice(size_of::<Token>()..);
-            batch.push(Write { keyspace: Keyspace::Names, key: name, value: entry(RowKind::Valued) });
+        // A document loses its name when it has expired, so another lifetime must bring it back.
+        let may_lack_name = |it: &IndexEntries| it.is_document && !it.expiries_us.is_empty();
+        if changes(RowKind::Valued) || before.is_some_and(|it| may_lack_name(it) && it.expiries_us != after.expiries_us)
+        {
+            batch.push(Write { keyspace: Keyspace::Names, key: name_row(row), value: entry(RowKind::Valued) });
         }
         if changes(RowKind::Dead) {
             batch.push(Write { keyspace: Keyspace::Meta, key: dead_row(row), value: entry(RowKind::Dead) });
@@ -97,6 +101,11 @@ impl IndexChange {
             batch.push(Write { keyspace: Keyspace::Meta, key: expiry_row(*time, row), value });
         }
     }
+}
+
+/// The name of the object in `row`.
+pub(in crate::store) fn name_row(row: &Bytes) -> Bytes {
+    row.slice(size_of::<Token>()..)
 }
 
 /// The row that says when a value of the object in `row` expires.

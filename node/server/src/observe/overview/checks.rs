@@ -9,7 +9,7 @@ use rondo_api::reports::{Findings, Question};
 use rondo_api::{Advice, Check};
 use rondo_coordinator::Now;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
-use rondo_storage::store::{KeyTrouble, LARGE_ROW_BYTES};
+use rondo_storage::store::{KeyTrouble, LARGE_ROW_BYTES, StoreStatus};
 
 use super::{Overview, REUSE_FOR, Reporter, others};
 use crate::Server;
@@ -82,6 +82,7 @@ impl Reporter {
             Check::Memory.advice(problem, "Raise its memory limit, or lower the settings that take memory")
         }));
         advice.extend(self.troubled_keys(&this));
+        advice.extend(kept_documents(&view, &this, &store));
         advice.extend(self.wrong_clock(&this));
         advice.extend(self.stuck_votes(&view, &this));
         advice.extend(self.stuck_move(&view, &this));
@@ -157,6 +158,14 @@ impl Reporter {
         let remedy = "rondo transfers shows which member it waits for. Mend that member, or remove it";
         Some(Check::Move.advice(format!("a move is stuck: {why}"), remedy))
     }
+}
+
+fn kept_documents(view: &View, this: &str, store: &StoreStatus) -> Option<Advice> {
+    let (count, bytes) = (store.expired_documents, store.expired_documents_bytes);
+    let down = name_of(view, others(view).find(|node| count > 0 && view.liveness(*node) == Liveness::Down)?);
+    let problem =
+        format!("{this} keeps {count} expired documents with {:.1} MB while {down} is away", bytes as f64 / 1e6);
+    Some(Check::Reaping.advice(problem, "They go once that member answers, or is removed"))
 }
 
 fn in_words(obstacle: Obstacle, this: &str, peer: Option<String>) -> String {
