@@ -219,9 +219,9 @@ impl<'a> Draft<'a> {
         may_have_any && self.author.seen.is_none_or(|seen| seen.has_any(first_left, entry.dot))
     }
 
-    /// Whether the client has seen a run that has not arrived here. Nothing tells to which counter it belongs.
+    /// Whether the client may have seen a run that has not arrived here. Nothing tells to which counter it belongs.
     pub(super) fn lacks_runs(&self) -> bool {
-        self.is_behind && self.has_seen_other_runs()
+        self.is_behind && (self.has_seen_other_runs() || self.sight.has_further_runs())
     }
 
     fn has_seen_other_runs(&self) -> bool {

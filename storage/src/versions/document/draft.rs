@@ -93,7 +93,7 @@ impl<'a> Draft<'a> {
             Action::Refresh => {}
             Action::Delete => {
                 // An absent owner may count on in a run that is unknown here, and would bring all of it back.
-                if self.lacks_runs() || self.is_behind && self.sight.has_further_runs() {
+                if self.lacks_runs() {
                     self.refuse()?;
                 }
                 self.replace_targets()?;
@@ -264,7 +264,7 @@ impl<'a> Draft<'a> {
         if let (Kind::Tally, Some(seen)) = (entry.kind, self.author.seen) {
             return self.take_seen(&Tally::of(entry), seen);
         }
-        if self.has_seen(&entry) {
+        if self.has_seen(&entry) && !self.leaves_to_its_life(&entry) {
             self.remove(place);
         }
         Ok(())

@@ -232,3 +232,24 @@ fn a_removal_that_leaves_a_saved_object_whole_still_takes_its_rival() {
     owners.write(0, &patch(json!({"line": null})).having(&remover));
     assert_eq!((owners.json(0), owners.copies[0].conflicts().count()), (json!({"line": {"count": 2, "price": 3}}), 0));
 }
+
+/// D4 and D5.
+#[test]
+fn a_renewed_document_stays_whole_if_a_stale_owner_makes_and_deletes_another() {
+    let mut owners = Owners::after(&put(json!({"count": 1, "price": 3})).lasting(10));
+    owners.write(0, &request(Action::Refresh).lasting(1_000));
+    owners.now_us += 20 * SECOND;
+    owners.write(2, &patch(json!({"price": 4})));
+    owners.write(2, &request(Action::Delete).having(&owners.token(2)));
+    assert_eq!(owners.healed(), json!({"count": 1, "price": 3}));
+}
+
+/// D2 and D4.
+#[test]
+fn a_put_after_an_expiry_does_not_store_the_total_of_an_absent_owner_again() {
+    let mut owners = Owners::after(&put(json!({"a": 1})).lasting(10));
+    owners.write(0, &add("n", 100).lasting(1_000));
+    owners.now_us += 20 * SECOND;
+    let save = put(json!({"a": "new", "n": 100})).having(&owners.token(0));
+    assert_eq!(owners.try_write(2, &save), Err(DocumentError::ContextTooOld));
+}

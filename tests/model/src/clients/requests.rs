@@ -138,9 +138,11 @@ impl Habits {
     /// Changes a part of a document that was read.
     fn changed(&self, random: &mut Random, document: &Value, name: usize) -> Value {
         let counters = document.as_object().into_iter().flatten().filter(|(_, value)| value.is_i64());
+        // A member that a PUT only adds may reach a reader before older ones, as that of a patch does.
+        let is_line = |object: &Value| object.get(COUNT).and(object.get(PRICE)).is_some();
         let change = match random.below(4) {
-            0 if document.get(PRICE).is_some() => json!({ COUNT: text(name) }),
-            1 if document["line"].get(PRICE).is_some() => json!({ "line": { COUNT: text(name) } }),
+            0 if is_line(document) => json!({ COUNT: text(name) }),
+            1 if is_line(&document["line"]) => json!({ "line": { COUNT: text(name) } }),
             2 if self.increments > 0 => counters.map(|(field, _)| (field.clone(), json!(0))).collect(),
             _ => self.patch(random, name),
         };

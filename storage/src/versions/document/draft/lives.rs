@@ -3,6 +3,7 @@
 use rondo_simulation::mutant;
 
 use super::Draft;
+use crate::versions::document::Action;
 use crate::versions::document::entries::{Entry, Kind};
 use crate::versions::document::head::{Head, Lineage, Span};
 use crate::versions::document::life::Ended;
@@ -45,6 +46,18 @@ impl<'a> Draft<'a> {
         } else {
             lives.take(ENDED_APART_MAX).collect()
         }
+    }
+
+    /// Whether an expired value stays although the write gives its field another one. An absent owner may have renewed its
+    /// life, and that would lack the field once a client deletes the new life (D5).
+    pub(super) fn leaves_to_its_life(&self, entry: &Entry<'_>) -> bool {
+        let fields = match &self.edit.action {
+            Action::Patch(fields) => fields,
+            Action::Replace(fields) if self.author.seen.is_some() => fields,
+            _ => return false,
+        };
+        let is_uncertain = self.footing.is_exact && !self.footing.has_quorum && !self.life.has(entry);
+        is_uncertain && entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
     }
 
     /// Adds the head of the write. `context` is that of the object before it.

@@ -13,9 +13,6 @@ impl<'a> Draft<'a> {
         let sent = fields.0.to_vec();
         let nodes = shown::nodes(&sent);
         let (mut written, mut unchanged) = self.changes(&Vec::from_iter(shown::leaves(&nodes)))?;
-        if written.iter().any(|(leaf, _)| leaf.value.as_deref().and_then(shown::whole).is_some()) && self.lacks_runs() {
-            self.refuse()?;
-        }
         let changed = Vec::from_iter(written.iter().map(|(leaf, _)| leaf.path));
         if self.would_tear(&changed, &unchanged) {
             self.refuse()?;
@@ -24,6 +21,10 @@ impl<'a> Draft<'a> {
         // A document that has expired here may have been renewed and patched elsewhere.
         let kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
         written.extend(unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)).map(|leaf| (leaf, kind)));
+        // Increments that arrive later would be added to a number that has them already.
+        if written.iter().any(|(leaf, _)| leaf.value.as_deref().and_then(shown::whole).is_some()) && self.lacks_runs() {
+            self.refuse()?;
+        }
         self.replace_all_but(&sent, &unchanged)?;
         for (leaf, kind) in &written {
             leaf.value.iter().for_each(|value| self.add(leaf.path, *kind, value));
