@@ -31,6 +31,8 @@ pub struct Workload {
     pub pause_max: Duration,
     /// Whether clients always send their last context, and only their writes remove values.
     pub has_sessions: bool,
+    /// Whether a key gets a short lifetime at first, and clients renew it for good just in time.
+    pub renews: bool,
     /// The requests that go into a batch, per thousand.
     pub batches: u64,
     /// The bytes by which each plain value is longer.
@@ -41,7 +43,16 @@ impl Workload {
     /// Keys with one client and with several, this many of each, with small values and without batches.
     pub fn new(buckets: Vec<Bucket>, (alone, shared): (usize, usize), think: Duration) -> Self {
         let usages = [vec![Usage::Alone; alone], vec![Usage::Shared; shared]].concat();
-        Self { buckets, usages, think, pause_max: Duration::from_secs(6), has_sessions: false, batches: 0, padding: 0 }
+        Self {
+            buckets,
+            usages,
+            think,
+            pause_max: Duration::from_secs(6),
+            has_sessions: false,
+            renews: false,
+            batches: 0,
+            padding: 0,
+        }
     }
 }
 

@@ -21,6 +21,7 @@ pub(super) struct Habits {
     pub(super) calls_max: usize,
     pub(super) lost_answers: u64,
     pub(super) long_pauses: u64,
+    renews: bool,
     contexts: u64,
     conditions: u64,
     deletes: u64,
@@ -49,10 +50,12 @@ impl Habits {
             other_quorums: one_of(&[0, 400]) * u64::from(may_be_weak),
             increments: one_of(&[0, 400, 900]),
             batches: workload.batches,
+            renews: workload.renews,
             counters: one_of(&[0, 1, 2, 2, 14]),
         };
         match history.usage {
             Usage::Counter => Self { calls_max: usize::MAX, lost_answers: 2, long_pauses: 0, ..habits },
+            _ if workload.renews => Self { calls_max: 16, conditions: 0, deletes: 0, lifetimes: 0, ..habits },
             _ if workload.has_sessions => Self { contexts: 1_000, conditions: 0, deletes: 0, lifetimes: 0, ..habits },
             _ => habits,
         }
@@ -67,6 +70,13 @@ impl Habits {
                 operation,
                 ..Request::default()
             };
+        }
+        let first = if self.counters == 0 { json!(0) } else { line(0) };
+        let lasting = |operation, ttl| Request { operation, ttl: Some(Duration::from_secs(ttl)), ..Request::default() };
+        match history.calls.len() {
+            0 if self.renews => return lasting(Operation::Put(first), 3),
+            5 if self.renews => return lasting(Operation::Refresh, 40_000),
+            _ => {}
         }
         let last = last_answer(history, client);
         let context = last.filter(|_| random.chance(self.contexts));

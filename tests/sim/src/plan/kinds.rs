@@ -302,12 +302,12 @@ pub fn racing(seed: u64) -> Setup {
     with_workload("racing", workload, drawn)
 }
 
-/// Values live for two seconds unless they are renewed. Nodes are cut off for longer, and take sloppy writes meanwhile.
+/// Values live for seconds unless they are renewed. Nodes are cut off for longer, and take sloppy writes meanwhile.
 #[must_use]
 pub fn expiring(seed: u64) -> Setup {
-    let (kind, ttl) = ([Merge, Siblings][seed as usize % 2], Some(Duration::from_secs(2)));
+    let (kind, ttl) = ([Merge, Siblings, Merge][seed as usize % 3], (seed % 3 < 2).then_some(Duration::from_secs(2)));
     let workload = Workload::new(vec![Bucket { kind, ttl, is_sloppy: true }], (0, 30), Duration::from_millis(1_200));
-    with_workload("expiring", workload, split(seed))
+    with_workload("expiring", Workload { renews: ttl.is_none(), ..workload }, split(seed))
 }
 
 /// A fourth node joins while the link of another one drops and returns about every second.

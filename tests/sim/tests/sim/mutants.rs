@@ -102,7 +102,7 @@ mutants! {
     gives_up_majorities: "gives up majorities", removal_of_an_only_owner 0, read_your_writes::NAME;
     forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 6, resurrection::NAME;
     writes_below_reaped_registers: "writes below reaped registers", reaped_registers 26, registers::NAME;
-    gossips_the_catalogue: "gossips the catalogue", rival_operators 5, catalogue::NAME;
+    gossips_the_catalogue: "gossips the catalogue", rival_operators 8, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
     ignores_the_fence_of_a_bucket: "ignores the fence of a bucket", new_modes 0, modes::NAME;
     keeps_the_generation: "keeps the generation", new_modes 2, modes::NAME;
@@ -120,7 +120,7 @@ mutants! {
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 0, moves::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
-    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 1, planned::NAME;
+    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 3, planned::NAME;
     forgets_a_leave_in_a_restart: "forgets a leave in a restart", restarted_leavers 28, acknowledged::NAME;
     yields_to_rival_leaders: "yields to rival leaders", links 10, registers::SERVED;
     unites_documents: "unites documents", edits 0, contract::NAME;
@@ -137,7 +137,7 @@ mutants! {
     restores_no_objects: "restores no objects", edits 0, contract::NAME;
     keeps_fragments: "keeps fragments", racing 0, contract::NAME;
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
-    trusts_its_own_expiry: "trusts its own expiry", expiring 0, contract::NAME;
+    trusts_its_own_expiry: "trusts its own expiry", expiring 20, contract::NAME;
     recalls_no_request: "recalls no request", renewals 2, contract::NAME;
     keeps_replaced_twins: "keeps replaced twins", split 0, contract::NAME;
     answers_with_what_others_replaced: "answers with what others replaced", split 11, contract::NAME;
