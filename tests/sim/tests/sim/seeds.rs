@@ -119,7 +119,7 @@ fn every_invariant_holds_while_the_n_of_the_bucket_changes() {
 
 #[test]
 fn nothing_comes_back_after_its_row_is_gone() {
-    run_these([first(kinds::reaping, 1), first(dense::reaping, 8)]).check(&[
+    run_these([first(kinds::reaping, 1), first(dense::reaping, 11)]).check(&[
         "rows reaped",
         "partitions settled",
         "old disks",
