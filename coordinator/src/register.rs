@@ -31,7 +31,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, Liveness, NodeId, ReplicationFactor, View};
-use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::store::{Consulted, Operation, Proposal, Proposed, StoreError, Stored};
 use rondo_storage::versions::{Dot, Round};
@@ -336,7 +335,6 @@ impl Register {
         matches!(self.request.origin, Origin::Client { .. })
             && self.retries < RETRIES_MAX
             && votes.decision() == Decision::Satisfied
-            && !mutant("yields to rival leaders")
     }
 
     /// Begins again, each time after a longer pause.

@@ -198,3 +198,27 @@ fn the_only_owner_is_asked_again_after_it_took_a_request_for_late() {
     let actions = register.on_wake(&view, at);
     assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == owner), "{actions:?}");
 }
+
+/// Two leaders that cannot reach each other can outvote each other several times.
+#[test]
+fn a_request_that_fails_at_every_owner_begins_again_while_a_majority_is_up() {
+    let (_, view, owners) = views(0);
+    let (mut register, mut actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
+    let failure = Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::NotApplied };
+    let (mut asked, mut now) = (Vec::new(), ms(0));
+    while asked.len() < 2 * owners.len() {
+        actions = match actions[..] {
+            [.., RegisterAction::Send { step, to, .. }] => {
+                asked.push(to);
+                let result = Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure.clone()))));
+                register.on_event(step, RegisterEvent::Reply { from: to, result }, &view, now)
+            }
+            [.., RegisterAction::WakeAt(at)] => {
+                now = at;
+                register.on_wake(&view, now)
+            }
+            _ => panic!("{actions:?} after {asked:?}"),
+        };
+    }
+    assert_eq!(asked[..owners.len()], asked[owners.len()..]);
+}
