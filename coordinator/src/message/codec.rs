@@ -1,6 +1,7 @@
 //! Encoding of peer messages: format version, kind, fields. Messages are self-delimiting, so one body can contain
 //! several. An object or value is copied once, into the send buffer, and not at all when it is received.
 
+mod answer;
 mod edit;
 mod list;
 mod moved;
@@ -10,11 +11,12 @@ use bytes::Bytes;
 use rondo_ring::{NodeId, ReplicationFactor};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Lifetime, Ttl};
-use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, Metadata};
+use rondo_storage::versions::{CausalContext, Concurrent, Conflict, Metadata};
 use smallvec::SmallVec;
 
-use self::edit::{put_condition, take_condition, take_etag};
-use crate::answer::{Failure, Outcome, WriteAnswer};
+use self::answer::{put_answer, put_failure, take_answer, take_failure};
+use self::edit::{put_condition, take_condition};
+use crate::answer::WriteAnswer;
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{ForwardedWrite, Refusal, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
@@ -382,112 +384,6 @@ fn take_metadata(input: &mut Bytes) -> Result<Metadata, WireError> {
         user.push((name, take_bytes(input, "metadata value", TEXT_BYTES_MAX)?));
     }
     Ok(Metadata { content_type, content_encoding, user, modified_us, expires_us, write_id, ..Metadata::default() })
-}
-
-fn put_answer(out: &mut Vec<u8>, answer: &WriteAnswer) {
-    out.extend_from_slice(&answer.dot.actor.0.to_le_bytes());
-    out.extend_from_slice(&answer.dot.counter.to_le_bytes());
-    out.extend_from_slice(&answer.siblings.to_le_bytes());
-    out.extend_from_slice(&answer.modified_us.to_le_bytes());
-    out.extend_from_slice(&answer.expires_us.to_le_bytes());
-    out.extend_from_slice(&[
-        answer.acks,
-        answer.n,
-        answer.hinted,
-        u8::from(answer.sloppy) | u8::from(answer.has_counters) << 1,
-    ]);
-    put_context(out, &answer.context);
-}
-
-fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
-    let dot = Dot { actor: ActorId(take_u64(input)?), counter: take_u64(input)? };
-    let siblings = take_u32(input)?;
-    let (modified_us, expires_us) = (take_u64(input)?, take_u64(input)?);
-    let (acks, n, hinted) = (take_u8(input)?, take_u8(input)?, take_u8(input)?);
-    let (sloppy, has_counters) = match take_u8(input)? {
-        flags @ 0..4 => (flags & 1 != 0, flags & 2 != 0),
-        _ => return Err(WireError::Value("kind of quorum")),
-    };
-    let context = take_context(input)?;
-    Ok(WriteAnswer {
-        dot,
-        context,
-        siblings,
-        modified_us,
-        expires_us,
-        acks,
-        n,
-        hinted,
-        sloppy,
-        has_counters,
-        sum: None,
-    })
-}
-
-fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
-    let mut counted = |kind: u8, required: u8, acked: u8, n: u8, outcome: Outcome| {
-        out.extend_from_slice(&[kind, required, acked, n, u8::from(outcome == Outcome::Unknown)]);
-    };
-    match failure {
-        Failure::Unavailable { required, acked, n, outcome } => counted(1, *required, *acked, *n, *outcome),
-        Failure::TimedOut { required, acked, n, outcome } => counted(2, *required, *acked, *n, *outcome),
-        Failure::ContextNotReached => out.push(3),
-        Failure::TooManySiblings { count, max, context } => {
-            out.push(4);
-            out.extend_from_slice(&count.to_le_bytes());
-            out.extend_from_slice(&max.to_le_bytes());
-            put_context(out, context);
-        }
-        Failure::LowDisk => out.push(5),
-        Failure::IdempotencyKeyReused => out.push(8),
-        Failure::Busy => out.push(6),
-        Failure::NotANumber => out.push(10),
-        Failure::OutcomeForgotten => out.push(12),
-        Failure::Document(error) => out.extend_from_slice(&[11, edit::error_code(error)]),
-        Failure::ConditionFailed { etag, context } => {
-            out.push(7);
-            put_bytes(out, etag.as_ref().map_or(&[], |etag| etag.as_str().as_bytes()));
-            put_context(out, context);
-        }
-        Failure::Moved(owners) => {
-            out.push(9);
-            moved::put_owners(out, owners);
-        }
-    }
-}
-
-fn take_failure(input: &mut Bytes) -> Result<Failure, WireError> {
-    match take_u8(input)? {
-        kind @ (1 | 2) => {
-            let (required, acked, n) = (take_u8(input)?, take_u8(input)?, take_u8(input)?);
-            let outcome = match take_u8(input)? {
-                0 => Outcome::NotApplied,
-                1 => Outcome::Unknown,
-                _ => return Err(WireError::Value("outcome")),
-            };
-            Ok(match kind {
-                1 => Failure::Unavailable { required, acked, n, outcome },
-                _ => Failure::TimedOut { required, acked, n, outcome },
-            })
-        }
-        3 => Ok(Failure::ContextNotReached),
-        4 => {
-            let (count, max) = (take_u32(input)?, take_u16(input)?);
-            Ok(Failure::TooManySiblings { count, max, context: take_context(input)? })
-        }
-        5 => Ok(Failure::LowDisk),
-        6 => Ok(Failure::Busy),
-        7 => {
-            let etag = if input.first() == Some(&0) { take_u8(input).map(|_| None)? } else { Some(take_etag(input)?) };
-            Ok(Failure::ConditionFailed { etag, context: take_context(input)? })
-        }
-        8 => Ok(Failure::IdempotencyKeyReused),
-        9 => Ok(Failure::Moved(Box::new(moved::take_owners(input)?))),
-        10 => Ok(Failure::NotANumber),
-        11 => edit::take_error(input).map(Failure::Document),
-        12 => Ok(Failure::OutcomeForgotten),
-        _ => Err(WireError::Value("failure")),
-    }
 }
 
 /// All refusals, in the order of their codes.
