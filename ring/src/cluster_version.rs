@@ -31,6 +31,8 @@ impl ClusterVersion {
     pub const VALUE_TABLES: Self = Self(7);
     /// Release 0.3.0: the formats that keep repeated writes, lifetimes and documents exact.
     pub const EXACT_WRITES: Self = Self(8);
+    /// Release 0.3.0: registers take additions with bounds, and JSON Patches.
+    pub const GUARDED_EDITS: Self = Self(8);
     /// Release 0.3.0: a node that starts asks the members for the time.
     pub const CONFIRMED_TIME: Self = Self(8);
     /// Release 0.3.0: the catalogue remembers the tokens that were revoked or replaced.

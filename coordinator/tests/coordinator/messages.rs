@@ -16,6 +16,7 @@ use rondo_storage::engine::{Durability, Order};
 use rondo_storage::store::{
     BlindPut, Change, Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl,
 };
+use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{
     ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Sibling,
 };
@@ -148,7 +149,12 @@ fn operation() -> impl Strategy<Value = Operation> {
         Just(Operation::Read),
         Just(Operation::Settle),
         change().prop_map(|change| Operation::Write(Box::new(change))),
-        (any::<i64>(), change()).prop_map(|(summand, change)| Operation::Add(summand, Box::new(change))),
+        (any::<i64>(), change()).prop_map(|(summand, change)| Operation::Add(summand, Bounds::NONE, Box::new(change))),
+        (any::<[i64; 3]>(), change()).prop_map(|([summand, min, max], change)| Operation::Add(
+            summand,
+            Bounds { min, max },
+            Box::new(change)
+        )),
     ]
 }
 

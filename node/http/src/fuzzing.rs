@@ -19,11 +19,11 @@ use crate::request::metadata::metadata;
 use crate::request::params::RondoHeaders;
 use crate::request::path::{self, PathTarget};
 use crate::request::query::{Query, SupportedParams};
+use crate::request::read_conditions::ReadConditions;
 use crate::request::{cursor, range};
 use crate::router::json_text;
 use crate::routes::admin::{buckets, tokens};
 use crate::routes::bulk::batch;
-use crate::routes::kv::get::Unchanged;
 use crate::telemetry::request_id::{IdempotencyKey, RequestIds};
 use crate::telemetry::trace::TraceParent;
 
@@ -78,7 +78,7 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         options(parts),
         Preconditions::read(headers).and_then(|sent| sent.of_put()).map(drop),
         Preconditions::read(headers).and_then(|sent| sent.of_change()).map(drop),
-        Preconditions::read(headers).and_then(|sent| Unchanged::read(&sent)).map(drop),
+        Preconditions::read(headers).and_then(|sent| ReadConditions::read(&sent)).map(drop),
         IdempotencyKey::read(headers).map(drop),
         metadata(headers).map(drop),
         if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },

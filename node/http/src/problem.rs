@@ -69,9 +69,11 @@ kinds! {
     TokenExists = 409, "token-exists", "There is an access token of this name";
     ContextTooOld = 409, "context-too-old", "The write cannot be merged exactly";
     NotANumber = 409, "not-a-number", "The value cannot be added to";
+    OutOfBounds = 409, "out-of-bounds", "The sum would be out of bounds";
+    PatchFailed = 409, "patch-failed", "The JSON Patch does not fit the value";
     NotJson = 409, "not-json", "The stored value is not JSON";
     ChangeRefused = 409, "change-refused", "The members cannot change like this now";
-    ConditionFailed = 412, "condition-failed", "The condition of the write does not hold";
+    ConditionFailed = 412, "condition-failed", "The condition of the request does not hold";
     ValueTooLarge = 413, "too-large", "The body is too large";
     DocumentTooLarge = 413, "document-too-large", "The document is too deep, or has too many fields";
     UriTooLong = 414, "key-too-long", "The key or path is too long";

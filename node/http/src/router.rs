@@ -27,9 +27,10 @@ use crate::routes::bulk::compress;
 use crate::routes::kv::objects;
 use crate::routes::route::Found;
 use crate::state::{HttpState, SharedHttpState};
-use crate::telemetry::metrics::{Operation, Shard};
+use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_id::X_REQUEST_ID;
 use crate::telemetry::request_timing::RequestTiming;
+use crate::telemetry::slow;
 use crate::telemetry::trace::TraceParent;
 
 /// Path prefix of objects. The rest of the path is bucket and key.
@@ -49,14 +50,12 @@ pub(crate) fn boxed(body: impl hyper::body::Body<Data = Bytes, Error = BoxError>
 /// The HTTP server of one worker.
 pub struct Http {
     state: Arc<HttpState>,
-    shard: Arc<Shard>,
 }
 
 impl Http {
     /// Creates the server for a worker's service.
     pub fn new(service: Arc<Service>, shared: Arc<SharedHttpState>) -> Arc<Self> {
-        let shard = shared.counters.shard();
-        Arc::new(Self { state: Arc::new(HttpState::new(service, shared)), shard })
+        Arc::new(Self { state: Arc::new(HttpState::new(service, shared)) })
     }
 
     pub(crate) fn state(&self) -> &HttpState {
@@ -127,26 +126,7 @@ impl Http {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
         }
-        if operation.is_of_one_object() {
-            let status = response.status().as_u16();
-            let now = || service.now();
-            self.state.shared.slow.note(took, now, |omitted| {
-                let (operation, steps) = (operation.name(), timing.steps.as_deref());
-                let (trace, upload, quorum) = (timing.trace_text(), timing.body, timing.quorum);
-                tracing::warn!(
-                    request_id = id,
-                    trace,
-                    operation,
-                    status,
-                    ?took,
-                    ?upload,
-                    ?quorum,
-                    steps,
-                    omitted,
-                    "slow request"
-                );
-            });
-        }
+        slow::log(&self.state, &id, operation, response.status().as_u16(), took, &timing);
         if let Some(note) = &mut audited {
             note.status = Some(response.status().as_u16());
         }
@@ -156,7 +136,7 @@ impl Http {
         }
         response.headers_mut().extend(echo.map(|id| (cluster::CLUSTER, id)));
         response.headers_mut().insert(X_REQUEST_ID, objects::header_text(id));
-        self.shard.record(operation, response.status().as_u16(), took);
+        self.state.shard.record(operation, response.status().as_u16(), took);
         response
     }
 

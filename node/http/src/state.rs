@@ -21,7 +21,7 @@ use crate::auth::access::Client;
 use crate::auth::cross_origin;
 use crate::problem::{Kind, Problem};
 use crate::routes::admin::log::Log;
-use crate::telemetry::metrics::HttpCounters;
+use crate::telemetry::metrics::{HttpCounters, Shard};
 use crate::telemetry::request_id::RequestIds;
 use crate::telemetry::slow::SlowLog;
 
@@ -85,7 +85,7 @@ impl SharedHttpState {
         self.counters.foreground()
     }
 
-    /// The requests on single objects since the start.
+    /// The requests on single objects and the lines of batches since the start.
     pub fn requests(&self) -> RequestCounts {
         self.counters.requests()
     }
@@ -98,13 +98,16 @@ pub(crate) struct HttpState {
     /// Each worker has its own, so that reads share no lock.
     pub(crate) reads: Arc<Backlog>,
     pub(crate) refusals: RefusalPace,
+    /// The counters of this worker.
+    pub(crate) shard: Arc<Shard>,
     ids: RequestIds,
 }
 
 impl HttpState {
     pub(crate) fn new(service: Arc<Service>, shared: Arc<SharedHttpState>) -> Self {
         let ids = RequestIds::new(rondo_host::random());
-        Self { service, shared, reads: Backlog::of_objects(), refusals: RefusalPace::new(), ids }
+        let shard = shared.counters.shard();
+        Self { service, shared, shard, reads: Backlog::of_objects(), refusals: RefusalPace::new(), ids }
     }
 
     pub(crate) fn service(&self) -> &Service {

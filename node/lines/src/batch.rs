@@ -32,7 +32,20 @@ const FIELDS: &[&str] = &[
     "w",
     "field",
     "add",
+    "min",
+    "max",
+    "json_patch",
     "keep_ttl",
+];
+
+/// The fields that only some operations have, each with these operations.
+const OPS_OF_FIELDS: [(&str, &[&str]); 6] = [
+    ("field", &["get", "add"]),
+    ("keep_ttl", &["patch", "add"]),
+    ("json_patch", &["patch"]),
+    ("add", &["add"]),
+    ("min", &["add"]),
+    ("max", &["add"]),
 ];
 
 /// Why a line is refused. Nothing of it was carried out.
@@ -88,10 +101,23 @@ pub enum Operation {
     Replace(Vec<Version>),
     /// Applies this JSON Merge Patch.
     Patch(Bytes),
-    /// Adds the number in this text.
-    Add(String),
+    /// Applies this JSON Patch.
+    JsonPatch(Bytes),
+    /// Adds to a number.
+    Add(Addition),
     /// Deletes the key.
     Delete,
+}
+
+/// The numbers of an addition, as the texts that were sent.
+#[derive(Debug)]
+pub struct Addition {
+    /// The number to add.
+    pub amount: String,
+    /// The lowest sum that is allowed.
+    pub min: Option<String>,
+    /// The highest sum that is allowed.
+    pub max: Option<String>,
 }
 
 /// The options of a line, each as the text of the header that it stands for.
@@ -125,21 +151,26 @@ impl Line {
         Ok(Some(Self { bucket, key, op, fields }))
     }
 
+    /// Whether the line has this `op`, in any spelling.
+    pub fn has_op(&self, op: &str) -> bool {
+        is_word(&self.op, op)
+    }
+
     /// Whether the line changes nothing.
     pub fn is_read(&self) -> bool {
-        is_word(&self.op, "get")
+        self.has_op("get")
     }
 
     /// Whether the line writes, and its result tells something of the stored value.
     pub fn reads_as_it_writes(&self) -> bool {
-        is_word(&self.op, "add") || is_word(&self.op, "patch")
+        self.has_op("add") || self.has_op("patch")
     }
 
     /// Checks that the fields fit the operation, and builds the value of a put.
     pub fn operation(&self, value_bytes_max: usize) -> Result<Operation, LineError> {
         let fields = &self.fields;
         let op = rondo_text::word(&self.op);
-        for (name, ops) in [("field", ["get", "add"]), ("keep_ttl", ["patch", "add"]), ("add", ["add"; 2])] {
+        for (name, ops) in OPS_OF_FIELDS {
             if !ops.contains(&&*op) {
                 fields.refuse(&[&[name]], &format!("not on a {op}"))?;
             }
@@ -147,14 +178,24 @@ impl Line {
         match (&*op, fields.get("siblings")) {
             ("patch", _) => {
                 fields.refuse(&[&version::FIELDS[1..], &["siblings"]], "on a put only")?;
-                let patch = fields.get("value").ok_or_else(|| LineError::Malformed("missing field `value`".into()))?;
-                let fits = patch.raw().len() <= value_bytes_max;
-                fits.then(|| Operation::Patch(patch.to_bytes())).ok_or(LineError::ValueTooLarge(value_bytes_max))
+                let text = |patch: &Json| {
+                    let fits = patch.raw().len() <= value_bytes_max;
+                    fits.then(|| patch.to_bytes()).ok_or(LineError::ValueTooLarge(value_bytes_max))
+                };
+                match (fields.get("value"), fields.get("json_patch")) {
+                    (Some(patch), None) => text(patch).map(Operation::Patch),
+                    (None, Some(patch)) => text(patch).map(Operation::JsonPatch),
+                    (Some(value), Some(_)) => {
+                        Err(LineError::field("value", &value.shown(), "value or json_patch, not both"))
+                    }
+                    (None, None) => Err(LineError::Malformed("missing field `value` or `json_patch`".into())),
+                }
             }
             ("add", _) => {
                 fields.refuse(&[version::FIELDS, &["siblings"]], "on a put only")?;
                 let number = fields.get("add").ok_or_else(|| LineError::Malformed("missing field `add`".into()))?;
-                Ok(Operation::Add(number.shown()))
+                let [min, max] = ["min", "max"].map(|name| fields.get(name).map(Json::shown));
+                Ok(Operation::Add(Addition { amount: number.shown(), min, max }))
             }
             ("put", None) => {
                 if fields.get("expires").is_some() {

@@ -23,7 +23,7 @@ use super::{Change, Inner, Registers, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::document::DocumentError;
-use crate::versions::register::number_text;
+use crate::versions::register::{Bounds, number_text};
 use crate::versions::{
     ActorId, CausalContext, Conflict, Dot, ETag, Generation, Metadata, Object, PastWrite, Round, Sibling,
 };
@@ -37,8 +37,9 @@ pub enum Operation {
     Settle,
     /// A write or a delete. Its context, if it has one, must cover the present version.
     Write(Box<Change>),
-    /// Add to the number that the register holds. The change has the metadata; its value is not used.
-    Add(i64, Box<Change>),
+    /// Add to the number that the register holds, if the sum is within the bounds. The change has the metadata; its value is
+    /// not used. If it has an edit, that makes the addition.
+    Add(i64, Bounds, Box<Change>),
 }
 
 impl Operation {
@@ -49,7 +50,7 @@ impl Operation {
 
     /// Whether its client has said that an earlier attempt may have been carried out.
     pub fn is_repeated(&self) -> bool {
-        matches!(self, Self::Write(change) | Self::Add(_, change) if change.attempt.is_repeated)
+        matches!(self, Self::Write(change) | Self::Add(.., change) if change.attempt.is_repeated)
     }
 }
 
@@ -99,7 +100,7 @@ pub enum Judgement {
     },
     /// The value is not a whole number, or the sum is out of range. Nothing was written.
     NotANumber,
-    /// The edit of the JSON is not possible. Nothing was written.
+    /// The edit of the JSON is not possible, or the sum is out of bounds. Nothing was written.
     Invalid(DocumentError),
 }
 
@@ -120,7 +121,7 @@ impl Proposal {
     fn change(&self) -> Option<&Change> {
         match &self.operation {
             Operation::Read | Operation::Settle => None,
-            Operation::Write(change) | Operation::Add(_, change) => Some(change),
+            Operation::Write(change) | Operation::Add(.., change) => Some(change),
         }
     }
 }
@@ -430,13 +431,28 @@ fn judge(
         let judgement = Judgement::Written { dot: version.name(), sum: None };
         return Ok(Verdict::Rewrite(Box::new(version), judgement));
     }
-    if let Some(edit) = &change.edit {
-        return Ok(match edit.applied_to(current.live(now_us).next().and_then(|version| version.value.as_deref())) {
-            Ok((json, sum)) => Verdict::Write(NewValue::Edited(json, sum)),
-            Err(error) => Verdict::Keep(Judgement::Invalid(error)),
-        });
+    Ok(new_value(&proposal.operation, change, current, now_us))
+}
+
+/// Computes the value of a write whose conditions hold.
+fn new_value(operation: &Operation, change: &Change, current: &Object, now_us: u64) -> Verdict {
+    let value = match (&change.edit, operation) {
+        (Some(edit), _) => match edit.applied_to(current.live(now_us).next().and_then(|it| it.value.as_deref())) {
+            Ok((json, sum)) => NewValue::Edited(json, sum),
+            Err(error) => return Verdict::Keep(Judgement::Invalid(error)),
+        },
+        (None, Operation::Add(summand, ..)) => match current.number(now_us).and_then(|it| it.checked_add(*summand)) {
+            Some(sum) => NewValue::Sum(sum),
+            None => return Verdict::Keep(Judgement::NotANumber),
+        },
+        (None, _) => NewValue::Sent,
+    };
+    match (operation, &value) {
+        (Operation::Add(_, bounds, _), NewValue::Sum(sum) | NewValue::Edited(_, Some(sum)))
+            if !bounds.allow(*sum) && !mutant("ignores bounds") =>
+        {
+            Verdict::Keep(Judgement::Invalid(DocumentError::OutOfBounds(*sum)))
+        }
+        _ => Verdict::Write(value),
     }
-    let Operation::Add(summand, _) = &proposal.operation else { return Ok(Verdict::Write(NewValue::Sent)) };
-    let sum = current.number(now_us).and_then(|number| number.checked_add(*summand));
-    Ok(sum.map_or(Verdict::Keep(Judgement::NotANumber), |sum| Verdict::Write(NewValue::Sum(sum))))
 }

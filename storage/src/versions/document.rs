@@ -19,6 +19,7 @@ mod edit;
 mod entries;
 mod head;
 mod json;
+mod json_patch;
 mod life;
 mod merge;
 mod path;
@@ -36,6 +37,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub use author::{Author, Footing};
 pub use edit::{Action, Edit};
 pub use json::{Fields, select};
+pub use json_patch::{JsonPatch, Mismatch};
 pub use path::Path;
 pub use shown::Conflicts;
 pub use sight::note_counters;
@@ -43,6 +45,7 @@ pub use sight::note_counters;
 use super::wire::{Length, Reader, Sink};
 use super::{ActorId, CausalContext, Dot, EnvelopeError, Metadata, Object, Sibling, envelope};
 use entries::{Entries, Entry, Kind};
+use json_patch::{OPERATIONS_MAX, PARTS_MAX};
 use life::Life;
 
 /// The maximum number of objects and arrays that enclose a value.
@@ -62,6 +65,19 @@ pub enum DocumentError {
     BadJson(String),
     #[error("the stored value is not JSON")]
     StoredNotJson,
+    #[error("the JSON Patch is invalid: {0}")]
+    BadPatch(String),
+    #[error("the patch has failed at the operation with index {0}: {1}; nothing was written")]
+    PatchFailed(u16, Mismatch),
+    #[error(
+        "a JSON Patch may have {OPERATIONS_MAX} operations, reach into objects and arrays with {PARTS_MAX} parts in all, and \
+         copy, move or test twice as many bytes as a value may have"
+    )]
+    PatchTooLarge,
+    #[error("a JSON Patch needs a linearizable bucket; send a merge patch (application/merge-patch+json) instead")]
+    NeedsRegister,
+    #[error("the sum would be {0}, which is below min or above max; nothing was written")]
+    OutOfBounds(i64),
     #[error("objects and arrays are nested more than {DEPTH_MAX} deep")]
     TooDeep,
     #[error("the document would have more than {FIELDS_MAX} fields")]

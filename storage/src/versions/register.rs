@@ -29,6 +29,25 @@ impl Round {
 /// of the deleted value.
 pub const NO_VALUE: Dot = Dot { actor: ActorId(u64::MAX), counter: 1 };
 
+/// The sums that an addition may have. Both ends are included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    /// The lowest sum.
+    pub min: i64,
+    /// The highest sum.
+    pub max: i64,
+}
+
+impl Bounds {
+    /// The bounds that allow every sum. Any others need cluster version 8.
+    pub const NONE: Self = Self { min: i64::MIN, max: i64::MAX };
+
+    /// Whether an addition may have this sum.
+    pub fn allow(self, sum: i64) -> bool {
+        (self.min..=self.max).contains(&sum)
+    }
+}
+
 /// A write that a register remembers, so that a repetition of the request gets the first outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PastWrite {

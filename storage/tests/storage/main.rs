@@ -43,5 +43,6 @@ mod versions_context;
 mod versions_document;
 mod versions_envelope;
 mod versions_history;
+mod versions_json_patch;
 mod versions_overwrites;
 mod versions_token;

@@ -17,6 +17,7 @@ use rondo_storage::store::{
     Candidacy, Change, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict, Store,
     StoreError, Stored,
 };
+use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::register::NO_VALUE;
 use rondo_storage::versions::{CausalContext, Metadata, Round};
 
@@ -141,7 +142,7 @@ fn repairs_copy_no_version_that_no_majority_may_have() {
 fn a_repeated_request_gets_its_first_outcome() {
     let (store, visits) = (store_over(&Arc::default(), 1), key("visits"));
     lead(&store, &visits, 1);
-    let add = |id| proposal(&visits, Operation::Add(1, named(id, put(""))));
+    let add = |id| proposal(&visits, Operation::Add(1, Bounds::NONE, named(id, put(""))));
     let sum = |proposed: Proposed| match proposed.judgement {
         Judgement::Written { sum, .. } => sum,
         other => panic!("{other:?}"),

@@ -111,6 +111,8 @@ pub(crate) fn line_seeds() -> Vec<Vec<u8>> {
         r#"{"op":"get","bucket":"b","key":"k","r":"all","if_none_match":"*","context":""}"#,
         r#"{"op":"delete","bucket":"b","key":"k","if_match":"*"}"#,
         r#"{"end":true,"count":2,"next":null}"#,
+        r#"{"op":"add","bucket":"b","key":"k","add":-1,"min":0,"max":9,"field":"/n"}"#,
+        r#"{"op":"patch","bucket":"b","key":"k","json_patch":[{"op":"move","from":"/a","path":"/b/-"}]}"#,
     ];
     seeds.map(|line| line.as_bytes().to_vec()).into()
 }

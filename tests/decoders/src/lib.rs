@@ -20,6 +20,7 @@ mod engine;
 mod http_body;
 mod http_request;
 mod http_stream;
+mod json_patch;
 mod machines;
 mod membership;
 mod memory;
@@ -37,6 +38,7 @@ pub use engine::{log, table};
 pub use http_body::http_body;
 pub use http_request::{batch_line, http_request};
 pub use http_stream::http_stream;
+pub use json_patch::json_patch;
 pub use membership::membership;
 pub use objects::object;
 pub use peers::{handshake, operation, peer_batch, reply};
@@ -56,11 +58,12 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 19] = [
+pub const TARGETS: [Target; 20] = [
     Target { name: "http_stream", check: http_stream, seeds: http_stream::seeds },
     Target { name: "http_request", check: http_request, seeds: http_request::seeds },
     Target { name: "http_body", check: http_body, seeds: http_body::seeds },
     Target { name: "batch_line", check: batch_line, seeds: http_request::line_seeds },
+    Target { name: "json_patch", check: json_patch, seeds: json_patch::seeds },
     Target { name: "cursor", check: cursor, seeds: tokens::cursor_seeds },
     Target { name: "context_token", check: context_token, seeds: tokens::context_seeds },
     Target { name: "handshake", check: handshake, seeds: peers::handshake_seeds },

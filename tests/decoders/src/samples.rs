@@ -9,7 +9,11 @@ use rondo_coordinator::{
 use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl};
+use rondo_storage::store::{
+    Change, Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl,
+};
+use rondo_storage::versions::document::{Action, DocumentError, Edit, JsonPatch, Mismatch};
+use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{ActorId, Concurrent, Dot, Metadata, Object, Round};
 
 use crate::machines::{change, n, own_key, view};
@@ -31,6 +35,13 @@ fn forwarded(key: Key) -> ForwardedWrite {
     ForwardedWrite { key, change, n: n(), w, quorum, remaining_ms: 5_000, start_within_ms: 400, is_first: true }
 }
 
+fn json_patch(like: &Change) -> Operation {
+    let text = Bytes::from_static(br#"[{"op":"add","path":"","value":[1]},{"op":"copy","from":"/0","path":"/-"}]"#);
+    let action = Action::JsonPatch(JsonPatch::parse(&text).expect("a valid patch"));
+    let edit = Some(Box::new(Edit { bytes_max: 4_096, ..Edit::new(action) }));
+    Operation::Write(Box::new(Change { value: Some(text), edit, condition: None, context: None, ..like.clone() }))
+}
+
 pub(crate) fn requests() -> Vec<ReplicaRequest> {
     let (key, durability, target) = (own_key(), Durability::Interval, NodeId(2));
     let [object, several, register] = sample_objects().map(|object| object.encode());
@@ -45,12 +56,19 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
     let proposal = ForwardedProposal {
         key: key.clone(),
         n: n(),
-        operation: Operation::Add(-7, Box::new(write.change.clone())),
+        operation: Operation::Add(-7, Bounds::NONE, Box::new(write.change.clone())),
         reached: 9,
         was_attempted: true,
         remaining_ms: 5_000,
         start_within_ms: 400,
     };
+    let bounded = Operation::Add(
+        -1,
+        Bounds { min: -1, max: 9 },
+        Box::new(Change { condition: None, context: None, ..write.change.clone() }),
+    );
+    let guarded = [bounded, json_patch(&write.change)]
+        .map(|operation| RegisterMessage::Propose(ForwardedProposal { operation, ..proposal.clone() }));
     let group = Group { partition: PartitionId(3), n: n() };
     let messages = [
         RegisterMessage::Promise { group, round: Round(7), after_refill: true },
@@ -68,7 +86,10 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
         ReplicaRequest::Hint { target, key: key.clone(), object, durability },
         ReplicaRequest::Deliver { key, object: several },
     ];
-    requests.into_iter().chain(messages.map(|message| ReplicaRequest::Register(Box::new(message)))).collect()
+    requests
+        .into_iter()
+        .chain(messages.into_iter().chain(guarded).map(|message| ReplicaRequest::Register(Box::new(message))))
+        .collect()
 }
 
 pub(crate) fn replies() -> Vec<ReplicaReply> {
@@ -96,6 +117,8 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         Failure::TooManySiblings { count: 9, max: 8, context: context.clone() },
         Failure::ConditionFailed { etag: object.etag(1, Default::default()), context: context.clone() },
         Failure::Moved(moved.clone()),
+        Failure::Document(DocumentError::OutOfBounds(-1)),
+        Failure::Document(DocumentError::PatchFailed(2, Mismatch::Test)),
     ];
     let values = [
         ReplicaValue::Missing,

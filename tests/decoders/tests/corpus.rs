@@ -55,8 +55,8 @@ macro_rules! check_targets {
 }
 
 check_targets! {
-    http_stream http_request http_body batch_line cursor context_token handshake peer_batch operation reply control
-    membership repair backup_manifest backup_rows object stored_rows table log
+    http_stream http_request http_body batch_line json_patch cursor context_token handshake peer_batch operation reply
+    control membership repair backup_manifest backup_rows object stored_rows table log
 }
 
 fn check_all(name: &str) {

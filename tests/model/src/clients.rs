@@ -33,6 +33,8 @@ pub struct Workload {
     pub has_sessions: bool,
     /// Whether a key gets a short lifetime at first, and clients renew it for good just in time.
     pub renews: bool,
+    /// Whether clients of linearizable buckets send bounds and JSON Patches, which need cluster version 8.
+    pub has_guards: bool,
     /// The requests that go into a batch, per thousand.
     pub batches: u64,
     /// The bytes by which each plain value is longer.
@@ -50,6 +52,7 @@ impl Workload {
             pause_max: Duration::from_secs(6),
             has_sessions: false,
             renews: false,
+            has_guards: false,
             batches: 0,
             padding: 0,
         }

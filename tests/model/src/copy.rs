@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::history::{Answer, Bucket, Call, Condition, KeyHistory, Kind, Operation, Request, Time};
 
@@ -40,7 +40,9 @@ pub(crate) fn keeps_lifetime(request: &Request, kind: Kind) -> bool {
     match &request.operation {
         Operation::Put(_) | Operation::Refresh | Operation::Delete => false,
         Operation::Add(field, _) if field.is_empty() && kind == Kind::Linearizable => request.keeps_ttl,
-        Operation::Get | Operation::Patch(_) | Operation::Add(..) => request.keeps_ttl || request.ttl.is_none(),
+        Operation::Get | Operation::Patch(_) | Operation::JsonPatch(_) | Operation::Add(..) => {
+            request.keeps_ttl || request.ttl.is_none()
+        }
     }
 }
 
@@ -113,7 +115,8 @@ impl SingleCopy {
             Operation::Get => return None,
             Operation::Put(value) => (Some(value.clone()), 0),
             Operation::Patch(patch) => (Some(patched(before, patch)), 0),
-            Operation::Add(field, amount) => (Some(added(before, field, *amount)?), 0),
+            Operation::JsonPatch(steps) => (Some(steps.iter().try_fold(before?, stepped)?), 0),
+            Operation::Add(field, amount) => (Some(added(before, field, *amount, &call.request)?), 0),
             Operation::Refresh => (Some(before?), if history.bucket.kind == Kind::Merge { 0 } else { self.current }),
             Operation::Delete => (None, 0),
         };
@@ -136,10 +139,31 @@ pub(crate) fn patched(target: Option<Value>, patch: &Value) -> Value {
     Value::Object(members)
 }
 
-/// Adds to the whole value, or to one of its members. `None` if that is no whole number.
-fn added(target: Option<Value>, field: &str, amount: i64) -> Option<Value> {
+/// One operation of RFC 6902, section 4, on a member of an object. `None` if it fails.
+fn stepped(mut target: Value, step: &Value) -> Option<Value> {
+    fn parent<'a>(target: &'a mut Value, pointer: &Value) -> Option<(&'a mut Map<String, Value>, String)> {
+        let (parent, name) = pointer.as_str()?.rsplit_once('/')?;
+        Some((target.pointer_mut(parent)?.as_object_mut()?, name.into()))
+    }
+    let mut remove = |pointer: &Value| parent(&mut target, pointer).and_then(|(members, name)| members.remove(&name));
+    let value = match step["op"].as_str()? {
+        "remove" => return remove(&step["path"]).and(Some(target)),
+        "test" => remove(&step["path"]).filter(|found| *found == step["value"])?,
+        "replace" => remove(&step["path"]).and(Some(step["value"].clone()))?,
+        "move" => remove(&step["from"])?,
+        "copy" => target.pointer(step["from"].as_str()?)?.clone(),
+        _ => step["value"].clone(),
+    };
+    let (members, name) = parent(&mut target, &step["path"])?;
+    members.insert(name, value);
+    Some(target)
+}
+
+/// Adds to the whole value, or to one of its members. `None` if that is no whole number, or if the sum is out of bounds.
+fn added(target: Option<Value>, field: &str, amount: i64, request: &Request) -> Option<Value> {
     let before = target.as_ref().and_then(|value| value.pointer(field)).map_or(Some(0), Value::as_i64)?;
-    let sum = before.checked_add(amount)?;
+    let bounds = request.min.unwrap_or(i64::MIN)..=request.max.unwrap_or(i64::MAX);
+    let sum = before.checked_add(amount).filter(|sum| bounds.contains(sum))?;
     Some(field.strip_prefix('/').map_or(json!(sum), |name| patched(target, &json!({ name: sum }))))
 }
 

@@ -80,6 +80,8 @@ pub enum Operation {
     Put(Value),
     /// Applies a JSON Merge Patch.
     Patch(Value),
+    /// Applies the operations of a JSON Patch, in a linearizable bucket. Their paths lead through objects only.
+    JsonPatch(Vec<Value>),
     /// Adds to the number at a JSON Pointer.
     Add(String, i64),
     /// A PATCH without a body, which sets only the lifetime.
@@ -124,6 +126,10 @@ pub struct Request {
     pub ttl: Option<Duration>,
     /// Its `keep_ttl`.
     pub keeps_ttl: bool,
+    /// The `min` of an addition in a linearizable bucket.
+    pub min: Option<i64>,
+    /// Its `max`.
+    pub max: Option<i64>,
     /// Its R or W.
     pub quorum: Quorum,
     /// Whether it has an `Idempotency-Key`.
@@ -284,6 +290,7 @@ impl fmt::Display for Request {
             Operation::Get => write!(f, "GET"),
             Operation::Put(value) => write!(f, "PUT {value}"),
             Operation::Patch(patch) => write!(f, "PATCH {patch}"),
+            Operation::JsonPatch(steps) => write!(f, "JSON PATCH {}", json!(steps)),
             Operation::Add(field, amount) => write!(f, "ADD {amount} to {field:?}"),
             Operation::Refresh => write!(f, "REFRESH"),
             Operation::Delete => write!(f, "DELETE"),
@@ -292,6 +299,8 @@ impl fmt::Display for Request {
             self.context.map(|call| format!("context of #{call}")),
             self.condition.map(|condition| format!("if {condition:?}")),
             self.ttl.map(|ttl| format!("ttl {ttl:?}")),
+            self.min.map(|min| format!("min {min}")),
+            self.max.map(|max| format!("max {max}")),
             self.keeps_ttl.then(|| "keep_ttl".into()),
             (self.quorum != Quorum::Majority).then(|| format!("{:?}", self.quorum)),
             self.has_key.then(|| "keyed".into()),

@@ -79,7 +79,7 @@ fn an_option_means_the_same_in_a_line_and_in_a_plain_request() {
         ("get", "Rondo-R", "r", &[("1", 200), ("all", 200), ("0", 400), ("most", 400)]),
         ("get", "Rondo-Context", "context", &[("CONTEXT", 200), ("forged", 400)]),
         ("get", "If-None-Match", "if_none_match", &[("ETAG", 304), ("1f-2e", 200), ("a\"b", 400)]),
-        ("get", "If-Match", "if_match", &[("1f-2e", 400)]),
+        ("get", "If-Match", "if_match", &[("ETAG", 200), ("*", 200), ("1f-2e", 412), ("a b", 400)]),
         ("get", "Rondo-Ttl", "ttl", &[("60", 400)]),
         ("put", "Rondo-W", "w", &[("3", 204), ("quorum", 204), ("4", 400)]),
         ("put", "Rondo-Ttl", "ttl", &[("1h", 204), ("0", 400), ("250ms", 400)]),

@@ -9,7 +9,7 @@ use rondo_tests::{Answer, Cluster, Node, Request, Shared, request, rondo};
 use serde_json::{Value, json};
 
 /// `docs` merges, and `exact` is linearizable.
-fn cluster() -> Arc<Cluster> {
+pub(super) fn cluster() -> Arc<Cluster> {
     static SHARED: Shared = Shared::new();
     SHARED.get(|| {
         let cluster = Cluster::start(4);
@@ -19,15 +19,15 @@ fn cluster() -> Arc<Cluster> {
     })
 }
 
-fn at(node: &Node, method: &str, path: &str) -> Request {
+pub(super) fn at(node: &Node, method: &str, path: &str) -> Request {
     request(method, &node.url(&format!("/v1/kv/{path}")))
 }
 
-fn get(node: &Node, path: &str) -> Answer {
+pub(super) fn get(node: &Node, path: &str) -> Answer {
     at(node, "GET", path).send().expect(200)
 }
 
-fn problem(request: Request, status: u16) -> String {
+pub(super) fn problem(request: Request, status: u16) -> String {
     request.send().problem(status)["type"].as_str().unwrap().rsplit(':').next().unwrap().to_owned()
 }
 

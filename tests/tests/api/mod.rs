@@ -12,6 +12,7 @@ mod documents;
 mod drop;
 mod first_writes;
 mod followed;
+mod guarded_edits;
 mod hostile;
 mod hosts;
 mod http2;

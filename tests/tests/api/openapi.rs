@@ -243,6 +243,11 @@ fn objects_are_answered_as_it_says() {
     document.check("POST", OBJECT, add("2").send().expect(200));
     document.check("POST", OBJECT, add("x").send().expect(400));
     document.check("POST", OBJECT, add("1").header("If-None-Match", "*").send().expect(412));
+    document.check("POST", OBJECT, add("1&max=2").send().expect(409));
+    let patch = node.object("PATCH", "contract-3", "n").header("Content-Type", "application/json-patch+json");
+    document.check("PATCH", OBJECT, patch.body(r#"[{"op":"test","path":"","value":3}]"#).send().expect(409));
+    document.get(&cluster, OBJECT, "/v1/kv/contract-3/n?field=/none", 404);
+    document.check("GET", OBJECT, matching("GET", "\"a-1\"").expect(412));
     node.object("PUT", "contract-3", "n").body("two").send().expect(204);
     document.check("POST", OBJECT, add("1").send().expect(409));
     every_success_was_seen(&document, "Objects");

@@ -54,6 +54,35 @@ fn one_node_knows_the_traffic_of_another_one() {
 }
 
 #[test]
+fn every_line_of_a_batch_counts() {
+    let mut cluster = Cluster::start(2);
+    cluster[1].kill();
+    cluster.settled(&[0], "unavailable");
+    let lines = [
+        (r#""op":"PUT","text":"v","w":1"#, "put", 204),
+        (r#""op":"get","r":1"#, "get", 200),
+        (r#""op":"delete","w":2"#, "delete", 503),
+        (r#""op":"add","add":1"#, "add", 400),
+        (r#""op":"patch","value":1"#, "patch", 400),
+        ("", "other", 400),
+    ];
+    let (node, body) =
+        (&cluster[0], lines.map(|(fields, ..)| format!(r#"{{"bucket":"b","key":"k",{fields}}}"#)).join("\n"));
+    let send = || drop(request("POST", &node.url("/v1/batch")).body(body.as_str()).send().expect(200));
+    send();
+    let page = node.get("/metrics").text();
+    for (_, op, status) in lines {
+        assert!(page.contains(&format!("rondo_batch_lines_total{{op=\"{op}\",status=\"{status}\"}} 1\n")), "{page}");
+        assert!(page.contains(&format!("rondo_batch_line_duration_seconds_count{{op=\"{op}\"}} 1\n")), "{page}");
+    }
+    assert!(!page.contains(r#"rondo_http_requests_total{operation="put""#), "a line is no request: {page}");
+    let rates = ["/reads/per_second", "/writes/per_second", "/errors_per_second"];
+    nodes_when(node, "rates", send, |nodes| {
+        rates.iter().all(|rate| nodes["traffic"].pointer(rate).and_then(Value::as_f64) > Some(0.0))
+    });
+}
+
+#[test]
 fn a_dead_member_has_no_report_and_its_hints_are_counted() {
     let mut cluster = Cluster::start(3);
     cluster[2].kill();

@@ -75,7 +75,7 @@ fn no_option_is_ignored() {
     let problem = named(disagree, "r");
     assert_eq!((&problem["value"], &problem["allowed"]), (&"2".into(), &"1".into()));
     named(node.get("/v1/kv/b/k?ttl=1h"), "ttl");
-    named(node.object("GET", "b", "k").header("If-Match", "\"x\"").send(), "If-Match");
+    named(node.object("GET", "b", "k").header("If-Match", "x").send(), "If-Match");
     named(node.get("/v1/kv/b/k?sibling=x"), "sibling");
     is(node.object("GET", "b", "k").send(), 404, "no-such-key");
 }

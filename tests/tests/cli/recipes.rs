@@ -56,6 +56,19 @@ fn a_dump_comes_back() {
     }
 }
 
+#[test]
+#[cfg_attr(not(all(has = "curl", has = "jq")), ignore = "needs curl and jq")]
+fn the_last_item_is_sold_once_and_a_job_is_claimed_once() {
+    let recipes = Shell::shared();
+    let sell = recipes.printed("left=$(request.sh");
+    assert_eq!(recipes.run(&format!("rondo add counters/tea >/dev/null; {sell}; echo $left")), "0\n");
+    recipes.fails(6, sell);
+    recipes.run(recipes.printed("rondo put settings/import"));
+    recipes.run("claim.sh settings/import 'a \"b\"'");
+    recipes.fails(6, recipes.printed("claim.sh"));
+    assert_eq!(recipes.run("rondo get settings/import").trim(), r#"{"state":"running","worker":"a \"b\""}"#);
+}
+
 /// The counters of each round remember all additions, since there are never more than 15 others while one is repeated.
 #[test]
 #[cfg_attr(not(all(has = "curl", has = "jq")), ignore = "needs curl and jq")]

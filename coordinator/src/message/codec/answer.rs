@@ -67,7 +67,10 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::Busy => out.push(6),
         Failure::NotANumber => out.push(10),
         Failure::OutcomeForgotten => out.push(12),
-        Failure::Document(error) => out.extend_from_slice(&[11, edit::error_code(error)]),
+        Failure::Document(error) => {
+            out.push(11);
+            edit::put_error(out, error);
+        }
         Failure::ConditionFailed { etag, context } => {
             out.push(7);
             put_bytes(out, etag.as_ref().map_or(&[], |etag| etag.as_str().as_bytes()));

@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use rondo_storage::store::{Attempt, Condition};
 use rondo_storage::versions::ETag;
-use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, Path};
+use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Mismatch, Path};
 
-use crate::wire::{TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u32, take_u64};
+use crate::wire::{
+    TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
+};
 
 /// The errors that an owner can find. The node that the client has asked finds bad JSON.
-const ERRORS: [DocumentError; 9] = [
+const ERRORS: [DocumentError; 11] = [
     DocumentError::StoredNotJson,
     DocumentError::TooDeep,
     DocumentError::TooManyFields,
@@ -18,7 +20,13 @@ const ERRORS: [DocumentError; 9] = [
     DocumentError::Missing,
     DocumentError::KeyReused,
     DocumentError::ContextTooOld,
+    DocumentError::PatchTooLarge,
+    DocumentError::NeedsRegister,
 ];
+/// The codes of the errors that have fields. They leave room for the list above to grow.
+const OUT_OF_BOUNDS: u8 = 128;
+const PATCH_FAILED: u8 = 129;
+const MISMATCHES: [Mismatch; 4] = [Mismatch::NoValue, Mismatch::Path, Mismatch::From, Mismatch::Test];
 
 /// The fields are not written: the change's value has their text.
 pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
@@ -32,6 +40,7 @@ pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
         }
         Action::Refresh => out.push(3),
         Action::Delete => out.push(4),
+        Action::JsonPatch(_) => out.push(5),
     }
     out.push(u8::from(edit.keeps_lifetime));
     out.extend_from_slice(&edit.bytes_max.to_le_bytes());
@@ -49,6 +58,7 @@ pub(super) fn take_edit(input: &mut Bytes, value: &[u8]) -> Result<Edit, WireErr
         }
         3 => Some(Action::Refresh),
         4 => Some(Action::Delete),
+        5 => JsonPatch::parse(value).ok().map(Action::JsonPatch),
         _ => None,
     };
     let action = action.ok_or(WireError::Value("edit"))?;
@@ -56,12 +66,34 @@ pub(super) fn take_edit(input: &mut Bytes, value: &[u8]) -> Result<Edit, WireErr
     Ok(Edit { action, keeps_lifetime, bytes_max, sight: take_bytes(input, "sight", TEXT_BYTES_MAX)? })
 }
 
-pub(super) fn error_code(error: &DocumentError) -> u8 {
-    ERRORS.iter().position(|known| known == error).unwrap_or(0) as u8
+pub(super) fn put_error(out: &mut Vec<u8>, error: &DocumentError) {
+    match error {
+        DocumentError::OutOfBounds(sum) => {
+            out.push(OUT_OF_BOUNDS);
+            out.extend_from_slice(&sum.to_le_bytes());
+        }
+        DocumentError::PatchFailed(index, why) => {
+            out.extend_from_slice(&[PATCH_FAILED, code_in(&MISMATCHES, why)]);
+            out.extend_from_slice(&index.to_le_bytes());
+        }
+        _ => out.push(code_in(&ERRORS, error)),
+    }
+}
+
+fn code_in<T: PartialEq>(all: &[T], one: &T) -> u8 {
+    all.iter().position(|known| known == one).unwrap_or(0) as u8
 }
 
 pub(super) fn take_error(input: &mut Bytes) -> Result<DocumentError, WireError> {
-    ERRORS.get(usize::from(take_u8(input)?)).cloned().ok_or(WireError::Value("refusal of an edit"))
+    let error = match take_u8(input)? {
+        OUT_OF_BOUNDS => Some(DocumentError::OutOfBounds(take_u64(input)? as i64)),
+        PATCH_FAILED => {
+            let (why, index) = (MISMATCHES.get(usize::from(take_u8(input)?)), take_u16(input)?);
+            why.map(|why| DocumentError::PatchFailed(index, *why))
+        }
+        code => ERRORS.get(usize::from(code)).cloned(),
+    };
+    error.ok_or(WireError::Value("refusal of an edit"))
 }
 
 /// More than the length of any ETag.

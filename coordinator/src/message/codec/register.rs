@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
 use rondo_storage::store::{Group, Operation};
+use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{Object, Round};
 
 use super::{
@@ -89,7 +90,7 @@ pub(super) fn bytes_expected(message: &RegisterMessage) -> usize {
         RegisterMessage::Accept { object, .. } | RegisterMessage::Learn { object, .. } => object.len(),
         RegisterMessage::Propose(proposal) => match &proposal.operation {
             Operation::Read | Operation::Settle => 0,
-            Operation::Write(change) | Operation::Add(_, change) => change.value.as_ref().map_or(0, Bytes::len),
+            Operation::Write(change) | Operation::Add(.., change) => change.value.as_ref().map_or(0, Bytes::len),
         },
     };
     let (bucket, key) = message.subject();
@@ -132,9 +133,14 @@ fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
             out.push(1);
             put_change(out, change);
         }
-        Operation::Add(summand, change) => {
+        Operation::Add(summand, Bounds::NONE, change) => {
             out.push(2);
             out.extend_from_slice(&summand.to_le_bytes());
+            put_change(out, change);
+        }
+        Operation::Add(summand, Bounds { min, max }, change) => {
+            out.push(4);
+            out.extend([summand, min, max].into_iter().flat_map(|number| number.to_le_bytes()));
             put_change(out, change);
         }
     }
@@ -148,7 +154,11 @@ fn take_proposal(input: &mut Bytes) -> Result<ForwardedProposal, WireError> {
         0 => Operation::Read,
         1 => Operation::Write(Box::new(take_change(input)?)),
         3 => Operation::Settle,
-        2 => Operation::Add(take_u64(input)? as i64, Box::new(take_change(input)?)),
+        2 => Operation::Add(take_u64(input)? as i64, Bounds::NONE, Box::new(take_change(input)?)),
+        4 => {
+            let [summand, min, max] = [take_u64(input)?, take_u64(input)?, take_u64(input)?].map(|bits| bits as i64);
+            Operation::Add(summand, Bounds { min, max }, Box::new(take_change(input)?))
+        }
         _ => return Err(WireError::Value("operation")),
     };
     Ok(ForwardedProposal { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms })

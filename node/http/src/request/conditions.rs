@@ -42,6 +42,12 @@ impl<'a> Preconditions<'a> {
         self.if_match()
     }
 
+    /// The `If-Match` of a read. A weak ETag never matches: a client that continues a download needs the same bytes, and
+    /// not only the same version.
+    pub(crate) fn of_read(&self) -> Result<Option<Condition>, Problem> {
+        self.if_match_among(|etag| !etag.starts_with("W/"))
+    }
+
     fn if_none_match(&self) -> Result<Option<Condition>, Problem> {
         match self.if_none_match[..] {
             [] => Ok(None),
@@ -51,6 +57,11 @@ impl<'a> Preconditions<'a> {
     }
 
     fn if_match(&self) -> Result<Option<Condition>, Problem> {
+        self.if_match_among(|_| true)
+    }
+
+    /// The condition in `If-Match`, with those of its ETags that `can_match`.
+    fn if_match_among(&self, can_match: fn(&str) -> bool) -> Result<Option<Condition>, Problem> {
         match self.if_match[..] {
             [] => return Ok(None),
             ["*"] => return Ok(Some(Condition::Present)),
@@ -64,7 +75,7 @@ impl<'a> Preconditions<'a> {
             let opaque = opaque(one.trim()).ok_or_else(problem)?;
             count += 1;
             // An ETag that does not parse is not one of Rondo's, so no version can match it.
-            etags.extend(ETag::parse(opaque).ok());
+            etags.extend(ETag::parse(opaque).ok().filter(|_| can_match(one.trim())));
         }
         if count > Condition::ETAGS_MAX { Err(problem()) } else { Ok(Some(Condition::AnyOf(etags.into()))) }
     }
@@ -78,7 +89,7 @@ fn texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<[&'a 
     headers.get_all(name).iter().map(text).collect()
 }
 
-/// The text between the quotes of an ETag. `W/` makes no difference, although RFC 9110, section 13.1.1, asks for a strong
+/// The text between the quotes of an ETag. For a write, `W/` makes no difference, although RFC 9110, section 13.1.1, asks for a strong
 /// comparison: Rondo makes only strong ETags, so a weak one is from a proxy that has compressed the same version.
 fn opaque(text: &str) -> Option<&str> {
     let opaque = text.strip_prefix("W/").unwrap_or(text).strip_prefix('"')?.strip_suffix('"')?;

@@ -70,6 +70,16 @@ const OPERATIONS: [&str; 14] = [
     "other",
 ];
 
+/// The `op` of a line in a batch, and the kind of request that it stands for.
+pub(crate) const LINE_OPS: [(&str, Operation); 6] = [
+    ("put", Operation::Put),
+    ("get", Operation::Get),
+    ("delete", Operation::Delete),
+    ("add", Operation::Post),
+    ("patch", Operation::Patch),
+    ("other", Operation::Other),
+];
+
 /// Statuses with a counter of their own. Any other status counts as `other`.
 const STATUSES: [u16; 23] =
     [200, 201, 204, 304, 400, 401, 403, 404, 405, 408, 409, 412, 413, 414, 415, 423, 429, 431, 500, 501, 503, 504, 507];
@@ -77,8 +87,37 @@ const STATUSES: [u16; 23] =
 /// The counters of one worker.
 #[derive(Debug, Default)]
 pub(crate) struct Shard {
-    operations: [OperationCounters; OPERATIONS.len()],
+    requests: Table,
+    /// The lines of batches. Their batch is one request, which has the status 200 even if all of them fail.
+    lines: Table,
 }
+
+type Table = [OperationCounters; OPERATIONS.len()];
+
+/// How a table appears among the metrics.
+struct Series {
+    table: fn(&Shard) -> &Table,
+    /// The name and the help text of the counter.
+    counter: (&'static str, &'static str),
+    /// The name and the help text of the histogram.
+    histogram: (&'static str, &'static str),
+    /// The label for the operation. The tables have different ones, so that `or` in PromQL keeps the series of both.
+    label: &'static str,
+}
+
+const REQUESTS: Series = Series {
+    table: |shard| &shard.requests,
+    counter: ("http_requests", "Client requests answered, by operation and status"),
+    histogram: ("http_request_duration", "Time from a request's head to its answer, by operation"),
+    label: "operation",
+};
+
+const LINES: Series = Series {
+    table: |shard| &shard.lines,
+    counter: ("batch_lines", "Lines of batches answered, by op and status"),
+    histogram: ("batch_line_duration", "Time from the start of a batch's line to its result, by op"),
+    label: "op",
+};
 
 #[derive(Debug, Default)]
 struct OperationCounters {
@@ -90,13 +129,36 @@ struct OperationCounters {
 impl Shard {
     /// Counts an answered request.
     pub(crate) fn record(&self, operation: Operation, status: u16, took: Duration) {
-        let counters = &self.operations[operation as usize];
+        self.requests[operation as usize].record(status, took);
+    }
+
+    /// Counts an answered line of a batch.
+    pub(crate) fn record_line(&self, operation: Operation, status: u16, took: Duration) {
+        self.lines[operation as usize].record(status, took);
+    }
+
+    /// The counters of the requests and lines on single objects, each with the index of its operation.
+    fn of_single_objects(&self) -> impl Iterator<Item = (usize, &OperationCounters)> {
+        [&self.requests, &self.lines]
+            .into_iter()
+            .flat_map(|table| table[..=Operation::Patch as usize].iter().enumerate())
+    }
+}
+
+impl OperationCounters {
+    /// The answers for which the node is to blame, and not the request.
+    fn errors(&self) -> u64 {
+        let failed = STATUSES.iter().zip(&self.by_status).filter(|(status, _)| matches!(status, 429 | 500..));
+        failed.map(|(_, count)| count.load(Ordering::Relaxed)).sum()
+    }
+
+    fn record(&self, status: u16, took: Duration) {
         let status = STATUSES.binary_search(&status).unwrap_or(STATUSES.len());
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|bound| *bound < took_us);
-        counters.by_status[status].fetch_add(1, Ordering::Relaxed);
-        counters.by_latency[bucket].fetch_add(1, Ordering::Relaxed);
-        counters.sum_us.fetch_add(took_us, Ordering::Relaxed);
+        self.by_status[status].fetch_add(1, Ordering::Relaxed);
+        self.by_latency[bucket].fetch_add(1, Ordering::Relaxed);
+        self.sum_us.fetch_add(took_us, Ordering::Relaxed);
     }
 }
 
@@ -127,12 +189,12 @@ impl HttpCounters {
         shard
     }
 
-    /// The latency histogram of requests on single objects: the upper bounds of its buckets, and their counts. The last
+    /// The latency histogram of requests and lines on single objects: the upper bounds of its buckets, and their counts. The last
     /// bucket has no bound.
     pub(crate) fn foreground(&self) -> (Vec<Duration>, Vec<u64>) {
         let mut counts = vec![0; BOUNDS_US.len() + 1];
         for shard in self.shards.lock().iter() {
-            for counters in &shard.operations[..=Operation::Patch as usize] {
+            for (_, counters) in shard.of_single_objects() {
                 let classes = counters.by_latency.iter().map(|class| class.load(Ordering::Relaxed));
                 counts.iter_mut().zip(classes).for_each(|(count, class)| *count += class);
             }
@@ -140,18 +202,17 @@ impl HttpCounters {
         (BOUNDS_US.into_iter().map(Duration::from_micros).collect(), counts)
     }
 
-    /// The requests on single objects since the start.
+    /// The requests and lines on single objects since the start. A batch that is refused as a whole is one error.
     pub(crate) fn requests(&self) -> RequestCounts {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let mut counts = RequestCounts::default();
         for shard in self.shards.lock().iter() {
-            for (operation, counters) in shard.operations[..=Operation::Patch as usize].iter().enumerate() {
+            for (operation, counters) in shard.of_single_objects() {
                 let classes = if operation == Operation::Get as usize { &mut counts.reads } else { &mut counts.writes };
                 classes.iter_mut().zip(&counters.by_latency).for_each(|(count, class)| *count += load(class));
-                let failed =
-                    STATUSES.iter().zip(&counters.by_status).filter(|(status, _)| matches!(status, 429 | 500..));
-                counts.errors += failed.map(|(_, count)| load(count)).sum::<u64>();
+                counts.errors += counters.errors();
             }
+            counts.errors += shard.requests[Operation::Batch as usize].errors();
         }
         counts
     }
@@ -218,44 +279,58 @@ impl Collector for HttpCounters {
         for (reason, count) in Reason::counts() {
             family.encode_family(&[("reason", reason)])?.encode_counter::<NoLabelSet, u64, u64>(&count, None)?;
         }
-        self.encode_requests(&mut encoder)?;
-        self.encode_latencies(&mut encoder)
+        let requests = Vec::from_iter(OPERATIONS.into_iter().enumerate());
+        let lines = LINE_OPS.map(|(op, operation)| (operation as usize, op));
+        for (series, operations) in [(REQUESTS, &requests[..]), (LINES, &lines[..])] {
+            self.encode_statuses(&mut encoder, &series, operations)?;
+            self.encode_latencies(&mut encoder, &series, operations)?;
+        }
+        Ok(())
     }
 }
 
 impl HttpCounters {
-    fn encode_requests(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Client requests answered, by operation and status";
-        let mut family = encoder.encode_descriptor("http_requests", help, None, MetricType::Counter)?;
-        for (operation, name) in OPERATIONS.iter().enumerate() {
+    fn encode_statuses(
+        &self,
+        encoder: &mut DescriptorEncoder<'_>,
+        series: &Series,
+        operations: &[(usize, &str)],
+    ) -> fmt::Result {
+        let Series { table, counter: (name, help), label, .. } = *series;
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for &(operation, name) in operations {
             for status in 0..=STATUSES.len() {
-                let count = self.sum(|shard| &shard.operations[operation].by_status[status]);
+                let count = self.sum(|shard| &table(shard)[operation].by_status[status]);
                 if count == 0 {
                     continue;
                 }
                 let code = STATUSES.get(status).map_or_else(|| "other".to_owned(), u16::to_string);
-                let labels = [("operation", *name), ("status", code.as_str())];
+                let labels = [(label, name), ("status", code.as_str())];
                 family.encode_family(&labels)?.encode_counter::<NoLabelSet, u64, u64>(&count, None)?;
             }
         }
         Ok(())
     }
 
-    fn encode_latencies(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Time from a request's head to its answer, by operation";
-        let name = "http_request_duration";
+    fn encode_latencies(
+        &self,
+        encoder: &mut DescriptorEncoder<'_>,
+        series: &Series,
+        operations: &[(usize, &str)],
+    ) -> fmt::Result {
+        let Series { table, histogram: (name, help), label, .. } = *series;
         let mut family = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
-        for (operation, name) in OPERATIONS.iter().enumerate() {
+        for &(operation, name) in operations {
             let bound = |index: usize| BOUNDS_US.get(index).map_or(f64::MAX, |us| *us as f64 / 1e6);
             let buckets: Vec<(f64, u64)> = (0..=BOUNDS_US.len())
-                .map(|index| (bound(index), self.sum(|shard| &shard.operations[operation].by_latency[index])))
+                .map(|index| (bound(index), self.sum(|shard| &table(shard)[operation].by_latency[index])))
                 .collect();
             let count = buckets.iter().map(|(_, count)| count).sum();
             if count == 0 {
                 continue;
             }
-            let sum_s = self.sum(|shard| &shard.operations[operation].sum_us) as f64 / 1e6;
-            let labels = [("operation", *name)];
+            let sum_s = self.sum(|shard| &table(shard)[operation].sum_us) as f64 / 1e6;
+            let labels = [(label, name)];
             family.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum_s, count, &buckets, None)?;
         }
         Ok(())

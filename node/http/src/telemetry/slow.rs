@@ -5,8 +5,32 @@ use std::time::Duration;
 
 use rondo_coordinator::Now;
 
+use crate::state::HttpState;
+use crate::telemetry::metrics::Operation;
+use crate::telemetry::request_timing::RequestTiming;
+
 /// Shortest time between two lines of this log.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// Logs a request on one object, or a line of a batch, if it was slow.
+pub(crate) fn log(
+    state: &HttpState,
+    request_id: &str,
+    operation: Operation,
+    status: u16,
+    took: Duration,
+    timing: &RequestTiming,
+) {
+    if !operation.is_of_one_object() {
+        return;
+    }
+    let now = || state.service().now();
+    state.shared.slow.note(took, now, |omitted| {
+        let (operation, steps) = (operation.name(), timing.steps.as_deref());
+        let (trace, upload, quorum) = (timing.trace_text(), timing.body, timing.quorum);
+        tracing::warn!(request_id, trace, operation, status, ?took, ?upload, ?quorum, steps, omitted, "slow request");
+    });
+}
 
 /// Decides which slow requests are logged.
 #[derive(Debug)]

@@ -91,6 +91,7 @@ impl<'a> Draft<'a> {
             Action::Add(path, amount) => self.add_to(path, *amount)?,
             Action::Refresh if !self.is_alive => return Err(DocumentError::Missing),
             Action::Refresh => {}
+            Action::JsonPatch(_) => return Err(DocumentError::NeedsRegister),
             Action::Delete => {
                 // An absent owner may count on in a run that is unknown here, and would bring all of it back.
                 if self.lacks_runs() {

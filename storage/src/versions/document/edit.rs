@@ -7,7 +7,7 @@ use rondo_simulation::mutant;
 
 use super::entries::{self, Entry, Kind};
 use super::head::Head;
-use super::{Author, DocumentError, Fields, Path, path, shown};
+use super::{Author, DocumentError, Fields, JsonPatch, Path, path, shown};
 use crate::versions::{ActorId, CausalContext, Dot, Metadata, Object};
 
 /// What a write does to a document.
@@ -17,6 +17,8 @@ pub enum Action {
     Replace(Fields),
     /// Applies a JSON Merge Patch (RFC 7396).
     Patch(Fields),
+    /// Applies a JSON Patch (RFC 6902). Only a register can, because its tests and indexes need a single copy.
+    JsonPatch(JsonPatch),
     /// Adds to the whole number at a path. A missing field counts as 0.
     Add(Path, i64),
     /// Changes only its lifetime.
@@ -50,7 +52,7 @@ impl Edit {
         match &self.action {
             Action::Delete => true,
             Action::Patch(fields) => fields.0.iter().any(|field| field.kind == Kind::Removal),
-            Action::Replace(_) | Action::Add(..) | Action::Refresh => false,
+            Action::Replace(_) | Action::JsonPatch(_) | Action::Add(..) | Action::Refresh => false,
         }
     }
 
@@ -62,7 +64,7 @@ impl Edit {
             _ if held.has_value() && !is_alive => true,
             Action::Refresh => !is_alive,
             Action::Add(path, _) => shown::number_at(&held.entries().to_vec(), path).is_err(),
-            Action::Replace(_) | Action::Patch(_) | Action::Delete => false,
+            Action::Replace(_) | Action::Patch(_) | Action::JsonPatch(_) | Action::Delete => false,
         }
     }
 
@@ -80,6 +82,9 @@ impl Edit {
 
     /// Applies the edit to JSON text instead of a document. Returns the new text, and the sum after an increment.
     pub fn applied_to(&self, text: Option<&[u8]>) -> Result<(Bytes, Option<i64>), DocumentError> {
+        if let Action::JsonPatch(patch) = &self.action {
+            return Ok((patch.applied_to(text, self.bytes_max as usize)?, None));
+        }
         let stored = text.map(Fields::of_document).transpose().map_err(|error| match (error, &self.action) {
             (DocumentError::BadJson(_), Action::Add(..)) => DocumentError::NotANumber,
             (DocumentError::BadJson(_), _) => DocumentError::StoredNotJson,
@@ -112,7 +117,7 @@ impl Action {
                 let mut around = path::ancestors(path).chain([path]).filter_map(|path| fields.0.kind_at(path));
                 around.any(|kind| kind != Kind::Object)
             }
-            Self::Add(..) | Self::Refresh => false,
+            Self::JsonPatch(_) | Self::Add(..) | Self::Refresh => false,
         }
     }
 
@@ -133,7 +138,7 @@ impl Action {
         match self {
             Self::Replace(_) | Self::Delete => std::iter::once(0..entries.len()).collect(),
             Self::Patch(fields) => fields.0.iter().map(of_field).collect(),
-            Self::Add(..) | Self::Refresh => Vec::new(),
+            Self::JsonPatch(_) | Self::Add(..) | Self::Refresh => Vec::new(),
         }
     }
 }

@@ -78,7 +78,7 @@ fn deeper(depth: usize) -> Result<usize> {
 
 /// Writes a value without white space, with sorted members and the fewest escapes. So a client that reads a value and
 /// sends it back has not changed it.
-fn canonical(value: &RawValue, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+pub(super) fn canonical(value: &RawValue, depth: usize, out: &mut Vec<u8>) -> Result<()> {
     let text = value.get();
     let (start, mut separator) = (out.len(), text.as_bytes()[0]);
     let mut begin_part = |out: &mut Vec<u8>| out.push(std::mem::replace(&mut separator, b','));
@@ -121,7 +121,7 @@ pub fn select<'a>(text: &'a [u8], names: &[String]) -> Result<Option<&'a [u8]>> 
     }
     let mut value = parse(text).map_err(|_| DocumentError::StoredNotJson)?;
     for wanted in names {
-        let place = wanted.parse::<usize>().ok().filter(|place| place.to_string() == *wanted);
+        let place = place(wanted);
         let (mut found, mut places) = (None, 0..);
         let searched = each(value, |name, part| {
             let is_wanted = name.map_or_else(|| places.next() == place, |name| name == *wanted);
@@ -135,8 +135,13 @@ pub fn select<'a>(text: &'a [u8], names: &[String]) -> Result<Option<&'a [u8]>> 
     Ok(Some(value.get().as_bytes()))
 }
 
+/// The index in an array that a name in a pointer stands for. It has neither a sign nor leading zeros.
+pub(super) fn place(name: &str) -> Option<usize> {
+    name.parse::<usize>().ok().filter(|place| place.to_string() == name)
+}
+
 /// Checks the syntax of a whole text. Editors may have put a byte order mark before it (RFC 8259, section 8.1).
-fn parse(text: &[u8]) -> Result<&RawValue> {
+pub(super) fn parse(text: &[u8]) -> Result<&RawValue> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     serde_json::from_slice(text).map_err(|error| DocumentError::BadJson(error.to_string()))
 }
@@ -151,7 +156,10 @@ fn members(object: &RawValue) -> Result<BTreeMap<String, &RawValue>> {
 }
 
 /// Visits the members of an object with their names, or the items of an array. Other values have no parts.
-fn each<'a>(value: &'a RawValue, visit: impl FnMut(Option<String>, &'a RawValue) -> Result<()>) -> Result<()> {
+pub(super) fn each<'a>(
+    value: &'a RawValue,
+    visit: impl FnMut(Option<String>, &'a RawValue) -> Result<()>,
+) -> Result<()> {
     if !value.get().starts_with(['{', '[']) {
         return Ok(());
     }

@@ -70,6 +70,7 @@ impl Codec {
             Operation::Put(value) | Operation::Patch(value) => {
                 value.to_string().replace(&format!(":{index}.5"), &format!(":{index}.50"))
             }
+            Operation::JsonPatch(steps) => json!(steps).to_string(),
             _ => String::new(),
         }
     }
@@ -139,6 +140,8 @@ fn options(history: &KeyHistory, request: &Request) -> Options {
     }
     if let Operation::Add(field, amount) = &request.operation {
         options.push(("add", json!(amount)));
+        options.extend(request.min.map(|min| ("min", json!(min))));
+        options.extend(request.max.map(|max| ("max", json!(max))));
         options.extend((!field.is_empty()).then(|| ("field", json!(field))));
     }
     options
@@ -149,9 +152,17 @@ fn names(operation: &Operation) -> (&'static str, &'static str) {
     match operation {
         Operation::Get => ("GET", "get"),
         Operation::Put(_) => ("PUT", "put"),
-        Operation::Patch(_) | Operation::Refresh => ("PATCH", "patch"),
+        Operation::Patch(_) | Operation::JsonPatch(_) | Operation::Refresh => ("PATCH", "patch"),
         Operation::Add(..) => ("POST", "add"),
         Operation::Delete => ("DELETE", "delete"),
+    }
+}
+
+/// The content type of a request's body, and its member in a batch.
+fn body_names(request: &Request) -> (&'static str, &'static str) {
+    match request.operation {
+        Operation::JsonPatch(_) => ("application/json-patch+json", "json_patch"),
+        _ => ("application/json", "value"),
     }
 }
 
@@ -161,7 +172,7 @@ fn reads_document(history: &KeyHistory, request: &Request) -> bool {
 
 fn single(history: &KeyHistory, request: &Request, mut options: Options, body: String) -> HttpRequest {
     let mut target = format!("/v1/kv/{}/{}?timeout={TIMEOUT}", history.bucket.name(), history.key);
-    let mut headers = Vec::from_iter((!body.is_empty()).then(|| ("Content-Type", "application/json".into())));
+    let mut headers = Vec::from_iter((!body.is_empty()).then(|| ("Content-Type", body_names(request).0.into())));
     options.extend(reads_document(history, request).then_some(("conflicts", json!(true))));
     for (name, value) in options {
         let text = value.as_str().map_or_else(|| value.to_string(), String::from);
@@ -179,7 +190,7 @@ fn batch(history: &KeyHistory, request: &Request, mut options: Options, value: S
     let (op, bucket) = (names(&request.operation).1, history.bucket.name());
     options.extend([("op", json!(op)), ("bucket", json!(bucket)), ("key", json!(history.key))]);
     let mut members: Vec<_> = options.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
-    members.extend((!value.is_empty()).then(|| format!("\"value\":{value}")));
+    members.extend((!value.is_empty()).then(|| format!("\"{}\":{value}", body_names(request).1)));
     let headers = vec![("Content-Type", "application/x-ndjson".into())];
     HttpRequest { method: "POST", target: "/v1/batch".into(), headers, body: format!("{{{}}}\n", members.join(",")) }
 }

@@ -29,6 +29,8 @@ pub(super) struct Habits {
     keys: u64,
     other_quorums: u64,
     increments: u64,
+    /// Additions with bounds, and JSON Patches.
+    guards: u64,
     batches: u64,
     /// The number of counters in a document. With 0, the whole value is one.
     counters: u64,
@@ -38,6 +40,7 @@ impl Habits {
     pub(super) fn draw(random: &mut Random, history: &KeyHistory, workload: &Workload) -> Self {
         let mut one_of = |choices: &[u64]| choices[random.index(choices.len())];
         let may_be_weak = history.usage == Usage::Shared && history.bucket.kind != Kind::Linearizable;
+        let may_guard = workload.has_guards && history.bucket.kind == Kind::Linearizable;
         let habits = Self {
             calls_max: one_of(&[4, 8, 16, 32]) as usize * if history.usage == Usage::Alone { 1 } else { 3 },
             lost_answers: one_of(&[0, 0, 200]),
@@ -52,6 +55,7 @@ impl Habits {
             batches: workload.batches,
             renews: workload.renews,
             counters: one_of(&[0, 1, 2, 2, 14]),
+            guards: if may_guard { one_of(&[0, 500, 900]) } else { 0 },
         };
         match history.usage {
             Usage::Counter => Self { calls_max: usize::MAX, lost_answers: 2, long_pauses: 0, ..habits },
@@ -82,6 +86,17 @@ impl Habits {
         let context = last.filter(|_| random.chance(self.contexts));
         let operation = self.operation(random, history, context.map(|call| &history.calls[call]));
         let is_edit = matches!(operation, Operation::Patch(_) | Operation::Add(..));
+        let is_guarded = is_edit && self.guards > 0 && random.chance(self.guards);
+        let (operation, min, max) = match operation {
+            // Small steps in a narrow range, so that clients race for the last one that is allowed.
+            Operation::Add(field, _) if is_guarded => {
+                let (amount, min, max) =
+                    [(-1, Some(0), None), (1, None, Some(2)), (2, Some(0), Some(3))][random.index(3)];
+                (Operation::Add(field, amount), min, max)
+            }
+            Operation::Patch(_) if is_guarded => (json_patch(random, history), None, None),
+            operation => (operation, None, None),
+        };
         let (is_read, is_refresh) = (operation == Operation::Get, operation == Operation::Refresh);
         let has_ttl =
             is_refresh || (is_edit || matches!(operation, Operation::Put(_))) && random.chance(self.lifetimes);
@@ -103,6 +118,8 @@ impl Habits {
             has_key: !is_read && !is_refresh && random.chance(self.keys),
             is_batched: has_line && random.chance(self.batches),
             operation,
+            min,
+            max,
         }
     }
 
@@ -164,6 +181,23 @@ impl Habits {
 fn last_answer(history: &KeyHistory, client: usize) -> Option<usize> {
     let counts = |call: &Call| call.request.operation != Operation::Refresh || history.bucket.kind == Kind::Merge;
     history.calls.iter().rposition(|call| call.client == client && call.context.is_some() && counts(call))
+}
+
+/// Changes a member if it is as the last read has shown it. The operation before the test must not stay if that fails.
+fn json_patch(random: &mut Random, history: &KeyHistory) -> Operation {
+    let read = history.calls.iter().rev().find_map(|call| call.versions().first());
+    let (name, tested) = (history.calls.len(), [COUNT, COUNT, PRICE][random.index(3)]);
+    let first = match random.below(6) {
+        0 => json!({ "op": "remove", "path": "/a" }),
+        1 => json!({ "op": "move", "from": "/a", "path": "/b" }),
+        2 => json!({ "op": "copy", "from": format!("/{COUNT}"), "path": "/line/copy" }),
+        _ => json!({ "op": "add", "path": "/a", "value": text(name) }),
+    };
+    Operation::JsonPatch(vec![
+        first,
+        json!({ "op": "test", "path": format!("/{tested}"), "value": read.map(|read| &read.value[tested]) }),
+        json!({ "op": "replace", "path": format!("/{COUNT}"), "value": text(name) }),
+    ])
 }
 
 fn text(name: usize) -> Value {

@@ -43,7 +43,8 @@ pub(super) fn of_call(call: &Call) -> Vec<Mark> {
     match &call.request.operation {
         Operation::Put(value) | Operation::Patch(value) => of_value("", value),
         Operation::Add(field, amount) => of_value(field, &(*amount).into()),
-        Operation::Refresh | Operation::Delete => Vec::new(),
+        // Only linearizable buckets take a JSON Patch, and their keys are judged without marks.
+        Operation::JsonPatch(_) | Operation::Refresh | Operation::Delete => Vec::new(),
         Operation::Get => {
             let conflicts = call.versions().iter().flat_map(|version| &version.conflicts);
             conflicts.flat_map(|(path, value)| of_value(path, value)).chain(shown_by(call)).collect()

@@ -10,7 +10,7 @@ impl Judge<'_> {
         match &self.calls[write].request.operation {
             Operation::Put(_) | Operation::Delete => !self.marks[write].contains(mark),
             Operation::Patch(patch) => marks::leaves("", patch).iter().any(|it| it != mark && it.collides_with(mark)),
-            Operation::Get | Operation::Add(..) | Operation::Refresh => false,
+            Operation::Get | Operation::JsonPatch(_) | Operation::Add(..) | Operation::Refresh => false,
         }
     }
 
@@ -81,7 +81,7 @@ impl Judge<'_> {
                 self.calls[write].request.context.is_none() || !value.pointer(parent).is_some_and(|it| it.is_object())
             }
             Operation::Patch(patch) => marks::leaves("", patch).iter().any(|leaf| mark.is_below(&leaf.path)),
-            Operation::Get | Operation::Add(..) | Operation::Refresh => false,
+            Operation::Get | Operation::JsonPatch(_) | Operation::Add(..) | Operation::Refresh => false,
         }
     }
 

@@ -90,7 +90,8 @@ impl World {
     }
 
     pub(crate) fn begin_contract(&mut self) {
-        let Some(workload) = self.setup.workload.clone() else { return };
+        let Some(mut workload) = self.setup.workload.clone() else { return };
+        workload.has_guards = self.topology().cluster_version() >= ClusterVersion::GUARDED_EDITS;
         let clients = Clients::new(workload, self.random.bits(), self.true_time());
         (0..clients.count()).for_each(|client| self.after(At::ZERO, move |world| world.attempt(client, None)));
         self.contract = Some(Contract { clients, waiting: BTreeMap::new(), outdated_at: None });
@@ -163,10 +164,12 @@ impl World {
         for history in clients.histories() {
             let answered = history.calls.iter().filter(|call| call.survey.is_none());
             answered.for_each(|call| {
-                self.history.count(match call.answer {
+                self.history.count(match &call.answer {
                     Answer::Read(_) => "calls that read",
                     Answer::Written(_) if call.nodes.len() > 1 => "calls that wrote when repeated",
                     Answer::Written(_) => "calls that wrote",
+                    Answer::Refused(why) if why == "out-of-bounds" => "sums out of bounds",
+                    Answer::Refused(why) if why == "patch-failed" => "failed JSON Patches",
                     Answer::Refused(_) => "calls refused",
                     _ => "calls given up",
                 });

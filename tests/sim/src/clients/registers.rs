@@ -11,6 +11,7 @@ use rondo_linearizability::{Action, CasAnswer, Condition as Expected, Operation,
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Change, Condition, LEASE, Operation as Asked};
+use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{Conflict, ETag, Metadata, Object};
 
 use crate::clients::objects::{AVAILABLE, LAST_TIMEOUT};
@@ -92,7 +93,7 @@ impl World {
             _ if is_counter => {
                 let amount = 1 + (draw % 3) as i64;
                 let change = Box::new(plain_change(None, Some("")));
-                (Asked::Add(amount, change), Action::Add { amount, sum: 0 })
+                (Asked::Add(amount, Bounds::NONE, change), Action::Add { amount, sum: 0 })
             }
             45..65 => (put(None, Some(&label)), Action::Write(Some(label))),
             65..75 => {
@@ -131,7 +132,7 @@ impl World {
                 let (client, label) = (self.last_client(), format!("end-{}", self.serial()));
                 let change = |value| Box::new(plain_change(None, Some(value)));
                 let (asked, action) = match is_counter(&self.setup.bucket(&key).keys, &key) {
-                    true => (Asked::Add(1, change("")), Action::Add { amount: 1, sum: 0 }),
+                    true => (Asked::Add(1, Bounds::NONE, change("")), Action::Add { amount: 1, sum: 0 }),
                     false => (Asked::Write(change(&label)), Action::Write(Some(label))),
                 };
                 self.asks_register(client, node, key, asked, action);
@@ -147,7 +148,7 @@ impl World {
     fn asks_register(&mut self, client: usize, node: usize, key: Key, mut asked: Asked, action: Action) {
         let id = self.serial();
         let write_id = NonZeroU64::new(self.random.bits() >> 1 | 1).expect("an odd number is not 0");
-        if let Asked::Write(change) | Asked::Add(_, change) = &mut asked {
+        if let Asked::Write(change) | Asked::Add(.., change) = &mut asked {
             change.metadata.write_id = write_id.get();
         }
         let begin = self.moment();

@@ -15,6 +15,12 @@ fn the_model_allows_every_answer_to_racing_clients() {
 }
 
 #[test]
+fn bounds_and_json_patches_hold_while_leaders_change() {
+    let summary = run_all((0..2).map(crate::scenes::guarded_edits), |_| {});
+    summary.check(&["sums out of bounds", "failed JSON Patches", "calls that wrote when repeated"]);
+}
+
+#[test]
 fn nothing_returns_while_a_link_flaps_during_a_join() {
     run_all((0..1).map(kinds::flapping), |_| {}).check(&["calls that wrote", "forwards", "rows copied"]);
 }
@@ -36,4 +42,10 @@ fn a_counter_stays_exact_beyond_what_a_key_remembers() {
 #[ignore = "simulates six minutes; CI runs it"]
 fn long_outages_and_large_values_change_no_answer() {
     run_all([0, 2].map(kinds::thresholds).into_iter(), |_| {}).check(&["calls that read", "calls that wrote"]);
+}
+
+#[test]
+#[ignore = "searches many seeds"]
+fn manual_search_with_bounds_and_json_patches() {
+    run_all((2..60).map(crate::scenes::guarded_edits), |_| {}).check(&["sums out of bounds", "failed JSON Patches"]);
 }

@@ -122,6 +122,9 @@ mutants! {
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 3, planned::NAME;
     forgets_a_leave_in_a_restart: "forgets a leave in a restart", restarted_leavers 33, acknowledged::NAME;
+    ignores_bounds: "ignores bounds", guarded_edits 0, contract::NAME;
+    passes_every_test: "passes every test", guarded_edits 0, contract::NAME;
+    denies_renewals: "denies renewals", guarded_edits 0, contract::NAME;
     unites_documents: "unites documents", edits 0, contract::NAME;
     keeps_values_above_a_field: "keeps values above a field", edits 0, contract::NAME;
     replaces_unseen_fields: "replaces unseen fields", edits 0, contract::NAME;

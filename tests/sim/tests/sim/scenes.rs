@@ -67,6 +67,13 @@ pub(crate) fn late_overwrites(seed: u64) -> Setup {
     with_faults(setup, &[], slow_requests(300))
 }
 
+/// Clients race with bounds and JSON Patches, while leaders crash or are cut off.
+pub(crate) fn guarded_edits(seed: u64) -> Setup {
+    let workload = Workload::new(vec![Bucket::of(Kind::Linearizable)], (4, 10), ms(40));
+    let setup = Setup { workload: Some(workload), ..edits(seed) };
+    with_faults(setup, &[Fault::Partition, Fault::Crash], Rates { broken: 20, ..slow_requests(20) })
+}
+
 pub(crate) fn renewals(seed: u64) -> Setup {
     Setup { workload: Some(Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 2), ms(60))), ..edits(seed) }
 }

@@ -94,7 +94,7 @@ fn the_model_allows_every_answer_while_nodes_are_cut_off_and_killed() {
     let (mut cluster, network, _) = start_cluster(NODES.len(), &[]);
     Bucket::all().into_iter().for_each(|bucket| set_everywhere(&cluster, bucket, &bucket.properties()));
     let workload = Workload::new(Bucket::all(), (16, 6), Duration::from_millis(80));
-    let workload = Workload { batches: 400, pause_max: fault_duration(), ..workload };
+    let workload = Workload { batches: 400, has_guards: true, pause_max: fault_duration(), ..workload };
     let (began, epoch) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap());
     let urls = cluster.nodes().iter().map(|node| node.url("")).collect();
     let driver = Driver { clients: Mutex::new(Clients::new(workload, seed(), epoch)), urls, began };

@@ -4,6 +4,7 @@ use http::StatusCode;
 use http::header::LOCATION;
 use http::request::Parts;
 use rondo_coordinator::{Failure, Outcome};
+use rondo_lines::batch::Addition;
 use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
 
@@ -26,8 +27,10 @@ use crate::telemetry::request_timing::RequestTiming;
 
 const PUT_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
 const PATCH_PARAMS: SupportedParams = SupportedParams { flags: &["keep_ttl"], ..PUT_PARAMS };
-const ADD_PARAMS: SupportedParams =
-    SupportedParams { values: &["add", "field", "w", "quorum", "timeout", "ttl", "repeats"], flags: &["keep_ttl"] };
+const ADD_PARAMS: SupportedParams = SupportedParams {
+    values: &["add", "min", "max", "field", "r", "w", "quorum", "timeout", "ttl", "repeats"],
+    flags: &["keep_ttl"],
+};
 const DELETE_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout"], flags: &[] };
 
 /// `PUT /v1/kv/{bucket}/{key...}`
@@ -61,7 +64,8 @@ async fn store(key: Key, condition: Option<Condition>, call: Call<'_>) -> Handle
     write::answer(state, write, timing).await
 }
 
-/// `PATCH /v1/kv/{bucket}/{key...}`. With a body, it is a merge patch. Without one, the value gets a new lifetime.
+/// `PATCH /v1/kv/{bucket}/{key...}`. With a body, it is a merge patch or a JSON Patch. Without one, the
+/// value gets a new lifetime.
 pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PATCH_PARAMS)?;
@@ -76,12 +80,12 @@ pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Cal
     };
     let condition = if body.is_some() { conditions.of_put()? } else { check_refresh(&asked, &query, &conditions)? };
     if body.is_some() || asked.bucket.holds_documents() {
-        refuse_json_patch(parts)?;
         asked.client.confirm(state)?;
     }
     asked.restart_timeout(state);
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
-    let write = Write::new(state, &asked, body.map_or(Operation::Renew, Operation::Patch), condition)?;
+    let patch = if is_json_patch(parts) { Operation::JsonPatch } else { Operation::Patch };
+    let write = Write::new(state, &asked, body.map_or(Operation::Renew, patch), condition)?;
     write::answer(state, Write { preferred, ..write }, timing).await
 }
 
@@ -89,7 +93,8 @@ pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Cal
 pub(crate) async fn add(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
-    let operation = Operation::Add(query.required("add")?);
+    let [min, max] = ["min", "max"].map(|name| query.get(name).map(String::from));
+    let operation = Operation::Add(Addition { amount: query.required("add")?.into(), min, max });
     let condition = Preconditions::read(&parts.headers)?.of_put()?;
     refuse_metadata(&parts.headers)?;
     let mut asked = ObjectRequest::new(state, key, parts, &query)?;
@@ -133,13 +138,10 @@ fn check_refresh(
     Ok(condition)
 }
 
-/// A JSON Patch (RFC 6902) is an array. As a merge patch it would replace the document.
-fn refuse_json_patch(parts: &Parts) -> Result<(), Problem> {
+/// Only the type tells the two kinds of patch apart: an array is also a merge patch, which replaces the whole value.
+fn is_json_patch(parts: &Parts) -> bool {
     let sent = parts.headers.get(http::header::CONTENT_TYPE).map(|sent| sent.as_bytes().to_ascii_lowercase());
-    if sent.is_some_and(|sent| sent.starts_with(b"application/json-patch")) {
-        return Err(Problem::new(Kind::MediaType, "the body must be application/merge-patch+json (RFC 7396)"));
-    }
-    Ok(())
+    sent.is_some_and(|sent| sent.starts_with(b"application/json-patch"))
 }
 
 async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<(), Problem> {
@@ -147,7 +149,8 @@ async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<()
     let refused = |problem: Problem| match problem.kind() {
         Kind::ValueTooLarge => Problem::new(
             Kind::BadRequest,
-            "here a PATCH has no body; a merge patch needs a linearizable bucket, or conflict=merge",
+            "here a PATCH has no body; a merge patch needs a linearizable bucket, or conflict=merge, and a JSON \
+             Patch needs a linearizable bucket",
         ),
         _ => problem,
     };

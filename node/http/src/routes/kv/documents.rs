@@ -4,10 +4,10 @@ use bytes::Bytes;
 use http::header::HeaderName;
 use http::{HeaderValue, Response};
 use http_body_util::Full;
-use rondo_storage::versions::{Object, Sibling, document};
+use rondo_storage::versions::{ETag, Object, Sibling, document};
 
 use crate::problem::{Kind, Problem};
-use crate::routes::kv::objects::{CONTEXT, DocumentOptions, JSON, ObjectRequest, header_text};
+use crate::routes::kv::objects::{CONTEXT, DocumentOptions, JSON, ObjectRequest, header_text, quoted};
 use crate::routes::kv::siblings::push;
 
 pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflicts");
@@ -15,10 +15,15 @@ pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflict
 /// Replaces the only value of a key by the part that the client has asked for.
 pub(crate) fn narrow(asked: &ObjectRequest, version: Sibling, object: &mut Object) -> Result<(), Problem> {
     let DocumentOptions { field, wants_conflicts, .. } = &asked.document;
-    let (dot, value) = (version.dot, version.value.unwrap_or_default());
+    let (dot, name, value) = (version.dot, version.name(), version.value.unwrap_or_default());
     let Some(part) = document::select(&value, field)? else {
         let token = header_text(token(asked, object));
-        return Err(Problem::new(Kind::NoSuchField, "the value has nothing at this field").header(CONTEXT, token));
+        let problem = Problem::new(Kind::NoSuchField, "the value has nothing at this field").header(CONTEXT, token);
+        // With the ETag, a client can set the field on the condition that the value has not changed.
+        return Err(match ETag::of([name]).map(|etag| quoted(etag.as_str())) {
+            Some((name, value)) => problem.header(name, value),
+            None => problem,
+        });
     };
     let part = if *wants_conflicts { with_conflicts(part, object) } else { value.slice_ref(part) };
     for version in object.siblings.iter_mut().filter(|version| version.dot == dot) {

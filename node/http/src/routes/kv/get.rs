@@ -1,21 +1,23 @@
 //! GET and HEAD.
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, IF_MATCH};
+use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
 use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::{Failure, ReadAnswer};
 use rondo_server::Answered;
+use rondo_storage::store::Condition;
 use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling};
 use smallvec::SmallVec;
 
 use crate::admission::Class;
 use crate::problem::{Kind, Problem};
-use crate::request::conditions::{self, Preconditions};
+use crate::request::conditions::Preconditions;
 use crate::request::content_negotiation::{ListFormat, ResponseFormat};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::range;
+use crate::request::read_conditions::ReadConditions;
 use crate::request::representation_headers::{add_times, confine, describe};
 use crate::request::{params, path};
 use crate::routes::kv::documents;
@@ -35,11 +37,11 @@ pub(crate) async fn get(Call { state, parts, rest, timing, .. }: Call<'_>) -> Ha
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     let format = ResponseFormat::read(&parts.headers, &query)?;
-    let known = Unchanged::read(&Preconditions::read(&parts.headers)?)?;
+    let conditions = ReadConditions::read(&Preconditions::read(&parts.headers)?)?;
     params::refuse_metadata(&parts.headers)?;
     let asked = ObjectRequest::new(state, key, parts, &query)?;
     let _reading = state.admit(Class::Download, &asked.client)?;
-    let response = read(state, &asked, &format, &known, timing).await?;
+    let response = read(state, &asked, &format, &conditions, timing).await?;
     let response = response.map(|body| body.into_inner().unwrap_or_default());
     let sending = state.admit(Class::Response(response.body().len()), &asked.client)?;
     let response = response.map(|value| Full::new(sending.attach(value)));
@@ -51,7 +53,7 @@ pub(crate) async fn read(
     state: &HttpState,
     asked: &ObjectRequest,
     format: &ResponseFormat,
-    known: &Unchanged<'_>,
+    conditions: &ReadConditions<'_>,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
     let turn = state.admit(Class::Read, &asked.client)?;
@@ -64,9 +66,10 @@ pub(crate) async fn read(
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
     state.shared.in_flight.note_read(bytes, &asked.client, now);
     if !asked.document.field.is_empty() || asked.document.wants_conflicts {
-        documents::narrow(asked, only_version(asked, &read, now_us)?.clone(), &mut read.object)?;
+        let version = only_version(asked, &read, now_us)?.clone();
+        documents::narrow(asked, version, &mut read.object).map_err(|problem| add_acks(problem, &read))?;
     }
-    let mut response = answer(asked, &read, now_us, format, known)?;
+    let mut response = answer(asked, &read, now_us, format, conditions)?;
     documents::describe(&mut response, asked, &read.object);
     Ok(response)
 }
@@ -135,7 +138,7 @@ fn answer(
     read: &ReadAnswer,
     now_us: u64,
     format: &ResponseFormat,
-    known: &Unchanged<'_>,
+    conditions: &ReadConditions<'_>,
 ) -> HandlerResult {
     let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
     let Some(etag) = ETag::of(live.iter().map(|sibling| sibling.name())) else {
@@ -149,10 +152,10 @@ fn answer(
                 return Err(no_such_version(wanted, several, read).header(CONTEXT, nothing_seen));
             };
             let context = if several.len() == 1 { read.object.seen().into_owned() } else { covering(one.dot) };
-            (wanted.clone(), value(one, known.is(wanted.as_str())), token(&context))
+            (wanted.clone(), value(one, conditions.knows(wanted.as_str())), token(&context))
         }
         (ResponseFormat::Value(_), [one]) => {
-            let response = value(one, known.is(etag.as_str()));
+            let response = value(one, conditions.knows(etag.as_str()));
             (etag, response, token(&read.object.seen()))
         }
         (ResponseFormat::Value(None), several) => {
@@ -160,10 +163,19 @@ fn answer(
         }
         (ResponseFormat::List(form) | ResponseFormat::Value(Some(form)), all) => {
             let token = token(&read.object.seen());
-            let response = if known.is(etag.as_str()) { not_modified() } else { list(*form, &etag, &token, all) };
+            let response =
+                if conditions.knows(etag.as_str()) { not_modified() } else { list(*form, &etag, &token, all) };
             (etag, response, token)
         }
     };
+    // A read that fails anyway ignores its conditions (RFC 9110, section 13.2.1).
+    let holds = |condition: &Condition| match (condition, format) {
+        (Condition::AnyOf(etags), ResponseFormat::Version(_)) => etags.contains(&etag),
+        _ => condition.holds(&read.object, now_us, asked.bucket.conflict),
+    };
+    if !conditions.if_match.as_ref().is_none_or(holds) {
+        return Err(objects::condition_failed(Some(&etag), &read.object.seen(), asked));
+    }
     Ok(add_headers(response, &etag, token, live.len(), read))
 }
 
@@ -274,59 +286,9 @@ fn not_modified() -> Response<Full<Bytes>> {
     response
 }
 
-/// The ETags in `If-None-Match`, which the client already has.
-#[derive(Debug, Default)]
-pub(crate) struct Unchanged<'a>(SmallVec<[&'a str; 2]>);
-
-impl<'a> Unchanged<'a> {
-    /// Refuses `If-Match`, which only writes support.
-    pub(crate) fn read(sent: &Preconditions<'a>) -> Result<Self, Problem> {
-        conditions::refuse(&IF_MATCH, &sent.if_match, "on PUT, PATCH and DELETE only")?;
-        let mut known = SmallVec::new();
-        for &text in &sent.if_none_match {
-            let problem = || Problem::parameter("If-None-Match", text, "* or ETags in double quotes");
-            for one in text.split(',').map(str::trim).filter(|_| !text.is_empty()) {
-                known.push(etag_of(one).ok_or_else(problem)?);
-            }
-        }
-        Ok(Self(known))
-    }
-
-    fn is(&self, etag: &str) -> bool {
-        self.0.iter().any(|known| *known == "*" || *known == etag)
-    }
-}
-
-/// The text between the quotes of an ETag. Reads use a weak comparison (RFC 9110, section 13.1.2), so `W/` makes no
-/// difference.
-fn etag_of(text: &str) -> Option<&str> {
-    if text == "*" {
-        return Some(text);
-    }
-    let opaque = text.strip_prefix("W/").unwrap_or(text).strip_prefix('"')?.strip_suffix('"')?;
-    (!opaque.contains('"') && opaque != "*").then_some(opaque)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn unchanged(value: &'static str, etag: &str) -> Result<bool, Kind> {
-        let sent = Preconditions { if_none_match: [value].into_iter().collect(), ..Preconditions::default() };
-        Unchanged::read(&sent).map(|known| known.is(etag)).map_err(|problem| problem.kind())
-    }
-
-    #[test]
-    fn what_the_client_has_is_compared_as_text() {
-        assert_eq!(unchanged("\"a-1\"", "a-1"), Ok(true));
-        assert_eq!(unchanged("\"b-1\", W/\"a-1\"", "a-1"), Ok(true));
-        assert_eq!(unchanged("*", "a-1"), Ok(true));
-        assert_eq!(unchanged("\"b-1\"", "a-1"), Ok(false));
-        assert_eq!(unchanged("", "a-1"), Ok(false));
-        for bad in ["a-1", "\"a-1", "\"\"\"", "\"a-1\",", "\"*\""] {
-            assert_eq!(unchanged(bad, "a-1"), Err(Kind::BadParameter), "{bad}");
-        }
-    }
 
     #[test]
     fn what_the_client_has_is_not_sent_again() {

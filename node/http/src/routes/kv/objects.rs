@@ -276,7 +276,11 @@ impl From<DocumentError> for Problem {
             DocumentError::TooDeep | DocumentError::TooManyFields | DocumentError::PathTooLong => {
                 Kind::DocumentTooLarge
             }
-            DocumentError::TooLarge => Kind::ValueTooLarge,
+            DocumentError::BadPatch(_) => Kind::BadRequest,
+            DocumentError::PatchFailed(..) => Kind::PatchFailed,
+            DocumentError::NeedsRegister => Kind::MediaType,
+            DocumentError::OutOfBounds(_) => Kind::OutOfBounds,
+            DocumentError::TooLarge | DocumentError::PatchTooLarge => Kind::ValueTooLarge,
             DocumentError::NotANumber => Kind::NotANumber,
             DocumentError::Missing => Kind::NoSuchKey,
             DocumentError::ContextTooOld => Kind::ContextTooOld,

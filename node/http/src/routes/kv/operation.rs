@@ -3,10 +3,12 @@
 
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
+use rondo_lines::batch::Addition;
 use rondo_ring::ClusterVersion;
 use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::Metadata;
-use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, Path};
+use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Path};
+use rondo_storage::versions::register::Bounds;
 
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::PreferredReturn;
@@ -17,13 +19,15 @@ use crate::state::HttpState;
 const EDITING_BUCKETS: &str = "a linearizable bucket, or one with conflict=merge";
 
 /// What a client asks for.
-pub(crate) enum Operation<'a> {
+pub(crate) enum Operation {
     /// Stores a value.
     Put(Bytes, Metadata),
     /// Applies a JSON Merge Patch.
     Patch(Bytes),
-    /// Adds the number in this text.
-    Add(&'a str),
+    /// Applies a JSON Patch.
+    JsonPatch(Bytes),
+    /// Adds to a number.
+    Add(Addition),
     /// Gives the value a new lifetime.
     Renew,
     Delete,
@@ -34,7 +38,7 @@ pub(crate) enum Operation<'a> {
 pub(super) enum WriteKind {
     Put,
     Patch,
-    Add(i64),
+    Add(i64, Bounds),
     Renew,
     Delete,
 }
@@ -54,7 +58,7 @@ impl<'a> Write<'a> {
     pub(crate) fn new(
         state: &HttpState,
         asked: &'a ObjectRequest,
-        operation: Operation<'_>,
+        operation: Operation,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
         let (bucket, is_document) = (&asked.bucket, asked.bucket.holds_documents());
@@ -65,7 +69,8 @@ impl<'a> Write<'a> {
                 let edit = partial_edit(state, asked, || Fields::of_patch(&patch).map(Action::Patch))?;
                 (WriteKind::Patch, Some((patch, of_type(JSON))), Some(edit))
             }
-            Operation::Add(text) => addition(state, asked, text)?,
+            Operation::JsonPatch(patch) => json_patch(state, asked, patch)?,
+            Operation::Add(sent) => addition(state, asked, &sent)?,
             Operation::Renew if is_document => {
                 let edit = partial_edit(state, asked, || Ok(Action::Refresh))?;
                 (WriteKind::Patch, Some((Bytes::new(), of_type(JSON))), Some(edit))
@@ -108,9 +113,23 @@ fn replacement(json: Bytes, metadata: Metadata) -> Result<Parsed, Problem> {
     Ok((WriteKind::Put, Some((json, Metadata { content_type: JSON.into(), ..metadata })), Some(edit)))
 }
 
-fn addition(state: &HttpState, asked: &ObjectRequest, text: &str) -> Result<Parsed, Problem> {
-    let refused = |_| Problem::parameter("add", text, format!("a whole number from {} to {}", i64::MIN, i64::MAX));
-    let amount = text.parse::<i64>().map_err(refused)?;
+fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes) -> Result<Parsed, Problem> {
+    if !asked.can_edit() {
+        return Err(Problem::new(Kind::BadRequest, "a JSON Patch needs a linearizable bucket"));
+    }
+    if asked.bucket.holds_documents() {
+        return Err(not_applied(DocumentError::NeedsRegister));
+    }
+    if state.view()?.cluster_version() < ClusterVersion::GUARDED_EDITS {
+        return Err(Problem::new(Kind::MediaType, "a JSON Patch works once the upgrade of the cluster is finished"));
+    }
+    let edit = partial_edit(state, asked, || JsonPatch::parse(&patch).map(Action::JsonPatch))?;
+    Ok((WriteKind::Patch, Some((patch, of_type(JSON))), Some(edit)))
+}
+
+fn addition(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result<Parsed, Problem> {
+    let text = &sent.amount;
+    let (amount, bounds) = (whole_number("add", text)?, bounds(state, asked, sent)?);
     if !asked.can_edit() {
         let detail =
             format!("{} is an eventual bucket; adding to a number needs {EDITING_BUCKETS}", asked.key.bucket());
@@ -118,11 +137,37 @@ fn addition(state: &HttpState, asked: &ObjectRequest, text: &str) -> Result<Pars
     }
     let (path, is_whole) = (Path::new(&asked.document.field)?, asked.document.field.is_empty());
     // The value is that of the request, so that an Idempotency-Key cannot be used for another one.
-    let content = (format!("{text}{}", path.pointer()).into(), of_type(if is_whole { "text/plain" } else { JSON }));
+    let range = if bounds == Bounds::NONE { String::new() } else { format!(" {} {}", bounds.min, bounds.max) };
+    let content =
+        (format!("{text}{range}{}", path.pointer()).into(), of_type(if is_whole { "text/plain" } else { JSON }));
     // A register adds to its whole value without an edit, so that works at every cluster version.
     let needs_edit = !asked.bucket.is_linearizable() || !is_whole || asked.document.keeps_lifetime;
     let edit = needs_edit.then(|| partial_edit(state, asked, || Ok(Action::Add(path, amount)))).transpose()?;
-    Ok((WriteKind::Add(amount), Some(content), edit))
+    Ok((WriteKind::Add(amount, bounds), Some(content), edit))
+}
+
+/// Parses `min` and `max`. In an eventual bucket, two owners could each allow an addition, and cross a bound together.
+fn bounds(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result<Bounds, Problem> {
+    let bound = |name: &str, text: Option<&str>, default: i64| {
+        let Some(text) = text else { return Ok(default) };
+        if !asked.bucket.is_linearizable() {
+            return Err(Problem::parameter(name, text, "min and max in a linearizable bucket only"));
+        }
+        if state.view()?.cluster_version() < ClusterVersion::GUARDED_EDITS {
+            return Err(Problem::parameter(name, text, "min and max once the upgrade of the cluster is finished"));
+        }
+        whole_number(name, text)
+    };
+    let (min, max) = (bound("min", sent.min.as_deref(), i64::MIN)?, bound("max", sent.max.as_deref(), i64::MAX)?);
+    if min > max {
+        return Err(Problem::parameter("min", &min.to_string(), format!("a number up to max, which is {max}")));
+    }
+    Ok(Bounds { min, max })
+}
+
+fn whole_number(name: &str, text: &str) -> Result<i64, Problem> {
+    text.parse()
+        .map_err(|_| Problem::parameter(name, text, format!("a whole number from {} to {}", i64::MIN, i64::MAX)))
 }
 
 /// An edit that builds on the stored value. The value keeps its lifetime unless the request sets one.

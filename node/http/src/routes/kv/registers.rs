@@ -4,10 +4,11 @@ use rondo_coordinator::put::Origin;
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, WriteAnswer};
 use rondo_server::Answered;
 use rondo_storage::store::{Change, Operation};
-use rondo_storage::versions::register::NO_VALUE;
+use rondo_storage::versions::register::{Bounds, NO_VALUE};
 use rondo_storage::versions::{ActorId, CausalContext};
 
 use crate::routes::kv::objects::ObjectRequest;
+use crate::routes::kv::operation::WriteKind;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -38,14 +39,17 @@ pub(super) async fn write(
     state: &HttpState,
     asked: &ObjectRequest,
     change: Box<Change>,
-    summand: Option<i64>,
+    kind: WriteKind,
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     debug_assert_ne!(change.metadata.write_id, 0, "without an id, a second leader would repeat the write");
     let is_delete = change.value.is_none();
-    let operation = match summand {
-        Some(summand) => Operation::Add(summand, change),
-        None => Operation::Write(change),
+    let operation = match kind {
+        // An edit makes its addition by itself. Without bounds, it travels in the form that earlier releases know.
+        WriteKind::Add(summand, bounds) if change.edit.is_none() || bounds != Bounds::NONE => {
+            Operation::Add(summand, bounds, change)
+        }
+        _ => Operation::Write(change),
     };
     let RegisterAnswer::Written { mut write, sum } = carry_out(state, asked, operation, timing).await? else {
         // No node answers a write like this.

@@ -19,8 +19,9 @@ use crate::problem::{Kind, Problem};
 use crate::request::conditions::{PREFERENCE_APPLIED, PreferredReturn, REPRESENTATION};
 use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::RequestKind;
+use crate::request::read_conditions::ReadConditions;
 use crate::routes::HandlerResult;
-use crate::routes::kv::get::{self, Unchanged};
+use crate::routes::kv::get;
 use crate::routes::kv::objects::{self, CONTEXT, EXPIRES, HINTED, ObjectRequest, SIBLINGS, failed, header_text};
 use crate::routes::kv::operation::{Write, WriteKind};
 use crate::routes::kv::registers;
@@ -94,8 +95,7 @@ async fn attempt(
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {
         change.metadata.write_id = write_id.get();
-        let summand = if let (WriteKind::Add(amount), None) = (kind, &change.edit) { Some(amount) } else { None };
-        registers::write(state, asked, Box::new(change), summand, timing).await
+        registers::write(state, asked, Box::new(change), kind, timing).await
     } else {
         // A random id is stored only if the write is forwarded.
         change.metadata.write_id = named.map_or(0, NonZeroU64::get);
@@ -158,6 +158,12 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
                 newer.join(&context);
                 (asked.context, has_met_another) = (Some(newer), true);
             }
+            // Clients do not repeat a write after `outcome-forgotten`, but they may repeat this one.
+            Err(Failure::OutcomeForgotten) => {
+                let detail =
+                    "an owner has not answered, and may have renewed the value before it was replaced or ended";
+                return Err(Problem::new(Kind::Unavailable, detail).outcome(Outcome::Unknown));
+            }
             Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
         }
     }
@@ -190,7 +196,7 @@ async fn read_back(
     timing: &mut RequestTiming,
 ) -> HandlerResult {
     let asked = ObjectRequest { context: Some(written.context.clone()), ..asked.clone() };
-    get::read(state, &asked, &ResponseFormat::Value(None), &Unchanged::default(), timing).await
+    get::read(state, &asked, &ResponseFormat::Value(None), &ReadConditions::default(), timing).await
 }
 
 fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Response<Full<Bytes>> {
@@ -201,7 +207,7 @@ fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u
             let stored = Sibling { dot, value, metadata: Metadata { modified_us, expires_us, ..metadata } };
             represented(get::value(&stored, false))
         }
-        (WriteKind::Add(_), _) => {
+        (WriteKind::Add(..), _) => {
             let mut total = Response::new(Full::from(format!("{}\n", sum.unwrap_or_default())));
             total.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
             total
@@ -216,7 +222,7 @@ fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u
     headers.insert(CONTEXT, header_text(asked.tokens.seal_with_sight(&asked.key, &context, sight)));
     let leaves_value = kind != WriteKind::Delete;
     headers.extend(ETag::of(leaves_value.then_some(dot)).map(|etag| objects::quoted(etag.as_str())));
-    if siblings > u32::from(leaves_value) && !matches!(kind, WriteKind::Add(_)) {
+    if siblings > u32::from(leaves_value) && !matches!(kind, WriteKind::Add(..)) {
         headers.insert(SIBLINGS, HeaderValue::from(siblings));
     }
     if expires_us != 0 && !matches!(kind, WriteKind::Put | WriteKind::Delete) {

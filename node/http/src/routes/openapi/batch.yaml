@@ -36,7 +36,9 @@ schemas:
   BatchPut:
     type: object
     required: [op, bucket, key]
-    oneOf: [{required: [value]}, {required: [text]}, {required: [base64]}, {required: [siblings]}]
+    # With `oneOf` directly beside the properties, the generated Go code lacks their imports.
+    if: {type: object}
+    then: {oneOf: [{required: [value]}, {required: [text]}, {required: [base64]}, {required: [siblings]}]}
     additionalProperties: false
     properties:
       op: {const: put}
@@ -75,7 +77,8 @@ schemas:
       w: $BatchQuorum
   BatchVersion:
     type: object
-    oneOf: [{required: [value]}, {required: [text]}, {required: [base64]}]
+    if: {type: object}
+    then: {oneOf: [{required: [value]}, {required: [text]}, {required: [base64]}]}
     additionalProperties: false
     properties:
       value: {description: Stored byte for byte.}
@@ -103,6 +106,7 @@ schemas:
       if_none_match: {oneOf: [$ETag, {const: '*'}]}
       r: $BatchQuorum
       w: $BatchQuorum
+      if_match: {oneOf: [$ETag, {const: '*'}]}
   BatchDelete:
     type: object
     required: [op, bucket, key]
@@ -116,7 +120,7 @@ schemas:
       r: $BatchQuorum
       w: $BatchQuorum
   BatchEdit:
-    description: A `patch` with a JSON Merge Patch as its `value`, or an `add`.
+    description: A `patch` with a JSON Merge Patch as its `value` or with a `json_patch`, or an `add`.
     type: object
     required: [op, bucket, key]
     additionalProperties: false
@@ -133,6 +137,10 @@ schemas:
       ttl: *ttl
       keep_ttl: {type: boolean}
       w: $BatchQuorum
+      r: $BatchQuorum
+      min: {type: integer, format: int64, description: The lowest sum that is allowed.}
+      max: {type: integer, format: int64, description: The highest sum that is allowed.}
+      json_patch: $JsonPatch
   BatchQuorum:
     description: Same as the query parameter with this name.
     oneOf: [{type: integer, minimum: 1, maximum: 7}, {enum: [one, quorum, all, local-quorum]}]

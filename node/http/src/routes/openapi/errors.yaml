@@ -22,8 +22,8 @@ errors:
     headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Siblings: $Siblings, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum}
     required: [context, siblings]
   NotANumber:
-    problems: [not-a-number, not-json]
-    description: The value is not a whole number, or the sum would be out of range.
+    problems: [not-a-number, not-json, out-of-bounds]
+    description: The value is not a whole number, or the sum would be out of range, below `min` or above `max`.
   TooManySiblings:
     problems: [too-many-siblings, context-too-old]
     description: >-
@@ -60,9 +60,10 @@ errors:
     problems: [no-such-key, no-such-version, no-such-field, deleted]
     description: >-
       There is no value under this key. A write with the context of this response replaces no value. A problem of the
-      type `deleted` comes with `Rondo-Deleted`.
+      type `deleted` comes with `Rondo-Deleted`. With `no-such-field` there is a value, and the response has its
+      `ETag` and its context.
     headers: {Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Deleted: $DeletedSometimes,
-      Rondo-Context: $ContextSometimes}
+      Rondo-Context: $ContextSometimes, ETag: $ETagSometimes}
   ConditionFailed:
     problems: [condition-failed]
     description: >-
@@ -128,6 +129,13 @@ errors:
   LowDisk:
     problems: [low-disk]
     description: This node's disk is nearly full. It coordinates no writes, but reads still work.
+  PatchRefused:
+    problems: [siblings, not-json, context-too-old, patch-failed]
+    description: >-
+      The key has several versions, or its value does not fit the patch. With `patch-failed`, a `test` of a JSON Patch
+      has failed, or one of its paths does not exist. Nothing was written.
+    headers: {ETag: $ETagSometimes, Rondo-Context: $ContextSometimes, Rondo-Siblings: $Siblings,
+      Rondo-Acks: {schema: {type: string}}, Rondo-Quorum: {schema: {enum: [strict, sloppy]}}}
 
 schemas:
   Problem:

@@ -29,7 +29,7 @@ operations:
       If the key has several concurrent versions, the response is a 409, so that a script that does not expect them
       stops.
     parameters: [$Siblings, $Sibling, $R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout,
-      $RondoContext, $Range, $IfRange, $IfNoneMatchRead, $Field, $Conflicts]
+      $RondoContext, $Range, $IfRange, $IfNoneMatchRead, $Field, $Conflicts, $IfMatch]
     responses:
       200:
         description: >-
@@ -60,7 +60,7 @@ operations:
       304:
         description: The client already has this version (`If-None-Match`).
         headers: *read
-    errors: [NotFound, Siblings, NoSuchRange, UnavailableRead, TimedOut]
+    errors: [NotFound, Siblings, ConditionFailed, NoSuchRange, UnavailableRead, TimedOut]
   putObject:
     tags: [Objects]
     summary: Stores a value
@@ -118,6 +118,16 @@ operations:
       - $IfNoneMatchWrite
       - $IdempotencyKey
       - $IdempotencyAge
+      - name: min
+        in: query
+        description: In a linearizable bucket, a lower sum is a 409, and nothing is added.
+        schema: {type: integer, format: int64}
+      - name: max
+        in: query
+        description: In a linearizable bucket, a higher sum is a 409, and nothing is added.
+        schema: {type: integer, format: int64}
+      - $R
+      - $RondoR
     responses:
       200:
         description: The new number.
@@ -133,7 +143,10 @@ operations:
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
       $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl, $IdempotencyAge]
     requestBody:
-      description: A JSON Merge Patch (RFC 7396), in a linearizable bucket or one with `conflict=merge`.
+      description: >-
+        A JSON Merge Patch (RFC 7396), in a linearizable bucket or one with `conflict=merge`. A linearizable bucket also
+        takes a JSON Patch (RFC 6902) as `application/json-patch+json`, with the schema `JsonPatch`. That type is not
+        listed, because a second one breaks generated clients. They can send a JSON Patch in a batch.
       content: {application/merge-patch+json: {schema: {type: object, additionalProperties: true}}}
     responses:
       200:
@@ -148,7 +161,7 @@ operations:
         headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
           Rondo-Expires: $Expires}
         links: {read: $Read, local: $Local}
-    errors: [NotFound, BodyStalled, Siblings, MediaType, NameReused, ConditionFailed, UnavailableWrite, TimedOut, LowDisk]
+    errors: [NotFound, BodyStalled, PatchRefused, MediaType, NameReused, ConditionFailed, UnavailableWrite, TimedOut, LowDisk]
   deleteObject:
     tags: [Objects]
     summary: Deletes a value
@@ -197,6 +210,21 @@ parameters:
     description: Returns a document as `value`, and as `conflicts` the concurrent values that it does not show.
     schema: {type: boolean}
   KeepTtl: {name: keep_ttl, in: query, description: The lifetime counts only if the key is created., schema: {type: boolean}}
+
+schemas:
+  JsonPatch:
+    description: A JSON Patch (RFC 6902). Either all of its operations take effect, or none.
+    type: array
+    maxItems: 1000
+    items: $JsonPatchOperation
+  JsonPatchOperation:
+    type: object
+    required: [op, path]
+    properties:
+      op: {enum: [add, remove, replace, move, copy, test]}
+      path: {type: string, description: A JSON Pointer.}
+      from: {type: string, description: 'A JSON Pointer, for `move` and `copy`.'}
+      value: {description: 'For `add`, `replace` and `test`.'}
 
 headers:
   Conflicts: {description: The number of concurrent values that a document does not show., schema: {type: integer}}

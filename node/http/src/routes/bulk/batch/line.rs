@@ -10,6 +10,7 @@ use rondo_coordinator::Bucket;
 use rondo_lines::batch::{Content, Line, LineError, Operation as LineOperation, Options};
 use rondo_server::Scope;
 use rondo_storage::Key;
+use rondo_storage::versions::document::JsonPatch;
 
 use crate::admission::Class;
 use crate::auth::access;
@@ -20,13 +21,14 @@ use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::{RequestKind, RondoHeaders};
 use crate::request::path;
 use crate::request::query::Query;
+use crate::request::read_conditions::ReadConditions;
 use crate::routes::HandlerResult;
-use crate::routes::kv::get::Unchanged;
 use crate::routes::kv::objects::{CONTEXT, EXPIRES, JSON, ObjectRequest};
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::siblings::{DEFAULT_TYPE, push, push_metadata, push_value};
 use crate::routes::kv::{documents, get, write};
 use crate::state::HttpState;
+use crate::telemetry::metrics;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -51,6 +53,12 @@ pub(super) type Parsed = Result<Option<Line>, LineError>;
 /// `None` for a line that could not be parsed, and for the last line of a dump.
 pub(super) fn name(line: &Parsed) -> Option<ObjectName> {
     line.as_ref().ok()?.as_ref().map(|line| (line.bucket.clone(), line.key.clone()))
+}
+
+/// The kind of request that a line stands for.
+pub(super) fn metric(line: &Parsed) -> metrics::Operation {
+    let is_its = |(op, _): &(&str, _)| matches!(line, Ok(Some(line)) if line.has_op(op));
+    metrics::LINE_OPS.into_iter().find(is_its).map_or(metrics::Operation::Other, |(_, operation)| operation)
 }
 
 impl From<LineError> for Problem {
@@ -82,7 +90,7 @@ fn refuse_ttl(operation: &LineOperation, headers: &RondoHeaders<'_>) -> Result<(
     if matches!(operation, LineOperation::Get | LineOperation::Delete) { headers.refuse_ttl() } else { Ok(()) }
 }
 
-/// Carries out a line. Returns the line of the response, without its line end.
+/// Carries out a line. Returns its status, and the line of the response without its line end.
 pub(super) async fn answer(
     state: &HttpState,
     line: Parsed,
@@ -90,7 +98,7 @@ pub(super) async fn answer(
     idempotency_key: Option<IdempotencyKey>,
     id: &str,
     timing: &mut RequestTiming,
-) -> Vec<u8> {
+) -> (u16, Vec<u8>) {
     let name = name(&line);
     let answer = match line {
         Ok(None) => Ok(write::empty()),
@@ -98,7 +106,7 @@ pub(super) async fn answer(
         Err(error) => Err(error.into()),
     };
     match answer {
-        Ok(response) => succeeded(name.as_ref(), response).await,
+        Ok(response) => (response.status().as_u16(), succeeded(name.as_ref(), response).await),
         Err(problem) => failed(name.as_ref(), problem, id),
     }
 }
@@ -136,7 +144,7 @@ async fn carry_out(
     asked.document.set(options.field.as_deref(), options.keep_ttl)?;
     let (operation, condition) = match operation {
         LineOperation::Get => {
-            let known = Unchanged::read(&conditions)?;
+            let known = ReadConditions::read(&conditions)?;
             return get::read(state, &asked, &ResponseFormat::Value(None), &known, timing).await;
         }
         LineOperation::Replace(versions) => return replace(state, asked, versions, timing).await,
@@ -149,7 +157,8 @@ async fn carry_out(
             (Operation::Put(value, metadata), condition)
         }
         LineOperation::Patch(patch) => (Operation::Patch(patch), conditions.of_put()?),
-        LineOperation::Add(ref text) => (Operation::Add(text), conditions.of_put()?),
+        LineOperation::JsonPatch(patch) => (Operation::JsonPatch(patch), conditions.of_put()?),
+        LineOperation::Add(sent) => (Operation::Add(sent), conditions.of_put()?),
         LineOperation::Delete => (Operation::Delete, conditions.of_change()?),
     };
     let mut response = write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await?;
@@ -171,15 +180,19 @@ pub(crate) fn refusal(text: &[u8]) -> Option<Vec<u8>> {
         let operation = line.operation(bytes_max)?;
         refuse_ttl(&operation, &headers)?;
         match operation {
-            LineOperation::Get => Unchanged::read(&conditions).map(drop)?,
+            LineOperation::Get => ReadConditions::read(&conditions).map(drop)?,
             LineOperation::Put(_) | LineOperation::Patch(_) | LineOperation::Add(_) => conditions.of_put().map(drop)?,
+            LineOperation::JsonPatch(patch) => {
+                conditions.of_put()?;
+                JsonPatch::parse(&patch)?;
+            }
             LineOperation::Replace(versions) => versions.iter().try_for_each(|one| one.content(bytes_max).map(drop))?,
             LineOperation::Delete => conditions.of_change().map(drop)?,
         }
         headers.request_options(&Query::default(), &Bucket::default(), &limits).map(drop)
     };
     let line = Line::parse(&Bytes::copy_from_slice(text));
-    Some(failed(name(&line).as_ref(), check(line).err()?, "id"))
+    Some(failed(name(&line).as_ref(), check(line).err()?, "id").1)
 }
 
 fn begun(status: u16, name: Option<&ObjectName>) -> Vec<u8> {
@@ -224,10 +237,12 @@ async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -
     out
 }
 
-/// The line for a failed operation. Members that only some problems have, such as `siblings`, stand beside the problem.
-pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> Vec<u8> {
+/// The status and the line of a failed operation. Members that only some problems have, such as `siblings`, stand
+/// beside the problem.
+pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (u16, Vec<u8>) {
     let problem = FIELDS.into_iter().fold(problem, |problem, (header, field)| problem.renaming(header, field));
-    let mut out = begun(problem.kind().parts().0, name);
+    let status = problem.kind().parts().0;
+    let mut out = begun(status, name);
     let tail = problem.tail();
     if tail.is_empty() || problem.kind() == Kind::Siblings {
         push_header(&mut out, "etag", problem.header_text(&ETAG).map(unquoted));
@@ -239,7 +254,7 @@ pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> V
     out.extend_from_slice(b",\"error\":");
     out.extend_from_slice(&problem.common_json(id));
     out.push(b'}');
-    out
+    (status, out)
 }
 
 fn unquoted(etag: &str) -> &str {
@@ -279,7 +294,10 @@ mod tests {
             (r#""op":"get","siblings":[]"#, "siblings"),
             (r#""op":"delete","meta":{}"#, "meta"),
             (r#""op":"put","text":"x","if_match":"*","if_none_match":"*""#, "if_none_match"),
-            (r#""op":"get","if_match":"a-1""#, "if_match"),
+            (r#""op":"get","if_match":"a 1""#, "if_match"),
+            (r#""op":"patch","value":{},"min":0"#, "min"),
+            (r#""op":"patch","value":{},"json_patch":[]"#, "value"),
+            (r#""op":"add","add":1,"json_patch":[]"#, "json_patch"),
             (r#""op":"get","context":"\n""#, "context"),
         ] {
             let shown = refused(&format!(r#"{{"bucket":"b","key":"k",{fields}}}"#));
@@ -296,7 +314,7 @@ mod tests {
     #[test]
     fn what_failed_stands_beside_its_problem() {
         let shown = |problem| -> Value {
-            serde_json::from_slice(&failed(Some(&("b".into(), "k".into())), problem, "id-1")).unwrap()
+            serde_json::from_slice(&failed(Some(&("b".into(), "k".into())), problem, "id-1").1).unwrap()
         };
         let siblings = Problem::new(Kind::Siblings, "two").raw_members(br#""context":"C","siblings":[1,2]"#);
         let line = shown(siblings.header(ETAG, HeaderValue::from_static("\"e\"")));

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use rondo_lines::batch::Line;
 use rondo_server::panics::contained;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::BatchRequest;
 use super::line::{self, ObjectName, Parsed};
 use crate::admission::Class;
 use crate::routes::bulk::stream::{BodySender, Stopped};
 use crate::state::HttpState;
+use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_timing::RequestTiming;
+use crate::telemetry::slow;
 
 /// Maximum number of lines in progress.
 const CONCURRENT_MAX: usize = 32;
@@ -81,22 +84,29 @@ impl Run {
         let (state, batch, waiting) = (self.state.clone(), self.batch.clone(), self.waiting.clone());
         tokio::spawn(async move {
             let BatchRequest { client, request_id, idempotency, trace, .. } = &*batch;
-            let (name, is_read) = (line::name(&line), matches!(&line, Ok(Some(line)) if line.is_read()));
+            let (name, operation, began) = (line::name(&line), line::metric(&line), Instant::now());
             let (idempotency, mut timing) =
                 (idempotency.map(|key| key.of_line(index)), RequestTiming::of(trace.clone()));
-            let text = contained(request_id, line::answer(&state, line, client, idempotency, request_id, &mut timing))
-                .await
-                .unwrap_or_else(|panicked| line::failed(name.as_ref(), panicked.into(), request_id));
-            let text = match is_read {
+            let (status, text) =
+                contained(request_id, line::answer(&state, line, client, idempotency, request_id, &mut timing))
+                    .await
+                    .unwrap_or_else(|panicked| line::failed(name.as_ref(), panicked.into(), request_id));
+            let (status, text) = match operation == Operation::Get {
                 // The result of a write must arrive in any case.
-                false => text.into(),
+                false => (status, text.into()),
+                // The line is read again, and counted then.
                 true if waiting.load(Ordering::Relaxed) + text.len() > waiting_max => return Err(text.len()),
-                true => {
-                    let counted =
-                        state.admit(Class::Response(text.len()), client).map(|permit| permit.attach(text.into()));
-                    counted.unwrap_or_else(|problem| line::failed(name.as_ref(), problem, request_id).into())
-                }
+                true => match state.admit(Class::Response(text.len()), client) {
+                    Ok(permit) => (status, permit.attach(text.into())),
+                    Err(problem) => {
+                        let (status, text) = line::failed(name.as_ref(), problem, request_id);
+                        (status, text.into())
+                    }
+                },
             };
+            let took = began.elapsed();
+            state.shard.record_line(operation, status, took);
+            slow::log(&state, request_id, operation, status, took, &timing);
             waiting.fetch_add(Bytes::len(&text), Ordering::Relaxed);
             Ok(text)
         })

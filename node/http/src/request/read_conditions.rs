@@ -1,0 +1,66 @@
+//! The conditions of a read (RFC 9110, sections 13.1.1 and 13.1.2).
+
+use rondo_storage::store::Condition;
+use smallvec::SmallVec;
+
+use crate::problem::Problem;
+use crate::request::conditions::Preconditions;
+
+/// What decides between a 200, a 304 and a 412.
+#[derive(Debug, Default)]
+pub(crate) struct ReadConditions<'a> {
+    pub(crate) if_match: Option<Condition>,
+    /// The ETags in `If-None-Match`, which the client already has.
+    known: SmallVec<[&'a str; 2]>,
+}
+
+impl<'a> ReadConditions<'a> {
+    pub(crate) fn read(sent: &Preconditions<'a>) -> Result<Self, Problem> {
+        let mut known = SmallVec::new();
+        for &text in &sent.if_none_match {
+            let problem = || Problem::parameter("If-None-Match", text, "* or ETags in double quotes");
+            for one in text.split(',').map(str::trim).filter(|_| !text.is_empty()) {
+                known.push(etag_of(one).ok_or_else(problem)?);
+            }
+        }
+        Ok(Self { if_match: sent.of_read()?, known })
+    }
+
+    /// Whether the client already has the response with this ETag.
+    pub(crate) fn knows(&self, etag: &str) -> bool {
+        self.known.iter().any(|known| *known == "*" || *known == etag)
+    }
+}
+
+/// The text between the quotes of an ETag. `If-None-Match` uses a weak comparison (RFC 9110, section 13.1.2), so `W/` makes no
+/// difference.
+fn etag_of(text: &str) -> Option<&str> {
+    if text == "*" {
+        return Some(text);
+    }
+    let opaque = text.strip_prefix("W/").unwrap_or(text).strip_prefix('"')?.strip_suffix('"')?;
+    (!opaque.contains('"') && opaque != "*").then_some(opaque)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::problem::Kind;
+
+    fn unchanged(value: &'static str, etag: &str) -> Result<bool, Kind> {
+        let sent = Preconditions { if_none_match: [value].into_iter().collect(), ..Preconditions::default() };
+        ReadConditions::read(&sent).map(|known| known.knows(etag)).map_err(|problem| problem.kind())
+    }
+
+    #[test]
+    fn what_the_client_has_is_compared_as_text() {
+        assert_eq!(unchanged("\"a-1\"", "a-1"), Ok(true));
+        assert_eq!(unchanged("\"b-1\", W/\"a-1\"", "a-1"), Ok(true));
+        assert_eq!(unchanged("*", "a-1"), Ok(true));
+        assert_eq!(unchanged("\"b-1\"", "a-1"), Ok(false));
+        assert_eq!(unchanged("", "a-1"), Ok(false));
+        for bad in ["a-1", "\"a-1", "\"\"\"", "\"a-1\",", "\"*\""] {
+            assert_eq!(unchanged(bad, "a-1"), Err(Kind::BadParameter), "{bad}");
+        }
+    }
+}
