@@ -57,7 +57,7 @@ groups:
           description: "The node's disk fills at the rate of the last six hours."
           runbook: docs/alerts.md#rondodiskfillsup
       - alert: RondoErrors
-        expr: 'sum by (namespace, job) (rate(rondo_http_requests_total{operation!="probe", status=~"5.."}[5m])) / sum by (namespace, job) (rate(rondo_http_requests_total{operation!="probe"}[5m])) > 0.01'
+        expr: 'sum by (namespace, job) (rate(rondo_http_requests_total{operation!="probe", status=~"5.."}[5m]) or rate(rondo_batch_lines_total{status=~"5.."}[5m])) / sum by (namespace, job) (rate(rondo_http_requests_total{operation!~"probe|batch"}[5m]) or rate(rondo_http_requests_total{operation="batch", status!="200"}[5m]) or rate(rondo_batch_lines_total[5m])) > 0.01'
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -65,7 +65,7 @@ groups:
           description: "Clients get errors from the server."
           runbook: docs/alerts.md#rondoerrors
       - alert: RondoSlow
-        expr: 'histogram_quantile(0.99, sum by (namespace, job, le) (rate(rondo_http_request_duration_seconds_bucket{operation=~"get|put"}[5m]))) > 0.5'
+        expr: 'histogram_quantile(0.99, sum by (namespace, job, le) (rate(rondo_http_request_duration_seconds_bucket{operation=~"get|put"}[5m]) or rate(rondo_batch_line_duration_seconds_bucket{op=~"get|put"}[5m]))) > 0.5'
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -73,7 +73,7 @@ groups:
           description: "GETs or PUTs of single keys are slow."
           runbook: docs/alerts.md#rondoslow
       - alert: RondoRefusing
-        expr: 'sum by (namespace, job) (rate(rondo_http_requests_total{status="429"}[5m])) > 1'
+        expr: 'sum by (namespace, job) (rate(rondo_http_requests_total{status="429"}[5m]) or rate(rondo_batch_lines_total{status="429"}[5m])) > 1'
         for: 10m
         labels: {severity: warning}
         annotations:

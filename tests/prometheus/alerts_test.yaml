@@ -102,6 +102,24 @@ tests:
         exp_samples:
           - {labels: '{alertname="RondoSlow", job="a"}', value: 1}
           - {labels: '{alertname="RondoRefusing", job="a"}', value: 1}
+  - name: every batch gets a 200, but its line is slow, is refused or fails
+    interval: 30s
+    input_series:
+      - {series: 'rondo_ready{instance="n1"}', values: "1x40"}
+      - {series: 'rondo_http_requests_total{operation="batch", status="200"}', values: "0+1000x40"}
+      - {series: 'rondo_batch_lines_total{op="put", status="204"}', values: "0+925x40"}
+      - {series: 'rondo_batch_lines_total{op="put", status="429"}', values: "0+60x40"}
+      - {series: 'rondo_batch_lines_total{op="put", status="503"}', values: "0+15x40"}
+      - {series: 'rondo_batch_line_duration_seconds_bucket{op="put", le="0.5"}', values: "0+900x40"}
+      - {series: 'rondo_batch_line_duration_seconds_bucket{op="put", le="1.0"}', values: "0+1000x40"}
+      - {series: 'rondo_batch_line_duration_seconds_bucket{op="put", le="+Inf"}', values: "0+1000x40"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="RondoErrors"}', value: 1}
+          - {labels: '{alertname="RondoSlow"}', value: 1}
+          - {labels: '{alertname="RondoRefusing"}', value: 1}
   - name: n1 never recovers from a start, and n2 does within minutes
     interval: 4m
     input_series:

@@ -131,6 +131,7 @@ fn the_right_alerts_fire_while_nodes_are_killed_and_no_other() {
     let mut cluster = Cluster::start(3);
     let addresses: Vec<_> = cluster.nodes()[..2].iter().map(|node| node.client_addr()).collect();
     let load = Load::start(&addresses, "fruit", 2);
+    request("POST", &cluster[0].url("/v1/batch")).body(r#"{"op":"get","bucket":"b","key":"k"}"#).send().expect(200);
     let prometheus = Prometheus::scraping(&cluster);
     let answer = cluster[0].get("/metrics").expect(200);
     let text = tempfile::NamedTempFile::new().unwrap();
