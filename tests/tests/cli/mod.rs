@@ -17,6 +17,7 @@ mod load;
 mod lock;
 mod manual;
 mod recipes;
+mod refusals;
 mod saved_files;
 mod shell;
 mod tls;

@@ -1,7 +1,9 @@
 //! Opens the files of `rondo load` and `rondo check`, and turns their bytes into UTF-8.
 
 pub(crate) mod fields;
+pub(crate) mod pointer;
 pub(crate) mod scanner;
+pub(crate) mod walker;
 
 use std::fs::File;
 use std::io::{self, BufRead, Cursor, Read};

@@ -3,13 +3,16 @@
 //! A file is read twice. The first pass checks every record, so that a bad one is found before anything is written.
 //! The second pass sends the records. Only the records in flight are in memory. Stdin and pipes can be read only once.
 
+mod advice;
 pub(crate) mod arguments;
 mod dynamodb;
 mod exports;
 mod json;
+mod keys;
 pub(crate) mod lines;
 pub(crate) mod record;
 mod rows;
+mod sample;
 pub(crate) mod send;
 mod table;
 
@@ -21,24 +24,27 @@ use serde_json::json;
 
 use self::arguments::LoadArgs;
 use self::lines::{Lines, Totals};
-use self::record::DEFAULT_BUCKET;
+use self::record::{DEFAULT_BUCKET, Reading};
+use self::sample::{Recording, Sample};
 use self::send::Summary;
 use crate::bulk::input;
 use crate::connection::client::{PATIENCE, call};
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, bytes, print, print_json};
+use crate::terminal::output::{Output, bytes, print, print_json, say};
 
 pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     let (mut lines, totals) = open(args)?;
     if args.check {
-        let totals = lines.check()?;
+        let totals = check(&mut lines, args)?;
         complete(lines.incomplete(), "nothing was written")?;
-        return show_check(args, totals);
+        return show_check(args, totals, lines.reading());
     }
     // Fail before the progress bar appears if no node is reachable.
     call(&args.target.endpoint, Request::get("/livez"), PATIENCE).await?;
     let bucket = args.read.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-    let summary = send::send(lines, totals, bucket, &args.target.endpoint, &args.write).await?;
+    let recording = lines.recording();
+    let sent = send::send(lines, totals, bucket, &args.target.endpoint, &args.write).await;
+    let summary = sent.map_err(|failure| with_advice(failure, &recording, args))?;
     show(args, &summary)?;
     let changed = totals.is_some_and(|checked| checked != summary.totals);
     if changed {
@@ -59,9 +65,24 @@ fn open(args: &LoadArgs) -> Result<(Lines, Option<Totals>), Failure> {
         return Ok((lines(file)?, None));
     }
     let start = file.stream_position().map_err(unreadable)?;
-    let totals = lines(file.try_clone().map_err(unreadable)?)?.check()?;
+    let totals = check(&mut lines(file.try_clone().map_err(unreadable)?)?, args)?;
     file.seek(SeekFrom::Start(start)).map_err(unreadable)?;
     Ok((lines(file)?, Some(totals)))
+}
+
+fn check(lines: &mut Lines, args: &LoadArgs) -> Result<Totals, Failure> {
+    lines.check().map_err(|failure| with_advice(failure, &lines.recording(), args))
+}
+
+/// Adds the flags with which the file can be read, if there are any.
+fn with_advice(failure: Failure, recording: &Recording, args: &LoadArgs) -> Failure {
+    // The reader may have stopped at the first bytes. Only a file can be asked for more without waiting.
+    let file = args.file.is_file().then(|| input::open(&args.file).ok().flatten()).flatten();
+    let sample = file.and_then(|file| input::text(file).and_then(Sample::of).ok());
+    match (failure, advice::advise(&sample.unwrap_or_else(|| recording.sample()), &args.read)) {
+        (Failure::Failed(why), Some(advice)) => Failure::Failed(format!("{why}\n{advice}")),
+        (failure, _) => failure,
+    }
 }
 
 /// Fails if there is a reason why records are missing.
@@ -69,25 +90,33 @@ fn complete(why_not: Option<String>, done: &str) -> Result<(), Failure> {
     why_not.map_or(Ok(()), |why| Err(Failure::Failed(format!("{why}, so it is incomplete; {done}"))))
 }
 
-fn show_check(args: &LoadArgs, Totals { records, bytes: size }: Totals) -> Result<(), Failure> {
+fn show_check(args: &LoadArgs, Totals { records, bytes: size }: Totals, reading: Reading) -> Result<(), Failure> {
     let file = args.file.display().to_string();
-    match args.target.output {
-        Output::Table => print(&format!("{file}: {records} records ({}) can be loaded", bytes(size))),
-        Output::Json => print_json(&json!({ "file": file, "records": records, "bytes": size })),
-    }
+    let words = format!("{file}: {records} records ({}) can be loaded", bytes(size));
+    report(args, reading, &words, json!({ "file": file, "records": records, "bytes": size }))
 }
 
 fn show(args: &LoadArgs, summary: &Summary) -> Result<(), Failure> {
+    let fields = json!({
+        "file": args.file.display().to_string(),
+        "bucket": args.read.bucket.as_deref().or((!summary.has_other_buckets).then_some(DEFAULT_BUCKET)),
+        "records": summary.totals.records,
+        "bytes": summary.totals.bytes,
+        "seconds": summary.duration.as_secs_f64(),
+        "retries": summary.retries,
+    });
+    report(args, summary.reading, &in_words(summary, &args.file, args.read.bucket.as_deref()), fields)
+}
+
+/// Prints a result together with what the file was taken for.
+fn report(args: &LoadArgs, reading: Reading, words: &str, mut fields: serde_json::Value) -> Result<(), Failure> {
+    if let Some(note) = reading.note {
+        say(&format!("rondo: {}: {note}", args.file.display()));
+    }
+    fields["format"] = reading.format.name().into();
     match args.target.output {
-        Output::Table => print(&in_words(summary, &args.file, args.read.bucket.as_deref())),
-        Output::Json => print_json(&json!({
-            "file": args.file.display().to_string(),
-            "bucket": args.read.bucket.as_deref().or((!summary.has_other_buckets).then_some(DEFAULT_BUCKET)),
-            "records": summary.totals.records,
-            "bytes": summary.totals.bytes,
-            "seconds": summary.duration.as_secs_f64(),
-            "retries": summary.retries,
-        })),
+        Output::Table => print(&format!("{words}; read as {}", reading.format.in_words())),
+        Output::Json => print_json(&fields),
     }
 }
 

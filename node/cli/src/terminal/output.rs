@@ -84,6 +84,12 @@ pub(crate) fn say(line: &str) {
     let _ = writeln!(io::stderr(), "{}", printable_lines(line));
 }
 
+/// Quotes a word for the shell if necessary.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._/:%,".contains(c));
+    if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
 /// Formats a table without borders, so that `awk` can read it as well.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let rows: Vec<_> = rows.iter().map(|row| row.iter().map(|cell| printable(cell).into_owned()).collect()).collect();

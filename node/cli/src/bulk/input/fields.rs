@@ -22,6 +22,28 @@ impl<'a> Fields<'a> {
         })
     }
 
+    /// Reads any JSON. The elements of an array are named by their index, and a plain value has no parts.
+    pub(crate) fn parts(text: &'a str) -> Result<Self, String> {
+        if text.starts_with('{') {
+            return Self::parse(text);
+        }
+        serde_json::from_str::<&RawValue>(text).map_err(|error| format!("not JSON: {}", explain(&error)))?;
+        if !text.starts_with('[') {
+            return Ok(Self(Vec::new()));
+        }
+        Self::of(Container::Array, &mut serde_json::Deserializer::from_str(text)).map_err(|error| cause(&error))
+    }
+
+    fn of<D: Deserializer<'a>>(container: Container, deserializer: D) -> Result<Self, D::Error> {
+        let mut fields = Vec::new();
+        let keep = |name: Option<String>, value| {
+            fields.push((name.unwrap_or_else(|| fields.len().to_string()), value));
+            let too_many = || Error::custom(format!("at most {FIELDS_MAX} fields are allowed"));
+            if fields.len() > FIELDS_MAX { Err(too_many()) } else { Ok(()) }
+        };
+        container.each(deserializer, keep, |error| error).map(|()| Self(fields))
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> + Clone {
         self.0.iter().map(|(name, _)| name.as_str())
     }
@@ -57,13 +79,7 @@ impl<'a> Fields<'a> {
 
 impl<'de> Deserialize<'de> for Fields<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut fields = Vec::new();
-        let keep = |name: Option<String>, value| {
-            fields.push((name.unwrap_or_default(), value));
-            let too_many = || Error::custom(format!("at most {FIELDS_MAX} fields are allowed"));
-            if fields.len() > FIELDS_MAX { Err(too_many()) } else { Ok(()) }
-        };
-        Container::Object.each(deserializer, keep, |error| error).map(|()| Self(fields))
+        Self::of(Container::Object, deserializer)
     }
 }
 

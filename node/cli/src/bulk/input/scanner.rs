@@ -33,6 +33,17 @@ pub(crate) struct Piece {
     pub(crate) text: Vec<u8>,
 }
 
+impl Piece {
+    /// Splits off what follows the first line, if that looks like the next one of many lines.
+    fn split_after_line(&mut self) -> Option<Self> {
+        let end = self.text.iter().position(|byte| *byte == b'\n')?;
+        let next = self.text.len() - self.text[end..].trim_ascii_start().len();
+        let line = self.line + self.text[end..next].iter().filter(|byte| **byte == b'\n').count() as u64;
+        let is_record = self.text[next - 1..].starts_with(b"\n{");
+        is_record.then(|| Self { line, place: self.place, text: self.text.split_off(next) })
+    }
+}
+
 pub(crate) struct Scanner {
     source: Text,
     bytes_max: usize,
@@ -41,11 +52,18 @@ pub(crate) struct Scanner {
     line: u64,
     place: Place,
     envelope: Vec<u8>,
+    /// What was read after a damaged line before the damage showed.
+    ahead: Option<Piece>,
 }
 
 impl Scanner {
     pub(crate) fn new(source: Text, bytes_max: usize, is_envelope: fn(&[u8]) -> bool) -> Self {
-        Self { source, bytes_max, is_envelope, line: 1, place: Place::Alone, envelope: Vec::new() }
+        Self { source, bytes_max, is_envelope, line: 1, place: Place::Alone, envelope: Vec::new(), ahead: None }
+    }
+
+    /// Takes every further object for a record.
+    pub(crate) fn expect_no_envelope(&mut self) {
+        self.is_envelope = |_| false;
     }
 
     /// The current envelope, up to the `[` of its records.
@@ -55,6 +73,9 @@ impl Scanner {
 
     /// Returns the next piece, or `None` at the end of the file.
     pub(crate) fn next(&mut self) -> Result<Option<Piece>, Broken> {
+        if self.ahead.is_some() {
+            return Ok(self.ahead.take());
+        }
         loop {
             let first = self.skip_space()?;
             let mut piece = Piece { line: self.line, place: self.place, text: Vec::new() };
@@ -100,7 +121,7 @@ impl Scanner {
 
     /// Appends to the piece until it ends, or turns out to be an envelope.
     fn scan(&mut self, piece: &mut Piece, mut nesting: Nesting) -> Result<Step, Broken> {
-        nesting.is_one_line = piece.place == Place::Alone;
+        nesting.is_alone = piece.place == Place::Alone;
         let mut skipped = 0;
         loop {
             let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
@@ -118,7 +139,12 @@ impl Scanner {
             match step {
                 Step::OpensArray if may_be_envelope && (self.is_envelope)(&piece.text) => return Ok(step),
                 Step::OpensArray | Step::Continues => {}
-                Step::Ends => return Ok(step),
+                Step::Ends => {
+                    if nesting.is_alone && nesting.depth > 0 && piece.text.len() <= self.bytes_max {
+                        self.ahead = piece.split_after_line();
+                    }
+                    return Ok(step);
+                }
             }
         }
     }
@@ -146,16 +172,17 @@ struct Nesting {
     previous: u8,
     in_string: bool,
     is_escaped: bool,
-    /// Whether the piece looks like one of many lines so far. Then a line that begins with `{` is the next piece, so that
-    /// a damaged line does not swallow the rest of the file.
-    is_one_line: bool,
+    is_alone: bool,
+    /// Whether JSON allows a value here. If not, a line that begins with `{` is the next piece, so that a damaged line
+    /// does not swallow the rest of the file.
+    expects_value: bool,
 }
 
 impl Nesting {
     /// Returns how many bytes belong to the piece until something happens. No bytes stand for the end of the file.
     fn advance(&mut self, bytes: &[u8]) -> (usize, Step) {
         for (at, &byte) in bytes.iter().enumerate() {
-            if self.is_one_line && self.previous == b'\n' && byte == b'{' {
+            if self.is_alone && !self.expects_value && self.previous == b'\n' && byte == b'{' {
                 return (at, Step::Ends);
             }
             match self.step(byte) {
@@ -168,7 +195,9 @@ impl Nesting {
 
     fn step(&mut self, byte: u8) -> Step {
         let ends_if = |ends| if ends { Step::Ends } else { Step::Continues };
-        self.is_one_line &= self.line_ends == 0 || byte.is_ascii_whitespace();
+        if !byte.is_ascii_whitespace() {
+            self.expects_value = matches!(byte, b':' | b'[' | b',');
+        }
         match byte {
             b'\n' => {
                 self.line_ends += 1;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 use crate::arguments::{BulkWrite, Target};
+use crate::terminal::output::shell_word;
 use crate::terminal::typed;
 
 /// `rondo load`.
@@ -32,15 +33,21 @@ pub(super) struct ReadOptions {
     /// What the file must be [default: recognised by its content]
     #[arg(long, value_enum)]
     pub(super) format: Option<Format>,
-    /// Column, field or attribute that has the key. The values of several are joined with /
+    /// JSON Pointer to the array or object that has the records, such as /data/users. '' is the whole document
+    #[arg(long, value_name = "POINTER", conflicts_with_all = ["delimiter", "columns"])]
+    pub(super) records: Option<String>,
+    /// Column, field or JSON Pointer that has the key. The values of several are joined with /
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(super) key: Vec<String>,
-    /// Column, field or attribute that has the value [default with --key: the whole row, as a JSON object]
+    /// Column, field or JSON Pointer that has the value [default with --key: the whole row, as a JSON object]
     #[arg(long, value_name = "NAME")]
     pub(super) value: Option<String>,
     /// Allow rows with the same --key. They are written in their order
     #[arg(long)]
     pub(super) allow_duplicates: bool,
+    /// Names for the columns of a table that has no header
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    pub(super) columns: Vec<String>,
     /// Character between the cells of a table, or "tab" [default: the one in the header]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
@@ -57,10 +64,11 @@ pub(super) struct ReadOptions {
 }
 
 /// What a file is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
     /// JSON objects, one after the other or in an array
     #[value(alias = "jsonl", alias = "ndjson")]
+    #[default]
     Json,
     /// The output of `rondo dump`, up to its end line
     Dump,
@@ -76,7 +84,47 @@ pub(super) enum Format {
     Dynamodb,
 }
 
+impl Format {
+    /// Its value of `--format`.
+    pub(super) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default()
+    }
+
+    pub(super) fn in_words(self) -> &'static str {
+        match self {
+            Self::Json => "plain JSON",
+            Self::Dump => "a dump",
+            Self::Csv => "CSV",
+            Self::Tsv => "TSV",
+            Self::Etcd => "an export of etcd",
+            Self::Consul => "an export of Consul",
+            Self::Dynamodb => "an export of DynamoDB",
+        }
+    }
+}
+
 impl ReadOptions {
+    /// The flags that say how the file is read, as they are typed in a shell.
+    pub(super) fn flags(&self) -> String {
+        let joined = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
+        let delimiter = self.delimiter.map(|byte| char::from(byte).to_string().replace('\t', "tab"));
+        let values = [
+            ("--format", self.format.map(Format::name)),
+            ("--records", self.records.clone()),
+            ("--columns", joined(&self.columns)),
+            ("--key", joined(&self.key)),
+            ("--value", self.value.clone()),
+            ("--delimiter", delimiter),
+        ];
+        let values = values.into_iter().filter_map(|(flag, value)| {
+            value.map(|value| format!("{flag}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_word(&value)))
+        });
+        let switches =
+            [("--allow-duplicates", self.allow_duplicates), ("--no-quotes", self.no_quotes), ("--trim", self.trim)];
+        let switches = switches.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.into());
+        values.chain(switches).collect::<Vec<_>>().join(" ")
+    }
+
     /// The columns or fields that make the key.
     pub(super) fn key_names(&self) -> Vec<&str> {
         if self.key.is_empty() { vec!["key"] } else { self.key.iter().map(String::as_str).collect() }

@@ -4,7 +4,6 @@
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::arguments::ReadOptions;
 use crate::bulk::input::fields::{Fields, object, short};
 use crate::bulk::input::scanner::Place;
 
@@ -13,16 +12,32 @@ const DEPTH_MAX: usize = 32;
 /// Longest text of an attribute. An item has 400 KB at most, but types and indentation add to that.
 const ATTRIBUTE_BYTES_MAX: usize = 8 << 20;
 
-/// Converts an item, which an export to S3 wraps in `{"Item":…}`.
-pub(super) fn item(fields: &Fields<'_>, place: Place, options: &ReadOptions) -> Result<String, String> {
-    if options.key.is_empty() {
-        return Err("an export of DynamoDB does not name its key: add --key PARTITION_KEY[,SORT_KEY]".into());
-    }
-    let converted = match &fields.0[..] {
-        [(name, item)] if name == "Item" && place != Place::InEnvelope => map(&Fields::parse(item.get())?, 0),
-        _ => map(fields, 0),
+/// Converts an item, with or without its wrapper.
+pub(super) fn item(fields: &Fields<'_>, place: Place) -> Result<String, String> {
+    let converted = match wrapped(fields).filter(|_| place != Place::InEnvelope) {
+        Some(item) => map(&Fields::parse(item.get())?, 0),
+        None => map(fields, 0),
     };
     converted.map_err(|why| format!("not an item of DynamoDB: {why}"))
+}
+
+/// Returns the item in a line of an export to S3, in the output of `get-item`, or in a request of a batch or transaction.
+pub(super) fn wrapped<'a>(fields: &Fields<'a>) -> Option<&'a RawValue> {
+    let item = |fields: &Fields<'a>, known: &[&str]| {
+        let (_, item) = fields.0.iter().find(|(name, item)| name == "Item" && item.get().starts_with('{'))?;
+        fields.only(known).is_ok().then_some(*item)
+    };
+    match &fields.0[..] {
+        [(name, put)] if name == "PutRequest" || name == "Put" => {
+            item(&Fields::parse(put.get()).ok()?, &["Item", "TableName"])
+        }
+        _ => item(fields, &["Item", "ConsumedCapacity", "ResponseMetadata"]),
+    }
+}
+
+/// Whether each value of an object names its type.
+pub(super) fn is_typed(text: &str) -> bool {
+    Fields::parse(text).is_ok_and(|fields| map(&fields, 0).is_ok())
 }
 
 fn map(fields: &Fields<'_>, depth: usize) -> Result<String, String> {

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
 
 use super::arguments::Format;
+use super::dynamodb;
 use super::record::Entry;
 use crate::bulk::input::fields::{Fields, object, quoted, short};
 use crate::bulk::input::scanner::Place;
@@ -13,8 +14,9 @@ const ETCD_ENVELOPE: [&str; 4] = ["header", "kvs", "more", "count"];
 const ETCD: [&str; 6] = ["key", "value", "create_revision", "mod_revision", "version", "lease"];
 const DYNAMODB_ENVELOPE: [&str; 7] =
     ["Items", "Count", "ScannedCount", "ConsumedCapacity", "LastEvaluatedKey", "NextToken", "ResponseMetadata"];
-/// The fields of `consul kv export`, and those that the HTTP API adds.
-const CONSUL: [&str; 7] = ["key", "flags", "value", "CreateIndex", "ModifyIndex", "LockIndex", "Session"];
+/// The fields of `consul kv export`, and those that the HTTP API and Consul Enterprise add.
+const CONSUL: [&str; 9] =
+    ["key", "flags", "value", "CreateIndex", "ModifyIndex", "LockIndex", "Session", "namespace", "partition"];
 
 /// What an envelope says about its records.
 pub(super) struct Page {
@@ -39,11 +41,16 @@ pub(super) fn recognise(fields: &Fields<'_>, place: Place) -> Option<Format> {
     let has_revision = || matches!(fields.read::<Fields<'_>>("header"), Ok(Some(header)) if header.has("revision"));
     if has("mod_revision", &ETCD) || (has("header", &ETCD_ENVELOPE) && has_revision()) {
         Some(Format::Etcd)
-    } else if place == Place::InArray && has("flags", &CONSUL) && fields.has("value") {
+    } else if place == Place::InArray && has("flags", &CONSUL) && fields.has("key") {
         Some(Format::Consul)
     } else {
-        fields.names().eq(["Item"]).then_some(Format::Dynamodb)
+        dynamodb::wrapped(fields).map(|_| Format::Dynamodb)
     }
+}
+
+/// Whether `consul kv import` would take a plain record, and decode its value.
+pub(super) fn may_be_consul(fields: &Fields<'_>) -> bool {
+    fields.only(&CONSUL).is_ok() && decoded(fields, "value", "Consul").is_ok()
 }
 
 pub(super) fn page(envelope: &Fields<'_>) -> Result<Page, String> {
@@ -61,21 +68,31 @@ pub(super) fn etcd(fields: &Fields<'_>) -> Result<Entry, String> {
     let key = String::from_utf8(decoded(fields, "key", "etcd")?);
     let key =
         key.map_err(|key| format!("the key {} is not UTF-8", short(&key.as_bytes().escape_ascii().to_string())))?;
-    Ok(entry(key, &decoded(fields, "value", "etcd")?, ("etcd-lease", number(fields, "lease")?)))
+    Ok(entry(key, &decoded(fields, "value", "etcd")?, &[("etcd-lease", unless_zero(fields, "lease")?)]))
 }
 
 pub(super) fn consul(fields: &Fields<'_>) -> Result<Entry, String> {
     fields.only(&CONSUL).map_err(|why| format!("not a key of Consul: {why}"))?;
     let key = fields.read("key")?.unwrap_or_default();
-    Ok(entry(key, &decoded(fields, "value", "Consul")?, ("consul-flags", number(fields, "flags")?)))
+    let scope = |name| fields.read::<String>(name).map(|text| text.filter(|text| !["", "default"].contains(&&**text)));
+    let meta = [
+        ("consul-flags", unless_zero(fields, "flags")?),
+        ("consul-namespace", scope("namespace")?),
+        ("consul-partition", scope("partition")?),
+    ];
+    Ok(entry(key, &decoded(fields, "value", "Consul")?, &meta))
 }
 
-/// A number that Rondo has no place for becomes metadata, unless it is 0.
-fn entry(key: String, value: &[u8], (name, number): (&str, Option<i128>)) -> Entry {
+/// What Rondo has no place for becomes metadata.
+fn entry(key: String, value: &[u8], meta: &[(&str, Option<String>)]) -> Entry {
     let mut entry = Entry::bytes(key, value);
-    let meta = number.filter(|number| *number != 0).map(|number| object([(name, quoted(&number.to_string()))]));
-    entry.content.extend(meta.map(|meta| ("meta", meta)));
+    let meta: Vec<_> = meta.iter().filter_map(|(name, text)| Some((name, quoted(text.as_ref()?)))).collect();
+    entry.content.extend((!meta.is_empty()).then(|| ("meta", object(meta))));
     entry
+}
+
+fn unless_zero(fields: &Fields<'_>, name: &str) -> Result<Option<String>, String> {
+    Ok(number(fields, name)?.filter(|number| *number != 0).map(|number| number.to_string()))
 }
 
 /// Both stores can leave an empty value out.

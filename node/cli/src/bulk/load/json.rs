@@ -1,13 +1,14 @@
-//! Tells what each object of a JSON file is, and whether a dump or an export is complete.
+//! Tells by its first record what a JSON file is, and at its end whether a dump or an export is complete.
 
 use serde_json::value::RawValue;
 
 use super::arguments::{Format, ReadOptions};
-use super::record::{Entry, Found, NOT_UTF8, RECORD_BYTES_MAX};
-use super::{dynamodb, exports};
-use crate::bulk::input::fields::{Fields, position, short};
+use super::record::{Entry, Found, NOT_UTF8, RECORD_BYTES_MAX, Reading};
+use super::{dynamodb, exports, keys};
+use crate::bulk::input::fields::{Fields, short};
 use crate::bulk::input::scanner::{Piece, Place, Scanner};
-use crate::bulk::input::{Broken, Text};
+use crate::bulk::input::walker::{List, Walker};
+use crate::bulk::input::{Broken, Text, pointer};
 
 /// The fields of a record, and of a line of a dump. The first three say where the others go.
 const FIELDS: [&str; 11] = [
@@ -26,15 +27,40 @@ const FIELDS: [&str; 11] = [
 const SCHEMA: &str = "a record is {\"key\": text, \"value\": any JSON}, or any object with --key FIELD";
 /// What an error shows of a record that is too long, in bytes. A line of a dump names its key there.
 const START_BYTES: usize = 200;
+const MAY_BE_CONSUL: &str = "all values look like base64, and are not decoded; if the file is for Consul, load it with \
+                             --format consul, and otherwise --format json drops this note";
+
+enum Source {
+    Whole(Scanner),
+    List(List),
+}
 
 pub(super) struct Objects {
-    scanner: Scanner,
+    source: Source,
+    /// `None` until `--format` or the first record has decided it.
+    format: Option<Format>,
+    /// The first record as plain JSON, for advice on its key.
+    pub(super) first: Option<String>,
+    /// Whether all records so far could also be those of Consul.
+    may_be_consul: bool,
+    /// Whether a key of Consul has named its namespace or partition. Two of those can have the same key.
+    pub(super) has_namespaces: bool,
     /// Records since the last end line or envelope, and how many of them are lines of a dump.
     records: u64,
     dump_lines: u64,
     /// Why records are missing: for certain, and unless another page follows.
     missing: Option<String>,
     unfinished: Option<&'static str>,
+}
+
+impl Source {
+    /// Returns the next piece, after its name if it has one.
+    fn next(&mut self) -> Result<Option<(Option<String>, Piece)>, Broken> {
+        match self {
+            Self::Whole(scanner) => Ok(scanner.next()?.map(|piece| (None, piece))),
+            Self::List(list) => list.next(),
+        }
+    }
 }
 
 impl Objects {
@@ -44,13 +70,23 @@ impl Objects {
             Some(_) => |_| false,
         };
         let unfinished = (options.format == Some(Format::Dump)).then_some("the dump has no end line");
-        let scanner = Scanner::new(text, RECORD_BYTES_MAX, is_envelope);
-        Self { scanner, records: 0, dump_lines: 0, missing: None, unfinished }
+        let source = match &options.records {
+            Some(pointer) => Source::List(List::new(Walker::new(text, RECORD_BYTES_MAX), pointer)),
+            None => Source::Whole(Scanner::new(text, RECORD_BYTES_MAX, is_envelope)),
+        };
+        let (format, may_be_consul) = (options.format, options.format.is_none() && !options.names_fields());
+        let (first, has_namespaces, records, dump_lines, missing) = Default::default();
+        Self { source, format, first, may_be_consul, has_namespaces, records, dump_lines, missing, unfinished }
+    }
+
+    pub(super) fn reading(&self) -> Reading {
+        let note = (self.may_be_consul && self.format == Some(Format::Json)).then_some(MAY_BE_CONSUL);
+        Reading { format: self.format.unwrap_or_default(), note }
     }
 
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
-        while let Some(piece) = self.scanner.next()? {
-            if let Some(entry) = self.read(&piece, options).transpose() {
+        while let Some((name, piece)) = self.source.next()? {
+            if let Some(entry) = self.read(name, &piece, options).transpose() {
                 self.records += 1;
                 return Ok(Some((piece.line, entry)));
             }
@@ -64,40 +100,80 @@ impl Objects {
     }
 
     /// Returns `None` for an end line or an envelope.
-    fn read(&mut self, piece: &Piece, options: &ReadOptions) -> Result<Option<Entry>, String> {
+    fn read(&mut self, name: Option<String>, piece: &Piece, options: &ReadOptions) -> Result<Option<Entry>, String> {
         if piece.text.len() > RECORD_BYTES_MAX {
             let start = String::from_utf8_lossy(&piece.text[..START_BYTES]);
             return Err(format!("the line is too long: {start}… (at most {RECORD_BYTES_MAX} bytes are allowed)"));
         }
         let text = std::str::from_utf8(piece.text.trim_ascii_end()).map_err(|_| NOT_UTF8)?;
-        let fields = Fields::parse(text).map_err(|why| format!("{why}; {SCHEMA}"))?;
-        let format = match piece.place {
-            Place::InEnvelope => exports::begun_envelope(self.scanner.envelope()),
-            place => options.format.or_else(|| exports::recognise(&fields, place)),
+        let fields = match self.source {
+            Source::Whole(_) => Fields::parse(text).map_err(|why| format!("{why}; {SCHEMA}"))?,
+            Source::List(_) => Fields::parts(text)?,
+        };
+        let format = match options.format {
+            Some(format) => format,
+            None if name.is_some() => Format::Json,
+            None => self.decide(&fields, piece.place, options)?,
         };
         // etcd leaves an empty array out.
-        if piece.place == Place::Envelope || (format == Some(Format::Etcd) && fields.has("header")) {
+        if piece.place == Place::Envelope || (format == Format::Etcd && fields.has("header")) {
             return self.end_page(&fields).map(|()| None);
         }
+        self.has_namespaces |= format == Format::Consul && (fields.has("namespace") || fields.has("partition"));
+        self.may_be_consul = self.may_be_consul && piece.place == Place::InArray && exports::may_be_consul(&fields);
         match format {
-            Some(Format::Etcd | Format::Consul | Format::Dump) if options.names_fields() => {
+            Format::Consul if options.format.is_some() && !options.key.is_empty() && options.value.is_none() => {
+                Ok(Some(Entry { key: keys::named(&fields, &options.key_names())?, ..exports::consul(&fields)? }))
+            }
+            Format::Etcd | Format::Consul | Format::Dump if options.names_fields() => {
                 Err("an export has its own keys and values: leave --key and --value out, or add --format json".into())
             }
-            Some(Format::Etcd) => exports::etcd(&fields).map(Some),
-            Some(Format::Consul) => exports::consul(&fields).map(Some),
-            Some(Format::Dynamodb) => {
-                let item = dynamodb::item(&fields, piece.place, options)?;
-                keyed(&item, &Fields::parse(&item)?, options).map(Some)
+            Format::Etcd => exports::etcd(&fields).map(Some),
+            Format::Consul => exports::consul(&fields).map(Some),
+            Format::Dynamodb => self.read_item(&dynamodb::item(&fields, piece.place)?, options).map(Some),
+            _ => {
+                self.first.get_or_insert_with(|| text.into());
+                let is_own = name.is_none() && !options.names_fields();
+                if is_own { self.read_own(&fields, options) } else { keyed(name, text, &fields, options).map(Some) }
             }
-            _ if options.names_fields() => keyed(text, &fields, options).map(Some),
-            _ => self.read_own(&fields, options),
         }
+    }
+
+    /// Returns the format of the first record. If each record had its own, only some values of a file would be decoded.
+    fn decide(&mut self, fields: &Fields<'_>, place: Place, options: &ReadOptions) -> Result<Format, String> {
+        if let Some(plain @ (Format::Json | Format::Dump)) = self.format {
+            return Ok(plain);
+        }
+        let export = match (&self.source, place) {
+            (Source::Whole(scanner), Place::InEnvelope) => exports::begun_envelope(scanner.envelope()),
+            (_, Place::Envelope) => Some(if fields.has("Items") { Format::Dynamodb } else { Format::Etcd }),
+            // Consul does not need `flags` in each record.
+            (_, Place::InArray) if self.format == Some(Format::Consul) => self.format,
+            _ => exports::recognise(fields, place),
+        };
+        if let (None, None, Source::Whole(scanner)) = (self.format, export, &mut self.source) {
+            scanner.expect_no_envelope();
+        }
+        let is_dump = !options.names_fields() && (fields.has("op") && fields.only(&FIELDS).is_ok() || is_end(fields));
+        let found = export.unwrap_or(if is_dump { Format::Dump } else { Format::Json });
+        match *self.format.get_or_insert(found) {
+            first if first == found => Ok(first),
+            first => Err(format!("the file begins as {}, but this record is no part of one", first.in_words())),
+        }
+    }
+
+    fn read_item(&mut self, item: &str, options: &ReadOptions) -> Result<Entry, String> {
+        self.first.get_or_insert_with(|| item.into());
+        if options.key.is_empty() {
+            return Err("an export of DynamoDB does not name its key: add --key PARTITION_KEY[,SORT_KEY]".into());
+        }
+        keyed(None, item, &Fields::parse(item)?, options)
     }
 
     /// Reads a record, or any line of a dump.
     fn read_own(&mut self, fields: &Fields<'_>, options: &ReadOptions) -> Result<Option<Entry>, String> {
         let must_be_dump = options.format == Some(Format::Dump);
-        if fields.only(&["end", "count", "next"]).is_ok() && fields.read("end") == Ok(Some(true)) {
+        if is_end(fields) {
             let is_page = must_be_dump && fields.read::<String>("next")?.is_some();
             self.unfinished = is_page.then_some("the end line names a next page");
             self.compare(fields.read("count")?, "the end line");
@@ -132,13 +208,17 @@ impl Objects {
     }
 }
 
+fn is_end(fields: &Fields<'_>) -> bool {
+    fields.only(&["end", "count", "next"]).is_ok() && fields.read("end") == Ok(Some(true))
+}
+
 fn record(fields: &Fields<'_>) -> Result<Entry, String> {
     let refused = |why: String| format!("not a record: {why}; {SCHEMA}");
     fields.only(&FIELDS).map_err(refused)?;
     if let Some(op) = fields.read::<String>("op")?.filter(|op| !rondo_text::is_word(op, "put")) {
         return Err(format!("the operation {:?} cannot be loaded: only put", short(&op)));
     }
-    let key = key_text("key", fields.get("key").ok_or_else(|| refused("missing field `key`".into()))?)?;
+    let key = keys::own(fields.get("key").ok_or_else(|| refused("missing field `key`".into()))?)?;
     let content: Vec<_> = FIELDS[3..].iter().filter_map(|name| Some((*name, fields.get(name)?.get().into()))).collect();
     if content.is_empty() {
         return Err(refused("missing field `value`".into()));
@@ -146,22 +226,13 @@ fn record(fields: &Fields<'_>) -> Result<Entry, String> {
     Ok(Entry { bucket: fields.read("bucket")?, key, content })
 }
 
-/// Reads an object in which the user has named the key or the value.
-fn keyed(text: &str, fields: &Fields<'_>, options: &ReadOptions) -> Result<Entry, String> {
-    let field = |name: &str| position(fields.names(), name).map(|at| fields.0[at].1);
-    let parts: Result<Vec<_>, _> = options.key_names().into_iter().map(|name| key_text(name, field(name)?)).collect();
-    let value = options.value.as_deref().map(field).transpose()?.map_or(text, RawValue::get);
-    Ok(Entry::json(parts?.join("/"), value.into()))
-}
-
-/// A whole number counts as its digits. Another number has many spellings, so its key would be a guess.
-fn key_text(name: &str, value: &RawValue) -> Result<String, String> {
-    let text = value.get();
-    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
-        return Ok(text.into());
-    }
-    serde_json::from_str(text).map_err(|_| match text.starts_with('{') {
-        true => format!("`{name}` is an object, so it is no key; items of DynamoDB need --format dynamodb"),
-        false => format!("`{name}` is {}: a key is a text or a whole number", short(text)),
-    })
+/// Reads a record that has a name, or in which the user has named the key or the value.
+fn keyed(name: Option<String>, text: &str, fields: &Fields<'_>, options: &ReadOptions) -> Result<Entry, String> {
+    let key = name.filter(|_| options.key.is_empty()).map_or_else(|| keys::named(fields, &options.key_names()), Ok);
+    let key = key.map_err(|why| match !fields.0.is_empty() && dynamodb::is_typed(text) {
+        true => format!("{why}; items of DynamoDB need --format dynamodb"),
+        false => why,
+    })?;
+    let value = options.value.as_deref().map(|name| pointer::find(fields, name)).transpose()?;
+    Ok(Entry::json(key, value.map_or(text, RawValue::get).into()))
 }

@@ -7,7 +7,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::{Format, ReadOptions};
 use super::json::Objects;
-use super::record::Record;
+use super::record::{Reading, Record};
+use super::sample::Recording;
 use super::table::Table;
 use crate::bulk::input::{self, Broken, Text};
 use crate::terminal::failure::Failure;
@@ -34,14 +35,14 @@ pub(crate) struct BadLine {
     line: u64,
     /// The number of the record in the file, if its line has several.
     record: Option<u64>,
-    what: String,
+    pub(super) what: String,
 }
 
 enum Reader {
     Json(Box<Objects>),
     Table(Box<Table>),
     /// With the error that is still to be reported.
-    Stopped(Option<Broken>),
+    Stopped(Option<Broken>, Format),
 }
 
 /// Iterates over the records of a file in their order.
@@ -49,6 +50,7 @@ pub(crate) struct Lines {
     name: String,
     options: ReadOptions,
     reader: Reader,
+    recording: Recording,
     /// Number of records so far, and the line of the last one.
     count: u64,
     line: u64,
@@ -57,8 +59,14 @@ pub(crate) struct Lines {
 
 impl Lines {
     pub(super) fn open(name: &str, source: impl Read + Send + 'static, options: ReadOptions) -> io::Result<Self> {
-        let reader = Reader::open(input::text(source)?, &options).unwrap_or_else(|why| Reader::Stopped(Some(why)));
-        Ok(Self { name: name.into(), options, reader, count: 0, line: 0, key_hashes: HashSet::new() })
+        Ok(Self::of_text(name, input::text(source)?, options))
+    }
+
+    pub(super) fn of_text(name: &str, text: Text, options: ReadOptions) -> Self {
+        let recording = Recording::default();
+        let reader = Reader::open(recording.of(text), &options);
+        let reader = reader.unwrap_or_else(|why| Reader::Stopped(Some(why), Format::Json));
+        Self { name: name.into(), options, reader, recording, count: 0, line: 0, key_hashes: HashSet::new() }
     }
 
     /// Reads lines that Rondo has written. `bucket` replaces the buckets in them.
@@ -75,6 +83,24 @@ impl Lines {
     /// Says why records of a dump or an export are missing. Call it after the last one was read.
     pub(crate) fn incomplete(&self) -> Option<String> {
         if let Reader::Json(objects) = &self.reader { objects.incomplete() } else { None }
+    }
+
+    /// Says what the file was taken for, by the records so far.
+    pub(super) fn reading(&self) -> Reading {
+        match &self.reader {
+            Reader::Json(objects) => objects.reading(),
+            Reader::Table(table) => table.reading(),
+            Reader::Stopped(_, format) => Reading { format: *format, note: None },
+        }
+    }
+
+    pub(super) fn recording(&self) -> Recording {
+        self.recording.clone()
+    }
+
+    /// The first record of a JSON file, once it was read.
+    pub(super) fn first_record(&self) -> Option<&str> {
+        if let Reader::Json(objects) = &self.reader { objects.first.as_deref() } else { None }
     }
 
     /// Reads to the end and checks every record. The error names the first line for each cause.
@@ -107,7 +133,8 @@ impl Lines {
 
     /// Refuses a second row with the same key. Most likely a part of the key is missing, and a row would be lost.
     fn unique(&mut self, record: Record) -> Result<Record, String> {
-        let has_rows = !self.options.key.is_empty() || matches!(self.reader, Reader::Table(_));
+        let is_named = !self.options.key.is_empty() || self.options.records.is_some();
+        let has_rows = is_named || !matches!(&self.reader, Reader::Json(objects) if !objects.has_namespaces);
         if !has_rows || self.options.allow_duplicates {
             return Ok(record);
         }
@@ -130,11 +157,11 @@ impl Iterator for Lines {
         let found = match &mut self.reader {
             Reader::Json(objects) => objects.next(&self.options),
             Reader::Table(table) => table.next(&self.options),
-            Reader::Stopped(why) => Err(why.take()?),
+            Reader::Stopped(why, _) => Err(why.take()?),
         };
         let is_last = found.is_err();
         if is_last {
-            self.reader = Reader::Stopped(None);
+            self.reader = Reader::Stopped(None, self.reading().format);
         }
         let (line, entry) = found.transpose()?.unwrap_or_else(|Broken { line, what }| (line, Err(what)));
         self.count += 1;
@@ -156,13 +183,19 @@ impl Reader {
             // The command that wrote the file has failed. Success would look as if everything was loaded.
             ([], _) => return Err(Broken { line: 1, what: "the file is empty: there are no lines".into() }),
             (_, Some(format)) => matches!(format, Format::Csv | Format::Tsv),
+            _ if options.records.is_some() => false,
+            _ if !options.columns.is_empty() => true,
             // An array begins with a record, unlike the title `[Draft] Prices`.
             ([b'{' | b'['] | [b'[', .., b'{' | b'[' | b']' | b'"'], None) => options.delimiter.is_some(),
             (_, None) => true,
         };
+        if (is_table && options.records.is_some()) || (!is_table && !options.columns.is_empty()) {
+            return Err(Broken { line: 1, what: "--records is only for JSON, and --columns only for tables".into() });
+        }
         let text = Box::new(Cursor::new(start).chain(text));
         Ok(if is_table {
-            Self::Table(Table::open(text, options)?.into())
+            let table = Table::open(text, options);
+            table.map_or_else(|why| Self::Stopped(Some(why), Format::Csv), |table| Self::Table(table.into()))
         } else {
             Self::Json(Objects::new(text, options).into())
         })

@@ -6,7 +6,7 @@ use rondo_api::ValueForm;
 use rondo_lines::batch::check_put;
 use rondo_storage::Key;
 
-use super::arguments::ReadOptions;
+use super::arguments::{Format, ReadOptions};
 use crate::bulk::input::fields::{object, quoted};
 
 /// The bucket of records that name none.
@@ -17,6 +17,14 @@ pub(super) const NOT_UTF8: &str = "not UTF-8; save the file as UTF-8 or UTF-16";
 
 /// The line on which a record begins, and the record or what is wrong with it.
 pub(super) type Found = (u64, Result<Entry, String>);
+
+/// What a reader has taken its file for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reading {
+    pub(super) format: Format,
+    /// An assumption that the user should check.
+    pub(super) note: Option<&'static str>,
+}
 
 /// A record that is not checked yet.
 pub(super) struct Entry {

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::lines::{BadLine, Lines, Totals};
-use super::record::{Record, RecordKind};
+use super::record::{Reading, Record, RecordKind};
 use crate::arguments::BulkWrite;
 use crate::bulk::nodes::{Job, Nodes};
 use crate::terminal::failure::Failure;
@@ -28,6 +28,7 @@ pub(crate) struct Summary {
     pub(crate) retries: u64,
     /// Why records of a dump or an export were missing.
     pub(crate) incomplete: Option<String>,
+    pub(crate) reading: Reading,
     /// Whether a record went to another bucket than plain records do.
     pub(crate) has_other_buckets: bool,
 }
@@ -64,22 +65,18 @@ pub(crate) async fn send(
     progress.finish();
     let stopped = format!("stopped after {} records were acknowledged", summary.totals.records);
     done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
-    Ok(Summary {
-        duration: started.elapsed(),
-        retries: nodes.retries(),
-        incomplete: end.await.unwrap_or_default(),
-        ..summary
-    })
+    let (incomplete, reading) = end.await.map(|lines| (lines.incomplete(), lines.reading())).unwrap_or_default();
+    Ok(Summary { duration: started.elapsed(), retries: nodes.retries(), incomplete, reading, ..summary })
 }
 
-/// Reads the lines in a thread of its own, because stdin can make it wait. The second value is [`Lines::incomplete`].
-fn read(mut lines: Lines) -> (mpsc::Receiver<Result<Record, BadLine>>, oneshot::Receiver<Option<String>>) {
+/// Reads the lines in a thread of its own, because stdin can make it wait. The second channel returns them at their end.
+fn read(mut lines: Lines) -> (mpsc::Receiver<Result<Record, BadLine>>, oneshot::Receiver<Lines>) {
     let (records, received) = mpsc::channel(WAITING_MAX);
     let (ended, end) = oneshot::channel();
     std::thread::spawn(move || {
         // An error means that the load has failed.
         if lines.by_ref().all(|record| records.blocking_send(record).is_ok()) {
-            let _ = ended.send(lines.incomplete());
+            let _ = ended.send(lines);
         }
     });
     (received, end)

@@ -5,9 +5,10 @@ use std::io::{Cursor, Read};
 
 use csv::StringRecord;
 use rondo_text::{is_word, trim};
+use serde::de::IgnoredAny;
 
 use super::arguments::{Format, ReadOptions};
-use super::record::{Entry, Found};
+use super::record::{Entry, Found, Reading};
 use super::rows::Rows;
 use crate::bulk::input::fields::{listed, object, position, quoted, short};
 use crate::bulk::input::{Broken, Text};
@@ -16,6 +17,8 @@ const DELIMITERS: [u8; 4] = *b",;\t|";
 /// The header is within this many bytes, and this many rows that are not empty.
 const START_BYTES_MAX: u64 = 256 << 10;
 const START_ROWS_MAX: usize = 20;
+const ROW_NUMBERS: &str =
+    "the column without a name is taken for row numbers, and left out; name it in the header to keep it";
 
 pub(super) struct Table {
     rows: Rows<Text>,
@@ -33,20 +36,42 @@ struct Header {
     names: StringRecord,
     /// Whether a space follows each delimiter, as in `key, value`.
     is_padded: bool,
+    /// The number of columns before the first one that the file names. pandas and R write their index there.
+    unnamed: usize,
+    /// The column that only numbers the rows.
+    row_numbers: Option<usize>,
+}
+
+/// Returns the delimiter and the names of the row that is most likely the header, whatever the key is.
+pub(super) fn likely_header(start: &[u8], options: &ReadOptions) -> (Option<u8>, Vec<String>) {
+    let start = &start[..start.len().min(START_BYTES_MAX as usize)];
+    let delimiters = [&DELIMITERS[..], options.delimiter.as_slice()].concat();
+    let rows = Header::all_rows(start, &Vec::from_iter(BTreeSet::from_iter(delimiters)), options);
+    let header = Header::choose(start, options).ok().or_else(|| Header::likely(&rows));
+    header.map(|header| (Some(header.delimiter), header.named().map(String::from).collect())).unwrap_or_default()
+}
+
+fn is_row_number(cell: &str) -> bool {
+    trim(cell).bytes().all(|byte| byte.is_ascii_digit())
 }
 
 impl Table {
     pub(super) fn open(mut text: Text, options: &ReadOptions) -> Result<Self, Broken> {
         let mut start = Vec::new();
         text.by_ref().take(START_BYTES_MAX).read_to_end(&mut start).map_err(|error| Broken::unreadable(1, error))?;
-        let header = Header::find(&start, options)?;
-        let refused = |what| Broken { line: header.line, what };
+        let header = Header::choose(&start, options)?;
+        let refused = |what| Broken { line: header.line.max(1), what };
         let keys: Result<Vec<_>, _> =
             options.key_names().iter().map(|key| position(header.names.iter(), key)).collect();
         let keys = keys.map_err(refused)?;
         let value = header.value_column(&keys, options).map_err(refused)?;
         let whole: Text = Box::new(Cursor::new(start).chain(text));
         Ok(Self { rows: Rows::new(whole, header.delimiter, options), header, keys, value })
+    }
+
+    pub(super) fn reading(&self) -> Reading {
+        let format = if self.header.delimiter == b'\t' { Format::Tsv } else { Format::Csv };
+        Reading { format, note: self.header.row_numbers.map(|_| ROW_NUMBERS) }
     }
 
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
@@ -79,18 +104,85 @@ impl Table {
 impl Header {
     fn new(line: u64, delimiter: u8, cells: &StringRecord) -> Self {
         let is_padded = cells.iter().skip(1).all(|cell| cell.starts_with(' '));
-        Self { line, delimiter, names: cells.iter().map(trim).collect(), is_padded }
+        let names: StringRecord = cells.iter().map(trim).collect();
+        let unnamed = names.iter().take_while(|name| name.is_empty()).count();
+        Self { line, delimiter, names, is_padded, unnamed, row_numbers: None }
+    }
+
+    fn choose(start: &[u8], options: &ReadOptions) -> Result<Self, Broken> {
+        let given = options.delimiter.or((options.format == Some(Format::Tsv)).then_some(b'\t'));
+        let rows = Self::all_rows(start, if given.is_some() { given.as_slice() } else { &DELIMITERS }, options);
+        if !options.columns.is_empty() {
+            return Self::of_columns(&options.columns, &rows);
+        }
+        let has_key = |row: &Self| row.named().count() > 1 && options.key_names().iter().all(|key| row.has(key));
+        // The key can be the index, whose name is not in the file.
+        let indexed = Self::likely(&rows).filter(|row| has_key(row) && !rows.iter().any(has_key));
+        let header = indexed.map_or_else(|| Self::find(start, &rows, options).map(|row| row.with_index(&rows)), Ok)?;
+        Ok(header.without_row_numbers(&rows, options))
+    }
+
+    /// Makes the header for a table that has none. It stands before the first line.
+    fn of_columns(names: &[String], rows: &[Self]) -> Result<Self, Broken> {
+        let mut fitting = rows.iter().filter(|row| row.line == rows[0].line && row.names.len() == names.len());
+        let (Some(row), None) = (fitting.next(), fitting.next()) else {
+            let what = format!(
+                "no single delimiter gives the first row {} cells; check --columns, or add --delimiter",
+                names.len()
+            );
+            return Err(Broken { line: 1, what });
+        };
+        Ok(Self { is_padded: false, ..Self::new(0, row.delimiter, &names.iter().collect()) })
+    }
+
+    /// Returns the first row that is as wide as most rows.
+    fn likely(rows: &[Self]) -> Option<Self> {
+        let width = |row: &Self| row.unnamed + row.named().count();
+        let shapes: Vec<_> = rows.iter().map(|row| (row.delimiter, width(row))).collect();
+        let count = |shape: &(u8, usize)| shapes.iter().filter(|other| *other == shape).count();
+        let &(delimiter, usual) = shapes.iter().max_by_key(|shape| (shape.1 > 1, count(shape), shape.1))?;
+        rows.iter()
+            .find(|row| row.delimiter == delimiter && width(row) >= usual)
+            .map(|row| row.clone().with_index(rows))
+    }
+
+    /// The first cells of a column below this row, without the empty ones.
+    fn cells<'a>(&'a self, column: usize, rows: &'a [Self]) -> impl Iterator<Item = &'a str> {
+        let below = rows.iter().filter(|row| row.delimiter == self.delimiter && row.line > self.line);
+        below.filter_map(move |row| row.names.get(column)).filter(|cell| !cell.is_empty())
+    }
+
+    fn index_columns(&self, rows: &[Self]) -> Vec<usize> {
+        (0..self.unnamed).filter(|column| self.cells(*column, rows).next().is_some()).collect()
+    }
+
+    /// Names the columns of an index as `reset_index` of pandas does.
+    fn with_index(self, rows: &[Self]) -> Self {
+        let columns = self.index_columns(rows);
+        let name = |(column, name): (usize, &str)| match columns.binary_search(&column) {
+            Ok(_) if columns.len() == 1 && !self.has("index") => "index".into(),
+            Ok(level) => format!("level_{level}"),
+            Err(_) => name.into(),
+        };
+        Self { names: self.names.iter().enumerate().map(name).collect(), ..self }
+    }
+
+    /// Leaves out an index of numbers, unless the user asks for it.
+    fn without_row_numbers(self, rows: &[Self], options: &ReadOptions) -> Self {
+        let [column] = self.index_columns(rows)[..] else { return self };
+        let is_key = options.key.iter().any(|key| is_word(key, &self.names[column]));
+        if is_key || options.value.is_some() || !self.cells(column, rows).all(is_row_number) {
+            return self;
+        }
+        let names = self.names.iter().enumerate().map(|(at, name)| if at == column { "" } else { name }).collect();
+        Self { names, row_numbers: Some(column), ..self }
     }
 
     /// Finds the row that names the key and another column. The rows above it are titles.
-    fn find(start: &[u8], options: &ReadOptions) -> Result<Self, Broken> {
-        let given = options.delimiter.or((options.format == Some(Format::Tsv)).then_some(b'\t'));
-        let delimiters = if given.is_some() { given.as_slice() } else { &DELIMITERS };
-        let mut rows: Vec<_> = delimiters.iter().flat_map(|one| Self::first_rows(start, *one, options)).collect();
-        rows.sort_by_key(|row| row.line);
+    fn find(start: &[u8], rows: &[Self], options: &ReadOptions) -> Result<Self, Broken> {
         let names_key = |row: &&Self| row.named().count() > 1 && options.key_names().iter().all(|key| row.has(key));
         let mut found = rows.iter().filter(names_key);
-        let first = found.next().ok_or_else(|| Self::not_found(start, &rows, options))?;
+        let first = found.next().ok_or_else(|| Self::not_found(start, rows, options))?;
         // A title can have the name of the key in it, and so can a record. Hardly any has that of the value too.
         let is_certain = first.has(options.value.as_deref().unwrap_or("value"));
         let what = match found.find(|other| other.names != first.names) {
@@ -100,7 +192,7 @@ impl Header {
             Some(other) if !is_certain && first.may_be_title_of(other) => {
                 format!("this line and line {} can both be the header; remove the title, or add --value", other.line)
             }
-            _ if !is_certain && first.may_be_record(&rows, options) => {
+            _ if !is_certain && first.may_be_record(rows, options) => {
                 "the rows above look like the same table; name its key column with --key, or remove them".into()
             }
             _ => return Ok(first.clone()),
@@ -121,6 +213,13 @@ impl Header {
         is_full(1) && (options.key.is_empty() || is_full(2))
     }
 
+    /// The first rows as each of the delimiters splits them, in the order of their lines.
+    fn all_rows(start: &[u8], delimiters: &[u8], options: &ReadOptions) -> Vec<Self> {
+        let mut rows: Vec<_> = delimiters.iter().flat_map(|one| Self::first_rows(start, *one, options)).collect();
+        rows.sort_by_key(|row| row.line);
+        rows
+    }
+
     fn first_rows(start: &[u8], delimiter: u8, options: &ReadOptions) -> Vec<Self> {
         let mut rows = Rows::new(start, delimiter, options);
         let first = std::iter::from_fn(|| rows.next().ok()?).take(START_ROWS_MAX);
@@ -128,24 +227,28 @@ impl Header {
     }
 
     fn not_found(start: &[u8], rows: &[Self], options: &ReadOptions) -> Broken {
+        let mut values = serde_json::Deserializer::from_slice(start).into_iter::<IgnoredAny>();
+        if values.find_map(Result::err).is_none_or(|error| error.is_eof() && start.len() as u64 == START_BYTES_MAX) {
+            return Broken { line: 1, what: "the file is JSON, but neither a table nor a list of objects".into() };
+        }
         if let Some(json) = rows.iter().find(|row| row.line > 1 && row.names.as_slice().starts_with(['{', '['])) {
             let what = format!("not JSON: remove the text before line {}, where JSON seems to begin", json.line);
             return Broken { line: 1, what };
         }
-        let widest = rows.iter().rev().max_by_key(|row| row.named().count());
+        let likely = Self::likely(rows);
         let keys = options.key_names().join(",");
         let what = if start.contains(&0) {
             "the file is binary; JSON, CSV and TSV can be loaded".into()
         } else if std::str::from_utf8(start).is_err_and(|error| error.error_len().is_some()) {
             super::record::NOT_UTF8.into()
         } else {
-            let cells = listed(widest.into_iter().flat_map(Self::named));
+            let cells = listed(likely.iter().flat_map(Self::named));
             format!(
-                "not JSON, and no header of a table names the column {keys:?} and another one; this row has {cells}, \
-                     and --key names the column of the keys"
+                "no header of a table names the column {keys:?} and another one; this row has {cells}, \
+                     and --key names the column of the keys; a table without a header needs --columns"
             )
         };
-        Broken { line: widest.map_or(1, |row| row.line), what }
+        Broken { line: likely.map_or(1, |row| row.line), what }
     }
 
     fn named(&self) -> impl Iterator<Item = &str> {
@@ -200,10 +303,13 @@ impl Header {
                 "the row has more than the header's {expected} cells; a cell with {delimiter:?} needs quotes"
             ));
         }
-        if cells.iter().map(trim).eq(&self.names) {
+        let written = self.names.iter().enumerate().map(|(at, name)| if at < self.unnamed { "" } else { name });
+        if cells.iter().map(trim).eq(written) {
             return Err("the row repeats the header; load each table by itself".into());
         }
-        let unnamed = self.names.iter().zip(cells).position(|(name, cell)| name.is_empty() && is_filled(cell));
+        let is_data = |at, cell| is_filled(cell) && !(self.row_numbers == Some(at) && is_row_number(cell));
+        let mut columns = self.names.iter().zip(cells).enumerate();
+        let unnamed = columns.position(|(at, (name, cell))| name.is_empty() && is_data(at, cell));
         match unnamed.filter(|_| options.value.is_none()) {
             Some(at) => {
                 Err(format!("column {} has no name; name it in the header, or choose one with --value", at + 1))

@@ -224,6 +224,86 @@ fn an_item_of_dynamodb_becomes_plain_json() {
 }
 
 #[test]
+fn line_ends_can_stand_between_any_two_tokens() {
+    for (tokens, flags) in [
+        (r#"{ "id" : "a" , "in" : { } , "rows" : [ { } , { "b" : [ { } ] } ] }"#, ""),
+        (r#"{ "n" : 1 , "x" : [ "]\"" ] , "all" : [ { "id" : "a" } ] , "y" : null }"#, "--records /all"),
+        (r#"{ "Count" : 1 , "Items" : [ { "id" : { "S" : "a" } } ] }"#, ""),
+    ] {
+        let one = tokens.match_indices(' ').map(|(at, _)| format!("{}\n{}", &tokens[..at], &tokens[at + 1..]));
+        for text in one.chain(["", "\n", "\r\n\r\n"].map(|space| tokens.replace(' ', space))) {
+            let flags = format!("{flags} --key id --value id --allow-duplicates");
+            assert_eq!(read(format!("{text}\n{text}"), &flags), [r#"a="a""#; 2], "{text}");
+        }
+    }
+    for text in ["[1, 2]", "[\nnull,\n{}]", "\"a\"", "17"] {
+        refused(text, "", "the file is JSON, but");
+    }
+}
+
+#[test]
+fn a_key_is_found_by_a_pointer_and_in_the_wrappers_of_mongodb() {
+    for (id, name, key) in [
+        (r#"{"$oid":"65a1"}"#, "_id", "65a1"),
+        (r#"{"$oid":"65a1"}"#, "/_id/$oid", "65a1"),
+        (r#"{"$numberLong":"9007199254740993"}"#, "_id", "9007199254740993"),
+        (r#"{"$date":{"$numberLong":"-5"}}"#, "_id", "-5"),
+        (
+            r#"{"$binary":{"base64":"AAECAwQFBgcICQoLDA0ODw==","subType":"04"}}"#,
+            "_id",
+            "00010203-0405-0607-0809-0a0b0c0d0e0f",
+        ),
+        (r#"{"$binary":"YQ==","$type":"00"}"#, "_id", "YQ=="),
+        (r#"{"a/~1":[0,1.50]}"#, "/_id/a~1~01/1", "1.50"),
+        (r#"1,"/_id":2"#, "/_id", "2"),
+    ] {
+        let record = format!(r#"{{"_id":{id}}}"#);
+        assert_eq!(read(&record, &format!("--key {name}")), [format!("{key}={record}")]);
+    }
+    refused(r#"{"_id":{"$oid":"a","b":1}}"#, "--key _id", "has parts");
+    refused(r#"{"a":{"b":1}}"#, "--key /a/c", r#"no "c" among ["b"]"#);
+}
+
+#[test]
+fn the_json_around_a_list_must_be_whole() {
+    let whole = r#"{"a":[0,{"x":1.10,"y":{"z":[]}}],"n":2}"#;
+    assert_eq!(read(whole, "--records /a/1"), ["x=1.10", r#"y={"z":[]}"#]);
+    for length in 0..whole.len() {
+        assert!(lines(&whole[..length], "--records /a/1").check().is_err(), "{length}");
+    }
+    for (text, part) in [
+        (r#"{"a":{"x":1 "y":2}}"#, "`,` is missing"),
+        (r#"{"a":{"x":01}}"#, "not JSON"),
+        (r#"{"a":{},"b":[}}"#, "not JSON"),
+        (r#"{"a":{}}]"#, "not JSON"),
+        (r#"{"a":{"x":1,"x":2}}"#, "the same key"),
+        ("{\"a\":{}}\n{\"error\":1}\n{\"a\":{}}", "f:2: there is no array or object"),
+    ] {
+        refused(text, "--records /a", part);
+    }
+}
+
+#[test]
+fn the_first_record_decides_the_format() {
+    let consul = r#"[{"key":"a","flags":0,"namespace":"shop","partition":"default"},{"key":"b","value":"ZGIx"}]"#;
+    assert_eq!(read(consul, ""), [r#"a="text":"","meta":{"consul-namespace":"shop"}}"#, r#"b="text":"db1"}"#]);
+    refused(format!(r#"{consul}{{"key":"c","value":"dark"}}"#), "", "begins as an export of Consul");
+    assert_eq!(read(r#"{"id":1} {"Items":[{}],"id":2}"#, "--key id --value id"), ["1=1", "2=2"]);
+}
+
+#[test]
+fn only_an_index_of_numbers_is_left_out() {
+    assert_eq!(read(",key,value\n0,a,1\n", ""), [r#"a="text":"1"}"#]);
+    assert_eq!(read("\"\";\"id\"\n\"7\";\"a\"\n", "--key id"), [r#"a={"id":"a"}"#]);
+    assert_eq!(read(",n\n7,a\n", "--key index"), [r#"7={"index":"7","n":"a"}"#]);
+    assert_eq!(read(",id,n\nmo,a,1\n", "--key id"), [r#"a={"index":"mo","id":"a","n":"1"}"#]);
+    assert_eq!(read(",,id\n1,2,a\n", "--key id"), [r#"a={"level_0":"1","level_1":"2","id":"a"}"#]);
+    let numbered: String = (0..30).map(|row| format!("{row},k{row},1\n")).collect();
+    refused(format!(",id,n\n{numbered}total,all,30\n"), "--key id", "f:32: column 1 has no name");
+    refused(",id,n\n0,a,1\n,id,n\n", "--key id", "repeats the header");
+}
+
+#[test]
 fn the_summary_counts_records_bytes_time_and_retries() {
     let totals = Totals { records: 20_000, bytes: 3 << 20 };
     let summary = Summary { totals, duration: Duration::from_secs(4), retries: 2, ..Summary::default() };
