@@ -378,7 +378,7 @@ impl Attempts {
     }
 }
 
-fn random_name() -> Result<String> {
+pub(crate) fn random_name() -> Result<String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Error::invalid(format!("cannot get random bytes: {error}")))?;
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))

@@ -4,7 +4,7 @@
 
 use std::fs::{File, write};
 
-use rondo_tests::eventually;
+use rondo_tests::{eventually, holds};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 
@@ -117,6 +117,81 @@ fn the_job_outlasts_a_node_and_ends_in_time_without_the_cluster() {
     assert!(paused.elapsed().as_secs() < 10, "the lock has run out first");
     shell.cluster.nodes().iter().for_each(|node| node.resume());
     holder.ends_with(7);
+}
+
+/// Takes a lock until a line is typed, and runs `then`. Three waiters come one after the other, and print their numbers.
+fn with_waiters(shell: &Shell, name: &str, then: &str) -> (Machine, [Machine; 3]) {
+    let holder = shell.start(0, &format!("rondo lock {name} -- sh -c 'echo begun; read a'; {then}"));
+    shell.shows("output-0", "begun");
+    let waiter = |number| {
+        let waiter = shell.start(number, &format!("exec rondo lock {name} --wait forever -- printenv RONDO_FENCE"));
+        eventually(SOON, "the waiter", || {
+            let queue = shell.run(&format!("rondo get locks/fences/fences/queues/{name} || true"));
+            holds(queue.lines().count() == number, || queue.clone())
+        });
+        waiter
+    };
+    (holder, [1, 2, 3].map(waiter))
+}
+
+#[test]
+fn waiters_get_the_lock_in_their_order_and_before_a_holder_that_loops() {
+    let shell = Shell::shared();
+    for (name, wait) in [("patient", "1m"), ("eager", "0s")] {
+        let again = format!("until rondo lock {name} --wait {wait} -- printenv RONDO_FENCE; do :; done");
+        let (mut holder, mut waiters) = with_waiters(&shell, name, &again);
+        holder.types("\n");
+        waiters.iter_mut().chain([&mut holder]).for_each(|machine| machine.ends_with(0));
+        assert_eq!(
+            [1, 2, 3, 0].map(|number| shell.file(&format!("output-{number}"))),
+            ["2\n", "3\n", "4\n", "begun\n5\n"]
+        );
+    }
+}
+
+#[test]
+fn dead_and_stopped_waiters_lose_their_places() {
+    let shell = Shell::shared();
+    let (holder, [killed, mut stopped, mut last]) = with_waiters(&shell, "deserted", "");
+    killed.signal(Signal::KILL);
+    stopped.signal(Signal::STOP);
+    holder.types("\n");
+    last.ends_with(0);
+    stopped.signal(Signal::CONT);
+    stopped.ends_with(0);
+    assert_eq!([shell.file("output-3"), shell.file("output-2")], ["2\n", "3\n"]);
+    shell.fails(5, "rondo get locks/fences/fences/queues/deserted");
+}
+
+#[test]
+fn waiters_that_are_killed_one_after_the_other_do_not_keep_a_lock_free() {
+    let shell = Shell::shared();
+    let impatient = "until [ -e ran ]; do rondo lock hasty --wait 1m -- touch ran & sleep 2; kill -9 $!; done; true";
+    let (mut holder, waiters) = with_waiters(&shell, "hasty", impatient);
+    drop(waiters);
+    holder.types("\n");
+    holder.ends_with(0);
+}
+
+#[test]
+fn a_name_that_leaves_no_room_for_a_queue_is_a_lock_too() {
+    let (shell, name) = (Shell::shared(), "x".repeat(1_017));
+    assert_eq!(shell.run(&format!("rondo lock {name} -- sh -c 'rondo lock {name} --wait 1s -- true; echo $?'")), "6\n");
+}
+
+#[test]
+fn a_job_that_holds_its_lock_runs_once() {
+    let shell = Shell::shared();
+    let line = "for machine in 1 2 3; do rondo lock nightly --hold 1h -- echo ran || echo $?; done";
+    assert_eq!(shell.run(line), "ran\n6\n6\n");
+    // The time also counts if the holder dies.
+    shell.run("rondo lock crashed --ttl 10 --hold 1h -- sh -c 'kill -9 $PPID'; rondo put locks/later x --ttl 50m");
+    let expires = |key| {
+        let lock = shell.cluster[0].object("GET", "locks", key).send().expect(200);
+        lock.header("Rondo-Expires").unwrap().to_owned()
+    };
+    assert!(expires("crashed") > expires("later") && expires("nightly") > expires("later"));
+    shell.run("rondo lock brief --ttl 1h --hold 2s -- true && rondo lock brief --wait 1m -- true");
 }
 
 /// `script` runs its command on a terminal of its own.

@@ -32,6 +32,18 @@ fn the_list_of_metrics_is_complete() {
     assert!(gone.is_empty(), "the node has no {gone:?}");
 }
 
+/// Cron's own `PATH` is `/usr/bin:/bin`, and it does not read the user's profile.
+#[test]
+fn each_crontab_finds_the_program_and_the_cluster() {
+    let pages = [page("backup.md"), page("recipes.md")];
+    let blocks = pages.iter().flat_map(|page| page.split("\n\n"));
+    let crontabs: Vec<_> = blocks.filter(|block| block.contains(" * * * ")).collect();
+    assert_eq!(crontabs.len(), 3);
+    for crontab in crontabs {
+        assert!(crontab.contains("PATH=/usr/local/bin:") && crontab.contains("RONDO_ENDPOINT="), "{crontab}");
+    }
+}
+
 /// Returns the words that are long flags.
 fn flags(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');

@@ -43,6 +43,9 @@ pub(crate) struct LockArgs {
     /// How long to wait for the lock, such as 90s or forever
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = wait)]
     wait: Duration,
+    /// Keep the lock taken for this time from its beginning, even if the command ends sooner
+    #[arg(long, value_name = "DURATION", value_parser = typed::seconds)]
+    hold: Option<Duration>,
     #[command(flatten)]
     target: Target,
     /// The command and its arguments. RONDO_FENCE has the fencing number
@@ -60,7 +63,7 @@ pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
     let (name, grace) = (not_empty("name of the lock", &args.name)?, args.ttl / GRACES_PER_TTL);
     let guard = Guard::start(grace).map_err(|e| Failure::Failed(format!("the guard cannot be started: {e}")))?;
     let lock = for_keys(&args.target.endpoint)?.lock(name).bucket(not_empty("bucket", &args.bucket)?);
-    let lock = lock.ttl(args.ttl).wait(args.wait).await?;
+    let lock = lock.ttl(args.ttl).wait(args.wait).hold(args.hold.unwrap_or_default()).await?;
     let mut command = Command::new(&args.command[0]);
     command.args(&args.command[1..]).env("RONDO_FENCE", lock.fence().to_string());
     let end = match Job::start(command, guard, lock.until(), grace) {

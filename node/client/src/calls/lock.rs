@@ -1,20 +1,24 @@
 //! A lock in a linearizable bucket: a key with a lifetime, and a counter under `fences/` for its holders.
 
+mod queue;
+
 use std::time::{Duration, Instant};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use http::Method;
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout, timeout_at};
 
+use self::queue::Place;
 use crate::attempts::{Limit, Patience, Pauses};
 use crate::{Client, Error, ErrorKind, Request, Result, Version, encoded};
 
 /// The clocks of two nodes can differ by this much, so a lock can seem to expire early.
 const CLOCKS: Duration = Duration::from_secs(2);
 const TTL_MIN: Duration = Duration::from_secs(6);
+const HOLD_MAX: Duration = Duration::from_secs(86_400);
 const FENCES: &str = "fences/";
 
 /// A lock that is not taken yet. Its methods set options. Await it to take the lock.
@@ -26,6 +30,7 @@ pub struct Locking {
     name: String,
     ttl: Duration,
     wait: Duration,
+    hold: Duration,
 }
 
 /// A lock that this client has taken. A task renews it. When it is dropped, the task releases it.
@@ -43,7 +48,7 @@ impl Client {
     /// Takes a lock that `rondo lock` and the Python client know too. Fails with [`ErrorKind::Locked`] if it is not free.
     pub fn lock(&self, name: &str) -> Locking {
         let (ttl, wait) = (Duration::from_secs(30), Duration::ZERO);
-        Locking { client: self.clone(), bucket: "locks".into(), name: name.into(), ttl, wait }
+        Locking { client: self.clone(), bucket: "locks".into(), name: name.into(), ttl, wait, hold: Duration::ZERO }
     }
 }
 
@@ -58,26 +63,35 @@ impl Locking {
         Self { ttl: Duration::from_secs(ttl.as_secs()), ..self }
     }
 
-    /// Sets how long to wait for the lock, also through an outage.
+    /// Sets how long to wait for the lock, also through an outage. Waiters get it in the order in which they came.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
+    }
+
+    /// Keeps the lock taken for this time from its beginning, even if it is released sooner or its holder dies. So a job
+    /// that several machines start at about the same time runs once. A day at most.
+    pub fn hold(self, hold: Duration) -> Self {
+        Self { hold, ..self }
     }
 
     async fn take(self) -> Result<Lock> {
         if self.ttl < TTL_MIN || self.name.starts_with(FENCES) {
             return Err(Error::invalid(format!("a lock needs a ttl of 6s or more, and a name outside {FENCES}")));
         }
-        let (began, mut pauses) = (Instant::now(), Pauses::default());
-        let mut lease = Lease { of: self, fence: 0, version: Version::default(), until: watch::Sender::new(began) };
-        while let Err(error) = lease.attempt().await {
-            let left = lease.of.wait.saturating_sub(began.elapsed());
-            if left.is_zero() || !error.may_pass() && error.kind() != ErrorKind::Locked {
-                return Err(error);
-            }
-            sleep(left.min(pauses.next())).await;
+        if self.hold > HOLD_MAX {
+            return Err(Error::invalid("the time to hold a lock is a day at most"));
         }
-        let (stop, stopped) = oneshot::channel();
-        Ok(Lock { fence: lease.fence, until: lease.until.subscribe(), stop, task: tokio::spawn(lease.keep(stopped)) })
+        let until = watch::Sender::new(Instant::now());
+        let mut lease = Lease { of: self, fence: 0, version: Version::default(), taken: None, until };
+        let mut place = Place::new(lease.client(), &lease.of.bucket, &lease.of.name)?;
+        if let Err(error) = lease.wait(&mut place).await {
+            place.leave().await;
+            return Err(error);
+        }
+        let (fence, until, (stop, stopped)) = (lease.fence, lease.until.subscribe(), oneshot::channel());
+        // A slow queue must not delay the renewals.
+        let task = tokio::spawn(async move { join(lease.keep(stopped), place.leave()).await.0 });
+        Ok(Lock { fence, until, stop, task })
     }
 }
 
@@ -134,11 +148,28 @@ struct Lease {
     of: Locking,
     fence: u64,
     version: Version,
+    /// When the lock got its fencing number.
+    taken: Option<Instant>,
     until: watch::Sender<Instant>,
 }
 
 impl Lease {
-    async fn attempt(&mut self) -> Result<()> {
+    async fn wait(&mut self, place: &mut Place) -> Result<()> {
+        let (began, mut pauses) = (Instant::now(), Pauses::default());
+        while let Err(error) = self.attempt(place).await {
+            let (left, is_locked) = (self.of.wait.saturating_sub(began.elapsed()), error.kind() == ErrorKind::Locked);
+            if left.is_zero() || !error.may_pass() && !is_locked {
+                return Err(error);
+            }
+            if is_locked {
+                place.join().await;
+            }
+            sleep(left.min(if is_locked { place.pause() } else { pauses.next() })).await;
+        }
+        Ok(())
+    }
+
+    async fn attempt(&mut self, place: &mut Place) -> Result<()> {
         let bucket = self.of.bucket.clone();
         let properties = self.of.client.send(&Request::get(format!("/v1/buckets/{}", encoded(&bucket)))).await?;
         let properties: Value = properties.successful()?.json()?;
@@ -149,12 +180,17 @@ impl Lease {
             );
             return Err(Error::new(ErrorKind::Refused, why));
         }
-        (self.fence, self.version) = Default::default();
+        if !place.is_first().await? {
+            let why = format!("another process has the lock {:?}, or waits for it", self.of.name);
+            return Err(Error::new(ErrorKind::Locked, why));
+        }
+        (self.fence, self.version, self.taken) = Default::default();
         self.write().await?;
         // A number that is skipped does no harm, so this addition can be repeated blindly.
         let count =
             Request::object(Method::POST, &bucket, &format!("{FENCES}{}", self.of.name)).query("add", Some("1"));
         self.fence = self.client().send(&count).await?.successful()?.json()?;
+        self.taken = Some(Instant::now());
         // If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.
         let until = self.write().await?;
         self.until.send_replace(until);
@@ -184,7 +220,11 @@ impl Lease {
         if stop.is_ok() {
             return Ok(());
         }
-        match self.client().delete(&self.of.bucket, &self.of.name).if_unchanged(&self.version).await {
+        let released = match self.left_to_hold() {
+            Duration::ZERO => self.client().delete(&self.of.bucket, &self.of.name).if_unchanged(&self.version).await,
+            left => self.put(left).await,
+        };
+        match released {
             Err(error) if error.kind() == ErrorKind::ConditionFailed && !error.maybe_applied() => Err(self.lost()),
             _ => Ok(()),
         }
@@ -214,11 +254,19 @@ impl Lease {
         self.of.client.with(Patience { limit, fails_fast: false, ..self.of.client.patience })
     }
 
+    fn left_to_hold(&self) -> Duration {
+        self.taken.map_or(Duration::ZERO, |taken| self.of.hold.saturating_sub(taken.elapsed()))
+    }
+
+    async fn put(&self, ttl: Duration) -> Result<Version> {
+        let put = self.client().put(&self.of.bucket, &self.of.name, format!("{} {}", host(), self.fence));
+        put.ttl(ttl).if_unchanged(&self.version).await
+    }
+
     /// Returns the time until which no other client can have the lock.
     async fn write(&mut self) -> Result<Instant> {
-        let (began, Locking { bucket, name, ttl, .. }) = (Instant::now(), &self.of);
-        let put = self.client().put(bucket, name, format!("{} {}", host(), self.fence)).ttl(*ttl);
-        self.version = put.if_unchanged(&self.version).await.map_err(|error| match error.kind() {
+        let (began, Locking { name, ttl, .. }) = (Instant::now(), &self.of);
+        self.version = self.put(self.left_to_hold().max(*ttl)).await.map_err(|error| match error.kind() {
             ErrorKind::ConditionFailed => {
                 Error::new(ErrorKind::Locked, format!("another process has the lock {name:?}"))
             }

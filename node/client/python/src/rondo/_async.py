@@ -130,9 +130,11 @@ class AsyncClient:
             await asyncio.sleep(watch.attempts.fail(result))
 
     @asynccontextmanager
-    async def lock(self, name: str, *, ttl: int = 30, wait: float = 0, bucket: str = "locks") -> AsyncIterator[Lock]:
+    async def lock(
+        self, name: str, *, ttl: int = 30, wait: float = 0, hold: float = 0, bucket: str = "locks"
+    ) -> AsyncIterator[Lock]:
         """Holds a lock during a block. Raises `Locked` after `wait` seconds, and `LockLost` at the end of the block."""
-        holder, ended = Holder(self._nodes, name, ttl, bucket), asyncio.Event()
+        holder, ended = Holder(self._nodes, name, ttl, hold, bucket), asyncio.Event()
 
         async def renew() -> None:
             while not ended.is_set():

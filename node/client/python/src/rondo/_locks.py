@@ -1,18 +1,22 @@
 """Locks with a lifetime and a fencing number, as plans."""
 
 import contextlib
+import math
 import os
 import socket
 import time
 
 from . import _calls as calls
 from ._errors import ConditionFailed, Locked, LockLost, RondoError
-from ._nodes import Attempts, Nodes, Plan, backoff
+from ._exchange import Line
+from ._nodes import Attempts, Nodes, Plan
+from ._queue import Place
 from ._values import Version
 
 # The clocks of two nodes can differ by this much, so a lock can seem to expire early.
 CLOCK_SECONDS = 2
 TTL_SECONDS_MIN = 6
+HOLD_SECONDS_MAX = 86_400
 FENCES = "fences/"
 
 
@@ -32,47 +36,60 @@ class Lock:
 class Holder:
     """Takes, renews and frees a lock."""
 
-    def __init__(self, nodes: Nodes, name: str, ttl: int, bucket: str) -> None:
+    def __init__(self, nodes: Nodes, name: str, ttl: int, hold: float, bucket: str) -> None:
         if ttl < TTL_SECONDS_MIN:
             raise ValueError(f"the ttl of a lock is at least {TTL_SECONDS_MIN} s")
+        if not 0 <= hold <= HOLD_SECONDS_MAX:
+            raise ValueError(f"the time to hold a lock is 0 to {HOLD_SECONDS_MAX} s")
         if name.startswith(FENCES):
             raise ValueError(f"the name of a lock cannot begin with {FENCES}, where the fencing numbers are")
         self.nodes, self.name, self.ttl, self.bucket = nodes, name, ttl, bucket
         self.lock, self.version = Lock(), Version(None, None)
         self.interval = (ttl - CLOCK_SECONDS) / 4
-        self.process = os.getpid()
-        # The attempts of a write that may have been carried out without this client knowing its version.
-        self.unanswered: Attempts | None = None
+        self.process, self.place = os.getpid(), Place(nodes, bucket, name)
+        self.hold, self.hold_until = hold, -math.inf
+        # A write that may have been carried out without this client knowing its version: its attempts and its ttl.
+        self.unanswered: tuple[Attempts, int] | None = None
 
     def take(self, wait: float) -> Plan[None]:
-        deadline, failures = time.monotonic() + wait, 0
+        deadline = time.monotonic() + wait
         bucket = (yield from self.nodes.send("GET", f"/v1/buckets/{calls.escaped(self.bucket)}")).json()
         # With a ttl, the fencing numbers would expire and begin again.
         if bucket.get("mode") != "linearizable" or bucket.get("ttl"):
             command = f"rondo bucket set {self.bucket} mode=linearizable"
             raise RondoError(f"a lock needs the bucket {self.bucket} to be linearizable ({command}) and without a ttl")
         while True:
-            with contextlib.suppress(ConditionFailed):
-                self.version = Version(None, None)
-                yield from self.write(self.nodes.timeout)
-                self.lock.fence = yield from calls.add(self.nodes, self.bucket, FENCES + self.name, 1, {})
-                # If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.
-                return (yield from self.write(self.ttl - CLOCK_SECONDS - self.interval))
+            if (yield from self.place.is_first()):
+                with contextlib.suppress(ConditionFailed):
+                    return (yield from self.attempt())
             if (left := deadline - time.monotonic()) <= 0:
-                raise Locked(f"another client has the lock {self.name!r}")
-            yield min(left, backoff(failures))
-            failures += 1
+                raise Locked(f"another client has the lock {self.name!r}, or waits for it")
+            yield from self.place.join()
+            yield min(left, self.place.pause())
 
-    def write(self, timeout: float) -> Plan[None]:
-        began, self.unanswered = time.monotonic(), Attempts(self.nodes, "POST", timeout)
-        yield from self.send(self.unanswered)
+    def attempt(self) -> Plan[None]:
+        self.version = Version(None, None)
+        yield from self.write(self.nodes.timeout, 0)
+        self.lock.fence = yield from calls.add(self.nodes, self.bucket, FENCES + self.name, 1, {})
+        # If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.
+        yield from self.write(self.ttl - CLOCK_SECONDS - self.interval, math.ceil(self.hold))
+        self.hold_until = time.monotonic() + self.hold
+
+    def left_to_hold(self) -> int:
+        return math.ceil(max(0, self.hold_until - time.monotonic()))
+
+    def write(self, timeout: float, hold: int) -> Plan[None]:
+        began, self.unanswered = time.monotonic(), (Attempts(self.nodes, "POST", timeout), max(self.ttl, hold))
+        yield from self.send(*self.unanswered)
         self.lock._until = began + self.ttl - CLOCK_SECONDS
 
-    def send(self, attempts: Attempts) -> Plan[None]:
+    def put(self, ttl: int) -> Line:
         text = f"{socket.gethostname()} {self.lock.fence}"
-        line = calls.put(self.bucket, self.name, text, {"if_unchanged": self.version, "ttl": self.ttl})
+        return calls.put(self.bucket, self.name, text, {"if_unchanged": self.version, "ttl": ttl})
+
+    def send(self, attempts: Attempts, ttl: int) -> Plan[None]:
         try:
-            self.version = yield from calls.write(self.nodes, line, attempts)
+            self.version = yield from calls.write(self.nodes, self.put(ttl), attempts)
         except RondoError as error:
             if isinstance(error, ConditionFailed) or not error.maybe_applied:
                 self.unanswered = None
@@ -82,7 +99,7 @@ class Holder:
     def renew(self) -> Plan[None]:
         try:
             if self.lock.held:
-                yield from self.write(self.lock._until - time.monotonic())
+                yield from self.write(self.lock._until - time.monotonic(), self.left_to_hold())
         except RondoError:
             self.lock._until = 0.0
 
@@ -98,12 +115,14 @@ class Holder:
             return
         timeout = min(self.ttl, self.nodes.timeout)
         # A repetition tells the version, and keeps an attempt that is still on its way from taking the lock later.
-        if (attempts := self.unanswered) and attempts.attempted:
+        if self.unanswered and (attempts := self.unanswered[0]).attempted:
             attempts.maybe_applied, attempts.deadline = True, time.monotonic() + timeout
             with contextlib.suppress(RondoError):
-                yield from self.send(attempts)
+                yield from self.send(*self.unanswered)
         if self.version.etag:
-            line = calls.delete(self.bucket, self.name, {"if_unchanged": self.version})
+            left = self.left_to_hold()
+            line = self.put(left) if left else calls.delete(self.bucket, self.name, {"if_unchanged": self.version})
             # A lock that cannot be deleted expires.
             with contextlib.suppress(RondoError):
                 yield from calls.write(self.nodes, line, Attempts(self.nodes, "POST", timeout))
+        yield from self.place.leave()

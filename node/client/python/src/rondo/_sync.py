@@ -124,9 +124,11 @@ class Client:
             time.sleep(watch.attempts.fail(result))
 
     @contextmanager
-    def lock(self, name: str, *, ttl: int = 30, wait: float = 0, bucket: str = "locks") -> Iterator[Lock]:
+    def lock(
+        self, name: str, *, ttl: int = 30, wait: float = 0, hold: float = 0, bucket: str = "locks"
+    ) -> Iterator[Lock]:
         """Holds a lock during a block. Raises `Locked` after `wait` seconds, and `LockLost` at the end of the block."""
-        holder, ended = Holder(self._nodes, name, ttl, bucket), threading.Event()
+        holder, ended = Holder(self._nodes, name, ttl, hold, bucket), threading.Event()
 
         def renew() -> None:
             while not ended.wait(holder.interval):
