@@ -51,7 +51,7 @@ fn an_amount_is_a_whole_number() {
 fn a_file_keeps_the_last_value_and_ignores_other_keys() {
     let shell = Shell::shared();
     assert!(shell.fails(1, "rondo follow followed/k missing/file").contains("missing/file"));
-    let _following = shell.start(0, "exec rondo follow followed/k file --exec 'cat file; false'");
+    let _following = shell.start(0, "exec rondo follow followed/k file --exec 'cat file; false' --retries 0");
     shell.shows("errors-0", "has no value");
     assert!(!shell.path("file").exists());
     shell.run("rondo put followed/k2 other; rondo put followed/k one");
@@ -67,6 +67,21 @@ fn a_file_keeps_the_last_value_and_ignores_other_keys() {
     assert_eq!(shell.file("file"), "a");
     shell.run("rondo put followed/k two");
     assert_eq!(shell.shows("output-0", "two"), "oneatwo");
+}
+
+#[test]
+fn a_failed_reload_is_repeated_with_the_newest_value() {
+    let shell = Shell::shared();
+    shell.run("rondo put reloaded/k old");
+    let line = "if [ -e ready ]; then echo uses $(cat); else echo refuses $(cat); false; fi";
+    let _following = shell.start(0, &format!("exec rondo follow reloaded/k file --exec '{line}'"));
+    shell.shows("output-0", "refuses old\nrefuses old\n");
+    shell.run("rondo put reloaded/k new");
+    shell.shows("output-0", "refuses new\n");
+    shell.run("touch ready");
+    shell.shows("output-0", "uses new\n");
+    shell.run("rondo put reloaded/k last");
+    shell.shows("output-0", "refuses new\nuses new\nuses last\n");
 }
 
 #[test]
