@@ -257,9 +257,9 @@ pub(super) struct ServerArgs {
 pub(super) struct RingArgs {
     /// Show the owners of this key
     pub(super) key: Option<String>,
-    /// The key's bucket
-    #[arg(long, default_value = "default")]
-    pub(super) bucket: String,
+    /// The key's bucket [default: default]
+    #[arg(long)]
+    pub(super) bucket: Option<String>,
     #[command(flatten)]
     pub(super) target: Target,
 }

@@ -209,3 +209,12 @@ fn a_node_that_is_still_starting_is_passed_over() {
     assert_eq!(rondo(["ls", "passed", "--endpoint", &both]).run().expect(0).text(), "k\n");
     rondo(["get", "passed/k", "--endpoint", &starting.endpoints()]).run().expect(7).says(&["not ready"]);
 }
+
+#[test]
+fn the_ring_says_which_bucket_it_took() {
+    let shell = super::shell::Shell::shared();
+    assert!(shell.run("rondo ring fruit/apple 2>note").contains("(bucket default)"));
+    let shown = shell.run(shell.file("note").split_once("use: ").unwrap().1);
+    let place = shell.cluster[0].get("/v1/ring?bucket=fruit&key=apple").expect(200).json();
+    assert!(shown.contains(place["token"].as_str().unwrap()) && shown.contains("(bucket fruit)"), "{shown}");
+}

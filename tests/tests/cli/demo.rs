@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::net::TcpListener;
+use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use rondo_tests::{Child, Output, binary, command, eventually, holds, request, rondo};
+use rondo_tests::{Child, Cluster, Output, binary, command, eventually, holds, request, rondo, workspace};
 use rustix::process::Signal;
 
 /// Returns base ports at which all ports of three nodes are free. They are below the range for outgoing connections.
@@ -41,10 +43,53 @@ fn dev(test: u16, more: &[&str]) -> (u16, Output) {
     bases(test).map(attempt).find(|(_, output)| !taken(output)).expect("there are free ports")
 }
 
+/// The base port and the transcript of one run of the demo.
+static DEMO: LazyLock<(u16, String)> = LazyLock::new(|| {
+    let (base, output) = dev(0, &["--demo", "--exit"]);
+    (base, output.expect(0).text())
+});
+
+/// Types the transcript into a shell. Only addresses, the process id and contexts are those of another cluster.
+#[test]
+#[cfg_attr(not(has = "curl"), ignore = "needs curl")]
+fn the_lines_of_the_demo_do_what_it_shows() {
+    let ((base, shown), mut cluster) = (&*DEMO, Cluster::start(3));
+    let address = |(node, port): (&rondo_tests::Node, u16)| (format!("http://127.0.0.1:{port}"), node.url(""));
+    let mut ours: Vec<_> = cluster.nodes().iter().zip(ports(*base).step_by(2)).map(address).collect();
+    let context = |text: &str| {
+        let mut words = text.split_whitespace().skip_while(|word| !word.eq_ignore_ascii_case("Rondo-Context:"));
+        words.nth(1).map(|context| format!(" {context}'"))
+    };
+    let mut answer = String::new();
+    for (line, printed) in shown.split("\n  $ ").skip(1).map(|step| step.split_once('\n').unwrap()) {
+        if line.starts_with("kill -9") {
+            cluster[2].kill();
+            continue;
+        }
+        answer = typed(&ours.iter().fold(line.to_owned(), |line, (theirs, own)| line.replace(theirs, own)));
+        // The second word is the status of a response, or the number of records of a load.
+        assert_eq!(answer.split_whitespace().nth(1), printed.split_whitespace().next(), "{line}\n{answer}");
+        ours.extend(context(printed).zip(context(&answer)));
+        if printed.contains("== Restart") {
+            cluster[2].start();
+            cluster[2].wait_ready();
+            cluster.settled(&[0, 1, 2], "healthy");
+        }
+    }
+    assert!(answer.ends_with(r#"{"items":{"egg":6,"jam":1}}"#), "{answer}");
+}
+
+fn typed(line: &str) -> String {
+    let mut shell = command(Path::new("sh"));
+    shell.env("PATH", format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap()));
+    let output = shell.args(["-c", line]).current_dir(workspace().join("node/cli/fixtures")).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[test]
 fn the_demo_loses_a_node_and_gets_over_it() {
-    let (base, output) = dev(0, &["--demo", "--exit"]);
-    let shown = output.expect(0).text();
+    let (base, shown) = DEMO.clone();
     for part in ["500 records", "kill -9", "503", "409", "Rondo-Context", "one cart", "500 of 500 equal"] {
         assert!(shown.contains(part), "{part:?} is not in the transcript:\n{shown}");
     }

@@ -13,7 +13,7 @@ use crate::connection::client::{PATIENCE, call, call_unchecked, fetch};
 use crate::operate::members::upgrade;
 use crate::operate::transfers;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, bytes, print, print_json, say, table};
+use crate::terminal::output::{Output, bytes, print, print_json, say, shell_word, table};
 
 pub(crate) async fn status(target: &Target) -> Result<(), Failure> {
     let answer = call(&target.endpoint, Request::get("/v1/cluster"), PATIENCE).await?;
@@ -99,14 +99,21 @@ pub(crate) async fn members(target: &Target) -> Result<(), Failure> {
 
 pub(crate) async fn ring(args: &RingArgs) -> Result<(), Failure> {
     let Some(key) = &args.key else { return report(&args.target, "/v1/cluster", ownership).await };
-    report(&args.target, &format!("/v1/ring?bucket={}&key={}", encoded(&args.bucket), encoded(key)), placement).await
+    let bucket = args.bucket.as_deref().unwrap_or("default");
+    // Other commands take BUCKET/KEY. Here, scripts rely on a slash being a part of the key.
+    if let (None, Some((first, rest))) = (&args.bucket, key.split_once('/')) {
+        let line = format!("rondo ring {} --bucket {}", shell_word(rest), shell_word(first));
+        say(&format!("rondo: {key:?} is taken as a key in the bucket default; for the bucket {first:?}, use: {line}"));
+    }
+    let text = |place: &KeyPlacement| placement(place, bucket);
+    report(&args.target, &format!("/v1/ring?bucket={}&key={}", encoded(bucket), encoded(key)), text).await
 }
 
 /// Shows the response to a GET, as text or as JSON.
 pub(crate) async fn report<T: DeserializeOwned>(
     target: &Target,
     path: &str,
-    text: fn(&T) -> String,
+    text: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
     let answer = fetch(&target.endpoint, path).await?;
     if target.output == Output::Json { print_json(&answer.json()?) } else { print(&text(&answer.json()?)) }
@@ -185,14 +192,15 @@ fn ownership(cluster: &Cluster) -> String {
     format!("{} partitions, epoch {}\n\n{members}", cluster.partitions.total, cluster.epoch)
 }
 
-fn placement(place: &KeyPlacement) -> String {
+fn placement(place: &KeyPlacement, bucket: &str) -> String {
     let known = |text: &Option<String>| text.clone().unwrap_or_else(|| "(unknown)".into());
     let row = |role: &str, node: &Node| vec![role.to_string(), known(&node.name), known(&node.zone), node.id.clone()];
     let owners = place.owners.iter().enumerate().map(|(i, owner)| row(&format!("owner {}", i + 1), owner));
     let fallbacks = place.fallbacks.iter().map(|node| row("fallback", node));
     let rows: Vec<_> = owners.chain(fallbacks).collect();
     let nodes = table(&["role", "name", "zone", "id"], &rows);
-    format!("token {}, partition {}, N {}, epoch {}\n\n{nodes}", place.token, place.partition, place.n, place.epoch)
+    let KeyPlacement { token, partition, n, epoch, .. } = place;
+    format!("token {token}, partition {partition}, N {n}, epoch {epoch} (bucket {bucket})\n\n{nodes}")
 }
 
 fn percent(share: f64) -> String {
@@ -250,7 +258,7 @@ mod tests {
         let node = |name: &str| json!({"id": "00", "name": name, "zone": "a"});
         let place = json!({"token": "ab", "partition": 7, "epoch": 1, "n": 2, "owners": [node("n2"), node("n1")],
             "fallbacks": [node("n3")]});
-        let text = placement(&serde_json::from_value(place).unwrap());
+        let text = placement(&serde_json::from_value(place).unwrap(), "b");
         let roles: Vec<_> = text.lines().skip(3).map(|line| line.split("  ").next().unwrap()).collect();
         assert_eq!(roles, ["owner 1", "owner 2", "fallback"]);
     }

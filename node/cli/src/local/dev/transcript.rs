@@ -9,15 +9,14 @@ use serde_json::Value;
 use super::local::LocalCluster;
 use crate::connection::client::connect;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::print;
+use crate::terminal::output::{print, shell_word};
 
 /// Time limit for a response. The server's own deadline is 5 s.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Response headers that are shown.
 const SHOWN: [&str; 6] = ["Rondo-Acks", "Rondo-Siblings", "ETag", "Rondo-Context", "Rondo-Deleted", "Retry-After"];
-/// Longer texts and contexts are cut.
+/// Longer lines of a value are cut. Headers stay whole, because later commands need them.
 const TEXT_CHARS_MAX: usize = 96;
-const CONTEXT_CHARS_MAX: usize = 24;
 
 /// A connection to each node.
 pub(super) struct Curl {
@@ -75,30 +74,21 @@ fn expect(answer: &Answer, status: u16, line: &str) -> Result<(), Failure> {
 /// Returns the request as a curl command.
 pub(super) fn curl_line(endpoint: &Endpoint, request: &Request) -> String {
     let mut words = vec!["curl -i".to_string()];
-    if request.method != Method::GET && request.body.is_empty() {
+    let header = |name: &str, value: &str| format!("-H {}", shell_word(&format!("{name}: {value}")));
+    words.extend(request.headers.iter().map(|(name, value)| header(name, value)));
+    if request.method != Method::GET {
         words.push(format!("-X {}", request.method));
     }
-    let header = |name: &str, value: &str| format!("-H {}", quoted(&format!("{name}: {}", cut(name, value))));
-    words.extend(request.headers.iter().map(|(name, value)| header(name, value)));
     if !request.body.is_empty() {
-        let method = if request.method == Method::POST { "" } else { "-X PUT " };
-        words.push(format!("{method}--data-binary {}", quoted(&String::from_utf8_lossy(&request.body))));
+        words.push(format!("--data-binary {}", shell_word(&String::from_utf8_lossy(&request.body))));
     }
-    words.push(quoted(&format!("{endpoint}{}", request.path)));
+    words.push(shell_word(&format!("{endpoint}{}", request.path)));
     words.join(" ")
 }
 
-/// Quotes a word for the shell if necessary.
-fn quoted(text: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._~/:%".contains(c);
-    if text.chars().all(plain) { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
-}
-
-/// Shortens the value of a header. Contexts are opaque, so less of them is shown.
-fn cut(name: &str, value: &str) -> String {
-    let most = if name.eq_ignore_ascii_case("Rondo-Context") { CONTEXT_CHARS_MAX } else { TEXT_CHARS_MAX };
-    let short: String = value.chars().take(most).collect();
-    if short.len() < value.len() { format!("{short}…") } else { short }
+fn cut(line: &str) -> String {
+    let short: String = line.chars().take(TEXT_CHARS_MAX).collect();
+    if short.len() < line.len() { format!("{short}…") } else { short }
 }
 
 fn in_short(answer: &Answer, took: Duration) -> String {
@@ -108,13 +98,13 @@ fn in_short(answer: &Answer, took: Duration) -> String {
         format!("    {}", answer.status)
     };
     text.push_str(&format!("  ({:.1} ms)", 1e3 * took.as_secs_f64()));
-    let headers = SHOWN.iter().filter_map(|name| Some(format!("{name}: {}", cut(name, answer.header(name)?))));
+    let headers = SHOWN.iter().filter_map(|name| Some(format!("{name}: {}", answer.header(name)?)));
     let headers: Vec<String> = headers.collect();
     if !headers.is_empty() {
         text.push_str(&format!("\n    {}", headers.join("   ")));
     }
     for line in body_lines(answer) {
-        text.push_str(&format!("\n    {}", cut("", &line)));
+        text.push_str(&format!("\n    {}", cut(&line)));
     }
     text
 }
@@ -196,8 +186,8 @@ mod tests {
             r#"{"title":"Siblings","context":"c","siblings":[{"etag":"e1","text":"a"},{"etag":"e2","value":[1]}]}"#;
         let answer = Answer { status: http::StatusCode::CONFLICT, headers, body: body.into() };
         let expected = format!(
-            "    409 Siblings  (1.5 ms)\n    Rondo-Acks: 2/3   Rondo-Context: {}…\n    sibling e1: a\n    sibling e2: [1]",
-            "x".repeat(24)
+            "    409 Siblings  (1.5 ms)\n    Rondo-Acks: 2/3   Rondo-Context: {}\n    sibling e1: a\n    sibling e2: [1]",
+            "x".repeat(99)
         );
         assert_eq!(in_short(&answer, Duration::from_micros(1_500)), expected);
         assert!(expect(&answer, 409, "").is_ok() && expect(&answer, 200, "").is_err());
