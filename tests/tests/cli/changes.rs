@@ -73,15 +73,15 @@ fn a_file_keeps_the_last_value_and_ignores_other_keys() {
 fn a_failed_reload_is_repeated_with_the_newest_value() {
     let shell = Shell::shared();
     shell.run("rondo put reloaded/k old");
-    let line = "if [ -e ready ]; then echo uses $(cat); else echo refuses $(cat); false; fi";
+    let line = "if [ -e ready ]; then echo uses $(cat); else echo rejects $(cat); false; fi";
     let _following = shell.start(0, &format!("exec rondo follow reloaded/k file --exec '{line}'"));
-    shell.shows("output-0", "refuses old\nrefuses old\n");
+    shell.shows("output-0", "rejects old\nrejects old\n");
     shell.run("rondo put reloaded/k new");
-    shell.shows("output-0", "refuses new\n");
+    shell.shows("output-0", "rejects new\n");
     shell.run("touch ready");
     shell.shows("output-0", "uses new\n");
     shell.run("rondo put reloaded/k last");
-    shell.shows("output-0", "refuses new\nuses new\nuses last\n");
+    shell.shows("output-0", "rejects new\nuses new\nuses last\n");
 }
 
 #[test]

@@ -72,6 +72,7 @@ fn no_flags_are_given_that_would_hide_damage() {
         (r#"{"header":{"revision":1},"kvs":[{"key":"?"}]}"#, ""),
         (r#"{"id":1,"rows":[{"id":2}]} {"rows":[{"id":3}]}"#, "--key id"),
         (r#"{"users":[{"id":1},"#, "--key id"),
+        ("// exported in 2026\n[{\"key\":\"a\",\"value\":1}]", ""),
         ("key,value\na,\"open\nb,2\n", ""),
         ("id,n\na,1,5\nb,2,5\nc,3,5\n", "--key id"),
     ] {

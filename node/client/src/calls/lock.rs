@@ -169,9 +169,9 @@ impl Lease {
         Ok(())
     }
 
-    async fn attempt(&mut self, place: &mut Place) -> Result<()> {
-        let bucket = self.of.bucket.clone();
-        let properties = self.of.client.send(&Request::get(format!("/v1/buckets/{}", encoded(&bucket)))).await?;
+    async fn check_bucket(&self) -> Result<()> {
+        let bucket = &self.of.bucket;
+        let properties = self.of.client.send(&Request::get(format!("/v1/buckets/{}", encoded(bucket)))).await?;
         let properties: Value = properties.successful()?.json()?;
         // With a ttl, the fencing numbers would expire and begin again.
         if properties["mode"] != "linearizable" || !properties["ttl"].is_null() {
@@ -180,6 +180,13 @@ impl Lease {
             );
             return Err(Error::new(ErrorKind::Refused, why));
         }
+        Ok(())
+    }
+
+    async fn attempt(&mut self, place: &mut Place) -> Result<()> {
+        if !place.is_behind() {
+            self.check_bucket().await?;
+        }
         if !place.is_first().await? {
             let why = format!("another process has the lock {:?}, or waits for it", self.of.name);
             return Err(Error::new(ErrorKind::Locked, why));
@@ -187,8 +194,8 @@ impl Lease {
         (self.fence, self.version, self.taken) = Default::default();
         self.write().await?;
         // A number that is skipped does no harm, so this addition can be repeated blindly.
-        let count =
-            Request::object(Method::POST, &bucket, &format!("{FENCES}{}", self.of.name)).query("add", Some("1"));
+        let count = Request::object(Method::POST, &self.of.bucket, &format!("{FENCES}{}", self.of.name))
+            .query("add", Some("1"));
         self.fence = self.client().send(&count).await?.successful()?.json()?;
         self.taken = Some(Instant::now());
         // If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.

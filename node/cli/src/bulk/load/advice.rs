@@ -76,7 +76,7 @@ impl Search<'_> {
             _ if begins_well => with_keys(given, names::longer(&given.key, &names::of_json(&lines))),
             Format::Dump | Format::Etcd => vec![bare],
             Format::Consul => vec![bare, ReadOptions { format: Some(Format::Json), ..given.clone() }],
-            Format::Json | Format::Dynamodb => [self.for_consul(&bare), self.for_json(&bare)].concat(),
+            Format::Json | Format::Dynamodb => [self.for_consul(&bare), self.for_json(&bare, format)].concat(),
         }
     }
 
@@ -116,12 +116,14 @@ impl Search<'_> {
     }
 
     /// Tries the user's key in every list, then the fields that are named like keys, and then all others.
-    fn for_json(&self, bare: &ReadOptions) -> Vec<ReadOptions> {
+    fn for_json(&self, bare: &ReadOptions, recognised: Format) -> Vec<ReadOptions> {
         let ReadOptions { key, value, allow_duplicates, records, .. } = self.given.clone();
         let named = ReadOptions { key, value, allow_duplicates, ..bare.clone() };
         let mut same = vec![ReadOptions { format: Some(Format::Json), records: records.clone(), ..named.clone() }];
         let (mut likely, mut any) = (Vec::new(), Vec::new());
-        for list in lists::find(self.sample, records.as_deref()) {
+        let lists = lists::find(self.sample, records.as_deref()).into_iter();
+        // The attributes of an item look like an object of records.
+        for list in lists.filter(|list| !list.is_object || recognised != Format::Dynamodb) {
             for format in [None, Some(Format::Dynamodb)] {
                 let options = ReadOptions { format, records: list.pointer.clone(), ..named.clone() };
                 let names = names::of_json(&self.begin(&options).0);

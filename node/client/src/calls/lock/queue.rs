@@ -1,7 +1,7 @@
 //! The order in which waiters get a lock. `_queue.py` of the Python client follows the same rules.
 //!
 //! A queue is a key with the ids of its waiters, one in each line. Each waiter renews a short-lived key of its own, its
-//! sign. Whoever stands behind a waiter without a sign removes it. The signs of dead waiters expire side by side, so many of
+//! sign. A waiter without a sign is removed by the next one. The signs of dead waiters expire side by side, so many of
 //! them hold up a queue no longer than one does.
 //!
 //! The queue only says who may try. The conditional write of the lock decides who has it. So a queue that is lost, or a
@@ -56,6 +56,11 @@ impl Place {
             (self.ahead, self.moved) = (ahead, Instant::now());
         }
         Ok(ahead == 0)
+    }
+
+    /// Whether the last look has found a waiter before this client.
+    pub(super) fn is_behind(&self) -> bool {
+        self.ahead > 0
     }
 
     /// Begins to wait after a failed attempt, once the lock is seen in use. Otherwise clients that are killed after a short
@@ -114,7 +119,7 @@ impl Place {
     }
 }
 
-/// A call that is cancelled holds up nobody.
+/// A call that is cancelled gives up its place at once.
 impl Drop for Place {
     fn drop(&mut self) {
         if let (true, Ok(runtime)) = (self.is_waiting, tokio::runtime::Handle::try_current()) {

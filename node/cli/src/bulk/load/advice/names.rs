@@ -42,7 +42,7 @@ pub(super) fn is_typable(name: &str) -> bool {
 /// Whether a row begins with something like a number or an address, and names no key.
 pub(super) fn look_like_data(names: &[String]) -> bool {
     let is_data = |name: &String| name.contains(|c: char| c.is_ascii_digit() || c == '@') && name != "level_0";
-    names.first().is_some_and(is_data) && likely(names).is_empty()
+    names.len() > 1 && is_data(&names[0]) && likely(names).is_empty()
 }
 
 /// Keys of fields that are named like keys: all parts of a compound id, one field, or the likeliest with another.
