@@ -206,7 +206,7 @@ load-all: ## loads 20,000 real records into three nodes and kills one half-way (
 schemathesis: ## searches for responses that differ from /openapi.json (SEED=7 EXAMPLES=50; needs python3)
 	tests/schemathesis/run.sh
 
-clients: ## tests clients that two generators make from /openapi.json (needs python3)
+clients: ## tests clients that two generators make from /openapi.json (needs python3 and go)
 	tests/clients/run.sh
 
 python: ## checks the types of the Python client, and tests it against real nodes (needs python3)

@@ -5,9 +5,10 @@ import sys
 from io import BytesIO
 
 from rondo_client import Client, models
+from rondo_client.api.buckets import put_bucket
 from rondo_client.api.cluster import get_cluster
 from rondo_client.api.many_keys import batch, list_keys
-from rondo_client.api.objects import delete_object, get_object, put_object
+from rondo_client.api.objects import delete_object, get_object, patch_object, put_object
 from rondo_client.types import File
 
 client = Client(base_url=sys.argv[1])
@@ -48,4 +49,9 @@ assert refused.parameter == "Rondo-W", refused
 assert delete_object.sync_detailed("python", "bytes", client=client).status_code == 204
 assert [item.key for item in list_keys.sync("python", client=client).items] == ["json", "siblings"]
 assert len(get_cluster.sync(client=client).members) == 3
+
+# A second content type for PATCH would rename this class, and make every call fail.
+put_bucket.sync("python-docs", client=client, body=models.BucketChange.from_dict({"conflict": "merge"}))
+patch = models.PatchObjectBody.from_dict({"a": 1})
+assert patch_object.sync_detailed("python-docs", "k", client=client, body=patch).status_code == 204
 print("openapi-python-client: bytes, JSON, siblings, a batch and typed errors")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Creates clients from /openapi.json with two generators, and runs them against three nodes.
+# Creates clients for Python and Go from /openapi.json with two generators, and runs them against three nodes.
 #   BINARY=path  a binary to use instead of a release build
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -20,3 +20,10 @@ PYTHONPATH=$made "$venv/bin/python" tests/clients/openapi_python_client.py "$url
 "$venv/bin/openapi-generator-cli" generate --generator-name python --input-spec "$logs/openapi.json" \
     --output "$made-too" --package-name rondo_generated >"$logs/generated" 2>&1
 PYTHONPATH=$made-too "$venv/bin/python" tests/clients/openapi_generator.py "$url"
+
+# The Go client is made by the command that the manual prints.
+generate=$(sed -n '/^    openapi-generator-cli generate --generator-name go /,/^$/p' docs/api.md)
+programs=$(cd "$venv/bin" && pwd)
+(cd "$logs" && PATH=$programs:$PATH sh -ec "$generate" >generated 2>&1)
+cp tests/clients/openapi_generator_test.go "$logs/rondo"
+(cd "$logs/rondo" && NODE_URL=$url CGO_ENABLED=0 GOPROXY=off go test -count=1 -vet=off .)

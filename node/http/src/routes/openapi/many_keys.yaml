@@ -167,7 +167,8 @@ schemas:
           type: object
           required: [deleted]
           additionalProperties: false
-          properties: {end: {const: true}, deleted: {type: integer, minimum: 0}}
+          # For an optional `const: true`, openapi-python-client writes code with a syntax error.
+          properties: {end: {type: boolean}, deleted: {type: integer, minimum: 0}}
         - description: The last line of a response that failed before its end.
           type: object
           required: [error]
