@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::{ClusterVersion, NodeId, View};
+use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Consulted, Judgement, Operation, Proposal, Proposed, StoreError};
@@ -352,16 +352,6 @@ impl Register {
         }
     }
 
-    /// Whether the request is a renewal that an earlier leader may have carried out. A renewal leaves no receipt. So once
-    /// its version is replaced, a refusal could deny a lifetime that readers have seen. Before cluster version 8, no other
-    /// answer can be forwarded.
-    fn may_have_renewed(&self) -> bool {
-        matches!(&self.request.operation, Operation::Write(change) if change.renews())
-            && self.attempted_after.is_some()
-            && self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
-            && !mutant("denies renewals")
-    }
-
     fn conclude(&mut self, proposed: &Proposed, acks: u8, now: Now, actions: &mut RegisterActions) {
         if self.outvoted_by > proposed.round {
             // A minority follows another leader. It accepts nothing from this one before it has a higher round.
@@ -375,7 +365,6 @@ impl Register {
         }
         let answer = match &proposed.judgement {
             Judgement::Read => Ok(RegisterAnswer::Read(ReadAnswer { object, acks, n, sloppy: false, store: None })),
-            Judgement::Refused { .. } if self.may_have_renewed() => Err(Failure::OutcomeForgotten),
             Judgement::Refused { etag, context } => {
                 Err(Failure::ConditionFailed { etag: etag.clone(), context: context.clone() })
             }

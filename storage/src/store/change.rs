@@ -67,7 +67,8 @@ pub struct Attempt {
 }
 
 impl Change {
-    /// The id under which the write leaves a receipt. A renewal needs none: it may be carried out any number of times.
+    /// The id under which the write leaves a receipt. A renewal may be carried out any number of times, so it needs none,
+    /// except in a register, whose leader keeps one itself.
     pub fn request_id(&self) -> Option<u64> {
         let refreshes = || self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
         Some(self.metadata.write_id).filter(|&id| id != 0 && !self.renews() && !refreshes())

@@ -25,7 +25,7 @@ use crate::engine::Durability;
 use crate::versions::document::DocumentError;
 use crate::versions::register::{Bounds, number_text};
 use crate::versions::{
-    ActorId, CausalContext, Conflict, Dot, ETag, Generation, Metadata, Object, PastWrite, Round, Sibling,
+    ActorId, CausalContext, Conflict, Dot, ETag, Generation, Metadata, Object, PastWrite, Receipt, Round, Sibling,
 };
 
 /// What a client wants from a register.
@@ -242,7 +242,8 @@ impl Inner {
             Some((change, memory)) => judge(proposal, change, &current, memory, now_us, self.clock.latest_us(now_us))?,
             None => Verdict::Keep(Judgement::Read),
         };
-        let memory = memory.filter(|_| self.keeps_receipts(&current));
+        let mut memory = memory.filter(|_| self.keeps_receipts(&current));
+        let is_renewed = matches!(verdict, Verdict::Rewrite(..)) && proposal.change().is_some_and(Change::renews);
         let done = claim().ok_or(StoreError::GivenUp)?;
         // An earlier attempt may be on a minority of the owners. After this answer it must not come back, so a majority has
         // to get a later version.
@@ -273,6 +274,9 @@ impl Inner {
             return Ok(Proposed { judgement, object: None, is_decided: true, round });
         };
         version.dot = self.next_dot(proposal, round)?;
+        if let Some((memory, change)) = memory.as_mut().zip(proposal.change()).filter(|_| is_renewed) {
+            memory.receipts.add(Receipt::new(change.metadata.write_id, version.dot, now_us));
+        }
         let judgement = sign(proposal, &mut version, judgement, memory, &mut current);
         current.update(&current.context.clone(), version);
         let object = self.write_version(access, proposal, &held, &current, done)?;
@@ -412,6 +416,14 @@ fn judge(
         let Some(version) = version.filter(|_| change.attempt.is_repeated) else { return Ok(Verdict::Keep(judgement)) };
         memory.note_repetition(earlier);
         return Ok(Verdict::Rewrite(Box::new(version.clone()), judgement));
+    }
+    // Unlike in an eventual bucket, a renewal has a receipt. If its answer is lost, the next leader would otherwise undo a
+    // later renewal, or refuse one that readers have seen.
+    if let Some(earlier) =
+        change.renews().then(|| memory.receipts.of(id)).flatten().filter(|_| !mutant("recalls no renewal"))
+    {
+        let name = version.map(Sibling::name).filter(|name| name.counter < earlier.dot.counter);
+        return Ok(Verdict::Keep(Judgement::Written { dot: name.unwrap_or(earlier.dot), sum: None }));
     }
     if memory.receipts.has_other_content(id) {
         return Err(StoreError::IdempotencyKeyReused);

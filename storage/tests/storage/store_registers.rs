@@ -9,17 +9,16 @@ use crate::store_support::{
     ANY, Machine, NOW_US, TestClock, WriteResults, delete, key, put, seconds, store_at, store_over, values,
 };
 use bytes::Bytes;
-use rondo_ring::ReplicationFactor;
+use rondo_ring::{ClusterVersion, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{
-    Candidacy, Change, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict, Store,
-    StoreError, Stored,
+    Candidacy, Change, Condition, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict,
+    Store, StoreError, Stored, Ttl,
 };
-use rondo_storage::versions::register::Bounds;
-use rondo_storage::versions::register::NO_VALUE;
-use rondo_storage::versions::{CausalContext, Metadata, Round};
+use rondo_storage::versions::register::{Bounds, NO_VALUE};
+use rondo_storage::versions::{CausalContext, ETag, Metadata, Round};
 
 fn n() -> ReplicationFactor {
     ReplicationFactor::new(3).unwrap()
@@ -159,6 +158,27 @@ fn a_repeated_request_gets_its_first_outcome() {
     (10..90).for_each(|id| drop(propose(&store, &add(id), None).unwrap()));
     let again = Proposal { attempted_after: Some(0), ..add(4) };
     assert!(matches!(propose(&store, &again, None), Err(StoreError::OutcomeForgotten)));
+}
+
+#[test]
+fn a_renewal_whose_answer_was_lost_is_neither_repeated_nor_refused() {
+    let (store, door) = (store_over(&Arc::default(), 1), key("door"));
+    store.follow_cluster_version(ClusterVersion::EXACT_WRITES);
+    lead(&store, &door, 1);
+    let written = decide(&store, &proposal(&door, write("ann")), 1, None).judgement;
+    let Judgement::Written { dot, .. } = written else { panic!("{written:?}") };
+    let renew = |id, ttl_s| {
+        let (condition, ttl) = (ETag::of([dot]).map(Condition::Renewing), Ttl::new(ttl_s).ok().map(Into::into));
+        let renewal = Operation::Write(named(id, Change { condition, ttl, ..put("ann") }));
+        propose(&store, &proposal(&door, renewal), None).unwrap()
+    };
+    renew(1, 60);
+    let (later, again) = (renew(2, 3_600), renew(1, 60));
+    assert_eq!((again.judgement, again.object), (written, later.object));
+    propose(&store, &proposal(&door, Operation::Write(named(3, delete()))), None).unwrap();
+    assert!(matches!(renew(1, 60).judgement, Judgement::Written { .. }));
+    assert!(matches!(renew(4, 60).judgement, Judgement::Refused { .. }));
+    assert_eq!(values(&store, &door), [""; 0]);
 }
 
 #[test]

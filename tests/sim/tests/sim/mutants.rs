@@ -124,7 +124,7 @@ mutants! {
     forgets_a_leave_in_a_restart: "forgets a leave in a restart", restarted_leavers 33, acknowledged::NAME;
     ignores_bounds: "ignores bounds", guarded_edits 0, contract::NAME;
     passes_every_test: "passes every test", guarded_edits 0, contract::NAME;
-    denies_renewals: "denies renewals", guarded_edits 0, contract::NAME;
+    recalls_no_renewal: "recalls no renewal", guarded_edits 0, contract::NAME;
     unites_documents: "unites documents", edits 0, contract::NAME;
     keeps_values_above_a_field: "keeps values above a field", edits 0, contract::NAME;
     replaces_unseen_fields: "replaces unseen fields", edits 0, contract::NAME;

@@ -150,19 +150,18 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
         let metadata = Metadata { modified_us: 0, expires_us: 0, ..metadata };
         // The condition names the version that is replaced. A context could leave it as a sibling.
         let change = Change { value, metadata, condition: Some(unchanged), context: None, ..write.change.clone() };
+        let keeps_name = change.renews() && asked.bucket.is_linearizable();
         match attempt(state, Write { asked: &asked, change, ..write }, timing).await? {
+            // A leader that recognises the renewal of a version that is replaced by now no longer knows its name.
+            Ok(Written { answer, content }) if keeps_name => {
+                return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content });
+            }
             Ok(written) => return Ok(written),
             Err(Failure::ConditionFailed { context, .. }) => {
                 // Otherwise the next read could miss what the coordinator of the write has.
                 let mut newer = read.object.context.clone();
                 newer.join(&context);
                 (asked.context, has_met_another) = (Some(newer), true);
-            }
-            // Clients do not repeat a write after `outcome-forgotten`, but they may repeat this one.
-            Err(Failure::OutcomeForgotten) => {
-                let detail =
-                    "an owner has not answered, and may have renewed the value before it was replaced or ended";
-                return Err(Problem::new(Kind::Unavailable, detail).outcome(Outcome::Unknown));
             }
             Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
         }
