@@ -61,8 +61,13 @@ pub(crate) const REAPING_WAITS: Exclusion = Exclusion("excused: reaping waits fo
 /// After a restart, a node may keep rows of a bucket with a small N in a partition that it still owns for other buckets
 /// (docs/decisions/0048).
 pub(crate) const FOREIGN_ROWS: Exclusion = Exclusion("excused: a node kept rows of a narrow bucket");
-/// `recover` without most voters may lose changes of the catalogue (docs/membership.md).
-pub(crate) const LOST_VOTERS: Exclusion = Exclusion("excused: the catalogue after a recovery");
+/// After the loss of several disks, a change of the catalogue may be gone if no running node had it (docs/membership.md).
+pub(crate) const LOST_VOTERS: Exclusion = Exclusion("excused: a change of the catalogue that no survivor had");
+/// Several disks were wiped or put back, and no other one had the write, not even that of a lost member (docs/consistency.md,
+/// "N, R and W").
+pub(crate) const NO_COPY_LEFT: Exclusion = Exclusion("excused: faults wiped every copy of a write");
+/// Voters with old disks may decide on an epoch a second time. All nodes must still end with one topology (docs/membership.md).
+pub(crate) const FORGOTTEN_DECISION: Exclusion = Exclusion("excused: old disks decided an epoch again");
 /// The search for an order of a register's requests gives up, and tries the first half of them (docs/checking.md).
 pub(crate) const UNDECIDED: Exclusion = Exclusion("excused: half of an undecided history");
 /// A mixed run, or one in which members or releases change, ends before a fault that it has drawn was possible
@@ -71,13 +76,9 @@ pub(crate) const FAULT_NOT_MET: Exclusion = Exclusion("excused: a drawn fault ne
 
 // Faults and changes that have to wait, or are not drawn.
 
-/// No disk or member is lost or put back while another loss is not repaired, or while a member is absent. Only `DoubleLoss` and
-/// `Recover` lose two (docs/reliability.md, "Simulation").
-pub(crate) const SECOND_LOSS: Exclusion = Exclusion("not tried: a loss beside another");
-/// No member is lost for good while partitions move (the same section).
-pub(crate) const LOSS_DURING_A_MOVE: Exclusion = Exclusion("not tried: a lost member during a move");
-/// A restore takes all disks, of one moment (the same section).
-pub(crate) const PARTIAL_RESTORE: Exclusion = Exclusion("not tried: a restore of some disks");
+/// Only the kind `advice` has an operator for any loss beside another one, an absence or a move. In the other kinds such a loss
+/// waits, except in `DoubleLoss` and `Recover` (docs/reliability.md, "Simulation").
+pub(crate) const SECOND_LOSS: Exclusion = Exclusion("left to the kind advice: a loss beside another, or a move");
 /// Nodes are split into sides in one way at a time. Only a flapping link adds to that (the same section).
 pub(crate) const SECOND_PARTITION: Exclusion = Exclusion("not tried: two network partitions at once");
 /// With registers, an old disk starts only while it can reach all members, or with the setting `restored`

@@ -1,5 +1,6 @@
 //! The operator, who changes the cluster while the clients use it.
 
+pub(crate) mod advice;
 pub mod catalogue;
 mod members;
 pub mod recovery;

@@ -1,5 +1,6 @@
 //! One run: nodes found a cluster, clients use it during faults, everything heals, and the checkers judge it.
 
+pub mod advised;
 mod coverage;
 pub mod many;
 pub mod sizes;
@@ -52,7 +53,7 @@ pub struct Report {
 /// Runs a setup on this thread.
 #[must_use]
 pub fn run(setup: Setup) -> Report {
-    run_with(setup, World::live)
+    if setup.incidents.is_empty() { run_with(setup, World::live) } else { run_with(setup, World::live_on_advice) }
 }
 
 fn run_with(setup: Setup, live: impl AsyncFnOnce(&mut World)) -> Report {

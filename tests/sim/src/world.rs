@@ -4,7 +4,8 @@ pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod facts;
 mod faults;
-mod http;
+pub(crate) mod http;
+mod incidents;
 pub(crate) mod machine;
 pub(crate) mod network;
 pub(crate) mod process;
@@ -26,6 +27,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use tokio::time::{Instant, sleep_until};
 
 use crate::clients::contract::Contract;
+use crate::clients::ledger::Ledger;
 use crate::clients::modes::Race;
 use crate::clients::objects::Client;
 use crate::clients::registers::RegisterHistory;
@@ -33,6 +35,7 @@ use crate::clients::watchers::Watcher;
 use crate::history::{At, History};
 use crate::operator::catalogue::CatalogueHistory;
 use crate::plan::faults::Rates;
+use crate::plan::incidents::Incident;
 use crate::plan::setup::Setup;
 use crate::world::machine::{Machine, SlowDisks};
 use crate::world::network::Traffic;
@@ -59,6 +62,8 @@ pub(crate) struct World {
     pub(crate) slow_disks: Arc<Mutex<SlowDisks>>,
     /// Faults that have not been possible so far, by their index in the plan.
     pub(crate) waiting_faults: BTreeSet<usize>,
+    /// The incidents so far, each with its node.
+    pub(crate) incidents: Vec<(Incident, usize)>,
     /// The directions that are cut at the moment: sender and receiver.
     pub(crate) cuts: BTreeSet<(usize, usize)>,
     /// When the last cuts ended.
@@ -80,6 +85,7 @@ pub(crate) struct World {
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) races: Vec<Race>,
     pub(crate) contract: Option<Contract>,
+    pub(crate) ledger: Ledger,
     pub(crate) history: History,
     pub(crate) registers: RegisterHistory,
     pub(crate) catalogue: CatalogueHistory,
@@ -104,6 +110,7 @@ impl World {
             rates: Rates::default(),
             slow_disks: Arc::default(),
             waiting_faults: BTreeSet::new(),
+            incidents: Vec::new(),
             cuts: BTreeSet::new(),
             rejoined_at: At::ZERO,
             stalled: None,
@@ -117,6 +124,7 @@ impl World {
             watchers: Vec::new(),
             races: Vec::new(),
             contract: None,
+            ledger: Ledger::default(),
             history: History { is_calm: setup.is_calm(), is_healthy: setup.is_healthy(), ..History::default() },
             registers: RegisterHistory::default(),
             catalogue: CatalogueHistory::default(),

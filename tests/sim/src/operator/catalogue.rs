@@ -9,6 +9,7 @@ use rondo_server::{BucketError, Grant, Scope, Service};
 use rondo_storage::engine::memory::CrashLoss;
 use serde_json::{Value, json};
 
+use crate::exclusions;
 use crate::history::At;
 use crate::plan::setup::BucketPlan;
 use crate::world::World;
@@ -38,11 +39,11 @@ struct Assignment {
 #[derive(Debug, Default)]
 pub(crate) struct CatalogueHistory(BTreeMap<Subject, Vec<Assignment>>);
 
-impl CatalogueHistory {
-    /// Most voters are lost, and with them what only they had.
-    pub(crate) fn forget_acknowledgements(&mut self) {
-        self.0.values_mut().flatten().for_each(|assignment| assignment.acknowledged = None);
-    }
+/// Whether no acknowledged one among these assignments has replaced the value.
+fn is_explained(value: &Value, all: &[Assignment]) -> bool {
+    let last_began = all.iter().filter(|one| one.acknowledged.is_some()).map(|one| one.began).max();
+    let may_be_last = |one: &&Assignment| one.acknowledged.is_none() || one.acknowledged >= last_began;
+    last_began.is_none() || all.iter().filter(may_be_last).any(|one| one.value == *value)
 }
 
 /// Changes properties of a bucket. Returns whether that was acknowledged.
@@ -121,6 +122,20 @@ impl World {
         self.after(pause, Self::change_catalogue);
         let Some(node) = self.any_with_catalogue() else { return };
         let (subject, value) = self.draw_assignment();
+        self.assign(node, subject, value);
+    }
+
+    /// Creates the token that an incident revokes.
+    pub(crate) async fn create_token(&mut self) {
+        self.set_and_wait(0, Subject::Token(9), json!(true)).await;
+    }
+
+    pub(crate) fn revoke_token_and_change_mode(&mut self, node: usize, bucket: &'static str) {
+        self.assign(node, Subject::Token(9), json!(false));
+        self.assign(node, Subject::Field(bucket, "mode"), json!("linearizable"));
+    }
+
+    fn assign(&mut self, node: usize, subject: Subject, value: Value) {
         self.trace.event(self.now, node, "sets", 0, || format!("{subject:?} to {value}"));
         let earlier = self.catalogue.0.entry(subject).or_default();
         let index = earlier.len();
@@ -234,22 +249,37 @@ impl World {
         (Subject::Field(plan.name, field), (101 + self.random.below(900)).into())
     }
 
-    /// Describes where nodes differ, or show something that an acknowledged change has replaced.
-    pub(crate) fn lost_changes(&self) -> Vec<String> {
-        let mut lost = Vec::new();
-        for (subject, all) in &self.catalogue.0 {
-            let get = |(_, it): (_, &crate::world::process::Process)| {
-                simulated::on(it.machine.clone(), || subject.get(&it.service))
-            };
-            let mut shown: Vec<Value> = self.running().map(get).collect();
-            shown.dedup();
-            let last_began = all.iter().filter(|one| one.acknowledged.is_some()).map(|one| one.began).max();
-            let may_be_last = |one: &&Assignment| one.acknowledged.is_none() || one.acknowledged >= last_began;
-            let is_explained = last_began.is_none() || all.iter().filter(may_be_last).any(|one| one.value == shown[0]);
-            if shown.len() > 1 || !is_explained {
-                lost.push(format!("{subject:?} is {shown:?} after {all:?}"));
+    /// What the running nodes show. It is one value if they agree.
+    fn shown(&self, subject: Subject) -> Vec<Value> {
+        let all = self.running().map(|(_, it)| simulated::on(it.machine.clone(), || subject.get(&it.service)));
+        let mut shown = Vec::from_iter(all);
+        shown.dedup();
+        shown
+    }
+
+    /// Gives up the changes that no running node has, after several members have lost their disks.
+    pub(crate) fn forget_destroyed_changes(&mut self) {
+        for subject in Vec::from_iter(self.catalogue.0.keys().copied()) {
+            let (shown, all) = (self.shown(subject), self.catalogue.0.entry(subject).or_default());
+            if exclusions::LOST_VOTERS.applies_if(!shown.iter().any(|value| is_explained(value, all))) {
+                all.iter_mut().for_each(|assignment| assignment.acknowledged = None);
             }
         }
+    }
+
+    /// Describes where nodes differ, or show something that an acknowledged change has replaced.
+    pub(crate) fn lost_assignments(&self) -> Vec<String> {
+        let lost = self.catalogue.0.iter().filter_map(|(subject, all)| {
+            let shown = self.shown(*subject);
+            (shown.len() > 1 || !is_explained(&shown[0], all))
+                .then(|| format!("{subject:?} is {shown:?} after {all:?}"))
+        });
+        lost.collect()
+    }
+
+    /// The same, and where a node shows a bucket otherwise than planned.
+    pub(crate) fn lost_changes(&self) -> Vec<String> {
+        let mut lost = self.lost_assignments();
         for plan in &self.setup.buckets {
             let wrong = self.running().find(|(node, _)| !self.shows(*node, plan));
             lost.extend(

@@ -102,7 +102,7 @@ impl World {
         self.members_with(Role::Normal).len() > usize::from(self.setup.n_max())
     }
 
-    fn join(&mut self) -> bool {
+    pub(crate) fn join(&mut self) -> bool {
         let running = self.nodes.iter().filter(|node| node.presence != Presence::Gone).count();
         if running >= self.setup.members.nodes_max.unwrap_or(NODES_MAX) {
             return false;
@@ -142,8 +142,9 @@ impl World {
     /// Whether the data of a member may be lost. Losses happen one at a time, and each is repaired before the next.
     fn may_lose_a_member(&mut self, node: usize) -> bool {
         self.may_go_away(node)
-            && !exclusions::SECOND_LOSS.applies_if(!(self.may_lose_votes_of(node) && self.all_disks_are_whole()))
-            && !exclusions::LOSS_DURING_A_MOVE.applies_if(self.topology().next().is_some())
+            && !exclusions::SECOND_LOSS.applies_if(
+                !(self.may_lose_votes_of(node) && self.all_disks_are_whole() && self.topology().next().is_none()),
+            )
     }
 
     pub(crate) fn are_all_members_here(&self) -> bool {

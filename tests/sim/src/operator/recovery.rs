@@ -9,7 +9,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::Stored;
 
-use crate::exclusions::{self, Extent};
+use crate::exclusions::Extent;
 use crate::plan::setup::BucketPlan;
 use crate::world::World;
 use crate::world::process::Presence;
@@ -42,9 +42,6 @@ impl World {
         let may_be_two = self.setup.buckets.iter().all(is_known);
         let second = self.random.pick(&members).copied().filter(|_| may_be_two && self.random.chance(850));
         let lost: BTreeSet<NodeId> = second.into_iter().chain([member]).collect();
-        if exclusions::LOST_VOTERS.applies_if(lost.len() > 1) {
-            self.catalogue.forget_acknowledgements();
-        }
         self.note_loss(self.index_of(member), Extent::OneDisk);
         if lost.len() > 1 || self.setup.has_only_copies() {
             self.note_double_loss();
@@ -58,6 +55,9 @@ impl World {
             if are_early {
                 self.start_namesake(node, Duration::ZERO);
             }
+        }
+        if lost.len() > 1 {
+            self.forget_destroyed_changes();
         }
         self.recover(lost, are_early);
         true
@@ -87,7 +87,6 @@ impl World {
     /// Takes snapshots of all disks at once, and goes back to them later. No node can notice that.
     pub(crate) fn restore_all(&mut self) -> bool {
         let snapshots: Vec<_> = self.nodes.iter().map(|node| node.disk.snapshot()).collect();
-        exclusions::PARTIAL_RESTORE.applies_if(snapshots.len() > 1);
         self.after(SNAPSHOT_AGE, move |world| {
             world.note_double_loss();
             for (node, snapshot) in snapshots.into_iter().enumerate() {

@@ -9,6 +9,7 @@ use rondo_storage::Key;
 
 use crate::history::At;
 use crate::plan::faults::{Fault, FaultPlan};
+use crate::plan::incidents::Step;
 use crate::plan::members::{MemberChange, MemberPlan};
 
 /// The setup of one run.
@@ -70,6 +71,9 @@ pub struct Setup {
     pub clock_error: Duration,
     /// The faults.
     pub plan: FaultPlan,
+    /// Faults that meet. A run with these is [left to the advice](crate::advised) of the status. It has a client of its own, and
+    /// its `heals_at` counts from the last incident.
+    pub incidents: Vec<Step>,
     /// The changes of the members.
     pub members: MemberPlan,
     /// The settings of the new release, if the nodes get one.

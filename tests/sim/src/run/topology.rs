@@ -28,6 +28,10 @@ impl World {
             self.history.count("topologies decided");
             self.trace.event(self.now, node, "decided", topology.epoch().0, || describe(topology));
         }
+        let is_second = self.decided.get(&topology.epoch()).is_some_and(|first| **first != *topology);
+        if exclusions::FORGOTTEN_DECISION.applies_if(is_second && self.has_several_losses()) {
+            return;
+        }
         successors::on_decision(&mut self.history, &mut self.decided, topology, self.now);
         self.check_clocks();
         if self.has_faults

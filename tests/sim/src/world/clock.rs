@@ -39,6 +39,11 @@ impl Wall {
         self.offset_us.fetch_add(by_us, Ordering::Relaxed);
     }
 
+    /// Sets the clock to the true time.
+    pub(crate) fn synchronise(&self) {
+        self.offset_us.store(0, Ordering::Relaxed);
+    }
+
     fn elapsed_us(&self) -> u64 {
         self.origin.map_or(0, |origin| origin.elapsed().as_micros() as u64)
     }

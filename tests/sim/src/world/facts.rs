@@ -48,8 +48,9 @@ impl World {
     }
 
     fn on_coordinated(&mut self, node: usize, (key, change, updated): &Coordinated, hints: Option<&HeldHints>) {
-        // The model needs no dots.
-        if self.setup.workload.iter().flat_map(|it| &it.buckets).any(|bucket| bucket.name() == key.bucket()) {
+        // The model and the ledger need no dots.
+        let mut modelled = self.setup.workload.iter().flat_map(|it| &it.buckets);
+        if !self.setup.incidents.is_empty() || modelled.any(|bucket| bucket.name() == key.bucket()) {
             return;
         }
         let (label, now) = (&change.metadata.content_type, self.now);

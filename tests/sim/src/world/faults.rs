@@ -22,7 +22,7 @@ const LINK_RECOVERS: Duration = Duration::from_secs(5);
 /// The latest beginning of each kind of fault.
 const FIRST_FAULT_MAX: Duration = Duration::from_secs(25);
 /// Furthest that a wall clock is set, in µs.
-const HOUR_US: i64 = 3_600_000_000;
+pub(super) const HOUR_US: i64 = 3_600_000_000;
 
 impl World {
     /// Returns whether the clients have stopped.
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// Whether a node has heard what all members remember of its disk, and trusts all of it.
-    fn is_refilled(&self, node: usize) -> bool {
+    pub(super) fn is_refilled(&self, node: usize) -> bool {
         self.has_heard_all(node)
             && self.nodes[node].disk.engine.damage().is_empty()
             && self.process(node).store.recovery().untrusted().is_empty()
@@ -248,11 +248,25 @@ impl World {
         let has_registers = self.setup.has_registers();
         let is_answering = |member: &TopologyMember| self.nodes[self.index_of(member.id)].is_answering(self.now);
         let is_whole = self.cuts.is_empty() && !self.is_stalled() && self.topology().members().iter().all(is_answering);
-        let Some(old) = self.nodes[node].old_disk.take() else { return false };
+        if self.nodes[node].old_disk.is_none() {
+            return false;
+        }
         let is_declared = exclusions::OLD_DISK_ALONE.applies_if(has_registers && !is_whole);
-        let entry = format!("{}:{}", self.nodes[node].name, self.now.as_micros());
-        self.nodes[node].declared_restores = Vec::from_iter(is_declared.then_some(entry));
+        self.nodes[node].declared_restores.clear();
+        if is_declared {
+            self.declare_restore(node);
+        }
         self.restored = (has_registers && !is_declared).then_some(node);
+        self.put_old_disk_back(node);
+        true
+    }
+
+    pub(super) fn declare_restore(&mut self, node: usize) {
+        self.nodes[node].declared_restores = vec![format!("{}:{}", self.nodes[node].name, self.now.as_micros())];
+    }
+
+    pub(super) fn put_old_disk_back(&mut self, node: usize) {
+        let old = self.nodes[node].old_disk.take().expect("the node has a snapshot");
         self.note_loss(node, Extent::OneDisk);
         self.crash(node, CrashLoss::Process);
         let restored = &mut self.nodes[node];
@@ -260,7 +274,6 @@ impl World {
         self.trace.event(self.now, node, "gets an old disk", 0, String::new);
         let away = self.random.duration(Duration::from_millis(100), Duration::from_secs(4));
         self.start_later(node, away);
-        true
     }
 
     pub(crate) fn pause(&mut self, node: usize, at_most: Duration) -> bool {
@@ -348,7 +361,7 @@ impl World {
         true
     }
 
-    fn rejoin(&mut self) {
+    pub(crate) fn rejoin(&mut self) {
         self.rejoined_at = self.now;
         self.cuts.clear();
         self.trace.event(self.now, 0, "rejoined", 0, String::new);

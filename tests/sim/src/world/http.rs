@@ -1,6 +1,8 @@
 //! Sends HTTP requests to the handlers of a node, through a pipe in memory.
 
-use std::sync::Arc;
+use std::fmt::Display;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use rondo_http::{Http, Log, SharedHttpState};
 use rondo_metrics::Metrics;
@@ -10,7 +12,43 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::world::World;
 use crate::world::process::DEFAULTS;
 
+/// A request without options. Its body is JSON, or empty.
+pub(crate) fn request(method: &'static str, target: impl Into<String>, body: impl Display) -> HttpRequest {
+    let body = body.to_string();
+    let headers = Vec::from_iter((!body.is_empty()).then(|| ("Content-Type", "application/json".into())));
+    HttpRequest { method, target: target.into(), headers, body }
+}
+
 impl World {
+    /// Lets time pass until the response is there. `None` if the process has ended.
+    pub(crate) async fn call(&mut self, node: usize, request: HttpRequest) -> Option<HttpResponse> {
+        self.call_all(node, [request]).await.pop().flatten()
+    }
+
+    /// The same for several requests at once.
+    pub(crate) async fn call_all(
+        &mut self,
+        node: usize,
+        requests: impl IntoIterator<Item = HttpRequest>,
+    ) -> Vec<Option<HttpResponse>> {
+        let ((sender, received), mut responses) = (mpsc::channel(), Vec::new());
+        for (index, request) in requests.into_iter().enumerate() {
+            responses.push(None);
+            if self.nodes[node].process.is_some() {
+                let sender = sender.clone();
+                self.send_http(node, request, move |_, response| drop(sender.send((index, response))));
+            }
+        }
+        drop(sender);
+        loop {
+            match received.try_recv() {
+                Ok((index, response)) => responses[index] = Some(response),
+                Err(mpsc::TryRecvError::Empty) => self.run_for(Duration::from_millis(20)).await,
+                Err(mpsc::TryRecvError::Disconnected) => return responses,
+            }
+        }
+    }
+
     /// `then` gets the response, unless the process dies first.
     pub(crate) fn send_http(
         &self,

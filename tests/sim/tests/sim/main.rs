@@ -1,5 +1,6 @@
 //! Tests of simulated clusters.
 
+mod advice;
 mod contract;
 mod dense;
 mod growth;

@@ -14,14 +14,14 @@ use rondo_sim::{Setup, run};
 use crate::{dense, scenes};
 
 /// The first seeds. `RONDO_SIM_SEEDS` sets a greater number, and `RONDO_TEST_SEED` another beginning than 0.
-fn first(kind: Kind, seeds: u64) -> Vec<Setup> {
+pub(crate) fn first(kind: Kind, seeds: u64) -> Vec<Setup> {
     assert!(seeds > 0, "a kind without a seed is not tested");
     let setting = |name| std::env::var(name).map_or(0, |number| number.parse().expect("a number"));
     let from = setting("RONDO_TEST_SEED");
     (from..from + seeds.max(setting("RONDO_SIM_SEEDS"))).map(kind).collect()
 }
 
-fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
+pub(crate) fn run_these<const N: usize>(setups: [Vec<Setup>; N]) -> Summary {
     let summary = run_all(setups.into_iter().flatten(), |_| {});
     println!("{:?}", summary.happened);
     summary

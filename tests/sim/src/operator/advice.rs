@@ -1,0 +1,116 @@
+//! An operator who knows nothing of Rondo, and does what the sentences of `rondo status` say. Beside those, the operator sees
+//! only which machines run, which are off, and which are destroyed.
+
+use serde_json::{Value, json};
+
+use crate::world::World;
+use crate::world::http::request;
+use crate::world::process::Presence;
+
+/// The answer of one node to `GET /v1/cluster`.
+pub(crate) struct Status(Value);
+
+impl Status {
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.0["health"] == "healthy"
+    }
+
+    /// Whether the health or the verdict promises that default requests work.
+    pub(crate) fn promises_answers(&self) -> bool {
+        self.is_healthy() || self.0["verdict"] != "Requests for some keys fail."
+    }
+
+    pub(crate) fn is_all_right(&self) -> bool {
+        self.is_healthy() && self.0["moving"] == false && self.advice().is_empty()
+    }
+
+    /// Each problem with its remedy. The free space is that of the real machine, so it is left out.
+    fn advice(&self) -> Vec<(&str, &str)> {
+        let all = self.0["advice"].as_array().into_iter().flatten().filter(|advice| advice["check"] != "space");
+        all.filter_map(|advice| advice["problem"].as_str().zip(advice["remedy"].as_str())).collect()
+    }
+}
+
+impl std::fmt::Display for Status {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}, moving: {}, {:?}", self.0["health"], self.0["moving"], self.advice())
+    }
+}
+
+/// The word that follows a phrase.
+fn word_after<'a>(text: &'a str, phrase: &str) -> Option<&'a str> {
+    text.split_once(phrase)?.1.split([' ', '.']).next()
+}
+
+impl World {
+    pub(crate) async fn status(&mut self, node: usize) -> Option<Status> {
+        let response = self.call(node, request("GET", "/v1/cluster", "")).await.filter(|it| it.status == 200)?;
+        let status = Status(response.body.parse().expect("the status is JSON"));
+        self.trace.event(self.now, node, "status", 0, || status.to_string());
+        Some(status)
+    }
+
+    /// Follows one piece of the advice of this node, in any order, if one can be followed.
+    pub(crate) async fn follow_advice(&mut self, node: usize, status: &Status) {
+        let mut advice = status.advice();
+        self.random.shuffle(&mut advice);
+        for (problem, remedy) in advice {
+            if let Some(done) = self.follow(node, status, problem, remedy).await {
+                self.trace.event(self.now, node, done, 0, || problem.into());
+                return self.history.count(done);
+            }
+        }
+    }
+
+    /// Returns what was done.
+    async fn follow(&mut self, node: usize, status: &Status, problem: &str, remedy: &str) -> Option<&'static str> {
+        let subject = problem.split(' ').next().and_then(|name| self.machine(status, name));
+        let is = |presence| subject.filter(|&machine| self.nodes[machine].presence == presence);
+        let is_lost = |name| self.machine(status, name).is_some_and(|it| self.nodes[it].presence == Presence::Gone);
+        if let Some(machine) = is(Presence::Away).filter(|_| remedy.starts_with("Start it again")) {
+            self.nodes[machine].presence = Presence::Here;
+            self.start(machine);
+            Some("advised: start")
+        } else if let Some(names) = word_after(remedy, "rondo recover --lost ").filter(|it| it.split(',').all(is_lost))
+        {
+            self.confirm_recovery(node, names.split(',').collect()).await.map(|()| "advised: recover")
+        } else if let Some(name) = word_after(remedy, "rondo remove ").filter(|name| is_lost(name)) {
+            self.command(node, "remove", json!({ "node": name })).await.map(|_| "advised: remove")
+        } else if let Some(lost) = is(Presence::Gone).filter(|_| remedy.contains("an empty node with the same name")) {
+            let is_last = self.nodes[lost + 1..].iter().all(|later| later.name != self.nodes[lost].name);
+            is_last.then(|| self.start_namesake(lost, Default::default())).map(|()| "advised: replace")
+        } else if remedy.starts_with("Add nodes") {
+            (self.do_all_serve() && self.join()).then_some("advised: add a node")
+        } else if remedy.starts_with("Synchronise the clocks") {
+            self.nodes.iter().for_each(|node| node.wall.synchronise());
+            Some("advised: set the clocks")
+        } else {
+            None
+        }
+    }
+
+    /// The machine of the member that the status lists under this name.
+    fn machine(&self, status: &Status, name: &str) -> Option<usize> {
+        let member = status.0["members"].as_array()?.iter().find(|member| member["name"] == name)?;
+        Some(self.index_of(member["id"].as_str()?.parse().ok()?))
+    }
+
+    /// Whether no node is starting, or waits for its admission.
+    pub(crate) fn do_all_serve(&self) -> bool {
+        self.nodes.iter().all(|node| node.presence != Presence::Here || node.is_answering(self.now))
+    }
+
+    /// Asks what a recovery would lose, and confirms that, as `rondo recover` does.
+    async fn confirm_recovery(&mut self, node: usize, lost: Vec<&str>) -> Option<()> {
+        let losses = self.command(node, "recover", json!({ "lost": lost })).await?;
+        self.command(node, "recover", json!({ "lost": lost, "confirm": true })).await?;
+        self.ledger.confirmed_partitions += losses["partitions"]["without_quorum"].as_u64()?;
+        Some(())
+    }
+
+    async fn command(&mut self, node: usize, command: &str, body: Value) -> Option<Value> {
+        let response = self.call(node, request("POST", format!("/v1/admin/{command}"), &body)).await?;
+        self.trace.event(self.now, node, command, response.status.into(), || format!("{body}: {}", response.body));
+        response.body.parse().ok().filter(|_| response.status < 300)
+    }
+}
