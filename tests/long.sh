@@ -63,7 +63,7 @@ file_calls() {
 }
 
 simulations() {
-    attempt "$programs/rondo-sim" --seconds "$seconds" all "$seed.."
+    attempt "$programs/rondo-sim" --seconds "$seconds" "$1" "$seed.."
     covered=$(tail -n 1 "$log")
 }
 
@@ -96,7 +96,8 @@ suite clusters 15 tests system "$full_load RONDO_CLUSTER_SECONDS=$((2 * size))" 
 suite system 10 tests system "$full_load" --skip faults::kill:: --skip faults::cluster:: --skip tidy::
 suite scenes 10 tests sim "RONDO_SIM_SEEDS=$((4 * size))" seeds::
 suite file-calls 15 file_calls
-suite simulations 30 simulations
+suite advice 5 simulations advice
+suite simulations 25 simulations all
 
 echo "$logs/tests lists each test that ran, with its seed."
 ((failures == 0)) || { cat "$logs/failures"; exit 1; }

@@ -37,6 +37,7 @@
 //!   trips.
 //! - **G16** An operator's recovery takes effect only after all named survivors have agreed. Of two recoveries with the
 //!   same count and a common survivor, at most one takes effect. Without a common survivor, the two refuse each other.
+//!   A survivor ends its own ballot when it agrees.
 //! - **G17** One voter drives the moves. It knows only what the members report to it, so any voter can take its place.
 //!
 //! [`upgrade`] raises the cluster version:
@@ -52,11 +53,14 @@
 //! - **G21** An edit is applied at most once, to the latest decided entries. It is acknowledged only after a majority of
 //!   the voters has it.
 //! - **G22** A node has all entries of the edition that it knows. So a majority has everything that was decided.
-//! - **G23** The voters of the catalogue follow those of the topology, also through a recovery.
+//! - **G23** The voters of the catalogue follow those of the topology, also through a recovery, which ends only then.
 //!   The catalogue also recovers, with the agreement of all members, if most of its voters lack votes (G14).
 //! - **G24** The catalogue replaces the registries only after it has the entries of every member.
 //! - **G25** If most voters get old disks and no member tells them, the chain branches. All members end with the entries of one
 //!   branch, and with the generations and revocations of both (`node/server/src/catalogue/amendments.rs`).
+//!   No generation stands for two modes.
+//! - **G26** The topology can branch in the same way, and the higher epoch wins. A member that has joined only in the other
+//!   branch hands over its rows before it begins anew (`node/server/src/membership/leave.rs`).
 
 pub mod bootstrap;
 mod consensus;

@@ -1,7 +1,8 @@
 //! The messages that nodes send each other about the cluster. These types are the wire format: postcard behind a
 //! version byte. Every message is a request or the reply to one.
 //!
-//! The cluster versions in a message follow it, one byte each, where release 0.1.0 ignores them.
+//! The cluster versions in a message follow it, one byte each, where release 0.1.0 ignores them. The former members of its
+//! topology come last.
 
 pub(crate) mod founding;
 pub(crate) mod upgrade;
@@ -179,13 +180,10 @@ pub enum MessageError {
 impl Message {
     /// Encodes the message for the wire.
     pub fn encode(&self) -> Vec<u8> {
-        let mut versions = self.versions();
-        if versions.iter().all(ClusterVersion::is_first) {
-            versions.clear();
-        }
-        let format = if versions.is_empty() || self.is_for_every_release() { FORMAT } else { FORMAT_VERSIONED };
+        let trailer = self.trailer();
+        let format = if trailer.is_empty() || self.is_for_every_release() { FORMAT } else { FORMAT_VERSIONED };
         let mut bytes = postcard::to_extend(self, vec![format]).expect("writing to a vector cannot fail");
-        bytes.extend(versions.iter().map(|version| version.0));
+        bytes.extend(trailer);
         bytes
     }
 
@@ -193,9 +191,9 @@ impl Message {
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         match bytes.split_first() {
             Some((&(FORMAT | FORMAT_VERSIONED), rest)) => {
-                let (mut message, versions) =
+                let (mut message, trailer) =
                     postcard::take_from_bytes::<Self>(rest).map_err(|_| MessageError::Malformed)?;
-                message.set_versions(versions.iter().copied().map(ClusterVersion));
+                message.take_trailer(trailer)?;
                 Ok(message)
             }
             other => Err(MessageError::Format(other.map(|(first, _)| *first))),

@@ -33,6 +33,8 @@ impl ClusterVersion {
     pub const EXACT_WRITES: Self = Self(8);
     /// Release 0.3.0: registers take additions with bounds, and JSON Patches.
     pub const GUARDED_EDITS: Self = Self(8);
+    /// Release 0.3.0: a topology remembers the members that have gone.
+    pub const FORMER_MEMBERS: Self = Self(8);
     /// Release 0.3.0: a node that starts asks the members for the time.
     pub const CONFIRMED_TIME: Self = Self(8);
     /// Release 0.3.0: the catalogue remembers the tokens that were revoked or replaced.
@@ -68,23 +70,23 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// Serialises a version that is a field in JSON, and takes no byte in a binary format. That has no room for a further
-/// field, so a message between nodes carries its versions at its end.
+/// Serialises a value that is a field in JSON, and takes no byte in a binary format. That has no room for a further
+/// field, so a message between nodes carries such values at its end.
 pub mod only_in_json {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::ClusterVersion;
-
-    /// Writes the number, or nothing.
-    pub fn serialize<S: Serializer>(version: &ClusterVersion, serializer: S) -> Result<S::Ok, S::Error> {
-        if serializer.is_human_readable() { version.serialize(serializer) } else { serializer.serialize_unit() }
+    /// Writes the value, or nothing.
+    pub fn serialize<S: Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() { value.serialize(serializer) } else { serializer.serialize_unit() }
     }
 
-    /// Reads the number, or nothing.
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterVersion, D::Error> {
+    /// Reads the value, or nothing.
+    pub fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
         match deserializer.is_human_readable() {
-            true => ClusterVersion::deserialize(deserializer),
-            false => <()>::deserialize(deserializer).map(|()| ClusterVersion::FIRST),
+            true => T::deserialize(deserializer),
+            false => <()>::deserialize(deserializer).map(|()| T::default()),
         }
     }
 }

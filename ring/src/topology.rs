@@ -3,6 +3,7 @@
 mod advance;
 mod changes;
 mod foreign;
+mod former;
 mod placement;
 mod plan;
 mod recover;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use advance::{Copied, Facts};
 pub use changes::{Change, ChangeRefused};
 pub use foreign::ForeignBuckets;
+pub use former::FormerMembers;
 pub use placement::{Handover, Placement};
 pub use plan::{NodePlan, Plan};
 pub use recover::Recovery;
@@ -105,6 +107,7 @@ pub struct Topology {
     requested_by: String,
     resizes: Resizes,
     version: ClusterVersion,
+    former: FormerMembers,
 }
 
 impl Topology {
@@ -151,6 +154,7 @@ impl Topology {
             requested_by: String::new(),
             resizes: Resizes::default(),
             version: ClusterVersion::FIRST,
+            former: FormerMembers::new(),
         }
     }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId, Random, Topology};
 
-use crate::consensus::decisions::{self, AcceptorState, Decided, Decisions};
+use crate::consensus::decisions::{self, AcceptorState, Decided, Decisions, is_majority};
 use crate::records::registry::{Entry, Registry};
 pub use edition::{Amended, Base, Edition, Entries, Table, Writes};
 use edits::Edits;
@@ -67,6 +67,8 @@ pub struct Catalogue {
     upkeep: Upkeep,
     /// The members that have told their edition to this process.
     informants: BTreeSet<NodeId>,
+    /// The edition that each member has last named to this process.
+    heard: BTreeMap<NodeId, Epoch>,
     /// The last request from which each voter has abstained, and when to repeat it.
     repeats: BTreeMap<NodeId, (Duration, Request)>,
     requests: Vec<(NodeId, Request)>,
@@ -94,6 +96,7 @@ impl Catalogue {
             takeover: Takeover::new(prevails),
             upkeep: Upkeep::default(),
             informants: BTreeSet::new(),
+            heard: BTreeMap::new(),
             repeats: BTreeMap::new(),
             requests: Vec::new(),
             next_ask: Duration::ZERO,
@@ -135,6 +138,12 @@ impl Catalogue {
         self.informants.len() >= topology.members().len() / 2
     }
 
+    /// Whether most voters have named their edition to this process, and this node has those editions.
+    pub fn has_caught_up(&self, topology: &Topology) -> bool {
+        let not_ahead = self.heard.iter().filter(|(_, epoch)| **epoch <= self.known().epoch());
+        is_majority(&not_ahead.map(|(node, _)| *node).chain([self.this]).collect(), topology.voters())
+    }
+
     /// Whether this node is fetching the entries of a later edition.
     pub fn is_fetching(&self) -> bool {
         self.fetch.is_some()
@@ -142,6 +151,7 @@ impl Catalogue {
 
     /// Takes the epoch of the edition that another node uses, and asks for that edition if it is a later one.
     pub fn hear(&mut self, from: NodeId, epoch: Epoch, now: Duration) {
+        self.heard.insert(from, epoch);
         if epoch > self.known().epoch() && now >= self.next_ask {
             self.next_ask = now + ASK_INTERVAL;
             self.decisions.ask([from]);
@@ -185,6 +195,9 @@ impl Catalogue {
         now: Duration,
     ) {
         use decisions::Answer::{Abstained, Known, Learnt};
+        if let Known(edition) = &answer {
+            self.heard.insert(from, edition.epoch());
+        }
         match (request, &answer) {
             (decisions::Request::Ask, _) => drop(self.informants.insert(from)),
             (decisions::Request::Learn(edition), Learnt | Known(_)) => self.edits.confirm(from, edition.epoch()),
@@ -215,6 +228,7 @@ impl Catalogue {
     /// Proposes what is due, and returns the requests to send now. Must be called often, and after every other call.
     pub fn tick(&mut self, situation: &Situation<'_>, now: Duration) -> Vec<(NodeId, Request)> {
         self.fetch.take_if(|fetch| fetch.is_overdue(now));
+        self.heard.retain(|node, _| situation.topology.member(*node).is_some());
         self.end_proposal(situation, now);
         self.propose_edits(situation, now);
         self.keep_up(situation, now);

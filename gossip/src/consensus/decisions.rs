@@ -192,8 +192,13 @@ impl<T: Decided> Decisions<T> {
 
     /// Answers a request.
     pub fn handle(&mut self, request: Request<T>) -> Answer<T> {
+        let agreed = self.state().recovery;
         let answer = self.acceptor.handle(request);
         self.end_if_decided();
+        // A ballot may count votes that their disks have forgotten since. The recovery would replace what it decides (G16).
+        if self.state().recovery != agreed && !self.proposer.as_ref().is_some_and(Proposer::is_recovery) {
+            self.withdraw();
+        }
         answer
     }
 

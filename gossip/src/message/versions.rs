@@ -1,8 +1,8 @@
-//! The cluster versions in a message, which are encoded at its end.
+//! What is encoded at the end of a message: its cluster versions, and the former members of its topology.
 
-use rondo_ring::ClusterVersion;
+use rondo_ring::{ClusterVersion, Topology};
 
-use super::Message;
+use super::{Message, MessageError};
 use crate::consensus::decisions::{Answer, Request};
 
 impl Message {
@@ -11,47 +11,72 @@ impl Message {
         matches!(self, Self::Introduce(_) | Self::Formed(_) | Self::Join(..))
     }
 
-    /// The versions, in the order of the fields.
-    pub(super) fn versions(&self) -> Vec<ClusterVersion> {
-        match self {
-            Self::Introduce(candidates) => vec![candidates.version],
-            Self::Formed(founding) | Self::Propose(founding) | Self::Commit(founding) => vec![founding.version],
-            Self::Join(_, version) => vec![*version],
-            Self::Admitted(admission) => vec![admission.founding.version, admission.topology.cluster_version()],
-            Self::Decision(request) => match &**request {
-                Request::Learn(value) | Request::Accept { value, .. } => vec![value.cluster_version()],
-                _ => Vec::new(),
-            },
-            Self::DecisionAnswer(answer) => match &**answer {
-                Answer::Known(value) | Answer::Promised(Some((_, value))) => vec![value.cluster_version()],
-                _ => Vec::new(),
-            },
-            _ => Vec::new(),
+    /// The versions in the order of the fields, and then the former members if there are any. Empty in the first version.
+    pub(super) fn trailer(&self) -> Vec<u8> {
+        let own = match self {
+            Self::Introduce(candidates) => Some(candidates.version),
+            Self::Formed(founding) | Self::Propose(founding) | Self::Commit(founding) => Some(founding.version),
+            Self::Join(_, version) => Some(*version),
+            Self::Admitted(admission) => Some(admission.founding.version),
+            _ => None,
+        };
+        let versions = own.into_iter().chain(self.topology().map(Topology::cluster_version));
+        if versions.clone().all(|version| version.is_first()) {
+            return Vec::new();
+        }
+        let bytes = versions.map(|version| version.0).collect();
+        match self.topology().map(Topology::former_members).filter(|former| !former.is_empty()) {
+            Some(former) => postcard::to_extend(former, bytes).expect("writing to a vector cannot fail"),
+            None => bytes,
         }
     }
 
-    /// Sets what [`versions`](Self::versions) has returned.
-    pub(super) fn set_versions(&mut self, mut versions: impl Iterator<Item = ClusterVersion>) {
-        let mut next = || versions.next().unwrap_or_default();
+    /// Sets what [`trailer`](Self::trailer) has returned.
+    pub(super) fn take_trailer(&mut self, trailer: &[u8]) -> Result<(), MessageError> {
+        let mut rest = trailer.iter();
+        let mut next = || rest.next().copied().map(ClusterVersion).unwrap_or_default();
         match self {
             Self::Introduce(candidates) => candidates.version = next(),
             Self::Formed(founding) | Self::Propose(founding) | Self::Commit(founding) => founding.version = next(),
             Self::Join(_, version) => *version = next(),
-            Self::Admitted(admission) => {
-                admission.founding.version = next();
-                admission.topology.set_cluster_version(next());
-            }
-            Self::Decision(request) => {
-                if let Request::Learn(value) | Request::Accept { value, .. } = &mut **request {
-                    value.set_cluster_version(next());
-                }
-            }
-            Self::DecisionAnswer(answer) => {
-                if let Answer::Known(value) | Answer::Promised(Some((_, value))) = &mut **answer {
-                    value.set_cluster_version(next());
-                }
-            }
+            Self::Admitted(admission) => admission.founding.version = next(),
             _ => {}
+        }
+        let Some(topology) = self.topology_mut() else { return Ok(()) };
+        topology.set_cluster_version(next());
+        if topology.cluster_version() >= ClusterVersion::FORMER_MEMBERS && !rest.as_slice().is_empty() {
+            topology.set_former_members(postcard::from_bytes(rest.as_slice()).map_err(|_| MessageError::Malformed)?);
+        }
+        Ok(())
+    }
+
+    fn topology(&self) -> Option<&Topology> {
+        match self {
+            Self::Admitted(admission) => Some(&admission.topology),
+            Self::Decision(request) => match &**request {
+                Request::Learn(value) | Request::Accept { value, .. } => Some(value),
+                _ => None,
+            },
+            Self::DecisionAnswer(answer) => match &**answer {
+                Answer::Known(value) | Answer::Promised(Some((_, value))) => Some(value),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    fn topology_mut(&mut self) -> Option<&mut Topology> {
+        match self {
+            Self::Admitted(admission) => Some(&mut admission.topology),
+            Self::Decision(request) => match &mut **request {
+                Request::Learn(value) | Request::Accept { value, .. } => Some(value),
+                _ => None,
+            },
+            Self::DecisionAnswer(answer) => match &mut **answer {
+                Answer::Known(value) | Answer::Promised(Some((_, value))) => Some(value),
+                _ => None,
+            },
+            _ => None,
         }
     }
 }

@@ -260,3 +260,17 @@ fn the_members_agree_again_after_old_disks_have_decided_a_second_time() {
         (1..NODES).for_each(|node| assert_eq!(world.entries(node), world.entries(0), "{first} and {second} edits"));
     }
 }
+
+#[test]
+fn a_node_has_caught_up_once_it_has_the_editions_of_most_voters() {
+    let mut world = World::new(1, ClusterVersion::HIGHEST);
+    world.cut = [id(4)].into();
+    world.edited(0).unwrap();
+    world.run(100);
+    world.restart(4);
+    world.run(400);
+    assert!(!world.nodes[4].has_caught_up(&world.topology), "time alone shows nothing");
+    world.cut.clear();
+    world.run(200);
+    assert!(world.nodes[4].has_caught_up(&world.topology));
+}

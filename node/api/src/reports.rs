@@ -39,6 +39,16 @@ pub struct Findings {
     pub advice: Vec<crate::Advice>,
     /// The partitions in which its reads do not count, sorted.
     pub untrusted: Vec<u16>,
+    /// Set by the node that has asked, if the member has not answered.
+    #[serde(skip)]
+    pub is_silent: bool,
+}
+
+impl Findings {
+    /// Whether the member may lack writes of this partition that it has acknowledged.
+    pub fn may_lack(&self, partition: u16) -> bool {
+        self.is_silent || self.untrusted.binary_search(&partition).is_ok()
+    }
 }
 
 /// A member is drained, or takes clients again.

@@ -126,7 +126,7 @@ pub(crate) struct Published {
     pub(crate) is_given_up: bool,
     /// Whether its hints stay here too.
     pub(crate) are_hints_given_up: bool,
-    /// Whether this node does not vote, because its disk is an old copy (G14).
+    /// Whether this node does not vote on the topology or the catalogue, because its disk is an old copy (G14).
     pub(crate) lacks_votes: bool,
     /// How far an upgrade has come.
     pub(crate) upgrade: Status,

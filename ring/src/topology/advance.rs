@@ -21,6 +21,8 @@ pub struct Facts {
     /// For each member the topology that it has installed: it refuses operations that were planned with older ones, and
     /// has carried out those that it accepted before. A member receives partitions only once it is listed here.
     pub installed: BTreeMap<NodeId, Epoch>,
+    /// The leaving members that have hints, or still take some.
+    pub with_hints: BTreeSet<NodeId>,
     /// The copies that are complete.
     pub complete: BTreeSet<Copied>,
     /// The buckets that may need a resize: the N with which each began, and the N that it is to have.
@@ -86,12 +88,11 @@ impl Topology {
             new.begin_resize(facts);
         }
         new.begin_moves(facts);
-        // A member that leaves must know that it was asked to, and not removed, before it is none any more. One that is
-        // down stays until it returns or is removed, because its hints may be the only copies of writes.
+        // A member that leaves must know that it was asked to, and not removed, before it is none any more. It also stays
+        // while it has hints or is down, because its hints may be the only copies of writes.
+        let may_have_hints = |id: &NodeId| facts.down.contains(id) || facts.with_hints.contains(id);
         let knows = |id: &NodeId| self.has_role(*id, Role::Leaving) && facts.have_installed(&[*id], self.epoch);
-        new.release_members(|member| {
-            member.role == Role::Lost || !facts.down.contains(&member.id) && knows(&member.id)
-        });
+        new.release_members(|member| member.role == Role::Lost || !may_have_hints(&member.id) && knows(&member.id));
         if new == *self {
             return None;
         }
@@ -181,7 +182,9 @@ impl Topology {
             return;
         }
         let owners: BTreeSet<NodeId> = self.partitions().flat_map(|p| self.owners_in_force(p)).collect();
-        self.members.retain(|m| m.role == Role::Normal || owners.contains(&m.id) || !may_go(m));
+        let goes = |m: &mut TopologyMember| m.role != Role::Normal && !owners.contains(&m.id) && may_go(m);
+        let gone = Vec::from_iter(self.members.extract_if(.., goes));
+        self.note_former(gone.iter().map(|member| member.id));
     }
 
     /// Sets the epoch, and for each partition whether the decision changed who serves it.

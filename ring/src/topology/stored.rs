@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Phase, Resizes, Role, Topology, TopologyMember};
+use super::{FormerMembers, Phase, Resizes, Role, Topology, TopologyMember};
 use crate::cluster_version::{ClusterVersion, only_in_json};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, LayoutError, check_members};
@@ -62,14 +62,30 @@ pub(super) struct StoredTopology {
     resizes: Resizes,
     #[serde(default, skip_serializing_if = "ClusterVersion::is_first", with = "only_in_json")]
     version: ClusterVersion,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
+    former: FormerMembers,
 }
 
 impl From<Topology> for StoredTopology {
     fn from(topology: Topology) -> Self {
         let Topology { epoch, recovery_id, voters, members, n, current, next, phases, since, version, .. } = topology;
-        let (requested_by, resizes) = (topology.requested_by, topology.resizes);
+        let (requested_by, resizes, former) = (topology.requested_by, topology.resizes, topology.former);
         let (current, next) = (Arc::unwrap_or_clone(current), next.map(Arc::unwrap_or_clone));
-        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes, version }
+        Self {
+            epoch,
+            recovery_id,
+            voters,
+            members,
+            n,
+            current,
+            next,
+            phases,
+            since,
+            requested_by,
+            resizes,
+            version,
+            former,
+        }
     }
 }
 
@@ -79,10 +95,24 @@ impl TryFrom<StoredTopology> for Topology {
     fn try_from(stored: StoredTopology) -> Result<Self, TopologyError> {
         let StoredTopology { epoch, recovery_id, voters, members, n, current, next, phases, since, version, .. } =
             stored;
-        let (requested_by, resizes) = (stored.requested_by, stored.resizes);
+        let (requested_by, resizes, former) = (stored.requested_by, stored.resizes, stored.former);
         let (current, next) = (Arc::new(current), next.map(Arc::new));
-        Self { epoch, recovery_id, voters, members, n, current, next, phases, since, requested_by, resizes, version }
-            .checked()
+        Self {
+            epoch,
+            recovery_id,
+            voters,
+            members,
+            n,
+            current,
+            next,
+            phases,
+            since,
+            requested_by,
+            resizes,
+            version,
+            former,
+        }
+        .checked()
     }
 }
 

@@ -17,6 +17,7 @@ mod page;
 mod row;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
@@ -195,6 +196,11 @@ impl Hints<'_> {
     pub fn oldest(&self, partition: Option<PartitionId>) -> Option<u64> {
         let partitions = self.inner.serving.get()?.trees.partitions();
         self.account.oldest(partitions, partition)
+    }
+
+    /// While the hints are closed, there is no room for any. Those that were admitted before are in [`targets`](Self::targets).
+    pub fn set_closed(&self, is_closed: bool) {
+        self.account.is_closed.store(is_closed, Ordering::SeqCst);
     }
 
     /// The nodes for which there are hints, and how many.

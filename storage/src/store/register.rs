@@ -273,7 +273,7 @@ impl Inner {
             let judgement = judgement.unwrap_or(Judgement::Read);
             return Ok(Proposed { judgement, object: None, is_decided: true, round });
         };
-        version.dot = self.next_dot(proposal, round)?;
+        version.dot = self.next_dot(proposal, round, &current)?;
         if let Some((memory, change)) = memory.as_mut().zip(proposal.change()).filter(|_| is_renewed) {
             memory.receipts.add(Receipt::new(change.metadata.write_id, version.dot, now_us));
         }
@@ -283,10 +283,12 @@ impl Inner {
         Ok(Proposed { judgement, object: Some(object), is_decided: false, round })
     }
 
-    fn next_dot(&self, proposal: &Proposal, round: Round) -> Result<Dot, StoreError> {
+    /// The dot is above the `current` version even if voters with old disks have given this round to another leader as well.
+    fn next_dot(&self, proposal: &Proposal, round: Round, current: &Object) -> Result<Dot, StoreError> {
         let (key, serving) = (&proposal.key, self.serving.get().ok_or(StoreError::NotBegun)?);
         let stable = serving.stable.of(key).seen.highest(ActorId::REGISTER);
-        Ok(round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round, stable)?))
+        let above = stable.max(current.register().map_or(0, |version| version.dot.counter));
+        Ok(round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round, above)?))
     }
 
     /// Replaces what is held here by the object, and returns its envelope.

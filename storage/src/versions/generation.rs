@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The number of times that a bucket has changed its mode. Every object has the generation in which it was written, on
+/// A number that rises whenever a bucket changes its mode. Every object has the generation in which it was written, on
 /// disk and between nodes. Versions and contexts of different generations never meet in one object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Generation(pub u32);
@@ -16,7 +16,7 @@ impl Generation {
         super::envelope::generation_of(envelope)
     }
 
-    /// The generation after the next change of the mode.
+    /// The lowest generation after this one.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))

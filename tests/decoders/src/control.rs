@@ -54,7 +54,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 
 fn checks() -> Vec<Vec<u8>> {
     let [check, severity, problem, remedy] = ["disk", "warning", "full", "add a node"].map(String::from);
-    let findings = Findings { advice: vec![Advice { check, severity, problem, remedy }], untrusted: vec![3] };
+    let findings =
+        Findings { advice: vec![Advice { check, severity, problem, remedy }], untrusted: vec![3], is_silent: false };
     vec![encoded(&Question::Checks), encoded(&findings)]
 }
 

@@ -68,6 +68,9 @@ pub(crate) const LOST_VOTERS: Exclusion = Exclusion("excused: a change of the ca
 pub(crate) const NO_COPY_LEFT: Exclusion = Exclusion("excused: faults wiped every copy of a write");
 /// Voters with old disks may decide on an epoch a second time. All nodes must still end with one topology (docs/membership.md).
 pub(crate) const FORGOTTEN_DECISION: Exclusion = Exclusion("excused: old disks decided an epoch again");
+/// Two undeclared old disks that are cut off from their witnesses are a second majority. A register may fall back if they have
+/// a version of it, or if it is written meanwhile (docs/linearizable.md, "Limits").
+pub(crate) const SPLIT_REGISTER: Exclusion = Exclusion("excused: a register beside two unnoticed old disks");
 /// The search for an order of a register's requests gives up, and tries the first half of them (docs/checking.md).
 pub(crate) const UNDECIDED: Exclusion = Exclusion("excused: half of an undecided history");
 /// A mixed run, or one in which members or releases change, ends before a fault that it has drawn was possible

@@ -117,6 +117,11 @@ impl Edition {
         self.topology > topology.epoch()
     }
 
+    /// Whether its proposer knew this topology, or a later one.
+    pub fn has_followed(&self, topology: &Topology) -> bool {
+        self.topology >= topology.epoch()
+    }
+
     /// The names whose values may differ from those of an earlier edition. `None` if this one does not reach back so far.
     pub fn changed_since(&self, earlier: &Self) -> Option<Vec<&str>> {
         let reaches_back =

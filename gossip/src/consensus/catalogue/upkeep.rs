@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId};
+use rondo_simulation::mutant;
 
 use super::edition::Draft;
 use super::{Catalogue, Request, Situation};
@@ -14,7 +16,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// A voter that has accepted an edition waits this long for the decision. Then it brings one about, so that an
 /// unconfirmed edit does not take effect much later. A node that does not vote waits as long (G14).
 const STALLED_MAX: Duration = Duration::from_secs(3);
-/// A voter whose disk lacks votes says so after this time. By then every ballot that could count those votes has ended.
+/// A voter whose disk lacks votes says so after this time. Until then, the others may still decide without it.
 const LOST_VOTES_AFTER: Duration = Duration::from_secs(6);
 
 /// The timers.
@@ -25,6 +27,8 @@ pub(super) struct Upkeep {
     stalled: Option<(Epoch, Duration)>,
     /// The voters that have said so, and after which edition.
     without_votes: Option<(Position, BTreeSet<NodeId>)>,
+    /// The voters that are no members any more.
+    gone: BTreeSet<NodeId>,
     /// A position at which a member knows another edition. Only a further decision makes them equal (G25).
     pub(super) forked_at: Option<Position>,
 }
@@ -47,7 +51,8 @@ impl Catalogue {
     fn has_lost_most_votes(&self) -> bool {
         let voters = self.known().voters();
         self.upkeep.without_votes.as_ref().is_some_and(|(after, unable)| {
-            let able = voters.iter().copied().filter(|voter| !unable.contains(voter));
+            let able =
+                voters.iter().copied().filter(|voter| !unable.contains(voter) && !self.upkeep.gone.contains(voter));
             *after == self.known().position() && !is_majority(&able.collect(), voters)
         })
     }
@@ -63,6 +68,13 @@ impl Catalogue {
         }
     }
 
+    fn note_gone_voters(&mut self, situation: &Situation<'_>) {
+        let is_known = !self.known().is_ahead_of(situation.topology) && !mutant("counts on voters that have gone");
+        let is_gone =
+            |voter: &NodeId| is_known && situation.topology.member(*voter).is_none_or(|it| it.role == Role::Lost);
+        self.upkeep.gone = self.known().voters().iter().copied().filter(is_gone).collect();
+    }
+
     /// Tells the node that would [recover](Self::recover).
     fn tell_lost_votes(&mut self, situation: &Situation<'_>, now: Duration) {
         let is_due = |(after, since)| after == self.known().epoch() && now >= since + LOST_VOTES_AFTER;
@@ -73,6 +85,7 @@ impl Catalogue {
     }
 
     pub(super) fn keep_up(&mut self, situation: &Situation<'_>, now: Duration) {
+        self.note_gone_voters(situation);
         let is_driver =
             driver(situation.topology.voters(), |voter| !situation.down.contains(&voter)) == Some(self.this);
         let takes_over = is_driver && !self.known().is_complete();

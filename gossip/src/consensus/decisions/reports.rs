@@ -17,7 +17,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A member that requests a change or does not vote repeats its report. After this time without one, neither is true any
 /// more.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
-/// Voters that abstain for this long are taken to lack votes. By then every ballot that could count those votes has ended.
+/// Voters that abstain for this long are taken to lack votes. Before that, they may only be waiting for reports on their disks.
 const LOST_VOTES_AFTER: Duration = Duration::from_secs(10);
 /// A request that the voters have not carried out after this time is dropped.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(60);
@@ -61,6 +61,18 @@ pub struct Report {
     pub abstains: bool,
     /// The [resize](Topology::shedding) whose rows the member has removed.
     pub shed: Option<Epoch>,
+}
+
+impl Report {
+    /// Asks the driver to keep this leaving member for its hints. The report repeats its leave as unfinished, which the drivers of
+    /// earlier releases ignore.
+    pub fn wait_for_hints(&mut self, this: NodeId) {
+        self.requested.push(RequestedChange { change: Change::Leave(this), by: String::new() });
+    }
+
+    fn waits_for_hints(&self, sender: NodeId) -> bool {
+        self.requested.iter().any(|requested| requested.change == Change::Leave(sender))
+    }
 }
 
 /// The reports that this node sends, and those that it has received as the driver.
@@ -219,7 +231,9 @@ impl Reports {
         let requested_by: BTreeSet<&str> = requested.iter().map(|requested| requested.by.as_str()).collect();
         let requested_by: Vec<&str> = requested_by.into_iter().collect();
         let requested_by = requested_by.join(", ").chars().take(REQUESTED_BY_CHARS_MAX).collect();
+        let with_hints = self.received.iter().filter(|(node, (report, _))| report.waits_for_hints(**node));
         Facts {
+            with_hints: with_hints.map(|(node, _)| *node).collect(),
             changes: requested.into_iter().map(|requested| requested.change).collect(),
             requested_by,
             down,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_gossip::decisions::{Decided, Decisions, Outcome, RecoveryId};
+use rondo_gossip::decisions::{Answer, Decided, Decisions, Outcome, RecoveryId, Request};
 use rondo_ring::NodeId;
 
 use crate::decisions::cluster::Cluster;
@@ -115,4 +115,16 @@ fn a_recovery_makes_nodes_with_old_disks_vote() {
     cluster.recover(1, [1, 2, 3, 4, 5], 77).run();
     assert!(cluster.nodes.values().all(Decisions::votes));
     assert!(cluster.decides(1));
+}
+
+#[test]
+fn a_ballot_ends_when_its_proposer_agrees_to_a_recovery() {
+    let mut cluster = of_five([1, 2, 3]);
+    let known = cluster.known(1).clone();
+    cluster.node(1).propose(known.successor(known.voters.clone(), 1));
+    let recovery = RecoveryId { count: 1, random: 77 };
+    assert_eq!(cluster.node(1).handle(Request::Recover { after: known.position(), recovery }), Answer::Accepted);
+    cluster.run();
+    assert_eq!(cluster.outcome(1), Outcome::NoMajority, "the recovery would replace this decision");
+    assert!(cluster.decides(1), "a recovery that was abandoned stops nothing");
 }

@@ -12,6 +12,7 @@ pub(crate) mod replicas;
 pub(crate) mod ring;
 pub(crate) mod staleness;
 pub(crate) mod transfers;
+pub(crate) mod way_out;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::admin::upgrade;
 use crate::routes::cluster::advice::add_advice;
+use crate::routes::cluster::way_out::WayOut;
 use crate::routes::kv::absence;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
@@ -40,7 +42,7 @@ const DELAYS_MAX: usize = 10;
 enum Health {
     /// Every partition has all its owners.
     Healthy,
-    /// A partition lacks an owner, or a bucket has an N above the number of members.
+    /// A partition lacks an owner, or a bucket has an N above the number of members, or too few owners for its own R and W.
     Degraded,
     /// A partition is below its quorum. Owners that wait for a refill do not count.
     Unavailable,
@@ -80,9 +82,11 @@ pub(crate) fn checked(
     let set = service.buckets().all();
     let buckets = || set.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
     let named = || buckets().filter(|(name, _)| is_shown(name));
+    let of_buckets = quorum_check::check(service, &view, &findings, &is_shown);
+    let at_best = if of_buckets.is_empty() { Health::Healthy } else { Health::Degraded };
     let health = match quorum_check::do_defaults_fail(service, &view, &findings) {
         true => Health::Unavailable,
-        false => health(partitions, &view, buckets().map(|(_, bucket)| bucket)),
+        false => health(partitions, &view, buckets().map(|(_, bucket)| bucket)).max(at_best),
     };
     let mut cluster = Cluster {
         cluster_id: format!("{:032x}", service.cluster_id().ok_or_else(|| state.not_ready())?),
@@ -105,8 +109,13 @@ pub(crate) fn checked(
         partitions,
         members: members(&service.members(), &view, is_failing),
     };
-    let of_buckets = quorum_check::check(service, &view, &findings, &is_shown);
-    add_advice(&mut cluster, of_buckets.into_iter().chain(findings.values().flat_map(|found| found.advice.clone())));
+    let way_out = WayOut::of(&view, &service.buckets().in_force(), &findings);
+    add_advice(
+        &mut cluster,
+        &names_of_down(&view),
+        way_out,
+        of_buckets.into_iter().chain(findings.values().flat_map(|found| found.advice.clone())),
+    );
     // These members have given their own advice.
     let waiting = findings.iter().filter(|(_, found)| health == Health::Unavailable && !found.untrusted.is_empty());
     let waiting = waiting.filter_map(|(node, _)| present(&view, *node));
@@ -168,6 +177,12 @@ fn reaping_delays(status: &ReapingStatus, view: &View) -> Vec<String> {
         })
     });
     shown.take(DELAYS_MAX).collect()
+}
+
+/// Includes members that have died before they could tell their addresses, which the list of members lacks.
+fn names_of_down(view: &View) -> Vec<&str> {
+    let down = view.topology().members().iter().filter(|it| it.role != Role::Lost && !is_serving(view, it.id));
+    BTreeSet::from_iter(down.map(|member| member.name.as_str())).into_iter().collect()
 }
 
 fn voters(view: &View) -> Vec<String> {

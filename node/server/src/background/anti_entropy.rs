@@ -399,12 +399,14 @@ impl AntiEntropy {
             Question::Compare { in_sync, .. } => Some(in_sync),
             _ => None,
         };
+        let is_forgotten = matches!(question, Question::Keep(_)) && view.topology().is_stranger(from);
+        let sender = if is_forgotten { Sender::Forgotten } else { Sender::Any };
         let answer = match self.on_disk(view, from, move |pair| reply_installed(pair, installed, question)).await {
             Reply::Answer(Answer::StableContexts(all)) if mutant("tells nothing") => {
                 Answer::StableContexts(vec![Default::default(); all.len()])
             }
             Reply::Answer(answer) => answer,
-            Reply::Merge(rows) => merged(self.merge_offered(rows).await.is_some()),
+            Reply::Merge(rows) => merged(self.merge_offered(rows, sender).await.is_some()),
             Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
             Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,
             Reply::CompleteRound(peer, partitions) => merged(self.complete_round(peer, partitions).await),

@@ -23,6 +23,8 @@ pub(crate) enum Sender {
     Any,
     /// The owner from which this node copies the rows, because it lacks some.
     Source,
+    /// A member that the cluster has forgotten (G26). No leader can ask it, so its registers are taken as they are.
+    Forgotten,
 }
 
 /// The result of merging rows.
@@ -75,6 +77,11 @@ async fn merge_together(
     merged.await.ok().flatten()
 }
 
+/// The counter of a register's version, and 0 for any other object.
+fn register_counter(envelope: &Bytes) -> u64 {
+    Object::decode(envelope).map_or(0, |object| object.context.highest(ActorId::REGISTER))
+}
+
 /// Reports once: that all merges succeeded, or that one failed.
 struct Countdown {
     left: AtomicUsize,
@@ -88,7 +95,10 @@ impl Countdown {
         let one = self.clone();
         let done = Box::new(move |result: Result<(), EngineError>| one.count(result.is_ok()));
         let merge = |key: &Key| match sender {
-            Sender::Any => store.merge(key, object, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done)),
+            Sender::Forgotten if register_counter(object) > 0 => store.merge_copy(key, object, durability, done),
+            Sender::Any | Sender::Forgotten => {
+                store.merge(key, object, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
+            }
             Sender::Source => store.merge_copy(key, object, durability, done),
         };
         let Ok(key) = Key::from_row(row) else { return self.count(false) };
@@ -100,8 +110,7 @@ impl Countdown {
             // If the object was not replaced, the copy that is under way brings it.
             Err(StoreError::Late) => self.count(true),
             Err(StoreError::Undecided) => {
-                let counter = Object::decode(object).map_or(0, |object| object.context.highest(ActorId::REGISTER));
-                self.undecided.lock().push((key, counter));
+                self.undecided.lock().push((key, register_counter(object)));
                 self.count(true);
             }
             Err(_) => self.count(false),

@@ -10,7 +10,7 @@ use rondo_gossip::Message;
 use rondo_gossip::catalogue::{Answer, Base, Catalogue, Edit, Edited, Edition, Entries, Request, Situation, Writes};
 use rondo_gossip::decisions::{self, AcceptorState, Decided};
 use rondo_ring::topology::Role;
-use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId};
+use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, Topology};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::EarlierWrites;
 use tokio::sync::oneshot;
@@ -92,6 +92,11 @@ impl CatalogueChain {
         !self.machine.is_fetching() && self.in_force().map(Edition::epoch) == Some(self.machine.state().known.epoch())
     }
 
+    /// Whether the edition in force has its voters from this topology, or from a later one.
+    pub(super) fn has_followed(&self, topology: &Topology) -> bool {
+        self.in_force().is_some_and(|edition| edition.has_followed(topology))
+    }
+
     /// What the latest edition lacks of the entries in force (G25).
     fn amendments(&self) -> Amendments {
         let Some(durable) = self.writes.durable.as_ref().filter(|_| self.is_complete()) else {
@@ -161,7 +166,7 @@ impl Member {
 
     /// Proposes what is due, sends requests, and stores what was learnt. Must be called often.
     pub(super) fn tick_catalogue(&mut self) {
-        let topology = self.chain.decisions.known();
+        let (topology, is_forgotten) = (self.chain.decisions.known(), self.is_forgotten());
         let has_edits = self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.has_edits());
         let members = topology.members().iter().map(|member| member.id).filter(|_| has_edits);
         let silent = members.filter(|&member| self.liveness(member) != Liveness::Up).collect();
@@ -171,7 +176,7 @@ impl Member {
         situation.down.extend((self.task.now() < catalogue.writes.paused_until).then_some(self.task.this.id));
         // Members that were given up may have gone on by themselves. Their branch does not count.
         let is_member = topology.member(self.task.this.id).is_some_and(|member| member.role != Role::Lost);
-        if self.serving && is_member && !catalogue.machine.state().known.is_ahead_of(topology) {
+        if self.serving && (is_member || is_forgotten) && !catalogue.machine.state().known.is_ahead_of(topology) {
             catalogue.propose_amendments(self.task.now());
         }
         let requests = catalogue.machine.tick(&situation, self.task.now());

@@ -91,10 +91,16 @@ impl Member {
         self.chain.next_step = now + STEP;
         self.chain.note_down(&down, now);
         self.chain.note_reached(is_reached, now);
-        self.chain.fit_table(self.task.buckets.n_max(), now);
+        let knows_buckets = self.chain.knows_buckets(self.catalogue.as_ref(), now);
+        if knows_buckets || self.catalogue.is_none() {
+            self.chain.fit_table(self.task.buckets.n_max(), now);
+        }
         let installed = self.chain.installation.installed;
         let (mut report, late) = self.chain.reports.report(&topology, installed, complete, now);
         (report.abstains, report.shed) = (!self.chain.decisions.votes(), self.task.transfers.shed());
+        if self.stays_for_hints() {
+            report.wait_for_hints(self.task.this.id);
+        }
         for requested in late {
             note_dropped(&self.task.history, &topology, &requested, &self.task.buckets.in_force());
         }
@@ -112,7 +118,7 @@ impl Member {
             for voter in voters.filter(|voter| topology.member(**voter).is_some_and(|m| m.role == Role::Leaving)) {
                 facts.installed.remove(voter);
             }
-            if self.chain.knows_buckets(now) {
+            if knows_buckets {
                 facts.factors = self.task.buckets.wanted(self.chain.decisions.known());
             }
         } else if let Some(driver) = driver

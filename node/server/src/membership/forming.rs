@@ -82,6 +82,7 @@ impl Forming {
             departure: Default::default(),
             end: None,
             states: HashMap::new(),
+            unheard_since: HashMap::new(),
             members_unsaved: false,
             next_save: Duration::ZERO,
             next_invitation: Duration::ZERO,

@@ -1,6 +1,8 @@
 //! The end of a membership. A node that was asked to leave gives back what it has, and then ends. A node that was removed
 //! while it was away begins again as a new one. So does one that left across a restart, once it has delivered its hints.
+//! A node that voters with old disks have forgotten also hands over its rows first, because no one has copied them (G26).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_ring::Topology;
@@ -16,8 +18,8 @@ use super::member::Member;
 pub(super) struct Departure {
     /// This process was asked to leave.
     is_asked: bool,
-    /// The last role in which this process has seen its node. `None` if an earlier process has seen the membership end.
-    last_role: Option<Role>,
+    /// The last topology in which this process has seen its node. `None` if an earlier process has seen the membership end.
+    last_named_in: Option<Arc<Topology>>,
     /// The mark in the data directory is being written.
     is_marking: bool,
     next_attempt: Duration,
@@ -40,15 +42,46 @@ impl Member {
     /// Whether the cluster has given this node up with its data.
     pub(super) fn is_given_up(&self) -> bool {
         let member = self.topology().member(self.task.this.id);
-        !self.departure.is_asked && member.is_none_or(|member| member.role == Role::Lost)
+        !self.departure.is_asked && member.is_none_or(|member| member.role == Role::Lost) && !self.is_forgotten()
+    }
+
+    /// Whether the cluster continues a history in which this node has never joined.
+    pub(super) fn is_forgotten(&self) -> bool {
+        let has_forgotten = |earlier| self.topology().has_forgotten(self.task.this.id, earlier);
+        self.departure.last_named_in.as_deref().is_some_and(has_forgotten) && !mutant("gives up forgotten members")
+    }
+
+    /// Whether the voters must not let this leaving member go yet. Once no read asks it, it takes no further hint, so the
+    /// answer does not change back under the same topology.
+    pub(super) fn stays_for_hints(&self) -> bool {
+        let is_done = || self.close_hints() && self.has_no_hints();
+        self.is_leaving() && !is_done() && !mutant("releases leavers with hints")
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.topology().member(self.task.this.id).is_some_and(|member| member.role == Role::Leaving)
+    }
+
+    /// Lets the store refuse hints if this node is about to go, and take them otherwise. Returns whether it refuses them.
+    fn close_hints(&self) -> bool {
+        let (topology, this) = (self.topology(), self.task.this.id);
+        let has_handed_over = self.is_leaving() && topology.places_of(this).all(|(_, place)| place.is_none());
+        let is_closed = has_handed_over || self.departure.is_asked && topology.member(this).is_none();
+        self.task.store.hints().set_closed(is_closed);
+        is_closed
+    }
+
+    fn has_no_hints(&self) -> bool {
+        self.task.store.hints().targets().is_some_and(|targets| targets.is_empty())
     }
 
     /// Whether this node's hints are given up with it. Those of a node that was leaving are not, even if an earlier process
     /// was asked to leave: they can be the only copies of acknowledged writes.
     pub(super) fn are_hints_given_up(&self) -> bool {
-        let role = self.topology().member(self.task.this.id).map(|member| member.role);
-        let has_left = role.or(self.departure.last_role).is_none_or(|role| role == Role::Leaving);
-        self.is_given_up() && (!has_left || mutant("forgets a leave in a restart"))
+        let mut topologies = [self.topology()].into_iter().chain(&self.departure.last_named_in);
+        let member = topologies.find_map(|topology| topology.member(self.task.this.id));
+        let has_left = member.is_none_or(|member| member.role == Role::Leaving);
+        self.is_given_up() && !has_left
     }
 
     /// Ends this process once it is no member any more and has nothing that others need. Must be called often.
@@ -56,7 +89,10 @@ impl Member {
         let this = self.task.this.id;
         let topology = &self.chain.in_force;
         let role = topology.member(this).map(|member| member.role);
-        self.departure.last_role = role.or(self.departure.last_role);
+        if role.is_some() {
+            self.departure.last_named_in = Some(topology.clone());
+        }
+        self.close_hints();
         if !self.chain.is_informed(this, now) {
             return;
         }
@@ -91,7 +127,6 @@ impl Member {
 
     fn has_given_everything(&self, topology: &Topology) -> bool {
         (self.is_given_up() || self.task.transfers.has_left(topology.epoch()))
-            && (self.are_hints_given_up()
-                || self.task.store.hints().targets().is_some_and(|targets| targets.is_empty()))
+            && (self.are_hints_given_up() || self.has_no_hints())
     }
 }

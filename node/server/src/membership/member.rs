@@ -8,7 +8,7 @@ use rondo_gossip::bootstrap::Request;
 use rondo_gossip::{Founding, Gossip, Message, NodeInfo};
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, Liveness, NodeId, View};
-use rondo_simulation::reached;
+use rondo_simulation::{mutant, reached};
 use rondo_storage::store::{Start, StartHistory, WallClock};
 use tokio::sync::oneshot;
 
@@ -29,6 +29,8 @@ use crate::time::SystemClock;
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two invitations to absent members.
 const INVITATION_INTERVAL: Duration = Duration::from_millis(500);
+/// A member whose record has not arrived after this time is down. It may have died just after its admission.
+const FIRST_RECORD_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Member {
     pub(super) task: Task,
@@ -50,6 +52,8 @@ pub(super) struct Member {
     pub(super) end: Option<ProcessEnd>,
     /// As last published.
     pub(super) states: HashMap<NodeId, Liveness>,
+    /// Since when each member has been without a record.
+    pub(super) unheard_since: HashMap<NodeId, Duration>,
     /// Whether the members' records have changed since they were last written.
     pub(super) members_unsaved: bool,
     pub(super) next_save: Duration,
@@ -216,10 +220,12 @@ impl Member {
 
     /// Publishes a new view if something has changed. An unchanged view is kept, because a new one has a cost.
     pub(super) fn publish_view(&mut self) {
+        let overdue = self.members_without_records();
         let (gossip, topology) = (&self.gossip, self.topology());
-        // A new member is neither down nor back before its first record.
+        // A new member is neither down nor back before its first record is due.
         let known = topology.members().iter().map(|member| member.id).filter(|id| gossip.members().info(*id).is_some());
-        let states: HashMap<_, _> = known.map(|id| (id, self.liveness(id))).collect();
+        let states: HashMap<_, _> =
+            known.map(|id| (id, self.liveness(id))).chain(overdue.into_iter().map(|id| (id, Liveness::Down))).collect();
         let published = self.task.published.load();
         let unchanged = states == self.states
             && published.view.is_some() == self.serving
@@ -233,6 +239,15 @@ impl Member {
             self.states = states;
             self.publish();
         }
+    }
+
+    /// The members whose first record is overdue.
+    fn members_without_records(&mut self) -> Vec<NodeId> {
+        let (now, members) = (self.now(), self.topology().members().iter().filter(|member| member.role != Role::Lost));
+        let unheard = members.map(|member| member.id).filter(|id| self.gossip.members().info(*id).is_none());
+        self.unheard_since = unheard.map(|id| (id, self.unheard_since.get(&id).copied().unwrap_or(now))).collect();
+        let is_overdue = |since: Duration| now >= since + FIRST_RECORD_MAX && !mutant("awaits first records");
+        self.unheard_since.iter().filter(|(_, since)| is_overdue(**since)).map(|(id, _)| *id).collect()
     }
 
     /// The other members that may not know the address of this node.
@@ -259,7 +274,8 @@ impl Member {
             installed: self.chain.installation.installed,
             is_given_up: self.is_given_up(),
             are_hints_given_up: self.are_hints_given_up(),
-            lacks_votes: self.chain.decisions.state().lacks_votes,
+            lacks_votes: self.chain.decisions.state().lacks_votes
+                || self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.state().lacks_votes),
             upgrade: self.upgrade_status(),
             end: self.end.clone(),
         });

@@ -45,10 +45,10 @@ const CATALOGUE_MAX: Duration = Duration::from_secs(5);
 /// time. It receives no partition before, because writes need it from then on.
 const REACHED_MAX: Duration = Duration::from_secs(10);
 
-/// The table becomes narrower only after this time. Until then, this node may learn of a bucket that needs its width.
+/// The table becomes narrower only after this time. That moves partitions, and a bucket may soon need the width again.
 const NARROW_AFTER: Duration = Duration::from_secs(60);
 
-/// A node resizes no bucket before it has served for this time. It may have missed changes of their properties.
+/// Without a catalogue, a node resizes no bucket before it has served for this time. It may have missed changes.
 const RESIZE_AFTER: Duration = Duration::from_secs(3);
 
 /// The latest topology that this node knows, and its votes on the next one.
@@ -89,6 +89,8 @@ pub(super) struct TopologyChain {
     conflict: Option<Conflict>,
     /// The recovery under way.
     recovery: Option<(Recovery, RecoveryReply)>,
+    /// The recovery that the catalogue has yet to follow.
+    recovered: Option<(Recovery, RecoveryReply)>,
 }
 
 impl TopologyChain {
@@ -116,6 +118,7 @@ impl TopologyChain {
             pause: Duration::ZERO,
             conflict: None,
             recovery: None,
+            recovered: None,
         }
     }
 
@@ -154,9 +157,13 @@ impl TopologyChain {
         has_asked && catalogue.is_up_to_date() || has_waited(CATALOGUE_MAX)
     }
 
-    /// Whether gossip has had the time to tell this node the present properties of the buckets.
-    pub(super) fn knows_buckets(&self, now: Duration) -> bool {
-        self.able_since.is_some_and(|able| now >= able + RESIZE_AFTER)
+    /// Whether this node has the properties of the buckets that were decided before its start. A registry has no epoch that
+    /// would show it, so gossip gets some time.
+    pub(super) fn knows_buckets(&self, catalogue: Option<&CatalogueChain>, now: Duration) -> bool {
+        match catalogue.filter(|catalogue| catalogue.is_complete()) {
+            Some(catalogue) => catalogue.machine.has_caught_up(&self.in_force) && catalogue.is_up_to_date(),
+            None => self.able_since.is_some_and(|able| now >= able + RESIZE_AFTER),
+        }
     }
 
     /// Begins to report once the others reach this node.
@@ -272,6 +279,7 @@ impl Member {
         self.tick_installation();
         self.install_topology();
         self.tick_departure(now);
+        self.report_recovery();
         self.send_decision_requests();
     }
 
@@ -359,13 +367,24 @@ impl Member {
         self.send_decision_requests();
     }
 
-    /// Reports the end of a recovery, once its result is durable here.
+    /// Takes the end of a recovery of the topology, once its result is durable here.
     fn end_recovery(&mut self, recovery: Recovery, outcome: Outcome<Topology>, reply: RecoveryReply) {
-        self.once_durable::<Votes>(|_, written| {
-            if written.is_ok() {
-                let _ = reply.send(outcome.of_recovery(recovery));
-            }
+        self.once_durable::<Votes>(|member, written| match (written, outcome.of_recovery(recovery)) {
+            (Ok(()), Ok(recovery)) => member.chain.recovered = Some((recovery, reply)),
+            (Ok(()), Err(refused)) => drop(reply.send(Err(refused))),
+            (Err(_), _) => {}
         });
+    }
+
+    /// Answers the operator once the catalogue has recovered too (G23). Until then, all survivors have to stay up.
+    fn report_recovery(&mut self) {
+        let is_whole = |(recovery, _): &mut (Recovery, _)| {
+            self.catalogue.as_ref().is_none_or(|catalogue| catalogue.has_followed(&recovery.topology))
+        };
+        if let Some((recovery, reply)) = self.chain.recovered.take_if(is_whole) {
+            // The operator may be gone.
+            let _ = reply.send(Ok(recovery));
+        }
     }
 }
 

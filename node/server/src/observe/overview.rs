@@ -197,6 +197,8 @@ impl Reporter {
         match decode(question) {
             Some(Question::Report) => encode(&self.report()),
             Some(Question::History) => encode(&self.history.lock().steps()),
+            // A node that is starting has not judged its disk yet. With an answer it would count as a sound owner.
+            Some(Question::Checks) if self.view().is_none() => Vec::new(),
             Some(Question::Checks) => encode(&self.findings()),
             Some(Question::Copy(row)) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),

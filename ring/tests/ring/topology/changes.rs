@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rondo_ring::topology::{Change, Facts, Role};
-use rondo_ring::{NodeId, Topology, TopologyMember};
+use rondo_ring::{ClusterVersion, NodeId, Topology, TopologyMember};
 
 use super::{all_done, cluster, member, settle};
 use crate::common::{n, node, partitions, q};
@@ -161,4 +161,24 @@ fn a_plan_says_what_each_node_gets_and_gives() {
     assert_eq!(plan.nodes.iter().map(|plan| plan.receives).sum::<usize>(), share);
     assert!(start.plan(&[Change::Leave(node(9))]).is_err());
     assert!(start.plan(&[]).unwrap().nodes.iter().all(|plan| plan.receives + plan.gives == 0));
+}
+
+#[test]
+fn a_removed_member_is_never_taken_for_a_forgotten_one() {
+    let changed = |topology: &Topology, change, down| settle(after(topology, &[change], &[down])).pop().unwrap();
+    let join = |topology: &Topology, number| changed(topology, Change::Join(member(number, "here")), number);
+    let remove = |topology: &Topology, number| changed(topology, Change::Remove(node(number)), number);
+    let before_upgrade = cluster(4, 8);
+    let mut start = remove(&before_upgrade, 3);
+    start.set_cluster_version(ClusterVersion::FORMER_MEMBERS);
+    assert!(!start.has_forgotten(node(3), &before_upgrade));
+
+    let joined = join(&start, 4);
+    assert!(join(&start, 5).has_forgotten(node(4), &joined), "that is another history");
+    let mut later = remove(&joined, 4);
+    for number in 5..75 {
+        assert!(!later.has_forgotten(node(4), &joined));
+        later = remove(&join(&later, number), number);
+    }
+    assert_eq!(later.former_members().len(), 64);
 }

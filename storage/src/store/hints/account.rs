@@ -19,6 +19,8 @@ pub(in crate::store) struct HintAccount {
     ledger: Mutex<Ledger>,
     /// True if the ledger matches the stored hints.
     is_certain: AtomicBool,
+    /// True if no hint is admitted. It is read while the ledger is locked.
+    pub(super) is_closed: AtomicBool,
     /// The pause after the hints could not be counted.
     backoff: Mutex<Backoff>,
     pub(in crate::store) counters: HintCounters,
@@ -45,7 +47,8 @@ impl HintAccount {
             tracing::error!(%error, "some hints for other nodes cannot be read: they are counted again later");
         }
         let (ledger, counters) = (Mutex::new(ledger), HintCounters::default());
-        Self { bytes_max, ledger, is_certain: AtomicBool::new(counted.is_ok()), backoff: Mutex::default(), counters }
+        let (is_certain, is_closed) = (AtomicBool::new(counted.is_ok()), AtomicBool::new(false));
+        Self { bytes_max, ledger, is_certain, is_closed, backoff: Mutex::default(), counters }
     }
 
     /// Returns true if the ledger includes all hints.
@@ -88,7 +91,7 @@ impl HintAccount {
         let bytes = |entry: &Option<HintEntry>| entry.map_or(0, |entry| entry.bytes);
         let more = bytes(&change.adds).saturating_sub(bytes(&change.removes));
         let mut ledger = self.ledger.lock();
-        if more > 0 && ledger.bytes() + more > self.bytes_max {
+        if more > 0 && ledger.bytes() + more > self.bytes_max || self.is_closed.load(Ordering::SeqCst) {
             add_one(&self.counters.refused);
             return Err(StoreError::HintsFull);
         }

@@ -45,6 +45,8 @@ struct Entry {
     acknowledged: u64,
     /// The last number that had been sent when faults destroyed disks, and the highest one that the other disks had then.
     at_loss: Option<(u64, u64)>,
+    /// Whether it is a register on which two unnoticed old disks may have decided.
+    is_split: bool,
 }
 
 fn path(key: &Key) -> String {
@@ -52,7 +54,7 @@ fn path(key: &Key) -> String {
 }
 
 fn get(key: &Key) -> HttpRequest {
-    request("GET", path(key), "")
+    request("GET", path(key) + "?siblings=json", "")
 }
 
 fn put(key: &Key, number: u64) -> HttpRequest {
@@ -72,10 +74,10 @@ fn key_in(bucket: &str, name: &str) -> Key {
     Key::new(bucket, name).expect("a valid key")
 }
 
-/// Describes a response unless it is a success, which includes siblings and a missing key.
+/// Describes a response unless it is a success, which includes a missing key.
 fn failure(key: &Key, response: Option<&HttpResponse>) -> Option<String> {
     let shown = response.map(|response| (response.status, &response.body));
-    (!matches!(shown, Some((..=300 | 404, _)))).then(|| format!("{}: {shown:?}", path(key)))
+    (!matches!(shown, Some((..300 | 404, _)))).then(|| format!("{}: {shown:?}", path(key)))
 }
 
 impl World {
@@ -89,12 +91,14 @@ impl World {
         let has_mode = self.process(node).service.bucket(LATE).is_linearizable();
         let bucket = [EVENTUAL, LINEARIZABLE, LATE][self.random.index(2 + usize::from(has_mode))];
         let key = key_in(bucket, &format!("k{}", self.now.as_secs() + self.random.below(6)));
+        let is_split = bucket != EVENTUAL && self.have_old_disks_lost_their_witnesses();
         let entry = self.ledger.keys.entry(key.clone()).or_default();
         // A write without an acknowledgement may take effect after the next one.
         if entry.sent > entry.acknowledged {
             return;
         }
         entry.sent += 1;
+        entry.is_split |= is_split;
         let number = entry.sent;
         self.send_http(node, put(&key, number), move |world, HttpResponse { status, .. }| {
             world.trace.event(world.now, node, "wrote", status.into(), || format!("{} {number}: {status}", path(&key)));
@@ -108,8 +112,8 @@ impl World {
     /// Makes [`LATE`] a bucket of documents, and writes the keys that the ledger has there.
     pub(crate) fn store_documents(&mut self, node: usize) {
         let change = request("PUT", format!("/v1/buckets/{LATE}"), json!({ "conflict": "merge" }));
-        self.send_http(node, change, move |world, _| {
-            for key in world.ledger.keys.keys().filter(|key| key.bucket() == LATE) {
+        self.send_http(node, change, move |world, changed| {
+            for key in world.ledger.keys.keys().filter(|key| changed.status == 200 && key.bucket() == LATE) {
                 world.send_http(node, put(key, 0), |world, response| {
                     world.history.add("documents stored", (response.status < 300).into());
                 });
@@ -119,7 +123,10 @@ impl World {
 
     /// Notes what the disks still have after a loss. No system could keep more.
     pub(crate) fn note_destroyed_writes(&mut self) {
+        let are_unnoticed = self.have_old_disks_lost_their_witnesses();
         for (key, entry) in &mut self.ledger.keys {
+            let is_on_old_disk = self.nodes.iter().any(|node| node.is_restored && number_on_disk(node, key) > 0);
+            entry.is_split |= are_unnoticed && key.bucket() != EVENTUAL && is_on_old_disk;
             let left = self.nodes.iter().filter(|node| node.presence != Presence::Gone);
             entry.at_loss = Some((entry.sent, left.map(|node| number_on_disk(node, key)).max().unwrap_or(0)));
         }
@@ -144,7 +151,7 @@ impl World {
         for ((key, entry), response) in keys.iter().zip(reads) {
             self.violated(USABLE, failure(key, response.as_ref()));
             let found = response.map_or(0, |response| highest_number(&response.body));
-            if found >= entry.acknowledged {
+            if found >= entry.acknowledged || exclusions::SPLIT_REGISTER.applies_if(entry.is_split) {
                 continue;
             }
             let was_destroyed = entry.at_loss.is_some_and(|(sent, left)| entry.acknowledged <= sent && found >= left);

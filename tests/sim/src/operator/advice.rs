@@ -89,10 +89,12 @@ impl World {
         }
     }
 
-    /// The machine of the member that the status lists under this name.
+    /// The machine of the member with this name. The id in the status tells it from its namesakes.
     fn machine(&self, status: &Status, name: &str) -> Option<usize> {
-        let member = status.0["members"].as_array()?.iter().find(|member| member["name"] == name)?;
-        Some(self.index_of(member["id"].as_str()?.parse().ok()?))
+        match status.0["members"].as_array()?.iter().find(|member| member["name"] == name) {
+            Some(member) => Some(self.index_of(member["id"].as_str()?.parse().ok()?)),
+            None => self.nodes.iter().position(|node| node.name == name),
+        }
     }
 
     /// Whether no node is starting, or waits for its admission.

@@ -89,7 +89,9 @@ pub(crate) fn draw(seed: u64, random: &mut Random, nodes: usize) -> Vec<Step> {
     let nth = |number: u64| Incident::DRAWN[(number % Incident::DRAWN.len() as u64) as usize];
     let mut incidents = vec![nth(seed), nth(seed / Incident::DRAWN.len() as u64)];
     if random.chance(750) {
-        incidents.insert(random.index(3), nth(random.bits()));
+        // Losses leave the most to repair, so they get a second chance.
+        let third = Some(nth(random.bits())).filter(|third| third.destroys()).unwrap_or_else(|| nth(random.bits()));
+        incidents.insert(random.index(3), third);
     }
     let step = |incident| {
         let most_ms = [0, 300, 1_000, 3_000, 12_000][random.index(5)];

@@ -11,7 +11,7 @@ use rondo_ring::{ClusterVersion, Random};
 use crate::clients::ledger::{EVENTUAL, LINEARIZABLE};
 use crate::history::At;
 use crate::plan::faults::{Fault, FaultPlan, Rates};
-use crate::plan::incidents;
+use crate::plan::incidents::{self, Incident};
 use crate::plan::members::{MemberChange, MemberPlan};
 use crate::plan::setup::{BucketPlan, Setup};
 
@@ -427,6 +427,9 @@ fn any_bucket(random: &mut Random, name: &'static str, factors: RangeInclusive<u
 pub fn advice(seed: u64) -> Setup {
     let mut random = Random::new(seed ^ 0x00ad_71ce);
     let nodes = [3, 3, 4, 4, 5][random.index(5)];
+    let incidents = incidents::draw(seed, &mut random, nodes);
+    // A cluster of three refuses a leave.
+    let nodes = if incidents.iter().any(|step| step.incident == Incident::Leave) { nodes.max(4) } else { nodes };
     let registers = BucketPlan { is_linearizable: true, ..BucketPlan::new(LINEARIZABLE, 3, 0) };
     Setup {
         kind: "advice",
@@ -437,10 +440,9 @@ pub fn advice(seed: u64) -> Setup {
         clients: 0,
         clock_error: Duration::from_millis(100),
         plan: FaultPlan::default(),
-        incidents: incidents::draw(seed, &mut random, nodes),
+        incidents,
         members: MemberPlan { slow_pages: [0, 500][random.index(2)], ..MemberPlan::default() },
         heals_at: millis(&mut random, 1_000, 30_000),
-        rests_within: Duration::from_secs(150),
         ..fixed(seed)
     }
 }

@@ -17,6 +17,8 @@ pub const WAY_OUT: &str = "the advice leads to a healthy cluster";
 /// Name of the invariant about `health` and the verdict.
 pub const HONEST: &str = "the status promises no request that must fail";
 
+/// The time that the operator has after the end of a partition.
+const PATIENCE: Duration = Duration::from_secs(150);
 /// Pause between two looks at the status.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// A node reuses the findings of the others for half a second, so its status is at most this old.
@@ -49,7 +51,7 @@ impl World {
 
     /// Follows the advice until there is none. The error is the last trouble that the operator has seen.
     async fn operate(&mut self) -> Result<(), String> {
-        let (ends, mut troubled_at) = (self.now + self.setup.heals_at + self.setup.rests_within, self.now);
+        let (ends, mut troubled_at) = (self.now + self.setup.heals_at + PATIENCE, self.now);
         loop {
             match self.look().await {
                 Err(trouble) if self.now >= ends => return Err(trouble),

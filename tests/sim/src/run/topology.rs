@@ -10,7 +10,7 @@ use rondo_storage::engine::Engine;
 use rondo_storage::engine::Keyspace;
 
 use crate::exclusions;
-use crate::invariants::{moves, ownership, successors};
+use crate::invariants::{hints, moves, ownership, successors};
 use crate::plan::setup::{BucketPlan, factor};
 use crate::world::World;
 use crate::world::process::{Node, Presence, Process};
@@ -24,6 +24,7 @@ impl World {
             {
                 self.history.count(if n.after < n.before { "resizes down" } else { "resizes up" });
             }
+            self.check_released(&before, topology);
             self.check_version(topology);
             self.history.count("topologies decided");
             self.trace.event(self.now, node, "decided", topology.epoch().0, || describe(topology));
@@ -46,6 +47,20 @@ impl World {
                 world.history.add("naps of five decisions", (world.topology().epoch().version() >= since + 5).into());
             });
         }
+    }
+
+    /// Checks that a member that has left can be switched off. An old disk may bring back hints that were delivered.
+    fn check_released(&mut self, before: &Topology, after: &Topology) {
+        let is_next = before.epoch().next_version() == Some(after.epoch());
+        let has_left = |id| after.member(id).is_none() && before.member(id).is_some_and(|it| it.role == Role::Leaving);
+        let is_judged = |node: &Node| {
+            is_next && !node.is_restored && node.removable_until.is_zero() && node.id.is_some_and(has_left)
+        };
+        let released = self.running().filter(|(node, _)| is_judged(&self.nodes[*node]));
+        let found =
+            released.filter(|(_, process)| process.store.hints().counts().iter().any(|(_, kept)| kept.count > 0));
+        let found = Vec::from_iter(found.map(|(node, _)| format!("node {node} has left with hints")));
+        self.violated(hints::NAME, found);
     }
 
     /// Returns the owners that reads of a key ask at present.

@@ -1,7 +1,9 @@
 //! Lets the incidents of a run happen, and counts which of them meet.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_host::simulated;
 use rondo_ring::topology::Role;
 use rondo_storage::engine::memory::CrashLoss;
 use serde_json::json;
@@ -11,6 +13,7 @@ use crate::plan::incidents::{Incident, Step};
 use crate::world::World;
 use crate::world::faults::HOUR_US;
 use crate::world::http::request;
+use crate::world::machine::Machine;
 use crate::world::process::Presence;
 
 /// A move that has not begun after this time waits for something.
@@ -30,13 +33,14 @@ impl World {
             }
             self.trace.event(self.now, node, "incident", incident as u64, || format!("{incident:?}"));
             self.incidents.push((incident, node));
-            self.strike(incident, node);
+            simulated::on(Arc::<Machine>::default(), || self.strike(incident, node));
             if incident.destroys() && self.has_several_losses() {
                 self.note_destroyed_writes();
                 self.forget_destroyed_changes();
             }
-            if incident.moves_partitions() {
-                self.run_until(MOVE_BEGINS_WITHIN, |world| world.topology().is_changing()).await;
+            let begins_by = self.now + MOVE_BEGINS_WITHIN;
+            while incident.moves_partitions() && !self.topology().is_changing() && self.now < begins_by {
+                self.run_for(Duration::from_millis(10)).await;
             }
             self.run_for(pause).await;
         }
@@ -45,6 +49,12 @@ impl World {
     /// Whether incidents have destroyed enough to take all copies of a write or a decision.
     pub(crate) fn has_several_losses(&self) -> bool {
         self.incidents.iter().filter(|(incident, _)| incident.destroys()).count() > 1
+    }
+
+    /// Whether several undeclared old disks are cut off from members that could tell them so.
+    pub(crate) fn have_old_disks_lost_their_witnesses(&self) -> bool {
+        !self.cuts.is_empty()
+            && self.incidents.iter().filter(|(incident, _)| *incident == Incident::OldDisk).count() > 1
     }
 
     fn can_strike(&self, incident: Incident, node: usize) -> bool {
@@ -58,7 +68,10 @@ impl World {
             Incident::Join => return true,
             _ => true,
         };
-        is_possible && self.nodes[node].is_answering(self.now) && !self.incidents.contains(&(incident, node))
+        let is_starting = incident == Incident::LostMember && self.nodes[node].process.is_some();
+        is_possible
+            && (is_starting || self.nodes[node].is_answering(self.now))
+            && !self.incidents.contains(&(incident, node))
     }
 
     /// Whether the cluster has yet to get over an incident. A change of the catalogue lasts because the snapshots lack it.

@@ -12,11 +12,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_sim::clients::{contract, modes, registers};
+use rondo_sim::clients::{contract, ledger, modes, registers};
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, recovery, upgrades};
-use rondo_sim::{Setup, run};
+use rondo_sim::{Setup, advised, run};
 
 use crate::scenes;
 
@@ -116,15 +116,19 @@ mutants! {
     takes_over_no_revocation: "takes over no revocation", split_registries 0, catalogue::NAME;
     follows_the_earlier_clock: "follows the earlier clock", starting_clocks 0, contract::NAME;
     amends_no_catalogue: "amends no catalogue", forked_catalogue 4, catalogue::NAME;
+    counts_generations: "counts generations", forks 0, ledger::NAME;
+    gives_up_forgotten_members: "gives up forgotten members", forks 2, ledger::NAME;
+    counts_on_voters_that_have_gone: "counts on voters that have gone", forks 6, advised::WAY_OUT;
+    awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
     awaits_earlier_refills: "awaits earlier refills", two_damages 0, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 0, moves::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 3, planned::NAME;
-    forgets_a_leave_in_a_restart: "forgets a leave in a restart", restarted_leavers 33, acknowledged::NAME;
     ignores_bounds: "ignores bounds", guarded_edits 0, contract::NAME;
     passes_every_test: "passes every test", guarded_edits 0, contract::NAME;
     recalls_no_renewal: "recalls no renewal", guarded_edits 0, contract::NAME;
+    releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 0, hints::NAME;
     unites_documents: "unites documents", edits 0, contract::NAME;
     keeps_values_above_a_field: "keeps values above a field", edits 0, contract::NAME;
     replaces_unseen_fields: "replaces unseen fields", edits 0, contract::NAME;

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use rondo_model::{Bucket, Kind, Usage, Workload};
-pub(crate) use rondo_sim::kinds::{expiring, links, racing, split};
+pub(crate) use rondo_sim::kinds::{expiring, forks, links, racing, split};
 use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
 use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
 };
 use rondo_sim::{BucketPlan, Setup, kinds};
+
+pub(crate) use crate::advice::death_at_the_admission;
 
 pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

@@ -1,13 +1,14 @@
 //! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the owners of a partition.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rondo_api::admin::{LostPartitions, RecoveryLosses};
+use rondo_api::admin::RecoveryLosses;
+use rondo_api::reports::Findings;
 use rondo_coordinator::Outcome;
 use rondo_gossip::decisions::RecoverRefused;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
-use rondo_ring::{NodeId, PartitionId, ReplicationFactor, Topology};
+use rondo_ring::{NodeId, ReplicationFactor, Topology};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -16,6 +17,7 @@ use super::command::Command;
 use super::{accepted, name_of, with_names};
 use crate::problem::{Kind, Problem};
 use crate::router::json;
+use crate::routes::cluster::way_out::lost_partitions;
 use crate::routes::{Call, HandlerResult};
 
 /// Time limit for the survivors to agree. It takes them seconds.
@@ -42,12 +44,13 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     let view = state.view()?;
     let lost = lost_members(&body, &Members(&view))?;
     let (service, is_confirmed) = (state.service(), body.confirm && !is_plan);
+    let findings = service.overview().findings(&view).await;
     let recovery = match is_confirmed {
         true => in_time(service.admin().recover(lost.clone(), by)).await?,
         false => service.admin().plan_recovery(&lost),
     };
     let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
-    let losses = losses(&recovery, &lost, view.topology(), &service.buckets().in_force());
+    let losses = losses(&recovery, &lost, view.topology(), &service.buckets().in_force(), &findings);
     Ok(match is_confirmed {
         true => accepted(&RecoveryLosses { recovered: true, ..losses }),
         false => json(&losses),
@@ -75,27 +78,16 @@ fn losses(
     lost: &BTreeSet<NodeId>,
     before: &Topology,
     factors: &BTreeSet<ReplicationFactor>,
+    findings: &BTreeMap<NodeId, Findings>,
 ) -> RecoveryLosses {
-    let survives = |owner: &&NodeId| recovery.topology.member(**owner).is_some_and(|member| member.role != Role::Lost);
-    let total = before.current().partitions().get();
-    let affected = |is_too_few: fn(usize, usize) -> bool| {
-        let is_affected = |partition: &PartitionId| {
-            let mut sets = factors.iter().map(|n| recovery.topology.placement(*partition, *n).read_set());
-            sets.any(|owners| is_too_few(owners.iter().filter(survives).count(), owners.len()))
-        };
-        (0..total).map(PartitionId).filter(is_affected).count()
-    };
+    let survives = |owner| recovery.topology.member(owner).is_some_and(|member| member.role != Role::Lost);
     let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
     RecoveryLosses {
         change: "recover".into(),
         recovered: false,
         lost: lost.iter().map(|id| name_of(*id, before)).collect(),
         survivors: survivors.map(|member| member.name.clone()).collect(),
-        partitions: LostPartitions {
-            total,
-            without_survivor: affected(|left, _| left == 0),
-            without_quorum: affected(|left, owners| 2 * left < owners),
-        },
+        partitions: lost_partitions(&recovery.topology, factors, findings, survives),
     }
 }
 
@@ -113,6 +105,7 @@ mod tests {
     use super::super::tests::{shown, view};
     use super::*;
     use crate::request::json_body::parse_or_empty as parse;
+    use rondo_api::admin::LostPartitions;
     use serde_json::json;
 
     #[test]
@@ -130,7 +123,7 @@ mod tests {
         let body: Recover = parse(br#"{"lost":["n1","n2","n3"]}"#, "").unwrap();
         let lost = lost_members(&body, &Members(&view)).unwrap();
         let recovery = view.topology().recover(&BTreeSet::from([NodeId(4)]), 7).unwrap();
-        let losses = losses(&recovery, &lost, view.topology(), &[view.topology().n()].into());
+        let losses = losses(&recovery, &lost, view.topology(), &[view.topology().n()].into(), &BTreeMap::new());
         // n4 owns 12 of the 16 partitions, each with two of the lost members.
         let expected = json!({"change": "recover", "recovered": false, "lost": ["n1", "n2", "n3"], "survivors": ["n4"],
             "partitions": {"total": 16, "without_survivor": 4, "without_quorum": 16}});
@@ -142,7 +135,7 @@ mod tests {
         let view = view(4);
         let recovery = view.topology().recover(&[2, 3, 4].map(NodeId).into(), 7).unwrap();
         let factors = [1, 3].map(|n| ReplicationFactor::new(n).unwrap()).into();
-        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &factors).partitions;
+        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &factors, &BTreeMap::new()).partitions;
         assert_eq!(lost, LostPartitions { total: 16, without_survivor: 4, without_quorum: 4 });
     }
 

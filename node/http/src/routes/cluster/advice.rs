@@ -2,16 +2,23 @@
 
 use std::collections::BTreeSet;
 
-use rondo_api::{Advice, Check, Cluster, Member};
+use rondo_api::{Advice, Check, Cluster};
+
+use crate::routes::cluster::way_out::WayOut;
 
 /// A disk with less than this share of free space needs attention.
 const FREE_MIN: f64 = 0.1;
 
-/// Adds the verdict to what is known about the cluster, and what to do about each problem. `found` has the findings of
-/// other checks.
-pub(crate) fn add_advice(cluster: &mut Cluster, found: impl IntoIterator<Item = Advice>) {
+/// Adds the verdict to what is known about the cluster, and what to do about each problem. `down` names the members
+/// that are down, and `found` has the findings of other checks.
+pub(crate) fn add_advice(
+    cluster: &mut Cluster,
+    down: &[&str],
+    way_out: WayOut,
+    found: impl IntoIterator<Item = Advice>,
+) {
     let mut told = BTreeSet::new();
-    let all = problems(cluster).into_iter().chain(found);
+    let all = problems(cluster, down, way_out).into_iter().chain(found);
     cluster.advice = all.filter(|advice| told.insert(advice.problem.clone())).collect();
     let do_requests_fail = cluster.health == "unavailable" || cluster.advice.iter().any(Advice::is_critical);
     let verdict = match &*cluster.health {
@@ -23,19 +30,17 @@ pub(crate) fn add_advice(cluster: &mut Cluster, found: impl IntoIterator<Item = 
     cluster.verdict = verdict.into();
 }
 
-fn problems(cluster: &Cluster) -> Vec<Advice> {
+fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut) -> Vec<Advice> {
     let mut found = Vec::new();
     let mut add = |check: Check, problem: String, remedy: String| found.push(check.advice(problem, remedy));
-    let down: Vec<&str> = names(cluster, |member| member.state == "down");
-    let (is_unavailable, left) = (cluster.health == "unavailable", cluster.members.len() - down.len());
     let lost = down.join(",");
-    for name in &down {
-        let otherwise = if is_unavailable {
-            format!("If all disks of those that are down are lost for good: rondo recover --lost {lost}")
-        } else if left >= usize::from(cluster.n) {
-            format!("If it will not come back: rondo remove {name}")
-        } else {
-            "If its disk is lost, start an empty node with the same name".into()
+    for name in down {
+        let otherwise = match way_out {
+            WayOut::Recover => {
+                format!("If all disks of those that are down are lost for good: rondo recover --lost {lost}")
+            }
+            WayOut::Remove => format!("If it will not come back: rondo remove {name}"),
+            WayOut::Replace => "If its disk is lost, start an empty node with the same name".into(),
         };
         add(Check::Member, format!("{name} is down"), format!("Start it again: it gets what it missed. {otherwise}"));
     }
@@ -75,14 +80,10 @@ fn problems(cluster: &Cluster) -> Vec<Advice> {
     found
 }
 
-fn names(cluster: &Cluster, which: impl Fn(&Member) -> bool) -> Vec<&str> {
-    cluster.members.iter().filter(|member| which(member)).map(|member| &*member.name).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondo_api::{Disk, Partitions};
+    use rondo_api::{Disk, Member, Partitions};
 
     fn cluster(health: &str, state: &str) -> Cluster {
         let member = Member {
@@ -118,22 +119,23 @@ mod tests {
         }
     }
 
-    fn advised(mut cluster: Cluster, found: &[Advice]) -> String {
-        add_advice(&mut cluster, found.to_vec());
+    fn advised(mut cluster: Cluster, way_out: WayOut, found: &[Advice]) -> String {
+        let down = Vec::from_iter((cluster.members[0].state == "down").then_some("n1"));
+        add_advice(&mut cluster, &down, way_out, found.to_vec());
         let lines = cluster.advice.iter().map(|advice| format!("\n{}: {}", advice.problem, advice.remedy));
         lines.fold(cluster.verdict.clone(), |text, line| text + &line)
     }
 
     #[test]
     fn a_healthy_cluster_needs_nothing() {
-        assert_eq!(advised(cluster("healthy", "up"), &[]), "Everything is all right.");
+        assert_eq!(advised(cluster("healthy", "up"), WayOut::Remove, &[]), "Everything is all right.");
     }
 
     #[test]
     fn half_an_upgrade_is_not_all_right() {
         let mut mixed = cluster("healthy", "up");
         mixed.members.push(Member { version: "0.2.0".into(), ..mixed.members[0].clone() });
-        let text = advised(mixed, &[]);
+        let text = advised(mixed, WayOut::Remove, &[]);
         assert!(text.contains("different releases: 0.1.0, 0.2.0"), "{text}");
     }
 
@@ -143,14 +145,13 @@ mod tests {
         troubled.reaping_delays.push("n3 does not answer".into());
         troubled.members[0].disk = Disk { used_bytes: 95, available_bytes: 5 };
         let own = [Check::Disk.advice("a write failed", "Look")];
-        let text = advised(troubled, &own);
+        let text = advised(troubled, WayOut::Replace, &own);
         let same_name = "start an empty node with the same name";
         for part in ["n1 is down: Start it again", same_name, "almost full", "n3 does not answer", "a write failed"] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        let enough = Cluster { n: 0, ..cluster("degraded", "down") };
-        assert!(advised(enough, &[]).contains("rondo remove n1"));
-        let text = advised(cluster("unavailable", "down"), &[]);
+        assert!(advised(cluster("degraded", "down"), WayOut::Remove, &[]).contains("rondo remove n1"));
+        let text = advised(cluster("unavailable", "down"), WayOut::Recover, &[]);
         assert!(text.starts_with("Requests for some keys fail.") && text.contains("recover --lost n1"), "{text}");
     }
 }

@@ -69,7 +69,8 @@ fn serving<'a>(
     findings: &'a BTreeMap<NodeId, Findings>,
 ) -> BTreeMap<NodeId, &'a [u16]> {
     let members = view.topology().members().iter().map(|member| member.id);
-    let serving = members.filter(|node| is_serving(view, *node) && !service.is_failing(*node));
+    let is_silent = |node| service.is_failing(node) || findings.get(&node).is_some_and(|found| found.is_silent);
+    let serving = members.filter(|node| is_serving(view, *node) && !is_silent(*node));
     serving.map(|node| (node, findings.get(&node).map_or(&[][..], |found| &found.untrusted))).collect()
 }
 
@@ -78,11 +79,16 @@ fn serving<'a>(
 fn shortfall(view: &View, needs: Needs, serving: &BTreeMap<NodeId, &[u16]>) -> Option<(usize, &'static str)> {
     let (mut unreadable, mut unwritable) = (0, 0);
     for partition in 0..view.partitions().get() {
-        let owners = view.placement_of(PartitionId(partition), needs.n).read_set();
+        let placement = view.placement_of(PartitionId(partition), needs.n);
+        let owners = placement.read_set();
         let there = owners.iter().filter_map(|owner| serving.get(owner));
         let readers = there.clone().filter(|untrusted| untrusted.binary_search(&partition).is_err());
         unreadable += usize::from(readers.count() < needs.readers.min(owners.len()));
-        unwritable += usize::from(there.count() < needs.writers.min(owners.len()));
+        // While the partition moves, a write also needs its other owners.
+        let do_others_lack = placement.other_set().is_some_and(|others| {
+            others.iter().filter(|owner| serving.contains_key(owner)).count() < needs.writers.min(others.len() / 2 + 1)
+        });
+        unwritable += usize::from(there.count() < needs.writers.min(owners.len()) || do_others_lack);
     }
     [(unreadable, "read"), (unwritable, "written")].into_iter().find(|(count, _)| *count > 0)
 }

@@ -20,8 +20,8 @@ const SETTLING_MAX: usize = 32;
 impl AntiEntropy {
     /// Merges rows for another node. It does not wait until registers are settled: that may need the vote of the other node,
     /// which may have none before this is done.
-    pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>) -> Option<()> {
-        let merged = merge::merge_rows(&self.store, rows, Sender::Any, Durability::Fsync).await?;
+    pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Option<()> {
+        let merged = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await?;
         self.totals.keys_repaired.fetch_add(merged.changed, Ordering::Relaxed);
         if !merged.undecided.is_empty() {
             let exchange = self.clone();

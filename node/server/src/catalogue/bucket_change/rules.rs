@@ -6,6 +6,7 @@ use rondo_coordinator::{Bucket, BucketState, FieldError};
 use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_ring::{Replication, ReplicationFactor};
 use rondo_simulation::{self as simulation, mutant, reached};
+use rondo_storage::versions::Generation;
 use serde_json::{Map, Value};
 
 use super::BucketError;
@@ -148,7 +149,7 @@ impl Change {
         }
         if need == Need::NoKey && entries.are_decided() && !mutant("keeps the generation") {
             reached("changes of the mode");
-            bucket.state.generation = current.state.generation.next();
+            bucket.state.generation = next_generation(current.state.generation, &bucket);
         }
         bucket.state.fence.take_if(|_| was_fenced || need != Need::Nothing);
         let mut fields = entry_fields(&bucket);
@@ -209,6 +210,16 @@ impl Change {
         let has_entry = !fields.is_empty() || mutant("keeps the entries of reset buckets");
         writes.push((self.name.clone(), has_entry.then(|| Value::Object(fields).to_string())));
     }
+}
+
+/// The generation with which a bucket begins its new mode. The remainder by three is the mode, so two branches of the catalogue
+/// never give different modes one generation (G25). Registers rank highest, because those of an ended generation are not kept.
+fn next_generation(current: Generation, wanted: &Bucket) -> Generation {
+    if mutant("counts generations") {
+        return current.next();
+    }
+    let mode = if wanted.is_linearizable() { 2 } else { u32::from(wanted.holds_documents()) };
+    Generation((current.0 - current.0 % 3).saturating_add(3 + mode))
 }
 
 fn refused_merge(allowed: &str) -> BucketError {

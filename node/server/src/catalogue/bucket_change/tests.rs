@@ -84,7 +84,7 @@ fn concurrent_changes_of_the_mode_begin_one_generation() {
         let Ok(Step::Done(bucket)) = entries.finish(&json!({"mode": "linearizable"}), fence, content) else { panic!() };
         assert_eq!(
             (bucket.mode, bucket.state.generation, bucket.state.fence),
-            (Mode::Linearizable, Generation(1), None)
+            (Mode::Linearizable, Generation(5), None)
         );
         assert!(bucket.ttl.is_some());
     }

@@ -81,6 +81,10 @@ impl Reporter {
             let problem = format!("{this} refuses requests for lack of memory");
             Check::Memory.advice(problem, "Raise its memory limit, or lower the settings that take memory")
         }));
+        advice.extend(view.topology().member(view.this()).is_none().then(|| {
+            let remedy = "It ends once the owners have its data. Keep it running until then";
+            Check::Member.advice("the node that you have asked is no member any more", remedy)
+        }));
         advice.extend(self.troubled_keys(&this));
         advice.extend(kept_documents(&view, &this, &store));
         advice.extend(self.wrong_clock(&this));
@@ -92,6 +96,7 @@ impl Reporter {
         Findings {
             advice,
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
+            is_silent: false,
         }
     }
 
@@ -205,7 +210,7 @@ impl Overview<'_> {
         for node in expected {
             let problem = format!("{} does not answer", name_of(view, node));
             let advice = vec![Check::Member.advice(problem, "Its own checks are missing here. Ask again")];
-            found.entry(node).or_insert(Findings { advice, ..Findings::default() });
+            found.entry(node).or_insert(Findings { advice, is_silent: true, ..Findings::default() });
         }
         found
     }
