@@ -274,3 +274,14 @@ fn a_node_has_caught_up_once_it_has_the_editions_of_most_voters() {
     world.run(200);
     assert!(world.nodes[4].has_caught_up(&world.topology));
 }
+
+#[test]
+fn the_catalogue_recovers_if_most_voters_have_old_disks_or_have_gone() {
+    let mut world = World::new(1, ClusterVersion::HIGHEST);
+    world.cut = [id(3), id(4)].into();
+    let changes = world.cut.iter().copied().map(Change::Remove).collect();
+    world.topology = world.topology.advance(&Facts { changes, down: world.cut.clone(), ..Facts::default() }).unwrap();
+    world.nodes[..2].iter_mut().for_each(Catalogue::distrust_disk);
+    world.run(800);
+    world.edited(2).unwrap();
+}

@@ -63,7 +63,7 @@ pub(crate) const REAPING_WAITS: Exclusion = Exclusion("excused: reaping waits fo
 pub(crate) const FOREIGN_ROWS: Exclusion = Exclusion("excused: a node kept rows of a narrow bucket");
 /// After the loss of several disks, a change of the catalogue may be gone if no running node had it (docs/membership.md).
 pub(crate) const LOST_VOTERS: Exclusion = Exclusion("excused: a change of the catalogue that no survivor had");
-/// Several disks were wiped or put back, and no other one had the write, not even that of a lost member (docs/consistency.md,
+/// Several disks were wiped or put back, and no other owner had the write, not even a lost member (docs/consistency.md,
 /// "N, R and W").
 pub(crate) const NO_COPY_LEFT: Exclusion = Exclusion("excused: faults wiped every copy of a write");
 /// Voters with old disks may decide on an epoch a second time. All nodes must still end with one topology (docs/membership.md).

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, NodeId};
-use rondo_simulation::mutant;
 
 use super::edition::Draft;
 use super::{Catalogue, Request, Situation};
@@ -69,7 +68,7 @@ impl Catalogue {
     }
 
     fn note_gone_voters(&mut self, situation: &Situation<'_>) {
-        let is_known = !self.known().is_ahead_of(situation.topology) && !mutant("counts on voters that have gone");
+        let is_known = !self.known().is_ahead_of(situation.topology);
         let is_gone =
             |voter: &NodeId| is_known && situation.topology.member(*voter).is_none_or(|it| it.role == Role::Lost);
         self.upkeep.gone = self.known().voters().iter().copied().filter(is_gone).collect();

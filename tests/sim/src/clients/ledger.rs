@@ -43,7 +43,7 @@ pub(crate) struct Ledger {
 struct Entry {
     sent: u64,
     acknowledged: u64,
-    /// The last number that had been sent when faults destroyed disks, and the highest one that the other disks had then.
+    /// The last number that had been sent when faults destroyed disks, and the highest one that the owners had then.
     at_loss: Option<(u64, u64)>,
     /// Whether it is a register on which two unnoticed old disks may have decided.
     is_split: bool,
@@ -121,13 +121,15 @@ impl World {
         });
     }
 
-    /// Notes what the disks still have after a loss. No system could keep more.
+    /// Notes what the owners still have after a loss. The leftovers of former owners do not count: they have missed deletes.
     pub(crate) fn note_destroyed_writes(&mut self) {
         let are_unnoticed = self.have_old_disks_lost_their_witnesses();
-        for (key, entry) in &mut self.ledger.keys {
+        let owners = Vec::from_iter(self.ledger.keys.keys().map(|key| self.owners(key)));
+        for ((key, entry), owners) in self.ledger.keys.iter_mut().zip(owners) {
             let is_on_old_disk = self.nodes.iter().any(|node| node.is_restored && number_on_disk(node, key) > 0);
             entry.is_split |= are_unnoticed && key.bucket() != EVENTUAL && is_on_old_disk;
-            let left = self.nodes.iter().filter(|node| node.presence != Presence::Gone);
+            let left =
+                owners.into_iter().map(|owner| &self.nodes[owner]).filter(|node| node.presence != Presence::Gone);
             entry.at_loss = Some((entry.sent, left.map(|node| number_on_disk(node, key)).max().unwrap_or(0)));
         }
     }
@@ -155,7 +157,8 @@ impl World {
                 continue;
             }
             let was_destroyed = entry.at_loss.is_some_and(|(sent, left)| entry.acknowledged <= sent && found >= left);
-            let has_it = |node: &Node| number_on_disk(node, key) >= entry.acknowledged;
+            let has_it =
+                |node: &Node| node.presence == Presence::Gone && number_on_disk(node, key) >= entry.acknowledged;
             if was_destroyed && self.nodes.iter().any(has_it) {
                 // The cluster could not know that this disk would never return.
                 given_up.insert(self.topology().current().partition_of(key.token()));

@@ -118,7 +118,6 @@ mutants! {
     amends_no_catalogue: "amends no catalogue", forked_catalogue 4, catalogue::NAME;
     counts_generations: "counts generations", forks 0, ledger::NAME;
     gives_up_forgotten_members: "gives up forgotten members", forks 2, ledger::NAME;
-    counts_on_voters_that_have_gone: "counts on voters that have gone", forks 6, advised::WAY_OUT;
     awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
     awaits_earlier_refills: "awaits earlier refills", two_damages 0, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 0, moves::NAME;
