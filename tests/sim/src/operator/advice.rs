@@ -68,8 +68,7 @@ impl World {
         let is = |presence| subject.filter(|&machine| self.nodes[machine].presence == presence);
         let is_lost = |name| self.machine(status, name).is_some_and(|it| self.nodes[it].presence == Presence::Gone);
         if let Some(machine) = is(Presence::Away).filter(|_| remedy.starts_with("Start it again")) {
-            self.nodes[machine].presence = Presence::Here;
-            self.start(machine);
+            self.switch_on(machine);
             Some("advised: start")
         } else if let Some(names) = word_after(remedy, "rondo recover --lost ").filter(|it| it.split(',').all(is_lost))
         {
@@ -86,6 +85,19 @@ impl World {
             Some("advised: set the clocks")
         } else {
             None
+        }
+    }
+
+    fn switch_on(&mut self, machine: usize) {
+        self.nodes[machine].presence = Presence::Here;
+        self.start(machine);
+    }
+
+    /// Starts one machine if no member runs, because there is no status without one.
+    pub(crate) fn start_a_member_to_ask(&mut self) {
+        let off = self.nodes.iter().position(|node| node.presence == Presence::Away);
+        if let Some(machine) = off.filter(|_| self.answering().is_empty()) {
+            self.switch_on(machine);
         }
     }
 

@@ -65,6 +65,7 @@ impl World {
 
     /// Asks the nodes in any order, and follows the first one that is not content.
     async fn look(&mut self) -> Result<(), String> {
+        self.start_a_member_to_ask();
         let mut nodes = self.answering();
         self.random.shuffle(&mut nodes);
         for (turn, node) in nodes.into_iter().enumerate() {

@@ -66,7 +66,7 @@ pub(crate) struct Node {
 pub(crate) enum Presence {
     /// The node runs, or is down for a while.
     Here,
-    /// The node stays down until the end of the run. It remains a member.
+    /// The node stays down until the end of the run, or until the status advises its start. It remains a member.
     Away,
     /// The node has left, or is lost with its disk. It never returns under this id.
     Gone,
@@ -167,7 +167,9 @@ impl World {
 
     fn settings(&self, index: usize) -> Settings {
         let (node, setup) = (&self.nodes[index], &self.setup);
-        let seeds = self.nodes.iter().filter(|other| other.presence == Presence::Here).take(SEEDS_MAX);
+        let may_return = |other: &Node| other.presence == Presence::Away && !setup.incidents.is_empty();
+        let seeds =
+            self.nodes.iter().filter(|other| other.presence == Presence::Here || may_return(other)).take(SEEDS_MAX);
         let mut settings = Settings {
             name: node.name.clone(),
             zone: format!("z{}", index % setup.zones),
