@@ -14,7 +14,9 @@ use crate::catalogue::token::TokenCommand;
 use crate::connection::credentials;
 use crate::connection::tls;
 use crate::keys::add::AddArgs;
-use crate::keys::object::arguments::{DelArgs, GetArgs, PatchArgs, PutArgs};
+use crate::keys::batch::BatchArgs;
+use crate::keys::ls::LsArgs;
+use crate::keys::object::arguments::{DelArgs, GetArgs, PatchArgs, PutArgs, RenewArgs};
 use crate::keys::watch::WatchArgs;
 use crate::local::cert::CertArgs;
 use crate::local::dev::arguments::DevArgs;
@@ -86,12 +88,16 @@ pub(super) enum Command {
     Get(GetArgs),
     /// Store a value from an argument, a file or stdin
     Put(PutArgs),
-    /// Change fields of a JSON document, by a JSON Merge Patch
+    /// Change fields of a JSON document, by a JSON Merge Patch or a JSON Patch
     Patch(PatchArgs),
     /// Delete a key
     Del(DelArgs),
     /// Add to a number, and print the sum
     Add(AddArgs),
+    /// Give a value a new lifetime, counted from now
+    Renew(RenewArgs),
+    /// Carry out many reads and writes, each a line of JSON, and print a line for each
+    Batch(BatchArgs),
     /// Replace a value by what a program makes of it. Type, metadata and lifetime stay
     Update(UpdateArgs),
     /// Keep the value of a key in a file
@@ -264,47 +270,6 @@ pub(super) struct RingArgs {
     pub(super) target: Target,
 }
 
-/// `rondo ls`.
-#[derive(Clone, Debug, Args)]
-pub(super) struct LsArgs {
-    /// The bucket. BUCKET/PREFIX is the same as BUCKET PREFIX
-    pub(super) bucket: String,
-    /// List only keys with this prefix
-    pub(super) prefix: Option<String>,
-    /// Show keys that have this text after the prefix as one folder, such as /
-    #[arg(long, value_name = "TEXT")]
-    pub(super) delimiter: Option<String>,
-    /// Begin after this key
-    #[arg(long, value_name = "KEY")]
-    pub(super) after: Option<String>,
-    /// End before this key
-    #[arg(long, value_name = "KEY")]
-    pub(super) end: Option<String>,
-    /// List the last key first
-    #[arg(long)]
-    pub(super) reverse: bool,
-    /// List only keys with several concurrent versions
-    #[arg(long)]
-    pub(super) siblings: bool,
-    /// Print on stderr the id from which `rondo watch --after` goes on without a hole
-    #[arg(long, conflicts_with = "limit")]
-    pub(super) watch_id: bool,
-    /// Maximum number of keys to list
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(super) limit: Option<u64>,
-    /// Owners of each partition that must answer: a number, one, quorum, all or local-quorum
-    #[arg(long)]
-    pub(super) r: Option<String>,
-    /// strict: only the owners of a partition count
-    #[arg(long, value_name = "KIND")]
-    pub(super) quorum: Option<String>,
-    /// Deadline for each part of the listing, such as 250ms or 2s
-    #[arg(long, value_name = "DURATION")]
-    pub(super) timeout: Option<String>,
-    #[command(flatten)]
-    pub(super) target: Target,
-}
-
 /// How `rondo load` and `rondo restore` write.
 #[derive(Clone, Debug, Args)]
 pub(super) struct BulkWrite {
@@ -381,6 +346,15 @@ pub(super) struct DropArgs {
     /// Delete only keys that begin with this text
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(super) prefix: String,
+    /// Delete only keys after this one
+    #[arg(long, value_name = "KEY")]
+    pub(super) after: Option<String>,
+    /// Delete only keys before this one
+    #[arg(long, value_name = "KEY")]
+    pub(super) end: Option<String>,
+    /// Owners of each partition that must list their keys [default: at least a majority]
+    #[arg(long)]
+    pub(super) r: Option<String>,
     /// Do not ask. Needed without a terminal
     #[arg(long)]
     pub(super) yes: bool,

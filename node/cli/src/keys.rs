@@ -1,6 +1,7 @@
 //! Commands that read, write, list and watch keys.
 
 pub(crate) mod add;
+pub(crate) mod batch;
 pub(crate) mod ls;
 pub(crate) mod object;
 pub(crate) mod watch;

@@ -20,7 +20,7 @@ use arguments::{Arguments, Command};
 use bulk::{backup, dump, load, restore};
 use catalogue::{apply, bucket, token};
 use clap::{CommandFactory, FromArgMatches};
-use keys::{add, ls, object, watch};
+use keys::{add, batch, ls, object, watch};
 use local::{cert, config, dev, fork, secret, serve};
 use measure::{bench, check};
 use operate::{cluster, diag, events, hints, inspect, log, members, repair, staleness, top, transfers};
@@ -85,6 +85,8 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
         Command::Put(args) => on_one_thread(object::put(&args)),
         Command::Patch(args) => on_one_thread(object::patch(&args)),
         Command::Del(args) => on_one_thread(object::del(&args)),
+        Command::Renew(args) => on_one_thread(object::renew(&args)),
+        Command::Batch(args) => on_one_thread(batch::run(&args)),
         Command::Add(args) => on_one_thread(add::run(&args)),
         Command::Update(args) => on_one_thread(run::update::run(&args)),
         Command::Follow(args) => on_one_thread(run::follow::run(&args)),

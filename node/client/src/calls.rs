@@ -2,12 +2,14 @@
 
 mod add;
 pub(crate) mod batch;
+pub(crate) mod delete_many;
 pub(crate) mod dump;
 pub(crate) mod items;
 pub(crate) mod keys;
 pub(crate) mod listing;
 pub(crate) mod lock;
 mod operation;
+pub(crate) mod read;
 mod stored;
 mod update;
 pub(crate) mod watch;

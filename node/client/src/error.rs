@@ -163,6 +163,7 @@ impl From<Problem> for Error {
         let kind = match problem.status {
             408 | 429 | 502..=504 | 507 => ErrorKind::Unavailable,
             412 => ErrorKind::ConditionFailed,
+            _ if matches!(problem.name(), Some("out-of-bounds" | "patch-failed")) => ErrorKind::ConditionFailed,
             _ if problem.name() == Some("siblings") => ErrorKind::Conflict,
             _ => ErrorKind::Refused,
         };

@@ -20,11 +20,13 @@ mod value;
 
 pub use attempts::Attempts;
 pub use calls::batch::BatchLine;
+pub use calls::delete_many::DeleteMany;
 pub use calls::dump::{Dump, DumpLine};
 pub use calls::items::Items;
-pub use calls::keys::{Call, kinds};
+pub use calls::keys::{Call, kinds, new_key};
 pub use calls::listing::{Listed, Listing};
 pub use calls::lock::{Lock, Locking};
+pub use calls::read::Head;
 pub use calls::watch::{Event, EventKind, Watching};
 pub use client::{Builder, Client, read_token};
 pub use error::{Error, ErrorKind, Result};

@@ -7,6 +7,7 @@ pub(crate) mod cursor;
 pub(crate) mod digests;
 pub(crate) mod json_body;
 pub(crate) mod metadata;
+pub(crate) mod min_version;
 pub(crate) mod params;
 pub(crate) mod path;
 pub(crate) mod query;

@@ -21,7 +21,7 @@ use crate::auth::audit::{AuditNote, AuditedRequest};
 use crate::auth::{access, cluster, cross_origin, hosts, proxies};
 use crate::connection::unread_body::{self, RequestBody};
 use crate::problem::{Kind, Problem};
-use crate::request::{path, write_headers};
+use crate::request::{min_version, path, write_headers};
 use crate::routes::Call;
 use crate::routes::bulk::compress;
 use crate::routes::kv::objects;
@@ -157,6 +157,7 @@ impl Http {
         let client = access::check(state, &mut request, found)?;
         proxies::check_path(&request)?;
         write_headers::check(&mut request)?;
+        min_version::check(state, request.headers_mut())?;
         let route = found.route(request.uri().path())?;
         let permit = &mut state.admit(route.class, &client)?;
         let (parts, incoming) = &mut request.into_parts();

@@ -42,7 +42,7 @@ fn calls_locks_and_watches_outlast_a_paused_node() {
 }
 
 /// Passes reads on. A write is carried out, then `meanwhile` happens, and the client gets a 502.
-fn losing<'a>(node: &'a Node, meanwhile: impl Fn() + Sync + 'a) -> impl Fn(&Sent) -> Vec<u8> + Sync + 'a {
+pub(super) fn losing<'a>(node: &'a Node, meanwhile: impl Fn() + Sync + 'a) -> impl Fn(&Sent) -> Vec<u8> + Sync + 'a {
     move |sent| {
         let response = sent.forward(node);
         if sent.is_read() {
@@ -62,8 +62,8 @@ fn a_write_whose_answer_is_lost_happens_once() {
         assert_eq!(ok(only(&[url, &direct]).add("counters", "lost", 1)), 1);
         assert_eq!(ok(only(&[url, &direct]).add("documents", "lost", 1).field("/n")), 1);
         ok(only(&[url, &direct]).put("lost", "k", "1").if_absent());
-        let error = wait(only(&[url, &direct]).batch([db.add("counters", "lost", 1)])).unwrap_err();
-        assert!(error.maybe_applied(), "{error:?}");
+        let sum = ok(only(&[url, &direct]).batch([db.add("counters", "lost", 1)])).remove(0);
+        assert_eq!(sum.unwrap().json().unwrap(), Some(2));
     });
     assert_eq!(seen.iter().filter(|sent| !sent.is_read()).count(), 4);
     assert_eq!(

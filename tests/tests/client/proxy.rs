@@ -10,7 +10,7 @@ use rondo_tests::Node;
 #[derive(Clone, Debug)]
 pub(super) struct Sent {
     pub(super) head: String,
-    body: Vec<u8>,
+    pub(super) body: Vec<u8>,
 }
 
 impl Sent {
@@ -66,15 +66,18 @@ pub(super) fn with_proxy_at<T>(
     let (listener, seen) = (TcpListener::bind(address).unwrap(), Mutex::new(Vec::new()));
     let running = Running(listener.local_addr().unwrap(), Arc::default());
     let is_running = Arc::downgrade(&running.1);
+    let serve = &|mut stream: TcpStream| {
+        // A client's pool can open a connection that it does not use.
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
+        let Some(sent) = Sent::read(&stream) else { return };
+        seen.lock().unwrap().push(sent.clone());
+        let _ = stream.write_all(&answer(&sent));
+    };
     let result = std::thread::scope(|scope| {
         let running = running;
-        scope.spawn(|| {
-            for mut stream in listener.incoming().flatten().take_while(|_| is_running.strong_count() > 0) {
-                // A client's pool can open a connection that it does not use.
-                stream.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
-                let Some(sent) = Sent::read(&stream) else { continue };
-                seen.lock().unwrap().push(sent.clone());
-                let _ = stream.write_all(&answer(&sent));
+        scope.spawn(move || {
+            for stream in listener.incoming().flatten().take_while(|_| is_running.strong_count() > 0) {
+                scope.spawn(move || serve(stream));
             }
         });
         test(&format!("http://{}", running.0))

@@ -44,6 +44,16 @@ pub(crate) fn for_keys(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     Ok(connect(endpoints)?.with_timeout(RETRY_FOR).failing_fast())
 }
 
+/// The same for a call that names its deadline, so that a node may be silent for that long.
+pub(crate) fn with_deadline(endpoints: &[Endpoint], timeout: Duration) -> Result<Client, Failure> {
+    Ok(for_keys(endpoints)?.retrying_for(timeout).with_attempt_timeout(patience(endpoints, timeout)))
+}
+
+/// A client for batches. A rate limit may hold them up for any time.
+pub(crate) fn for_batches(endpoints: &[Endpoint]) -> Result<Client, Failure> {
+    Ok(for_keys(endpoints)?.retrying_for(RETRY_FOR).with_attempt_timeout(silence(endpoints)))
+}
+
 /// A client for responses that may take minutes. Only its check can tell in time that a node is frozen.
 pub(crate) fn for_streams(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     Ok(connect(endpoints)?.checking(silence(endpoints)).with_attempt_timeout(STREAM_PATIENCE))
@@ -51,6 +61,10 @@ pub(crate) fn for_streams(endpoints: &[Endpoint]) -> Result<Client, Failure> {
 
 fn silence(endpoints: &[Endpoint]) -> Duration {
     if endpoints.len() > 1 { SILENCE } else { SILENCE_ALONE }
+}
+
+fn patience(endpoints: &[Endpoint], timeout: Duration) -> Duration {
+    silence(endpoints).max(timeout.saturating_add(Duration::from_secs(1)))
 }
 
 /// Sends a request about the cluster to the first endpoint that answers and sees most members.
@@ -71,8 +85,7 @@ pub(crate) async fn call_unchecked(
     request: Request,
     timeout: Option<Duration>,
 ) -> Result<Answer, Failure> {
-    let patience = silence(endpoints).max(timeout.unwrap_or_default().saturating_add(Duration::from_secs(1)));
-    let client = connect(endpoints)?.with_attempt_timeout(patience);
+    let client = connect(endpoints)?.with_attempt_timeout(patience(endpoints, timeout.unwrap_or_default()));
     Ok(client.send_once_waiting(&request, timeout.unwrap_or(RETRY_FOR)).await?)
 }
 

@@ -5,9 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use crate::arguments::Target;
-use crate::connection::client::for_keys;
-use crate::keys::object::name::{ObjectName, one_too_many};
+use crate::connection::client::{for_keys, with_deadline};
+use crate::keys::object::arguments::{Condition, ObjectArgs};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json};
 
@@ -15,12 +14,8 @@ use crate::terminal::output::{Output, print, print_json};
 #[derive(Clone, Debug, Args)]
 #[command(override_usage = "rondo add [OPTIONS] BUCKET/KEY [AMOUNT]\n       rondo add [OPTIONS] BUCKET KEY [AMOUNT]")]
 pub(crate) struct AddArgs {
-    /// Bucket and key. Without a slash: only the bucket
-    #[arg(value_name = "BUCKET/KEY")]
-    first: String,
-    /// The key, if the first argument is only the bucket
-    #[arg(value_name = "KEY", allow_negative_numbers = true)]
-    second: Option<String>,
+    #[command(flatten)]
+    object: ObjectArgs,
     /// A whole number [default: 1]
     #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
     third: Option<String>,
@@ -36,8 +31,17 @@ pub(crate) struct AddArgs {
     /// Replicas that must acknowledge the write, in a bucket with conflict=merge
     #[arg(long)]
     w: Option<String>,
+    /// Change nothing, with exit code 6, if the sum would be lower. The bucket must be linearizable
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    min: Option<i64>,
+    /// The same if the sum would be higher
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    max: Option<i64>,
     #[command(flatten)]
-    target: Target,
+    condition: Condition,
+    /// Write only if there is no value
+    #[arg(long, conflicts_with_all = ["if_match", "if_exists"])]
+    if_none_match: bool,
 }
 
 /// The node checks the range.
@@ -47,19 +51,32 @@ fn lifetime(text: &str) -> Result<Duration, &'static str> {
 }
 
 pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
-    let (name, rest) = ObjectName::parse(&args.first, args.second.as_deref())?;
-    let amount = match (rest, args.third.as_deref()) {
-        (Some(_), Some(extra)) => return Err(one_too_many(extra, &args.first)),
-        (amount, None) | (None, amount) => amount.unwrap_or("1"),
-    };
+    let (name, amount) = args.object.name_and(args.third.as_deref())?;
+    let (amount, target) = (amount.unwrap_or("1"), &args.object.target);
     let invalid = |_| Failure::Usage(format!("the amount {amount:?} is not a whole number of 64 bits"));
     let amount: i64 = rondo_text::trim(amount).parse().map_err(invalid)?;
-    let add = for_keys(&args.target.endpoint)?.add(name.bucket, name.key, amount);
+    let client = match args.object.timeout.as_deref().and_then(rondo_text::duration) {
+        Some(timeout) => with_deadline(&target.endpoint, timeout)?,
+        None => for_keys(&target.endpoint)?,
+    };
+    let headers = args.object.headers().chain(args.condition.if_match().map(|etags| ("If-Match", etags)));
+    let add = headers.fold(client.add(name.bucket, name.key, amount), |add, (name, value)| add.header(name, value));
+    let add = args.min.into_iter().fold(add, |add, lowest| add.min(lowest));
+    let add = args.max.into_iter().fold(add, |add, highest| add.max(highest));
+    let add = if args.if_none_match { add.if_absent() } else { add };
     let add = args.ttl.into_iter().fold(add.field(args.field.as_deref().unwrap_or_default()), |add, ttl| add.ttl(ttl));
     let add = args.w.iter().fold(add, |add, w| add.w(w));
-    let sum = if args.keep_ttl { add.keep_ttl() } else { add }.await?;
-    match args.target.output {
+    let sum = if args.keep_ttl { add.keep_ttl() } else { add }.await.map_err(failure)?;
+    match target.output {
         Output::Json => print_json(&json!({"bucket": name.bucket, "key": name.key, "value": sum})),
         Output::Table => print(&sum.to_string()),
+    }
+}
+
+/// After an attempt without an answer, a refusal must not look as if nothing had changed.
+fn failure(error: rondo_client::Error) -> Failure {
+    match (error.maybe_applied(), error.into()) {
+        (true, Failure::Conflict(why)) => Failure::Unavailable(why),
+        (_, failure) => failure,
     }
 }

@@ -2,11 +2,13 @@
 
 use std::io::{IsTerminal, stdout};
 
+use clap::Args;
 use rondo_client::{Lines, Problem, Request, encoded};
 use rondo_text::{printable, printable_lines};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
-use crate::arguments::LsArgs;
+use crate::arguments::Target;
 use crate::connection::client::{for_streams, in_short, next_line};
 use crate::keys::object::name::{not_empty, one_too_many};
 use crate::terminal::failure::Failure;
@@ -16,6 +18,50 @@ use crate::terminal::output::{Output, print_bytes, say};
 const PIECE_BYTES: usize = 32 << 10;
 /// Highest limit that a request can have. Above it, the command itself stops after enough keys.
 const LIMIT_MAX: u64 = 10_000;
+
+/// `rondo ls`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LsArgs {
+    /// The bucket. BUCKET/PREFIX is the same as BUCKET PREFIX
+    bucket: String,
+    /// List only keys with this prefix
+    prefix: Option<String>,
+    /// Show keys that have this text after the prefix as one folder, such as /
+    #[arg(long, value_name = "TEXT")]
+    delimiter: Option<String>,
+    /// Begin after this key
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
+    /// End before this key
+    #[arg(long, value_name = "KEY")]
+    end: Option<String>,
+    /// List the last key first
+    #[arg(long)]
+    reverse: bool,
+    /// List only keys with several concurrent versions
+    #[arg(long)]
+    siblings: bool,
+    /// Print each key with its values, as a line of JSON like those of `rondo dump`
+    #[arg(long, conflicts_with = "watch_id")]
+    values: bool,
+    /// Print on stderr the id from which `rondo watch --after` goes on without a hole
+    #[arg(long, conflicts_with = "limit")]
+    watch_id: bool,
+    /// Maximum number of keys to list
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Owners of each partition that must answer: a number, one, quorum, all or local-quorum
+    #[arg(long)]
+    r: Option<String>,
+    /// strict: only the owners of a partition count
+    #[arg(long, value_name = "KIND")]
+    quorum: Option<String>,
+    /// Deadline for each part of the listing, such as 250ms or 2s
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
 
 /// What is printed of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +81,8 @@ struct Line {
     key: String,
     folder: Option<String>,
     watch_id: Option<String>,
-    siblings: u64,
+    /// Their number, or with `--values` a list of them.
+    siblings: Option<Box<RawValue>>,
     bytes: u64,
     modified: String,
     end: bool,
@@ -45,6 +92,7 @@ struct Line {
 pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
     let format = match args.target.output {
         Output::Json => Format::Json,
+        Output::Table if args.values => Format::Json,
         Output::Table if stdout().is_terminal() => Format::Table,
         Output::Table => Format::Keys,
     };
@@ -99,6 +147,7 @@ fn request(args: &LsArgs) -> Result<Request, Failure> {
         ("end", args.end.as_deref()),
         ("reverse", args.reverse.then_some("true")),
         ("siblings", args.siblings.then_some("true")),
+        ("values", args.values.then_some("true")),
         ("watch", args.watch_id.then_some("true")),
     ];
     let request = Request::get(format!("/v1/kv/{}", encoded(bucket)));
@@ -126,7 +175,12 @@ impl Line {
         if let Some(folder) = &self.folder {
             return row("-", "-", "-", &printable(folder));
         }
-        row(&self.bytes.to_string(), &self.siblings.to_string(), &self.modified, &printable(&self.key))
+        row(
+            &self.bytes.to_string(),
+            self.siblings.as_deref().map_or("0", RawValue::get),
+            &self.modified,
+            &printable(&self.key),
+        )
     }
 }
 

@@ -1,8 +1,9 @@
-//! `rondo get | put | patch | del`.
+//! `rondo get | put | patch | renew | del`.
 
 pub(crate) mod arguments;
 pub(crate) mod name;
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 
@@ -14,7 +15,7 @@ use rondo_client::{Answer, Request};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-use self::arguments::{DelArgs, GetArgs, ObjectArgs, PatchArgs, PutArgs};
+use self::arguments::{DelArgs, GetArgs, ObjectArgs, PatchArgs, PutArgs, RenewArgs};
 use self::name::ObjectName;
 use crate::connection::client::call_unchecked;
 use crate::operate::inspect::Version;
@@ -23,35 +24,48 @@ use crate::terminal::output::{Output, print, print_bytes, print_exact, print_jso
 
 pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
     let name = args.object.name()?;
-    let request = request(Method::GET, name, &args.object).optional("Rondo-R", args.r.as_deref());
+    let request = request(if args.head { Method::HEAD } else { Method::GET }, name, &args.object)
+        .optional("Rondo-R", args.r.as_deref())
+        .optional("If-None-Match", args.if_none_match.as_deref())
+        .flag("conflicts", args.conflicts);
     let request = request.query("sibling", args.sibling.as_deref()).query("field", args.field.as_deref());
     let answer = send(&args.object, request).await?;
     let json = args.object.target.output == Output::Json;
     match answer.status {
-        StatusCode::CONFLICT if json => {
+        StatusCode::NOT_MODIFIED => Err(Failure::Conflict(format!("{name} has not changed"))),
+        StatusCode::CONFLICT if json && !args.head => {
             print_exact(&answer.json::<Box<RawValue>>()?)?;
             Err(Failure::Conflict("the key has siblings; write with the context to resolve them".into()))
         }
         StatusCode::CONFLICT => Err(siblings(&answer)),
         StatusCode::NOT_FOUND if answer.header("Rondo-Acks").is_some() => Err(missing(name, &answer)),
+        _ if args.head => print_json(&head(name, &answer.successful()?)),
         _ if json => print_exact(&as_json(name, &answer.successful()?)),
         _ => print_bytes(&answer.successful()?.body),
     }
 }
 
 pub(crate) async fn put(args: &PutArgs) -> Result<(), Failure> {
-    let (name, value) = args.name_and_value()?;
+    let new_key = args.new_key.then(rondo_client::new_key).transpose()?;
+    let (name, value) = new_key.as_deref().map_or_else(|| args.name_and_value(), |key| args.under(key))?;
     let (value, content_type) = read(name, value, args.file.as_deref())?;
     let content_type = args.content_type.as_deref().unwrap_or(content_type);
     let request = request(Method::PUT, name, &args.object)
         .optional("Rondo-W", args.w.as_deref())
         .optional("Rondo-Ttl", args.ttl.as_deref())
-        .optional("If-Match", args.if_match.as_deref())
+        .optional("If-Match", args.condition.if_match())
         .optional("If-None-Match", args.if_none_match.as_deref());
     let with_metadata = |request: Request, (header, value): &(String, String)| request.header(header.clone(), value);
     let request = args.meta.iter().fold(request, with_metadata);
     let request = request.header("Content-Type", content_type).body(value);
-    written(name, &args.object, send(&args.object, request).await?)
+    let result = send(&args.object, request).await.and_then(|answer| written(name, &args.object, answer));
+    match (new_key.as_ref().map(|key| format!("key: {key}")), &result) {
+        (Some(line), Ok(())) if args.object.target.output == Output::Table => print(&line)?,
+        // If the outcome is unknown, the user can look the key up.
+        (Some(line), Err(_)) => say(&line),
+        _ => {}
+    }
+    result
 }
 
 pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
@@ -61,12 +75,31 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
     if patch.is_empty() {
         return Err(Failure::Usage("the patch is empty".into()));
     }
-    let mut request = request(Method::PATCH, name, &args.object)
+    if !args.json_patch && is_list_of_steps(&patch) {
+        return Err(Failure::Usage("these steps would become the new value; apply them with --json-patch".into()));
+    }
+    let media_type = if args.json_patch { "application/json-patch+json" } else { "application/merge-patch+json" };
+    let request = request(Method::PATCH, name, &args.object)
         .optional("Rondo-W", args.w.as_deref())
         .optional("Rondo-Ttl", args.ttl.as_deref())
-        .optional("If-Match", args.if_match.as_deref());
-    request.path.extend(args.keep_ttl.then_some("?keep_ttl=true"));
-    let request = request.header("Content-Type", "application/merge-patch+json").body(patch);
+        .optional("If-Match", args.condition.if_match())
+        .optional("If-None-Match", args.if_none_match.then_some("*"))
+        .flag("keep_ttl", args.keep_ttl);
+    let request = request.header("Content-Type", media_type).body(patch);
+    written(name, &args.object, send(&args.object, request).await?)
+}
+
+fn is_list_of_steps(json: &[u8]) -> bool {
+    let steps: Vec<BTreeMap<String, &RawValue>> = serde_json::from_slice(json).unwrap_or_default();
+    !steps.is_empty() && steps.iter().all(|step| step.contains_key("op") && step.contains_key("path"))
+}
+
+pub(crate) async fn renew(args: &RenewArgs) -> Result<(), Failure> {
+    let name = args.object.name()?;
+    let request = request(Method::PATCH, name, &args.object)
+        .header("Rondo-Ttl", &args.ttl)
+        .optional("Rondo-W", args.w.as_deref())
+        .optional("If-Match", args.condition.if_match());
     written(name, &args.object, send(&args.object, request).await?)
 }
 
@@ -74,15 +107,13 @@ pub(crate) async fn del(args: &DelArgs) -> Result<(), Failure> {
     let name = args.object.name()?;
     let request = request(Method::DELETE, name, &args.object)
         .optional("Rondo-W", args.w.as_deref())
-        .optional("If-Match", args.if_match.as_deref());
+        .optional("If-Match", args.condition.if_match());
     written(name, &args.object, send(&args.object, request).await?)
 }
 
 fn request(method: Method, name: ObjectName<'_>, args: &ObjectArgs) -> Request {
-    Request::object(method, name.bucket, name.key)
-        .optional("Rondo-Context", args.context.as_deref())
-        .optional("Rondo-Quorum", args.quorum.as_deref())
-        .optional("Rondo-Timeout", args.timeout.as_deref())
+    let request = Request::object(method, name.bucket, name.key);
+    args.headers().fold(request, |request, (name, value)| request.header(name.to_owned(), value))
 }
 
 async fn send(args: &ObjectArgs, request: Request) -> Result<Answer, Failure> {
@@ -176,6 +207,13 @@ fn metadata(answer: &Answer) -> Map<String, Value> {
         Some((name.to_owned(), json!(String::from_utf8_lossy(value.as_bytes()))))
     };
     answer.headers.iter().filter_map(entry).collect()
+}
+
+fn head(name: ObjectName<'_>, answer: &Answer) -> Value {
+    let mut facts = Value::Object(facts(name, answer));
+    facts["meta"] = metadata(answer).into();
+    facts["bytes"] = answer.header("Content-Length").and_then(|text| text.parse::<u64>().ok()).into();
+    facts
 }
 
 /// Returns the value in the JSON form of the API (as `value`, `text` or `base64`), with everything stored beside it.

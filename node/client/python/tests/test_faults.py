@@ -110,9 +110,9 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
         cluster.send("POST", "/v1/batch", line.encode() * 130, Idempotency_Key="crowd")
 
     def repeat(request, body):
-        key = request.headers["Idempotency-Key"]
-        assert int(request.headers["Idempotency-Age"]) > 0
-        statuses.append(cluster.send("POST", request.path + "&timeout=1s", body, "n2", Idempotency_Key=key).status)
+        marks = {name: request.headers[name] for name in ("Idempotency-Key", "Idempotency-Age")}
+        assert int(marks["Idempotency-Age"]) > 0
+        statuses.append(cluster.send("POST", request.path + "&timeout=1s", body, "n2", **marks).status)
 
     statuses = []
     crowded = proxy(502, before=forward_and_crowd_out, reads_from=cluster)

@@ -6,7 +6,7 @@ import pytest
 from cluster import Answer, Cluster
 from relay import Forward, relay
 
-from rondo import Batch, BatchFailed, Client, ConditionFailed, Entry, RondoError, Unavailable, Value
+from rondo import Batch, BatchFailed, Client, ConditionFailed, Entry, RondoError, Value
 from rondo._batch import REQUEST_BYTES_MAX, REQUEST_LINES_MAX, requests
 
 
@@ -69,10 +69,8 @@ def test_a_batch_whose_answer_is_cut_off_does_nothing_twice(
         db.put(name, "b", 9)
         return answer
 
-    with relay(cluster, cut) as url, pytest.raises(BatchFailed) as raised:
-        connect([url, cluster.url()]).batch(puts(name, "ab").add("counters", name))
-    results = raised.value.results
-    assert list(map(type, results)) == [Entry, Entry, Unavailable] and results[2].maybe_applied
+    with relay(cluster, cut) as url:
+        assert connect([url, cluster.url()]).batch(puts(name, "ab").add("counters", name))[2].value.json() == 1
     assert stored(db, name) == {"a": 0, "b": 9} and db.get("counters", name).value.json() == 1
 
 

@@ -112,7 +112,7 @@ def test_a_call_without_a_free_connection_ends(connect: type[Client], monkeypatc
 
 
 @pytest.mark.parametrize("arrives", ["before", "afterwards"])
-@pytest.mark.parametrize("step", range(6), ids=["bucket", "queue", "take", "read fence", "add fence", "confirm"])
+@pytest.mark.parametrize("step", range(5), ids=["bucket", "queue", "take", "add fence", "confirm"])
 def test_a_task_that_is_cancelled_again_and_again_frees_its_lock(
     cluster: Cluster, name: str, step: int, arrives: str
 ) -> None:

@@ -1,30 +1,77 @@
 //! An addition that counts at most once (K2).
 //!
-//! A key remembers the `Idempotency-Key` of only its last writes, so on a busy key a blind repetition can count again. The
-//! client therefore reads the key first, and gives that context with each repetition. A node then refuses one whose first
-//! attempt it may have forgotten. The read also finds a frozen node before that has the addition, which it could carry out
-//! at any later time.
+//! From cluster version 8 on, nodes keep receipts, and refuse a repetition whose first attempt they may have forgotten. An
+//! addition asks for that version, and is then repeated like any other write.
+//!
+//! A cluster below it refuses that request. The client then reads the key first, and gives that context with each
+//! repetition, so that a node can tell what it may have forgotten.
+
+use std::time::{Duration, Instant};
 
 use http::Method;
 
 use super::keys::is_absence;
 use super::keys::kinds::Add;
 use super::operation::Operation;
-use crate::{Attempts, Call, Error, ErrorKind, Request, Result};
+use crate::{Attempts, Call, Client, Error, ErrorKind, Request, Result};
 
 /// How many repetitions the nodes may leave open. They do not say whether that is because they have forgotten.
 const UNDECIDED_MAX: usize = 5;
 
+const MIN_VERSION: &str = "Rondo-Min-Version";
+/// After a refusal of that header, the client does without receipts for this long.
+const WITHOUT_RECEIPTS_FOR: Duration = Duration::from_secs(60);
+
+impl Client {
+    /// The request in a form that only a cluster with receipts carries out. `None` if that was refused a short time ago.
+    pub(super) fn with_receipts(&self, request: &Request) -> Option<Request> {
+        let may_have_them = self.shared.lacked_receipts.lock().is_none_or(|at| at.elapsed() > WITHOUT_RECEIPTS_FOR);
+        may_have_them.then(|| request.clone().header(MIN_VERSION, "8"))
+    }
+
+    /// Whether the error is the refusal of such a request. The client then remembers it.
+    pub(super) fn refuses_receipts(&self, error: &Error) -> bool {
+        let is_refused = error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some(MIN_VERSION));
+        if is_refused {
+            *self.shared.lacked_receipts.lock() = Some(Instant::now());
+        }
+        is_refused
+    }
+}
+
 impl Call<Add> {
+    /// Changes nothing and fails with [`ErrorKind::ConditionFailed`] if the sum would be lower. The bucket must be linearizable.
+    pub fn min(self, lowest: i64) -> Self {
+        self.set(|operation| operation.min = Some(lowest))
+    }
+
+    /// The same if the sum would be higher.
+    pub fn max(self, highest: i64) -> Self {
+        self.set(|operation| operation.max = Some(highest))
+    }
+
     pub(super) async fn add_once(self) -> Result<i64> {
         let operation = self.operation?;
-        let first = operation.without_value();
-        let (mut attempts, mut seen, mut undecided) = (Attempts::new(&self.client, &first), None, 0);
+        let request = operation.without_value();
+        let mut attempts = Attempts::new(&self.client, &request);
+        if let Some(request) = self.client.with_receipts(&request) {
+            match attempts.succeed(&request).await {
+                Err(error) if self.client.refuses_receipts(&error) => {}
+                answer => return answer?.json().map_err(|error| attempts.last(error, &request)),
+            }
+        }
+        Self::add_after_read(attempts, &operation).await
+    }
+
+    /// Earlier attempts have asked for receipts. If an upgrade lets one of them pass after all, it has the same
+    /// `Idempotency-Key` as the following ones.
+    async fn add_after_read(mut attempts: Attempts, operation: &Operation) -> Result<i64> {
+        let (first, mut seen, mut undecided, mut is_sent) = (operation.without_value(), None, 0, false);
         // A further read could use up what a rate limit allows, each time.
         let mut is_limited = false;
         loop {
-            if !attempts.maybe_applied() && !is_limited {
-                match read(&mut attempts, &operation).await {
+            if !(is_sent && attempts.maybe_applied() || is_limited) {
+                match read(&mut attempts, operation).await {
                     Ok(context) => seen = context,
                     Err(error) => {
                         attempts.failed(error).await?;
@@ -32,7 +79,9 @@ impl Call<Add> {
                     }
                 }
             }
-            let request = first.clone().query("repeats", seen.as_deref().filter(|_| attempts.maybe_applied()));
+            let request =
+                first.clone().query("repeats", seen.as_deref().filter(|_| is_sent && attempts.maybe_applied()));
+            is_sent = true;
             let error = match attempts.attempt(&request).await.and_then(|answer| answer.successful()?.json()) {
                 Ok(sum) => return Ok(sum),
                 Err(error) => attempts.last(error, &request),

@@ -1,23 +1,27 @@
-//! Many operations in one request. Only the lines that may still pass are repeated.
+//! Many operations in few requests. Only the lines that may still pass are repeated.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use rondo_ring::Token;
 use serde::Deserialize;
+use serde_json::json;
 
 use super::keys::is_absence;
 use super::operation::{Operation, Verb};
 use super::stored::Stored;
 use crate::error::Reach;
 use crate::http::response::problem;
-use crate::{Answer, Attempts, Call, Client, Entry, Error, ErrorKind, Request, Result};
+use crate::{Answer, Attempts, Call, Client, Entry, Error, ErrorKind, Problem, Request, Result};
 
 /// A line without effect. It keeps the place of one that is done, because a node recognises a repeated write by the
 /// `Idempotency-Key` and the number of its line.
 const DONE: &[u8] = br#"{"end":true}"#;
+const REQUEST_LINES_MAX: usize = 1_000;
+/// A longer line goes alone.
+const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// An operation of a batch. Each [`Call`] turns into one.
 #[derive(Debug)]
@@ -55,9 +59,19 @@ impl BatchLine {
         Self(Ok(Line { token: Token::of(bucket.as_bytes(), key.as_bytes()), verb, text: text.clone() }))
     }
 
+    /// Fails if a batch cannot have this line. That tells which line is at fault before any is sent.
+    pub fn checked(self) -> Result<Self> {
+        self.0.map(|line| Self(Ok(line)))
+    }
+
     pub(super) fn of(operation: Result<Operation>) -> Self {
-        let token = |of: &Operation| Token::of(of.bucket.as_bytes(), of.key.as_bytes());
-        Self(operation.map(|operation| Line { text: operation.line(), verb: operation.op, token: token(&operation) }))
+        Self(operation.and_then(|operation| {
+            if let Some(name) = operation.beyond_a_line() {
+                return Err(Error::invalid(format!("{name} works neither in a batch nor with a time of expiry")));
+            }
+            let token = Token::of(operation.bucket.as_bytes(), operation.key.as_bytes());
+            Ok(Line { text: operation.line(), verb: operation.op, token })
+        }))
     }
 }
 
@@ -71,83 +85,118 @@ impl<K> From<Call<K>> for BatchLine {
 struct Slot {
     line: Line,
     result: Result<Entry>,
+    /// The node's line from which the result is.
+    answer: Option<Bytes>,
     is_open: bool,
 }
 
 impl Client {
-    /// Carries out up to 10,000 operations with 64 MiB, and returns a result for each. It is no transaction. Operations on
-    /// the same key keep their order. The entry of a write has no values, except that of an addition, which has the sum. An
-    /// addition whose outcome is unknown is not repeated.
+    /// Carries out any number of operations, and returns a result for each. It is no transaction. Operations on the same
+    /// key keep their order. The entry of a write has no values, except that of an addition, which has the sum.
+    ///
+    /// A request has up to 1,000 operations with 4 MiB. When one runs out of time, the remaining ones are not sent.
     ///
     /// # Errors
     /// If no node has answered any line.
     pub async fn batch(&self, lines: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Result<Entry>>> {
-        let slot = |line| Slot { line, result: Ok(Entry::default()), is_open: true };
-        let mut slots = lines.into_iter().map(|line| line.into().0.map(slot)).collect::<Result<Vec<_>>>()?;
-        let (mut request, mut has_results) = (request(&slots), false);
-        let mut attempts = Attempts::new(self, &request);
-        while slots.iter().any(|slot| slot.is_open) {
-            request.body = body(&slots);
-            let answer = attempts.attempt(&request).await.and_then(Answer::successful);
-            let failure = match answer {
+        let slots = lines.into_iter().map(|line| line.into().0.map(Slot::new)).collect::<Result<_>>()?;
+        Ok(self.carry_out(slots).await?.into_iter().map(|slot| slot.result).collect())
+    }
+
+    /// Like [`batch`](Self::batch), but each result is a line of JSON as `POST /v1/batch` answers it. An operation that may
+    /// have been carried out without a clear answer has the status 503 and the `outcome` `unknown`.
+    pub async fn batch_raw(&self, lines: Vec<BatchLine>) -> Result<Vec<Bytes>> {
+        let slots = lines.into_iter().map(|line| line.0.map(Slot::new)).collect::<Result<_>>()?;
+        Ok(self.carry_out(slots).await?.into_iter().map(Slot::into_text).collect())
+    }
+
+    async fn carry_out(&self, mut slots: Vec<Slot>) -> Result<Vec<Slot>> {
+        let (mut has_results, mut failure) = (false, None);
+        for mut request in requests(&mut slots) {
+            failure = match (failure, self.exchange(&mut request, &mut has_results).await) {
+                (Some(earlier), Err(error)) => Some(error.after(Error::maybe_applied(&earlier))),
+                (earlier, result) => result.err().or(earlier),
+            };
+            // In an outage, each further request would take the whole timeout too.
+            if request.iter().any(|slot| slot.is_open) {
+                break;
+            }
+        }
+        failure.filter(|_| !has_results).map_or(Ok(slots), Err)
+    }
+
+    /// Sends one request with its repetitions. Lines stay open if no node has decided on them in time.
+    async fn exchange(&self, slots: &mut [&mut Slot], has_results: &mut bool) -> Result<()> {
+        let mut attempts = Attempts::new(self, &request(slots));
+        let has_additions = slots.iter().any(|slot| slot.line.verb == Verb::Add);
+        loop {
+            let exact = has_additions.then(|| self.with_receipts(&request(slots))).flatten();
+            let has_receipts = exact.is_some();
+            slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
+            let request = exact.unwrap_or_else(|| request(slots));
+            let failure = match attempts.attempt(&request).await.and_then(Answer::successful) {
                 Ok(answer) => {
-                    has_results = true;
-                    note_results(&mut slots, &answer.body)
+                    *has_results = true;
+                    let Some(failure) = note_results(slots, &answer.body) else { return Ok(()) };
+                    failure
                 }
+                Err(error) if has_receipts && self.refuses_receipts(&error) => continue,
                 Err(error) => {
-                    slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.note(Err(error.clone())));
-                    Some(error.of_request(request.is_write))
+                    slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.note(Err(error.clone()), None));
+                    error.of_request(request.is_write)
                 }
             };
-            let Some(failure) = failure else { break };
+            slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
+            if !slots.iter().any(|slot| slot.is_open) {
+                return Err(attempts.last(failure, &request));
+            }
             // Such a limit lets other keys through meanwhile, so it is no reason to give up.
             if failure.name() == Some("rate-limited") {
                 attempts.extend();
             }
-            let is_open = slots.iter().any(|slot| slot.is_open);
-            match if is_open { attempts.failed(failure).await } else { Err(attempts.last(failure, &request)) } {
-                Ok(()) => {}
-                Err(_) if has_results => break,
-                Err(error) => return Err(error),
-            }
+            attempts.failed(failure).await?;
         }
-        Ok(slots.into_iter().map(|slot| slot.result).collect())
     }
 }
 
-fn request(slots: &[Slot]) -> Request {
-    let mut request = Request::new(Method::POST, "/v1/batch").header("Content-Type", "application/x-ndjson");
-    request.is_write = slots.iter().any(|slot| slot.line.verb != Verb::Get);
-    request.token =
-        slots.first().map(|slot| slot.line.token).filter(|first| slots.iter().all(|s| s.line.token == *first));
-    request
+/// No request has a key twice. A node goes on after a line that it refuses, so its repetition would come after later ones.
+fn requests(slots: &mut [Slot]) -> Vec<Vec<&mut Slot>> {
+    let mut requests: Vec<(usize, Vec<&mut Slot>)> = Vec::new();
+    // The first request that may take a further line of each key, and of any key.
+    let (mut first_for, mut first) = (HashMap::new(), 0);
+    for slot in slots {
+        let (size, mut place) = (slot.line.text.len(), first.max(*first_for.get(&slot.line.token).unwrap_or(&0)));
+        while requests
+            .get(place)
+            .is_some_and(|(bytes, lines)| bytes + size > REQUEST_BYTES_MAX || lines.len() == REQUEST_LINES_MAX)
+        {
+            place += 1;
+            first = place;
+        }
+        requests.resize_with(requests.len().max(place + 1), Default::default);
+        first_for.insert(slot.line.token, place + 1);
+        requests[place].0 += size;
+        requests[place].1.push(slot);
+    }
+    requests.into_iter().map(|(_, lines)| lines).collect()
 }
 
-fn body(slots: &[Slot]) -> Bytes {
-    let lines = slots.iter().map(|slot| if slot.is_open { &slot.line.text[..] } else { DONE });
-    lines.collect::<Vec<_>>().join(&b'\n').into()
+fn request(slots: &[&mut Slot]) -> Request {
+    let lines = Vec::from_iter(slots.iter().map(|slot| if slot.is_open { &slot.line.text[..] } else { DONE }));
+    let mut request = Request::new(Method::POST, "/v1/batch").header("Content-Type", "application/x-ndjson");
+    request.is_write = slots.iter().any(|slot| slot.line.verb != Verb::Get);
+    request.token = if let [only] = slots { Some(only.line.token) } else { None };
+    request.body(lines.join(&b'\n'))
 }
 
 /// Gives the open lines their results. Returns the failure of one that stays open.
-fn note_results(slots: &mut [Slot], body: &[u8]) -> Option<Error> {
-    let mut answers = body.split(|&byte| byte == b'\n').map(|line| serde_json::from_slice::<Stored>(line).ok());
-    let mut answered = Vec::new();
-    for slot in slots.iter_mut() {
-        let answer = answers.next().flatten().and_then(result_of);
-        answered.push(answer.is_some());
-        if slot.is_open {
+fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
+    let answers = body.split(|&byte| byte == b'\n').chain(std::iter::repeat(&[][..]));
+    for (slot, answer) in slots.iter_mut().zip(answers).filter(|(slot, _)| slot.is_open) {
+        match serde_json::from_slice(answer).ok().and_then(result_of) {
+            Some(result) => slot.note(result, Some(body.slice_ref(answer))),
             // The node has ended before it could answer.
-            slot.note(
-                answer.unwrap_or_else(|| Err(Error::unanswered(Reach::Sent, "the answer to its line is missing"))),
-            );
-        }
-    }
-    // A repetition must not come after a later line of its key.
-    let mut overtaken = HashSet::new();
-    for (slot, is_answered) in slots.iter_mut().zip(answered).rev() {
-        slot.is_open &= !overtaken.contains(&slot.line.token);
-        if is_answered && slot.result.as_ref().err().is_none_or(Error::maybe_applied) {
-            overtaken.insert(slot.line.token);
+            None => slot.note(Err(Error::unanswered(Reach::Sent, "the answer to its line is missing")), None),
         }
     }
     // If one line may have been carried out, the next attempt must be marked as a repetition.
@@ -165,11 +214,40 @@ fn result_of(mut stored: Stored) -> Option<Result<Entry>> {
 }
 
 impl Slot {
-    fn note(&mut self, result: Result<Entry>) {
-        let maybe_applied = self.result.as_ref().is_err_and(Error::maybe_applied);
-        self.result = result.map_err(|error| error.of_request(self.line.verb != Verb::Get).after(maybe_applied));
-        let may_count_twice = |error: &Error| self.line.verb == Verb::Add && error.maybe_applied();
-        self.is_open = self.result.as_ref().is_err_and(|error| error.may_pass() && !may_count_twice(error));
+    fn new(line: Line) -> Self {
+        let unsent = Error::new(ErrorKind::Unavailable, "the operation was not sent, because earlier ones have failed");
+        Self { line, result: Err(unsent), answer: None, is_open: true }
+    }
+
+    fn maybe_applied(&self) -> bool {
+        self.result.as_ref().is_err_and(Error::maybe_applied)
+    }
+
+    fn note(&mut self, result: Result<Entry>, answer: Option<Bytes>) {
+        self.result = result.map_err(|error| {
+            let mut error = error.of_request(true).after(self.maybe_applied());
+            // The error may be that of a whole request, in which other lines write.
+            error.0.maybe_applied &= self.line.verb != Verb::Get;
+            error
+        });
+        (self.answer, self.is_open) = (answer, self.result.as_ref().is_err_and(Error::may_pass));
+    }
+
+    /// Gives up an addition whose repetition could count twice (K2).
+    fn guard_addition(&mut self, has_receipts: bool) {
+        self.is_open &= has_receipts || self.line.verb != Verb::Add || !self.maybe_applied();
+    }
+
+    fn into_text(self) -> Bytes {
+        let error = match self.result {
+            Err(error) if error.maybe_applied() || self.answer.is_none() => error,
+            _ => return self.answer.unwrap_or_default(),
+        };
+        let own =
+            || problem(StatusCode::SERVICE_UNAVAILABLE, Problem { detail: error.to_string(), ..Problem::default() });
+        let mut problem = error.problem().filter(|_| !error.maybe_applied()).cloned().unwrap_or_else(own);
+        problem.outcome = Some(if error.maybe_applied() { "unknown" } else { "not-applied" }.into());
+        json!({"status": problem.status, "error": problem}).to_string().into()
     }
 }
 
@@ -177,24 +255,33 @@ impl Slot {
 mod tests {
     use super::*;
 
-    /// Returns the lines that are repeated after these answers.
-    fn repeated(lines: &[(&str, &str, &str)]) -> Vec<bool> {
-        let line = |op, key| BatchLine::raw(format!(r#"{{"op":"{op}","bucket":"b","key":"{key}"}}"#)).0.unwrap();
-        let slot = |&(op, key, _)| Slot { line: line(op, key), result: Ok(Entry::default()), is_open: true };
-        let mut slots: Vec<_> = lines.iter().map(slot).collect();
-        note_results(&mut slots, lines.iter().map(|line| line.2).collect::<Vec<_>>().join("\n").as_bytes());
-        slots.iter().map(|slot| slot.is_open).collect()
+    fn slot(op: &str, key: impl ToString, bytes: usize) -> Slot {
+        let line = json!({"op": op, "bucket": "b", "key": key.to_string(), "text": "x".repeat(bytes)});
+        Slot::new(BatchLine::raw(line.to_string()).0.unwrap())
     }
 
     #[test]
     fn a_line_is_repeated_only_if_that_is_safe() {
-        let (done, refused, busy) = (r#"{"status":204}"#, r#"{"status":400}"#, r#"{"status":429}"#);
         let unknown = r#"{"status":503,"error":{"outcome":"unknown"}}"#;
-        let puts = [("put", "a", done), ("put", "b", refused), ("put", "c", unknown), ("put", "d", "")];
-        assert_eq!(repeated(&puts), [false, false, true, true]);
-        assert_eq!(repeated(&[("add", "a", busy), ("add", "b", unknown), ("add", "c", "")]), [true, false, false]);
-        assert_eq!(repeated(&[("put", "a", busy), ("put", "a", done)]), [false, false]);
-        assert_eq!(repeated(&[("put", "a", busy), ("put", "a", unknown)]), [false, true]);
-        assert_eq!(repeated(&[("put", "a", busy), ("put", "a", busy)]), [true, true]);
+        let answers = [r#"{"status":204}"#, r#"{"status":400}"#, r#"{"status":429}"#, unknown, ""];
+        let repeated = |op, has_receipts| {
+            answers.map(|answer| {
+                let mut slot = slot(op, "k", 0);
+                note_results(&mut [&mut slot], &answer.into());
+                slot.guard_addition(has_receipts);
+                slot.is_open
+            })
+        };
+        assert_eq!([repeated("put", false), repeated("add", true)], [[false, false, true, true, true]; 2]);
+        assert_eq!(repeated("add", false), [false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_request_is_limited_and_has_no_key_twice() {
+        let sizes = |mut slots: Vec<Slot>| Vec::from_iter(requests(&mut slots).iter().map(Vec::len));
+        assert_eq!(sizes("aabbca".chars().map(|key| slot("put", key, 0)).collect()), [3, 2, 1]);
+        assert_eq!(sizes((0..=REQUEST_LINES_MAX).map(|key| slot("put", key, 0)).collect()), [REQUEST_LINES_MAX, 1]);
+        let bytes = [REQUEST_BYTES_MAX, 0, 0, REQUEST_BYTES_MAX].into_iter().enumerate();
+        assert_eq!(sizes(bytes.map(|(key, bytes)| slot("put", key, bytes)).collect()), [1, 2, 1]);
     }
 }

@@ -3,12 +3,15 @@
 use bytes::Bytes;
 use serde::Deserialize;
 
+use super::stored::Stored;
 use crate::attempts::Limit;
 use crate::error::Reach;
-use crate::{Attempts, Error, ErrorKind, Lines, Listing, Problem, Request, Result};
+use crate::{Attempts, Error, ErrorKind, Lines, Listing, Problem, Request, Result, Value};
 
 /// Longest line: all versions of a key, of 4 MiB each by default.
 const LINE_BYTES_MAX: usize = 1 << 30;
+/// Highest limit that a request can have. Above it, the client itself stops after enough keys.
+const LIMIT_MAX: u64 = 10_000;
 
 /// The lines of a dump.
 pub struct Dump {
@@ -16,7 +19,8 @@ pub struct Dump {
     request: Request,
     after: Option<String>,
     lines: Option<Lines>,
-    has_ended: bool,
+    /// How many lines may still come.
+    left: u64,
 }
 
 /// A key with all that is stored under it.
@@ -26,6 +30,13 @@ pub struct DumpLine {
     pub key: String,
     /// JSON without a line break, which [`BatchLine::raw`](crate::BatchLine::raw) takes back.
     pub text: Bytes,
+}
+
+impl DumpLine {
+    /// The values of the key, byte for byte.
+    pub fn values(&self) -> Result<Vec<Value>> {
+        Ok(serde_json::from_slice::<Stored>(&self.text).map_err(Error::not_rondo)?.entry()?.values)
+    }
 }
 
 /// Only the last line has `end` or an error.
@@ -43,7 +54,7 @@ impl Listing {
         let request = self.request.flag("values", true).header("Accept", "application/x-ndjson");
         let (Limit::Within(time) | Limit::RetryFor(time)) = self.client.patience.limit;
         let attempts = Attempts::new(&self.client.retrying_for(time), &request);
-        Dump { attempts, request, after: self.after, lines: None, has_ended: false }
+        Dump { attempts, request, after: self.after, lines: None, left: self.limit }
     }
 }
 
@@ -55,17 +66,20 @@ impl Dump {
 
     /// Returns the next line, or `None` once the dump is complete.
     pub async fn next(&mut self) -> Result<Option<DumpLine>> {
-        while !self.has_ended {
+        while self.left > 0 {
             let Some(lines) = &mut self.lines else {
-                let mut lines = self.attempts.open(&self.request.clone().query("after", self.after.as_deref())).await?;
+                let limit = (self.left <= LIMIT_MAX).then(|| self.left.to_string());
+                let request = self.request.clone().query("after", self.after.as_deref());
+                let mut lines = self.attempts.open(&request.query("limit", limit.as_deref())).await?;
                 lines.bytes_max = LINE_BYTES_MAX;
                 self.lines = Some(lines);
                 continue;
             };
             match read(lines).await {
-                Ok(None) => self.has_ended = true,
+                Ok(None) => self.left = 0,
                 Ok(Some(line)) => {
                     self.attempts.progress();
+                    self.left -= 1;
                     self.after = Some(line.key.clone());
                     return Ok(Some(line));
                 }

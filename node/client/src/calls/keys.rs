@@ -5,17 +5,12 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::value::to_raw_value;
-use tokio::time::sleep;
 
-use self::kinds::{Add, Delete, Edits, Get, HasField, Patch, Put, Replaces, Stores, Writes};
+use self::kinds::{Add, Delete, Edits, Get, HasField, Patch, Put, Renew, Replaces, Stores, Writes};
 use super::operation::{Operation, Verb};
-use crate::attempts::Pauses;
-use crate::{Answer, Attempts, BatchLine, Client, Entry, Error, ErrorKind, IntoValue, Request, Result, Value, Version};
-
-/// How often a read begins again because a sibling was replaced meanwhile.
-const READS_MAX: usize = 20;
+use crate::{Attempts, BatchLine, Client, Entry, Error, IntoValue, Result, Version};
 
 /// The kinds of a [`Call`], and the groups of them that share options.
 #[allow(missing_docs, reason = "the methods of `Client` and `Call` describe them")]
@@ -37,7 +32,8 @@ pub mod kinds {
         Put: Writes, Replaces, Stores;
         Delete: Writes, Replaces;
         Patch: Writes, Replaces, Stores, Edits;
-        Add: Writes, Stores, Edits, HasField;
+        Add: Writes, Replaces, Stores, Edits, HasField;
+        Renew: Writes, Replaces;
     }
 }
 
@@ -70,17 +66,23 @@ impl Client {
     /// Sets the fields of a document that `changes` has, and removes those that are `null` there (RFC 7396). The bucket
     /// needs `conflict=merge` or `mode=linearizable`.
     pub fn patch(&self, bucket: &str, key: &str, changes: impl Serialize) -> Call<Patch> {
-        let operation =
-            to_raw_value(&changes).map_err(Error::of_value).and_then(|patch| match patch.get().starts_with('{') {
-                true => Ok(Operation { patch: Some(patch), ..Operation::default() }),
-                // Any other JSON would replace the whole document.
-                false => Err(Error::invalid("a patch is a JSON object")),
-            });
-        self.call(Verb::Patch, bucket, key, operation)
+        // Any other JSON would replace the whole document.
+        self.call(Verb::Patch, bucket, key, patching(changes, '{', "a patch is a JSON object"))
     }
 
-    /// Adds to a number in such a bucket, and returns the sum. It reads the key first, so that a repetition never counts
-    /// twice.
+    /// Applies all steps of a JSON Patch (RFC 6902) in a linearizable bucket. If a `test` fails or a path is missing, it
+    /// applies none, and fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed).
+    pub fn json_patch(&self, bucket: &str, key: &str, steps: impl Serialize) -> Call<Patch> {
+        self.call(Verb::Patch, bucket, key, patching(steps, '[', "a JSON Patch is an array"))
+    }
+
+    /// Gives a value a new lifetime, counted from now and rounded up to whole seconds. Returns `None` if the key has no
+    /// value. A batch cannot have this call.
+    pub fn renew(&self, bucket: &str, key: &str, lifetime: Duration) -> Call<Renew> {
+        self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(seconds(lifetime)), ..Operation::default() }))
+    }
+
+    /// Adds to a number, and returns the sum. The bucket needs `conflict=merge` or `mode=linearizable`.
     pub fn add(&self, bucket: &str, key: &str, amount: i64) -> Call<Add> {
         self.call(Verb::Add, bucket, key, Ok(Operation { add: Some(amount), ..Operation::default() }))
     }
@@ -95,7 +97,27 @@ impl Client {
     }
 }
 
+fn patching(patch: impl Serialize, first: char, otherwise: &str) -> Result<Operation> {
+    let patch = Some(to_raw_value(&patch).map_err(Error::of_value)?).filter(|patch| patch.get().starts_with(first));
+    Ok(Operation { patch: Some(patch.ok_or_else(|| Error::invalid(otherwise))?), ..Operation::default() })
+}
+
+fn seconds(lifetime: Duration) -> String {
+    lifetime.as_nanos().div_ceil(1_000_000_000).to_string()
+}
+
 impl<K> Call<K> {
+    /// Sets whether only the owners count, `"strict"`, or also fallbacks, `"sloppy"`. This is a [`header`](Self::header).
+    pub fn quorum(self, kind: &str) -> Self {
+        self.header("Rondo-Quorum", kind)
+    }
+
+    /// Adds any header of the API, such as `Range`, `If-Unmodified-Since` or `traceparent`. Neither a call in a batch nor
+    /// a value with a time of expiry can have one.
+    pub fn header(self, name: &str, value: &str) -> Self {
+        self.set(|operation| operation.headers.push((name.into(), value.into())))
+    }
+
     pub(super) fn set(mut self, change: impl FnOnce(&mut Operation)) -> Self {
         self.operation.iter_mut().next().map(change);
         self
@@ -111,64 +133,22 @@ impl<K> Call<K> {
     }
 }
 
-impl Call<Get> {
-    /// Sets how many owners must answer: a number, or a word such as `"all"`.
-    pub fn r(self, owners: impl Display) -> Self {
-        self.set(|operation| operation.r = Some(owners.to_string()))
+impl Call<Renew> {
+    async fn renew(self) -> Result<Option<Version>> {
+        self.write().await.map(Some).or_else(|error| if is_absence(&error) { Ok(None) } else { Err(error) })
     }
+}
 
-    /// Returns nothing older than what an earlier call on this key has seen.
-    pub fn not_before(self, seen: &impl AsRef<Version>) -> Self {
-        self.set(|operation| operation.context.clone_from(&seen.as_ref().context))
-    }
-
-    async fn read(self) -> Result<Entry> {
-        let (operation, mut pauses) = (self.operation?, Pauses::default());
-        let request = operation.without_value();
-        for _ in 0..READS_MAX {
-            let answer = self.client.send(&request).await?;
-            let values = match answer.clone().successful() {
-                Ok(answer) => Some(vec![Value::of_answer(&answer)?]),
-                Err(error) if is_absence(&error) => Some(Vec::new()),
-                Err(error) if error.kind() == ErrorKind::Conflict && operation.field.is_none() => {
-                    siblings(&self.client, &request, &answer).await?
-                }
-                Err(error) => return Err(error),
-            };
-            if let Some(values) = values {
-                return Ok(Entry { version: Version::of_answer(&answer)?, values });
-            }
-            sleep(pauses.next()).await;
-        }
-        Err(Error::new(ErrorKind::Unavailable, "the values of the key change faster than they can be read"))
-    }
+/// Makes a key that no other client has. Such keys sort by the time at which they were made, like those of
+/// `POST /v1/kv/{bucket}`. Unlike that request, a `put` under this key can be repeated.
+pub fn new_key() -> Result<String> {
+    let random = getrandom::u64().map_err(|error| Error::invalid(format!("cannot get random bytes: {error}")))?;
+    Ok(format!("{:014x}{random:016x}", jiff::Timestamp::now().as_microsecond()))
 }
 
 /// Whether a 404 is for a key without a value. That of a proxy or of a wrong path is not.
 pub(super) fn is_absence(error: &Error) -> bool {
     matches!(error.name(), Some("no-such-key" | "deleted" | "no-such-field"))
-}
-
-/// Reads each sibling, because the conflict does not have JSON byte for byte. `None` if one is gone by now.
-async fn siblings(client: &Client, request: &Request, conflict: &Answer) -> Result<Option<Vec<Value>>> {
-    /// Skips the values, which may be JSON that is too deep or too exact to be built.
-    #[derive(Deserialize)]
-    struct Named {
-        #[serde(default)]
-        etag: String,
-        #[serde(default)]
-        siblings: Vec<Named>,
-    }
-
-    let mut values = Vec::new();
-    for Named { etag, .. } in conflict.json::<Named>()?.siblings {
-        match client.send(&request.clone().query("sibling", Some(&etag))).await?.successful() {
-            Ok(answer) => values.push(Value::of_answer(&answer)?),
-            Err(error) if is_absence(&error) || error.name() == Some("no-such-version") => return Ok(None),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(Some(values))
 }
 
 impl<K: HasField> Call<K> {
@@ -191,24 +171,26 @@ impl<K: Replaces> Call<K> {
         self.set(|operation| operation.context.clone_from(&seen.as_ref().context))
     }
 
-    /// Fails with [`ErrorKind::ConditionFailed`] if the key was written since an earlier call has seen it.
+    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key was written since an earlier call has seen it.
     pub fn if_unchanged(self, seen: &impl AsRef<Version>) -> Self {
-        let etag = seen.as_ref().etag.clone();
-        self.set(|operation| (operation.if_none_match, operation.if_match) = (etag.is_none().then_some("*"), etag))
+        self.set(|operation| operation.expect(seen.as_ref().etag.clone()))
     }
-}
 
-impl Call<Put> {
-    /// Fails with [`ErrorKind::ConditionFailed`] if the key has a value.
-    pub fn if_absent(self) -> Self {
-        self.if_unchanged(&Version::default())
+    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key has no value.
+    pub fn if_exists(self) -> Self {
+        self.set(|operation| _ = operation.if_match.get_or_insert_with(|| "*".into()))
     }
 }
 
 impl<K: Stores> Call<K> {
+    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key has a value.
+    pub fn if_absent(self) -> Self {
+        self.set(|operation| operation.expect(None))
+    }
+
     /// Sets the lifetime of the value. It is rounded up to whole seconds.
     pub fn ttl(self, lifetime: Duration) -> Self {
-        self.set(|operation| operation.ttl = Some(lifetime.as_nanos().div_ceil(1_000_000_000).to_string()))
+        self.set(|operation| operation.ttl = Some(seconds(lifetime)))
     }
 }
 
@@ -237,5 +219,6 @@ awaitable! {
     Put => write -> Version,
     Delete => write -> Version,
     Patch => write -> Version,
+    Renew => renew -> Option<Version>,
     Add => add_once -> i64,
 }

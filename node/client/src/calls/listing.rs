@@ -6,7 +6,7 @@ use futures_util::{TryStreamExt, stream};
 
 use crate::{Client, Item, Items, Page, Request, Result, encoded};
 
-const PAGE_KEYS: &str = "1000";
+const PAGE_KEYS: u64 = 1_000;
 
 /// A listing. Its methods set options, and [`keys`](Self::keys) or [`pages`](Self::pages) reads it.
 #[derive(Clone, Debug)]
@@ -15,6 +15,7 @@ pub struct Listing {
     pub(super) client: Client,
     pub(super) request: Request,
     pub(super) after: Option<String>,
+    pub(super) limit: u64,
     is_reverse: bool,
 }
 
@@ -41,7 +42,7 @@ impl Client {
     /// Lists the keys of a bucket that begin with `prefix`, in byte order.
     pub fn list(&self, bucket: &str, prefix: &str) -> Listing {
         let request = Request::get(format!("/v1/kv/{}", encoded(bucket))).query("prefix", Some(prefix));
-        Listing { client: self.clone(), request, after: None, is_reverse: false }
+        Listing { client: self.clone(), request, after: None, limit: u64::MAX, is_reverse: false }
     }
 }
 
@@ -59,6 +60,11 @@ impl Listing {
     /// Ends before this key.
     pub fn end(self, key: &str) -> Self {
         self.with("end", key)
+    }
+
+    /// Ends after this number of keys and folders.
+    pub fn limit(self, count: u64) -> Self {
+        Self { limit: count, ..self }
     }
 
     /// Begins with the highest key.
@@ -83,14 +89,15 @@ impl Listing {
 
     /// Returns the pages. One can be empty although more follow.
     pub fn pages(self) -> Items<Page<'static>> {
-        let Self { client, request, after, .. } = self;
-        let request = request.query("limit", Some(PAGE_KEYS));
-        let first = request.clone().query("after", after.as_deref());
-        Items::new(stream::try_unfold((client, request, Some(first)), |(client, request, next)| async move {
-            let Some(next) = next else { return Ok(None) };
-            let page: Page<'static> = client.send(&next).await?.successful()?.json()?;
-            let next = page.next.as_deref().map(|cursor| request.clone().query("cursor", Some(cursor)));
-            Ok(Some((page, (client, request, next))))
+        let first = self.request.clone().query("after", self.after.as_deref());
+        Items::new(stream::try_unfold((self, Some(first)), |(mut rest, next)| async move {
+            let Some(next) = next.filter(|_| rest.limit > 0) else { return Ok(None) };
+            let next = next.query("limit", Some(&rest.limit.min(PAGE_KEYS).to_string()));
+            let page: Page<'static> = rest.client.send(&next).await?.successful()?.json()?;
+            let count = page.items.len() + page.folders.as_deref().map_or(0, <[_]>::len);
+            rest.limit = rest.limit.saturating_sub(count as u64);
+            let next = page.next.as_deref().map(|cursor| rest.request.clone().query("cursor", Some(cursor)));
+            Ok(Some((page, (rest, next))))
         }))
     }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::{Request, Value};
+use crate::{Entry, Request, Value};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -18,6 +18,7 @@ pub(crate) enum Verb {
     Delete,
     Patch,
     Add,
+    Renew,
 }
 
 /// The fields are those of a line.
@@ -35,8 +36,18 @@ pub(crate) struct Operation {
     pub(crate) if_none_match: Option<&'static str>,
     pub(crate) field: Option<String>,
     pub(crate) add: Option<i64>,
+    pub(crate) min: Option<i64>,
+    pub(crate) max: Option<i64>,
+    /// An object is a JSON Merge Patch, and an array a JSON Patch.
     #[serde(skip)]
     pub(crate) patch: Option<Box<RawValue>>,
+    #[serde(skip)]
+    pub(crate) headers: Vec<(String, String)>,
+    #[serde(skip)]
+    pub(crate) wants_conflicts: bool,
+    /// What a read returns if the key has not changed.
+    #[serde(skip)]
+    pub(crate) known: Option<Entry>,
     #[serde(skip)]
     pub(crate) value: Option<Value>,
     /// Whether a value without a time of expiry stays for good, whatever lifetime its bucket has.
@@ -45,6 +56,12 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
+    /// Makes it a condition that the key has this ETag, or no value. The node refuses the latter beside `if_exists`.
+    pub(crate) fn expect(&mut self, etag: Option<String>) {
+        self.if_none_match = etag.is_none().then_some("*");
+        self.if_match = etag.or(self.if_match.take().filter(|any| any == "*"));
+    }
+
     /// The request, or `None` if only a line can say what to store: no header has a time of expiry.
     pub(crate) fn request(&self) -> Option<Request> {
         let request = self.without_value();
@@ -66,23 +83,41 @@ impl Operation {
             Verb::Get => Method::GET,
             Verb::Put => Method::PUT,
             Verb::Delete => Method::DELETE,
-            Verb::Patch => Method::PATCH,
+            Verb::Patch | Verb::Renew => Method::PATCH,
             Verb::Add => Method::POST,
         };
+        let quoted = |etag: &String| if etag == "*" { etag.clone() } else { format!("\"{etag}\"") };
         let request = Request::object(method, &self.bucket, &self.key)
             .query("add", self.add.map(|amount| amount.to_string()).as_deref())
+            .query("min", self.min.map(|lowest| lowest.to_string()).as_deref())
+            .query("max", self.max.map(|highest| highest.to_string()).as_deref())
+            .flag("conflicts", self.wants_conflicts)
             .query("field", self.field.as_deref())
             .flag("keep_ttl", self.keep_ttl)
             .optional("Rondo-R", self.r.as_deref())
             .optional("Rondo-W", self.w.as_deref())
             .optional("Rondo-Ttl", self.ttl.as_deref())
             .optional("Rondo-Context", self.context.as_deref())
-            .optional("If-Match", self.if_match.as_ref().map(|etag| format!("\"{etag}\"")).as_deref())
+            .optional("If-Match", self.if_match.as_ref().map(quoted).as_deref())
             .optional("If-None-Match", self.if_none_match);
+        let request = self.headers.iter().fold(request, |request, (name, text)| request.header(name.clone(), text));
+        let media_type =
+            if self.is_json_patch() { "application/json-patch+json" } else { "application/merge-patch+json" };
         match &self.patch {
-            Some(patch) => request.header("Content-Type", "application/merge-patch+json").body(patch.to_string()),
+            Some(patch) => request.header("Content-Type", media_type).body(patch.to_string()),
             None => request,
         }
+    }
+
+    /// Names what a line cannot say of this operation, if there is anything.
+    pub(crate) fn beyond_a_line(&self) -> Option<&str> {
+        let options = [
+            (self.op == Verb::Renew, "renew"),
+            (self.wants_conflicts, "conflicts"),
+            (self.known.is_some(), "if_changed"),
+        ];
+        let header = self.headers.first().map(|(name, _)| &**name);
+        options.into_iter().find_map(|(is_set, name)| is_set.then_some(name)).or(header)
     }
 
     /// The line, without the fields that are not set. Nodes of earlier releases do not know all of them.
@@ -103,10 +138,18 @@ impl Operation {
         if let Some(form) = data.map(ValueForm::Base64).or(self.patch.as_deref().map(ValueForm::Json)) {
             line.pop();
             line.push(b',');
+            let member = line.len();
             form.push(&mut line);
+            if self.is_json_patch() {
+                line.splice(member..member + br#""value""#.len(), *br#""json_patch""#);
+            }
             line.push(b'}');
         }
         line.into()
+    }
+
+    fn is_json_patch(&self) -> bool {
+        self.patch.as_ref().is_some_and(|patch| patch.get().starts_with('['))
     }
 
     fn has_expiry(&self, value: &Value) -> bool {

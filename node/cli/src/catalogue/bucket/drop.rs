@@ -64,14 +64,19 @@ async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failu
 }
 
 fn described(args: &DropArgs) -> String {
-    match args.prefix.as_str() {
+    let keys = match args.prefix.as_str() {
         "" => format!("all keys of the bucket {}", args.bucket),
         prefix => format!("the keys of the bucket {} that begin with {prefix:?}", args.bucket),
-    }
+    };
+    let bounds = [("after", &args.after), ("before", &args.end)];
+    keys + &String::from_iter(bounds.iter().filter_map(|(word, key)| Some(format!(" {word} {:?}", key.as_ref()?))))
 }
 
 fn request(args: &DropArgs) -> Request {
     Request::new(Method::DELETE, format!("/v1/kv/{}?prefix={}", encoded(&args.bucket), encoded(&args.prefix)))
+        .query("after", args.after.as_deref())
+        .query("end", args.end.as_deref())
+        .optional("Rondo-R", args.r.as_deref())
         .optional("Rondo-W", args.w.as_deref())
 }
 

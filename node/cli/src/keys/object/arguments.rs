@@ -14,7 +14,7 @@ const NAMING: &str = "If the first argument contains a slash, it is BUCKET/KEY: 
                       key.\nOtherwise it is the bucket, and the second argument is the key.\n\
                       With --bucket, the first argument is the whole key.";
 
-/// Arguments that `get`, `put` and `del` share.
+/// Arguments that the commands on one key share.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = format!("{NAMING}\n\n{EXIT_CODES}"))]
 pub(crate) struct ObjectArgs {
@@ -36,8 +36,22 @@ pub(crate) struct ObjectArgs {
     /// Deadline of the request, such as 250ms or 2s
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
+    /// Send a further header of the API, such as "Range: bytes=0-99". May be repeated
+    #[arg(long, value_name = "NAME: VALUE", value_parser = header)]
+    header: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) target: Target,
+}
+
+/// What a write expects of the present value.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Condition {
+    /// Write only if the current value has this ETag; "*": only if there is a value
+    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    if_match: Option<String>,
+    /// Write only if there is a value
+    #[arg(long, conflicts_with = "if_match")]
+    if_exists: bool,
 }
 
 /// `rondo get`.
@@ -55,6 +69,15 @@ pub(crate) struct GetArgs {
     /// Return only this field of a JSON value, such as /items/tea
     #[arg(long, value_name = "POINTER", conflicts_with = "sibling")]
     pub(crate) field: Option<String>,
+    /// Return a document with the concurrent values that it does not show
+    #[arg(long, conflicts_with = "sibling")]
+    pub(crate) conflicts: bool,
+    /// Return nothing, with exit code 6, if the value still has this ETag
+    #[arg(long, value_name = "ETAG", value_parser = etags)]
+    pub(crate) if_none_match: Option<String>,
+    /// Print as JSON what is stored with the value, and its size, but not the value
+    #[arg(long)]
+    pub(crate) head: bool,
 }
 
 /// `rondo put`.
@@ -66,6 +89,9 @@ pub(crate) struct PutArgs {
     /// The value. If it is "-" or missing, it is read from stdin
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     third: Option<String>,
+    /// Make a key that no other client has, and print it. The first argument is then only the bucket
+    #[arg(long, conflicts_with_all = ["bucket", "third"])]
+    pub(crate) new_key: bool,
     /// Read the value from a file
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
@@ -81,12 +107,11 @@ pub(crate) struct PutArgs {
     /// Lifetime of the value, in seconds or with a unit: 90s, 15m, 1h, 7d [default: the bucket's]
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: Option<String>,
-    /// Write only if the current value has this ETag; "*": only if there is a value
-    #[arg(long, value_name = "ETAG", value_parser = etags)]
-    pub(crate) if_match: Option<String>,
+    #[command(flatten)]
+    pub(crate) condition: Condition,
     /// Write only if there is no value
     #[arg(long, value_name = "*", num_args = 0..=1, require_equals = true, default_missing_value = "*")]
-    #[arg(value_parser = ["*"], hide_possible_values = true, conflicts_with = "if_match")]
+    #[arg(value_parser = ["*"], hide_possible_values = true, conflicts_with_all = ["if_match", "if_exists"])]
     pub(crate) if_none_match: Option<String>,
 }
 
@@ -108,9 +133,14 @@ pub(crate) struct PatchArgs {
     /// Give --ttl only to a new key
     #[arg(long)]
     pub(crate) keep_ttl: bool,
-    /// Write only if the current value has this ETag; "*": only if there is a value
-    #[arg(long, value_name = "ETAG", value_parser = etags)]
-    pub(crate) if_match: Option<String>,
+    #[command(flatten)]
+    pub(crate) condition: Condition,
+    /// Write only if there is no value
+    #[arg(long, conflicts_with_all = ["if_match", "if_exists"])]
+    pub(crate) if_none_match: bool,
+    /// The JSON is a list of steps (RFC 6902), of which all or none are applied. The bucket must be linearizable
+    #[arg(long)]
+    pub(crate) json_patch: bool,
 }
 
 /// `rondo del`.
@@ -122,12 +152,44 @@ pub(crate) struct DelArgs {
     /// Replicas that must acknowledge the delete: a number, one, quorum, all, local-quorum or each-quorum
     #[arg(long)]
     pub(crate) w: Option<String>,
-    /// Delete only if the current value has this ETag; "*": only if there is a value
-    #[arg(long, value_name = "ETAG", value_parser = etags)]
-    pub(crate) if_match: Option<String>,
+    #[command(flatten)]
+    pub(crate) condition: Condition,
+}
+
+/// `rondo renew`.
+#[derive(Clone, Debug, Args)]
+#[command(
+    override_usage = "rondo renew [OPTIONS] --ttl DURATION BUCKET/KEY\n       rondo renew [OPTIONS] --ttl DURATION BUCKET KEY"
+)]
+pub(crate) struct RenewArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) ttl: String,
+    /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
+    #[arg(long)]
+    pub(crate) w: Option<String>,
+    #[command(flatten)]
+    pub(crate) condition: Condition,
+}
+
+impl Condition {
+    /// The value of `If-Match`.
+    pub(crate) fn if_match(&self) -> Option<&str> {
+        self.if_match.as_deref().or(self.if_exists.then_some("*"))
+    }
 }
 
 impl ObjectArgs {
+    /// The names and values of the headers that these arguments stand for.
+    pub(crate) fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let named =
+            [("Rondo-Context", &self.context), ("Rondo-Quorum", &self.quorum), ("Rondo-Timeout", &self.timeout)];
+        let named = named.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
+        named.chain(self.header.iter().map(|(name, value)| (&**name, &**value)))
+    }
+
     /// Returns the object, and the second argument unless it is a part of the name.
     fn name_and_rest(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
         let second = self.second.as_deref();
@@ -164,6 +226,15 @@ impl ObjectArgs {
 }
 
 impl PutArgs {
+    /// Returns the object and the value for `--new-key`.
+    pub(crate) fn under<'a>(&'a self, key: &'a str) -> Result<(ObjectName<'a>, Option<&'a str>), Failure> {
+        let bucket = not_empty("bucket", &self.object.first)?;
+        if bucket.contains('/') {
+            return Err(Failure::Usage(format!("{bucket:?} has a key, but --new-key takes only a bucket")));
+        }
+        Ok((ObjectName { bucket, key }, self.object.second.as_deref()))
+    }
+
     pub(crate) fn name_and_value(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
         self.object.name_and(self.third.as_deref())
     }
@@ -180,6 +251,13 @@ fn etags(given: &str) -> Result<String, String> {
         bare => Ok(format!("\"{bare}\"")),
     };
     Ok(given.split(',').map(quoted).collect::<Result<Vec<_>, _>>()?.join(", "))
+}
+
+/// Splits `NAME: VALUE`. An empty value is refused, because the nodes would take the header for absent.
+fn header(given: &str) -> Result<(String, String), &'static str> {
+    let (name, value) =
+        given.split_once(':').filter(|(_, value)| !value.trim().is_empty()).ok_or("expected NAME: VALUE")?;
+    Ok((name.trim().into(), value.trim().into()))
 }
 
 /// Splits `NAME=VALUE` at the first `=`. Returns the name of the header, and its value.

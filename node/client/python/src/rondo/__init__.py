@@ -2,11 +2,12 @@
 
 from ._async import AsyncClient
 from ._batch import Batch, BatchFailed
+from ._calls import new_key
 from ._errors import ConditionFailed, Conflict, Locked, LockLost, RondoError, Unavailable
 from ._locks import Lock
 from ._nodes import Reply
 from ._sync import Client
-from ._values import Entry, Item, KeyInfo, Page, Value, Version
+from ._values import Entry, Head, Item, KeyInfo, Page, Value, Version
 from ._watch import Event
 
 __all__ = [
@@ -18,6 +19,7 @@ __all__ = [
     "Conflict",
     "Entry",
     "Event",
+    "Head",
     "Item",
     "KeyInfo",
     "Lock",
@@ -29,4 +31,5 @@ __all__ = [
     "Unavailable",
     "Value",
     "Version",
+    "new_key",
 ]

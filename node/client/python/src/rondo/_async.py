@@ -11,12 +11,12 @@ import httpx
 
 from . import _calls as calls
 from ._batch import Batch, carry_out
-from ._calls import AddOptions, DeleteOptions, Level, PatchOptions, PutOptions, WriteOptions
+from ._calls import AddOptions, DeleteOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import AsyncPool, Pools, Use
 from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many
-from ._values import Entry, Item, Page, Version
+from ._values import Entry, Head, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
 
@@ -41,10 +41,23 @@ class AsyncClient:
             await pool.close()
 
     async def get(
-        self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, field: str = ""
+        self,
+        bucket: str,
+        key: str,
+        *,
+        r: Level = None,
+        after: Version | None = None,
+        field: str = "",
+        **options: Unpack[GetOptions],
     ) -> Entry:
         """Reads a key, or the `field` of its JSON, such as `/a/b`. With `after`, the result is not older than that version."""
-        return await self._run(calls.get(self._nodes, bucket, key, r, after, field))
+        return await self._run(calls.get(self._nodes, bucket, key, r, after, field, options))
+
+    async def head(
+        self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, **options: Unpack[RequestOptions]
+    ) -> Head:
+        """Reads what a key has, without its data."""
+        return await self._run(calls.head(self._nodes, bucket, key, r, after, options))
 
     async def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
@@ -64,8 +77,14 @@ class AsyncClient:
         """Sets fields of a JSON document, and removes those that are `None` (RFC 7396)."""
         return await self._run(calls.write(self._nodes, calls.patch(bucket, key, changes, options)))
 
+    async def json_patch(
+        self, bucket: str, key: str, steps: Sequence[Mapping[str, object]], **options: Unpack[PatchOptions]
+    ) -> Version:
+        """Applies all steps of a JSON Patch (RFC 6902) in a linearizable bucket, or none and raises `ConditionFailed`."""
+        return await self._run(calls.write(self._nodes, calls.json_patch(bucket, key, steps, options)))
+
     async def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> int:
-        """Adds to a number, or to one in a `field`, and returns the sum."""
+        """Adds to a number, or to one in a `field`, and returns the sum. Beyond `min` or `max`, raises `ConditionFailed`."""
         return await self._run(calls.add(self._nodes, bucket, key, amount, options))
 
     async def renew(

@@ -32,9 +32,10 @@ class Batch:
     def __len__(self) -> int:
         return len(self._lines)
 
-    def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None) -> Self:
+    def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, field: str = "") -> Self:
         context = None if after is None else after.context
-        return self._with(Line({"op": "get", "bucket": bucket, "key": key, "r": r, "context": context}))
+        line = {"op": "get", "bucket": bucket, "key": key, "r": r, "context": context}
+        return self._with(Line(line | {"field": field} if field else line))
 
     def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Self:
         return self._with(calls.put(bucket, key, value, options))
@@ -45,11 +46,23 @@ class Batch:
     def patch(self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]) -> Self:
         return self._with(calls.patch(bucket, key, changes, options))
 
+    def json_patch(
+        self, bucket: str, key: str, steps: Sequence[Mapping[str, object]], **options: Unpack[PatchOptions]
+    ) -> Self:
+        return self._with(calls.json_patch(bucket, key, steps, options))
+
     def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> Self:
-        line = {"op": "add", "bucket": bucket, "key": key, **calls.addition(amount, options)}
-        return self._with(Line(line | calls.condition(options)))
+        return self._with(calls.addition(bucket, key, amount, options))
+
+    def raw(self, line: Mapping[str, object]) -> Self:
+        """Takes the fields of any line of `POST /v1/batch`, such as one with `siblings`."""
+        if not all(isinstance(line.get(name), str) for name in ("op", "bucket", "key")):
+            raise ValueError("a line of a batch has op, bucket and key")
+        return self._with(Line({**line, "op": str(line["op"]).strip().lower()}))
 
     def _with(self, line: Line) -> Self:
+        if line.headers:
+            raise ValueError("a call in a batch takes neither `quorum` nor `headers`")
         self._lines.append(line)
         return self
 

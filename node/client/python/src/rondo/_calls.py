@@ -1,27 +1,52 @@
 """The calls on keys, as plans."""
 
+import base64
 import inspect
 import math
 import operator
+import secrets
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import TypedDict
+from email.utils import parsedate_to_datetime
+from typing import Any, TypedDict
 from urllib.parse import quote
 
 from ._errors import ConditionFailed, Conflict, RondoError, Unavailable
 from ._exchange import Line, exchange
-from ._lines import line_of
-from ._nodes import Attempts, Failure, Nodes, Plan, Reply, backoff, check_names, version_of
-from ._values import Entry, Value, Version
+from ._lines import from_json, line_of
+from ._nodes import (
+    MIN_VERSION,
+    RECEIPTS_VERSION,
+    Attempts,
+    Failure,
+    Headers,
+    Nodes,
+    Plan,
+    Reply,
+    backoff,
+    check_names,
+    version_of,
+)
+from ._values import Entry, Head, Value, Version
 
 Level = int | str | None
 Lifetime = int | str | timedelta | None
 META = "rondo-meta-"
 
 
-class WriteOptions(TypedDict, total=False):
+class RequestOptions(TypedDict, total=False):
+    quorum: str | None
+    headers: Mapping[str, str]
+
+
+class GetOptions(RequestOptions, total=False):
+    if_changed: Entry
+    conflicts: bool
+
+
+class WriteOptions(RequestOptions, total=False):
     if_unchanged: Version
     if_exists: bool
     w: Level
@@ -40,11 +65,21 @@ class PatchOptions(PutOptions, total=False):
     keep_ttl: bool
 
 
-class AddOptions(WriteOptions, total=False):
+class AddOptions(PatchOptions, total=False):
     field: str
-    if_absent: bool
-    ttl: Lifetime
-    keep_ttl: bool
+    min: int | None
+    max: int | None
+
+
+def new_key() -> str:
+    """Makes a key that no other client has. Such keys sort by the time at which they were made."""
+    return f"{time.time_ns() // 1000:014x}{secrets.token_hex(8)}"
+
+
+def own_headers(options: RequestOptions) -> dict[str, str]:
+    """The options that the line of a batch cannot have."""
+    headers = {name.title(): text for name, text in options.get("headers", {}).items()}
+    return headers | ({"Rondo-Quorum": quorum} if (quorum := options.get("quorum")) else {})
 
 
 def query_of(parameters: Mapping[str, object]) -> str:
@@ -78,39 +113,59 @@ def value_of(reply: Reply) -> Value:
     return Value(reply.body, exact["content-type"], exact.get("content-encoding"), meta, expires)
 
 
-def head(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None = None) -> Plan[Version]:
-    """Reads the version of a key, without its values."""
-    headers = {"Rondo-R": r, "Rondo-Context": None if after is None else after.context}
+def read_headers(r: Level, after: Version | None, options: RequestOptions) -> Headers:
+    return {"Rondo-R": r, "Rondo-Context": None if after is None else after.context, **own_headers(options)}
+
+
+def head(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None, options: RequestOptions) -> Plan[Head]:
+    check_names(options, RequestOptions)
     try:
-        return version_of((yield from nodes.send("HEAD", path_of(bucket, key), headers)))
+        reply = yield from nodes.send("HEAD", path_of(bucket, key), read_headers(r, after, options))
     except RondoError as error:
         if error.problem.get("status") not in (404, 409) or error.problem["context"] is None:
             raise
-        return Version(error.problem["etag"], error.problem["context"])
+        return Head(error.problem["etag"], error.problem["context"])
+    # A proxy that compresses leaves out the length.
+    version, size = version_of(reply), reply.headers.get("Content-Length")
+    modified = parsedate_to_datetime(reply.headers["Last-Modified"])
+    return Head(version.etag, version.context, int(size) if size else None, modified, value_of(reply))
 
 
 def get(
-    nodes: Nodes, bucket: str, key: str, r: Level = None, after: Version | None = None, field: str = ""
+    nodes: Nodes,
+    bucket: str,
+    key: str,
+    r: Level = None,
+    after: Version | None = None,
+    field: str = "",
+    options: GetOptions | None = None,
 ) -> Plan[Entry]:
-    entry = yield from read(nodes, bucket, key, r, after, field)
+    check_names(options := options or {}, GetOptions)
+    entry = yield from read(nodes, bucket, key, r, after, field, options)
     if isinstance(entry, Entry):
         return entry
-    whole = yield from head(nodes, bucket, key, r, entry)
+    whole = yield from head(nodes, bucket, key, r, entry, {"headers": own_headers(options)})
     # An ETag from after the read could be that of a value with the field. With one from before, a condition only fails.
     if whole.context != entry.context:
-        entry = yield from read(nodes, bucket, key, r, whole, field)
+        entry = yield from read(nodes, bucket, key, r, whole, field, options)
     return entry if isinstance(entry, Entry) else Entry(whole.etag, entry.context, ())
 
 
-def read(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None, field: str) -> Plan[Entry | Version]:
+def read(
+    nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None, field: str, options: GetOptions
+) -> Plan[Entry | Version]:
     """Returns no `Entry` if the value lacks the field, and the node does not tell its ETag."""
     path, deadline = path_of(bucket, key), time.monotonic() + nodes.timeout
-    headers = {"Rondo-R": r, "Rondo-Context": None if after is None else after.context}
+    headers, query = read_headers(r, after, options), query_of({"field": field, "conflicts": options.get("conflicts")})
+    known = options.get("if_changed")
+    unless = {"If-None-Match": f'"{known.etag}"'} if known else {}
     while time.monotonic() < deadline:
         try:
-            reply = yield from nodes.send("GET", path + query_of({"field": field}), headers)
+            reply = yield from nodes.send("GET", path + query, {**headers, **unless})
         except RondoError as error:
-            if field and kind_of(error) == "siblings":
+            if known and error.problem.get("status") == 304:
+                return known
+            if query and kind_of(error) == "siblings":
                 raise Conflict("the key has several values, so none of them is read by field", error.problem) from None
             if kind_of(error) not in ("no-such-key", "no-such-field", "deleted", "siblings"):
                 raise
@@ -135,10 +190,29 @@ def read(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None, f
 
 def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Version]:
     """Sends the line of a batch, because no header can say when exactly a value expires."""
+    if line.headers:
+        return version_of((yield from write_with_headers(nodes, line.fields, line.headers)))
     yield from exchange(attempts or Attempts(nodes, "POST"), [line])
     if isinstance(line.result, RondoError):
         raise line.result
     return Version(line.result.etag, line.result.context)
+
+
+def write_with_headers(nodes: Nodes, line: Mapping[str, Any], own: Mapping[str, str]) -> Plan[Reply]:
+    """Sends the request that a line stands for."""
+    if "expires" in line:
+        raise ValueError("a value with `expires` takes neither `quorum` nor `headers`; give it a `ttl`")
+    headers, body = {"Rondo-Context": line.get("context"), **condition_headers(line)}, b""
+    if line["op"] == "put":
+        stored = {"Content-Type": line["content_type"], "Content-Encoding": line["content_encoding"]}
+        stored |= {META + name: text for name, text in line["meta"].items()}
+        headers |= {name: from_json(text) for name, text in stored.items() if text is not None}
+        body = base64.b64decode(line["base64"])
+    elif line["op"] == "patch":
+        kind, member = ("json", "json_patch") if "json_patch" in line else ("merge", "value")
+        headers["Content-Type"], body = f"application/{kind}-patch+json", Value.of(line[member]).data
+    query = query_of({name: line.get(name) for name in ("w", "ttl", "keep_ttl")})
+    return nodes.send(line["op"].upper(), path_of(line["bucket"], line["key"]) + query, {**headers, **own}, body)
 
 
 def condition(options: WriteOptions) -> dict[str, str]:
@@ -152,14 +226,15 @@ def condition(options: WriteOptions) -> dict[str, str]:
     return fields
 
 
-def condition_headers(options: WriteOptions) -> dict[str, str]:
-    return {name.replace("_", "-"): etag if etag == "*" else f'"{etag}"' for name, etag in condition(options).items()}
+def condition_headers(line: Mapping[str, object]) -> dict[str, str]:
+    given = {name.replace("_", "-"): line[name] for name in ("if_match", "if_none_match") if name in line}
+    return {name: "*" if etag == "*" else f'"{etag}"' for name, etag in given.items()}
 
 
 def with_options(line: dict[str, object], options: DeleteOptions) -> Line:
     if (after := options.get("after")) is not None:
         line["context"] = after.context
-    return Line(line | condition(options) | {"w": options.get("w")})
+    return Line(line | condition(options) | {"w": options.get("w")}, own_headers(options))
 
 
 def in_words(ttl: Lifetime) -> int | str | None:
@@ -181,11 +256,20 @@ def delete(bucket: str, key: str, options: DeleteOptions) -> Line:
 
 
 def patch(bucket: str, key: str, changes: Mapping[str, object], options: PatchOptions) -> Line:
-    check_names(options, PatchOptions)
     # Any other JSON would replace the whole document.
     if not isinstance(changes, Mapping):
         raise TypeError(f"a patch is a dict, not {type(changes).__name__}")
-    line: dict[str, object] = {"op": "patch", "bucket": bucket, "key": key, "value": dict(changes)}
+    return edit({"op": "patch", "bucket": bucket, "key": key, "value": dict(changes)}, options)
+
+
+def json_patch(bucket: str, key: str, steps: Sequence[Mapping[str, object]], options: PatchOptions) -> Line:
+    if not isinstance(steps, Sequence) or not all(isinstance(step, Mapping) for step in steps):
+        raise TypeError("a JSON Patch is a list of dicts")
+    return edit({"op": "patch", "bucket": bucket, "key": key, "json_patch": list(map(dict, steps))}, options)
+
+
+def edit(line: dict[str, object], options: PatchOptions) -> Line:
+    check_names(options, AddOptions if line["op"] == "add" else PatchOptions)
     return with_options(line | {"ttl": in_words(options.get("ttl")), "keep_ttl": options.get("keep_ttl")}, options)
 
 
@@ -219,27 +303,41 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
         failures += 1
 
 
-def addition(amount: int, options: AddOptions) -> dict[str, object]:
-    """The parameters of an addition, which are also the fields of its line."""
-    check_names(options, AddOptions)
-    plain = {name: options.get(name) for name in ("field", "keep_ttl", "w")}
-    return plain | {"add": operator.index(amount), "ttl": in_words(options.get("ttl"))}
+def addition(bucket: str, key: str, amount: int, options: AddOptions) -> Line:
+    numbers = {"add": operator.index(amount), "min": options.get("min"), "max": options.get("max")}
+    # Nodes of an earlier release refuse a bound even if it is `null`.
+    given = {name: operator.index(number) for name, number in numbers.items() if number is not None}
+    return edit({"op": "add", "bucket": bucket, "key": key, "field": options.get("field"), **given}, options)
 
 
 def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -> Plan[int]:
-    path = path_of(bucket, key) + query_of(addition(amount, options))
-    # A key remembers only its last writes. With a context, the node refuses a repetition that could count twice.
+    line, attempts = addition(bucket, key, amount, options), Attempts(nodes, "POST")
+    parameters = {name: line.fields.get(name) for name in ("add", "min", "max", "field", "w", "ttl", "keep_ttl")}
+    path = path_of(bucket, key) + query_of(parameters)
+    headers = {**read_headers(None, options.get("after"), options), **condition_headers(line.fields)}
+    if nodes.may_keep_receipts():
+        try:
+            return int((yield from attempts.send(path, {**headers, MIN_VERSION: RECEIPTS_VERSION})).body)
+        except RondoError as error:
+            if not nodes.refuses_receipts(error.problem):
+                raise
+    # Without receipts, the node needs a context from before the first attempt to refuse one that could count twice.
     # An old context only makes it refuse sooner, so one owner is enough. A linearizable bucket takes neither R nor W.
-    seen = yield from read(nodes, bucket, key, 1 if options.get("w") else None, None, options.get("field", ""))
-    repeats = f"&repeats={escaped(seen.context or '')}"
-    return int((yield from nodes.send("POST", path, condition_headers(options), repeats=repeats)).body)
+    r, field = 1 if options.get("w") else None, options.get("field", "")
+    try:
+        seen = yield from read(nodes, bucket, key, r, None, field, {"quorum": options.get("quorum")})
+    except RondoError as error:
+        raise type(error)(str(error), error.problem, attempts.maybe_applied) from None
+    return int((yield from attempts.send(path, headers, repeats=f"&repeats={escaped(seen.context or '')}")).body)
 
 
 def renew(nodes: Nodes, bucket: str, key: str, ttl: Lifetime, options: WriteOptions) -> Plan[Version | None]:
     check_names(options, WriteOptions)
     path = path_of(bucket, key) + query_of({"ttl": in_words(ttl), "w": options.get("w")})
     try:
-        return version_of((yield from nodes.send("PATCH", path, condition_headers(options))))
+        return version_of(
+            (yield from nodes.send("PATCH", path, condition_headers(condition(options)) | own_headers(options)))
+        )
     except RondoError as error:
         if kind_of(error) == "siblings":
             raise Conflict("the key has several values", error.problem, error.maybe_applied) from None

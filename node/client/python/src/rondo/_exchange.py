@@ -8,19 +8,21 @@ from itertools import chain, repeat
 
 from ._errors import RondoError, Unavailable
 from ._lines import members, values_in
-from ._nodes import Attempts, Failure, Plan, Reply, Result
+from ._nodes import MIN_VERSION, RECEIPTS_VERSION, Attempts, Failure, Plan, Reply, Result
 from ._values import Entry, Value
 
 # Keeps the place of a line that is done: a node knows a repeated write by the Idempotency-Key and the line's number.
 DONE = b'{"end":true}'
 # For a read, these problems are answers.
-ANSWERS = {f"urn:rondo:problem:{name}" for name in ("no-such-key", "deleted", "siblings")}
+ANSWERS = {f"urn:rondo:problem:{name}" for name in ("no-such-key", "no-such-field", "deleted", "siblings")}
 
 
 class Line:
     """A line during the attempts. It is open while it needs another one."""
 
-    def __init__(self, fields: Mapping[str, object]) -> None:
+    def __init__(self, fields: Mapping[str, object], headers: Mapping[str, str] | None = None) -> None:
+        """With `headers`, it can only be sent as a request of its own."""
+        self.fields, self.headers = fields, headers or {}
         self.op, self.name, self.text = fields["op"], (fields["bucket"], fields["key"]), Value.of(fields).data
         self.is_open, self.maybe_applied = True, False
         self.result: Entry | RondoError = Unavailable("the call was not sent, because earlier ones have failed")
@@ -44,14 +46,30 @@ class Line:
         failure = Failure.of(result)
         self.maybe_applied |= failure.is_unknown and self.op != "get"
         self.result = failure.error(url, self.maybe_applied)
-        # Below cluster version 8, a repeated addition could count twice.
-        self.is_open = failure.is_retryable and not (self.op == "add" and self.maybe_applied)
+        self.is_open = failure.is_retryable
+
+
+def send(attempts: Attempts, lines: Sequence[Line], min_version: int | None) -> Plan[Result]:
+    body = b"\n".join(line.text if line.is_open else DONE for line in lines)
+    return attempts.make("/v1/batch", {MIN_VERSION: min_version}, body)
+
+
+def give_up_doubtful_additions(lines: Sequence[Line]) -> None:
+    """Without receipts, a repeated addition could count twice."""
+    for line in lines:
+        line.is_open &= not (line.op == "add" and line.maybe_applied)
 
 
 def attempt(attempts: Attempts, lines: Sequence[Line]) -> Plan[dict[Line, Result]]:
     """Sends the open lines. Returns the failures of those that another attempt could mend."""
-    body = b"\n".join(line.text if line.is_open else DONE for line in lines)
-    whole = yield from attempts.make("/v1/batch", {}, body)
+    has_receipts = attempts.nodes.may_keep_receipts() and any(line.op == "add" for line in lines)
+    if has_receipts:
+        whole = yield from send(attempts, lines, RECEIPTS_VERSION)
+        if isinstance(whole, Reply) and whole.status == 400:
+            has_receipts = not attempts.nodes.refuses_receipts(whole.json())
+    if not has_receipts:
+        give_up_doubtful_additions(lines)
+        whole = yield from send(attempts, lines, None)
     reply = whole if isinstance(whole, Reply) and whole.status < 300 else None
     failures: dict[Line, Result] = {}
     for line, text in zip(lines, chain(reply.body.split(b"\n") if reply else (), repeat(b"")), strict=False):
@@ -63,6 +81,8 @@ def attempt(attempts: Attempts, lines: Sequence[Line]) -> Plan[dict[Line, Result
                 attempts.deadline = time.monotonic() + attempts.nodes.timeout
             elif Failure.of(result).is_retryable:
                 failures[line] = result
+    if not has_receipts:
+        give_up_doubtful_additions(lines)
     return failures
 
 

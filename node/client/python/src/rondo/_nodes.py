@@ -21,6 +21,11 @@ PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
 READS = ("GET", "HEAD")
 RETRYABLE = {408, 429, 500, 502, 503, 504, 507}
 FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
+FAILED_CONDITIONS = {f"urn:rondo:problem:{name}" for name in ("out-of-bounds", "patch-failed")}
+# From this cluster version on, nodes refuse a repetition that could count twice. Below it, they refuse the header.
+MIN_VERSION, RECEIPTS_VERSION = "Rondo-Min-Version", 8
+# After such a refusal, the client does without receipts for this long.
+WITHOUT_RECEIPTS_SECONDS = 60
 NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 
 
@@ -67,6 +72,7 @@ class Attempt:
 
 
 T = TypeVar("T")
+Headers = Mapping[str, str | int | None]
 Result = Reply | httpx.TransportError | None
 # An attempt gets its `Result`, a pause nothing, and an awaitable its value.
 Plan = Generator[Attempt | float | Awaitable[object], Any, T]
@@ -109,6 +115,7 @@ class Nodes:
         if not self.urls:
             raise ValueError("there is no endpoint")
         self.current = 0
+        self.lacks_receipts_until = 0.0
         self.timeout = settings.get("timeout", 30.0)
         self.attempt_timeout = settings.get("attempt_timeout", 6.0)
         self.tls = ssl.create_default_context(cafile=settings.get("ca_file") or os.environ.get("RONDO_CA_FILE") or None)
@@ -119,24 +126,18 @@ class Nodes:
         if not (self.token.isascii() and self.token.isprintable()):
             raise ValueError("the access token has characters other than visible ASCII")
 
-    def send(
-        self,
-        method: str,
-        path: str,
-        headers: Mapping[str, str | int | None] | None = None,
-        body: bytes = b"",
-        repeats: str = "",
-    ) -> Plan[Reply]:
-        """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success.
+    def send(self, method: str, path: str, headers: Headers | None = None, body: bytes = b"") -> Plan[Reply]:
+        """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success."""
+        return Attempts(self, method).send(path, headers or {}, body)
 
-        `repeats` is appended to the path once an attempt may have been carried out.
-        """
-        attempts = Attempts(self, method)
-        while True:
-            result = yield from attempts.make(path + repeats if attempts.maybe_applied else path, headers or {}, body)
-            if isinstance(result, Reply) and result.status < 300:
-                return result
-            yield attempts.fail(result)
+    def may_keep_receipts(self) -> bool:
+        return time.monotonic() >= self.lacks_receipts_until
+
+    def refuses_receipts(self, problem: Mapping[str, object]) -> bool:
+        """Whether the problem is the refusal of `MIN_VERSION`. The client then remembers it."""
+        if is_refused := problem.get("parameter") == MIN_VERSION:
+            self.lacks_receipts_until = time.monotonic() + WITHOUT_RECEIPTS_SECONDS
+        return is_refused
 
 
 @dataclass(frozen=True)
@@ -165,7 +166,8 @@ class Failure:
         return Failure(cause, problem, is_unknown, is_retryable, retry_after)
 
     def error(self, url: str, maybe_applied: bool) -> RondoError:
-        final = ConditionFailed if self.problem.get("status") == 412 else RondoError
+        is_condition = self.problem.get("status") == 412 or self.problem.get("type") in FAILED_CONDITIONS
+        final = ConditionFailed if is_condition else RondoError
         return (Unavailable if self.is_retryable else final)(f"{url}: {self.cause}", self.problem, maybe_applied)
 
 
@@ -185,7 +187,15 @@ class Attempts:
     def seconds_left(self) -> float:
         return self.deadline - time.monotonic()
 
-    def make(self, path: str, headers: Mapping[str, str | int | None], body: bytes) -> Plan[Result]:
+    def send(self, path: str, headers: Headers, body: bytes = b"", repeats: str = "") -> Plan[Reply]:
+        """Makes attempts until one succeeds. `repeats` is appended to the path once one may have been carried out."""
+        while True:
+            result = yield from self.make(path + repeats if self.maybe_applied else path, headers, body)
+            if isinstance(result, Reply) and result.status < 300:
+                return result
+            yield self.fail(result)
+
+    def make(self, path: str, headers: Headers, body: bytes) -> Plan[Result]:
         """Makes the next attempt."""
 
         def request() -> httpx.Request:
@@ -204,9 +214,11 @@ class Attempts:
             raise self.not_from_a_node()
         return result
 
-    def request(self, path: str, headers: Mapping[str, str | int | None], body: bytes, seconds: float) -> httpx.Request:
+    def request(self, path: str, headers: Headers, body: bytes, seconds: float) -> httpx.Request:
         headers = {**headers, "Authorization": f"Bearer {self.nodes.token}" if self.nodes.token else None}
-        sent = {name: str(value) for name, value in headers.items() if value is not None}
+        # A stored header need be neither ASCII nor UTF-8.
+        given = {name: str(value) for name, value in headers.items() if value is not None}
+        sent = {name.encode(): text.encode(errors="surrogateescape") for name, text in given.items()}
         url, extensions = self.nodes.urls[self.node] + path, {"timeout": httpx.Timeout(seconds).as_dict()}
         return httpx.Request(self.method, url, headers=sent, content=body, extensions=extensions)
 

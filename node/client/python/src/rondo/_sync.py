@@ -13,12 +13,12 @@ import httpx
 
 from . import _calls as calls
 from ._batch import Batch, carry_out
-from ._calls import AddOptions, DeleteOptions, Level, PatchOptions, PutOptions, WriteOptions
+from ._calls import AddOptions, DeleteOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import Pool, Pools, Use
 from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many
-from ._values import Entry, Item, Page, Version
+from ._values import Entry, Head, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
 
@@ -39,9 +39,24 @@ class Client:
         for pool in self._pools.end():
             pool.close()
 
-    def get(self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, field: str = "") -> Entry:
+    def get(
+        self,
+        bucket: str,
+        key: str,
+        *,
+        r: Level = None,
+        after: Version | None = None,
+        field: str = "",
+        **options: Unpack[GetOptions],
+    ) -> Entry:
         """Reads a key, or the `field` of its JSON, such as `/a/b`. With `after`, the result is not older than that version."""
-        return self._run(calls.get(self._nodes, bucket, key, r, after, field))
+        return self._run(calls.get(self._nodes, bucket, key, r, after, field, options))
+
+    def head(
+        self, bucket: str, key: str, *, r: Level = None, after: Version | None = None, **options: Unpack[RequestOptions]
+    ) -> Head:
+        """Reads what a key has, without its data."""
+        return self._run(calls.head(self._nodes, bucket, key, r, after, options))
 
     def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Version:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
@@ -59,8 +74,14 @@ class Client:
         """Sets fields of a JSON document, and removes those that are `None` (RFC 7396)."""
         return self._run(calls.write(self._nodes, calls.patch(bucket, key, changes, options)))
 
+    def json_patch(
+        self, bucket: str, key: str, steps: Sequence[Mapping[str, object]], **options: Unpack[PatchOptions]
+    ) -> Version:
+        """Applies all steps of a JSON Patch (RFC 6902) in a linearizable bucket, or none and raises `ConditionFailed`."""
+        return self._run(calls.write(self._nodes, calls.json_patch(bucket, key, steps, options)))
+
     def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> int:
-        """Adds to a number, or to one in a `field`, and returns the sum."""
+        """Adds to a number, or to one in a `field`, and returns the sum. Beyond `min` or `max`, raises `ConditionFailed`."""
         return self._run(calls.add(self._nodes, bucket, key, amount, options))
 
     def renew(

@@ -61,6 +61,21 @@ class Entry(Version):
         return only(self.values)
 
 
+@dataclass(frozen=True)
+class Head(Version):
+    """What a key has, without its data. It is false if there is no value.
+
+    If there is exactly one, it has its size, the time of its write, and a `value` whose `data` is empty.
+    """
+
+    bytes: int | None = None
+    modified: datetime | None = None
+    value: Value | None = None
+
+    def __bool__(self) -> bool:
+        return self.etag is not None
+
+
 def only(values: tuple[Value, ...]) -> Value:
     if not values:
         raise KeyError("the key has no value")

@@ -12,6 +12,7 @@ info:
     parameter or `Rondo-…` header is a 400 and never ignored. The schemas have the plain spelling of words, numbers and
     durations; a node also reads others, such as `ALL` or `1h30m`. Any request can get a 403 (`unknown-host`), a 500
     (`internal`), or a 421 (`other-cluster`) if its header `Rondo-Cluster` has the id of another cluster.
+    It gets a 400 if its header `Rondo-Min-Version` is above the cluster version.
     A write obeys or refuses `If-Unmodified-Since`, `Content-Range` and the digests of its body.
   license: {name: Apache License 2.0, identifier: Apache-2.0}
 

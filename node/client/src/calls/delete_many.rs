@@ -1,0 +1,103 @@
+//! Deletes the keys of a range. If its node fails, the next one deletes the rest.
+
+use std::fmt::Display;
+
+use futures_util::future::BoxFuture;
+use http::Method;
+use serde::Deserialize;
+
+use crate::attempts::Limit;
+use crate::error::Reach;
+use crate::{Attempts, Client, Error, Lines, Problem, Request, Result, encoded};
+
+/// A delete of many keys. Its methods set options. Awaited, it returns the number of keys that nodes have reported as deleted.
+#[derive(Debug)]
+#[must_use = "a call does nothing until it is awaited"]
+pub struct DeleteMany {
+    client: Client,
+    request: Request,
+}
+
+/// Only the last line has `end` or an error.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Line {
+    deleted: u64,
+    end: bool,
+    error: Option<Problem>,
+}
+
+impl Client {
+    /// Deletes the keys that begin with `prefix`, or all if that is empty. A value that is written meanwhile may be deleted
+    /// too. The client's timeout counts from the last progress.
+    pub fn delete_many(&self, bucket: &str, prefix: &str) -> DeleteMany {
+        let request = Request::new(Method::DELETE, format!("/v1/kv/{}", encoded(bucket)));
+        DeleteMany { client: self.clone(), request: request.query("prefix", Some(prefix)) }
+    }
+}
+
+impl DeleteMany {
+    /// Begins after this key, which must not be empty.
+    pub fn after(self, key: &str) -> Self {
+        self.with("after", key)
+    }
+
+    /// Ends before this key, which must not be empty.
+    pub fn end(self, key: &str) -> Self {
+        self.with("end", key)
+    }
+
+    /// Sets how many owners must answer the listing: a number, or a word such as `"all"`.
+    pub fn r(self, owners: impl Display) -> Self {
+        self.with("r", &owners.to_string())
+    }
+
+    /// Sets how many owners must acknowledge each delete.
+    pub fn w(self, owners: impl Display) -> Self {
+        self.with("w", &owners.to_string())
+    }
+
+    fn with(self, name: &str, value: &str) -> Self {
+        Self { request: self.request.query(name, Some(value)), ..self }
+    }
+
+    async fn delete(self) -> Result<u64> {
+        let (Limit::Within(time) | Limit::RetryFor(time)) = self.client.patience.limit;
+        // A frozen node must not get the request: it could delete what the keys have when it wakes.
+        let client = self.client.retrying_for(time).checking(self.client.patience.silence);
+        let (mut attempts, mut total) = (Attempts::new(&client, &self.request), 0);
+        loop {
+            let (lines, before) = (attempts.open(&self.request).await?, total);
+            let Err(error) = follow(lines, &mut total).await else { return Ok(total) };
+            if total > before {
+                attempts.progress();
+            }
+            attempts.failed(error.after(true)).await?;
+        }
+    }
+}
+
+/// Reads a response to its end, and adds its keys to the total.
+async fn follow(mut lines: Lines, total: &mut u64) -> Result<()> {
+    let before = *total;
+    while let Some(text) = lines.next().await? {
+        let line: Line = serde_json::from_slice(&text).map_err(Error::not_rondo)?;
+        if let Some(problem) = line.error {
+            return Err(problem.into());
+        }
+        *total = before.saturating_add(line.deleted);
+        if line.end {
+            return Ok(());
+        }
+    }
+    Err(Error::unanswered(Reach::Sent, "the response was cut off"))
+}
+
+impl IntoFuture for DeleteMany {
+    type Output = Result<u64>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.delete())
+    }
+}
