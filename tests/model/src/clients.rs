@@ -1,5 +1,6 @@
 //! Clients without I/O. The caller sends each attempt to a node, hands back the response, and waits as long as it is told.
 
+pub(crate) mod caller;
 pub(crate) mod http;
 mod requests;
 

@@ -186,6 +186,8 @@ pub struct Call {
     pub context: Option<String>,
     /// Its ETag.
     pub etag: Option<String>,
+    /// Its place in a batch of several lines, which all begin at the same time.
+    pub line: Option<usize>,
     /// The nodes that were asked, in order.
     pub nodes: Vec<usize>,
     /// For a read of a cluster that has healed and come to rest: the number of its [survey](crate::Clients::survey).
@@ -213,8 +215,13 @@ impl Call {
 
     /// Whether this call had succeeded when the other one began, at a node that the other one cannot have missed.
     pub(crate) fn precedes(&self, other: &Self) -> bool {
-        self.ended < other.began
+        (self.ended < other.began || self.is_line_before(other))
             && (self.has_majority() && other.has_majority() || self.is_acknowledged() && other.survey.is_some())
+    }
+
+    /// Whether both calls are lines of one batch, and this one comes first.
+    pub(crate) fn is_line_before(&self, other: &Self) -> bool {
+        self.line.is_some() && self.line < other.line && (self.client, self.began) == (other.client, other.began)
     }
 
     pub(crate) fn versions(&self) -> &[Version] {

@@ -20,6 +20,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+pub use clients::caller::Caller;
 pub use clients::http::{HttpRequest, HttpResponse};
 pub use clients::{Clients, Workload};
 pub use history::{

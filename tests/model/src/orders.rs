@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use crate::copy::{Calls, SingleCopy};
-use crate::history::{Answer, KeyHistory};
+use crate::history::{Answer, Call, KeyHistory};
 use crate::{Circumstances, Violation};
 
 /// A copy, and the calls that have led to it.
@@ -44,7 +44,9 @@ fn states_after(history: &KeyHistory, states: &[State], call: usize, begun: &[us
             found.push((copy, done));
             continue;
         }
-        for &next in begun.iter().filter(|&&next| done >> next & 1 == 0) {
+        let waiting = || begun.iter().copied().filter(|&next| done >> next & 1 == 0);
+        let holds_up = |one: &Call, other: &Call| one.is_line_before(other) && !one.is_given_up();
+        for next in waiting().filter(|&next| !waiting().any(|it| holds_up(&history.calls[it], &history.calls[next]))) {
             let copies = copy.after(history, next, history.calls[call].ended, error);
             open.extend(copies.into_iter().map(|copy| (copy, done | 1 << next)));
         }

@@ -127,3 +127,13 @@ fn the_reads_of_a_survey_are_equal() {
     second.clone().check(json!([1]), json!([]), "all replicas converge");
     second.check(json!([1]), json!([2]), "each increment counts once");
 }
+
+#[test]
+fn the_lines_of_a_batch_keep_their_order() {
+    let second = Duration::from_secs(1);
+    let line = |place| move |call: &mut Call| (call.began, call.ended, call.line) = (second, second, Some(place));
+    for (usage, promise) in [(Usage::Alone, SINGLE_COPY), (Usage::Shared, RETURNS)] {
+        let first = Script::new(Kind::Siblings, usage).then(Put(json!("a"))).with(line(0));
+        first.then(Put(json!("b"))).with(line(1)).then(Get).check(json!(["b"]), json!(["a"]), promise);
+    }
+}

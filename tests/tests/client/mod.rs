@@ -1,11 +1,15 @@
 //! The Rust client against real nodes. The scenarios of `calls` and `faults` are those of the Python client.
 
+mod additions;
+mod batches;
 mod calls;
 mod commands;
 mod faults;
 mod numbers;
+mod options;
 mod proxy;
 mod routing;
+mod table;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

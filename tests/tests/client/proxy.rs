@@ -32,7 +32,7 @@ impl Sent {
             reader.read_line(&mut head).ok().filter(|count| *count > 0)?;
         }
         head.truncate(head.len() - 2);
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let length = head.to_lowercase().lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body).ok()?;
         Some(Self { head, body })

@@ -79,10 +79,16 @@ impl Codec {
         let body = serde_json::from_str(&response.body).unwrap_or_default();
         let is_line = request.is_batched && response.status == 200;
         let line = if is_line { body } else { as_line(history, request, response, body) };
+        let is_sloppy = response.headers.get("rondo-quorum").map_or(history.bucket.is_sloppy, |kind| kind == "sloppy");
+        self.reply_in(&line, request, is_sloppy)
+    }
+
+    /// Reads the line of a batch's response.
+    pub(super) fn reply_in(&self, line: &Value, request: &Request, is_sloppy: bool) -> Reply {
         let (is_read, error) = (request.operation == Operation::Get, &line["error"]);
         let problem = error["type"].as_str().unwrap_or_default().trim_start_matches("urn:rondo:problem:");
         let answer = match (line["status"].as_u64().unwrap_or(0), line["siblings"].as_array()) {
-            (200, _) if is_read => Answer::Read(vec![self.version(&line)]),
+            (200, _) if is_read => Answer::Read(vec![self.version(line)]),
             (404, _) if is_read => Answer::Read(Vec::new()),
             (409, Some(siblings)) if is_read => Answer::Read(siblings.iter().map(|it| self.version(it)).collect()),
             (200 | 204, _) => Answer::Written(line["value"].as_i64()),
@@ -93,7 +99,6 @@ impl Codec {
         };
         let has_succeeded = matches!(answer, Answer::Read(_) | Answer::Written(_));
         let [context, etag] = ["context", "etag"].map(|it| line[it].as_str().filter(|_| has_succeeded).map(Into::into));
-        let is_sloppy = response.headers.get("rondo-quorum").map_or(history.bucket.is_sloppy, |kind| kind == "sloppy");
         Reply {
             answer,
             context,
@@ -193,6 +198,19 @@ fn batch(history: &KeyHistory, request: &Request, mut options: Options, value: S
     members.extend((!value.is_empty()).then(|| format!("\"{}\":{value}", body_names(request).1)));
     let headers = vec![("Content-Type", "application/x-ndjson".into())];
     HttpRequest { method: "POST", target: "/v1/batch".into(), headers, body: format!("{{{}}}\n", members.join(",")) }
+}
+
+/// A call as the line of a batch. One that is not batched can be a `renew`, or ask for `conflicts`.
+pub(super) fn line(history: &KeyHistory, request: &Request) -> Value {
+    let mut line = json!({ "op": names(&request.operation).1, "bucket": history.bucket.name(), "key": history.key });
+    options(history, request).into_iter().for_each(|(name, value)| line[name] = value);
+    match &request.operation {
+        Operation::Put(value) | Operation::Patch(value) => line["value"] = value.clone(),
+        Operation::Refresh => line["op"] = "renew".into(),
+        _ if reads_document(history, request) && !request.is_batched => line["conflicts"] = true.into(),
+        _ => {}
+    }
+    line
 }
 
 /// The line that a batch would have for this response.

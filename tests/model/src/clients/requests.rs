@@ -37,6 +37,24 @@ pub(super) struct Habits {
 }
 
 impl Habits {
+    /// Habits for a client library. Random guards would often refuse, and a refusal after a failover has an unknown outcome.
+    pub(super) const OF_A_LIBRARY: Self = Self {
+        calls_max: usize::MAX,
+        lost_answers: 0,
+        long_pauses: 0,
+        renews: false,
+        contexts: 500,
+        conditions: 400,
+        deletes: 200,
+        lifetimes: 400,
+        keys: 1_000,
+        other_quorums: 0,
+        increments: 500,
+        batches: 1_000,
+        guards: 0,
+        counters: 2,
+    };
+
     pub(super) fn draw(random: &mut Random, history: &KeyHistory, workload: &Workload) -> Self {
         let mut one_of = |choices: &[u64]| choices[random.index(choices.len())];
         let may_be_weak = history.usage == Usage::Shared && history.bucket.kind != Kind::Linearizable;

@@ -42,11 +42,19 @@ pub(crate) struct Network {
 /// Starts a cluster whose nodes reach each other through proxies, and waits until it is healthy. `zones` may be empty. Also
 /// returns the number of each node by its id.
 pub(crate) fn start_cluster(nodes: usize, zones: &[&str]) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
+    // With few partitions, a move may be over before the fault that is meant to meet it.
+    start_with_partitions(nodes, zones, 256)
+}
+
+pub(crate) fn start_with_partitions(
+    nodes: usize,
+    zones: &[&str],
+    partitions: u16,
+) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
     rondo_tests::heavy_on((nodes / 3).max(1));
     let network = Network::new(nodes);
-    // With few partitions, a move may be over before the fault that is meant to meet it.
     let mut cluster =
-        Cluster::builder(nodes).env("RONDO_PARTITIONS", 256).zones(zones).advertise(&network.addresses).bind();
+        Cluster::builder(nodes).env("RONDO_PARTITIONS", partitions).zones(zones).advertise(&network.addresses).bind();
     network.change(|state| state.targets = cluster.nodes().iter().map(Node::peer_addr).collect());
     cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
     cluster.settled(&(0..nodes).collect::<Vec<_>>(), "healthy");

@@ -1,0 +1,80 @@
+"""Makes the calls of `tests/tests/client/table`, which posts endpoints and lines to the address that this prints."""
+
+import json
+import traceback
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+from rondo import Batch, BatchFailed, Client, Entry, RondoError, Unavailable, Version
+
+Line = dict[str, Any]
+
+
+def call(target: Client | Batch, line: Line) -> Any:
+    arguments = [line[name] for name in ("bucket", "key", "value", "add") if name in line]
+    options = {name: line[name] for name in ("ttl", "keep_ttl", "field", "min", "max", "conflicts") if name in line}
+    if "context" in line:
+        options["after"] = Version(None, line["context"])
+    if etag := line.get("if_match"):
+        options |= {"if_exists": True} if etag == "*" else {"if_unchanged": Version(etag, None)}
+    if "if_none_match" in line:
+        options["if_absent"] = True
+    if line["op"] == "put":
+        arguments[-1] = json.dumps(line["value"])
+    return getattr(target, line["op"])(*arguments, **options)
+
+
+def results(db: Client, lines: list[Line]) -> list[Any]:
+    try:
+        match lines:
+            case [{"op": "list", "bucket": bucket, "key": key}]:
+                return [Entry(None, None, tuple(value for item in db.items(bucket, key) for value in item.values))]
+            case [line]:
+                return [call(db, line)]
+        batch = Batch()
+        for line in lines:
+            call(batch, line)
+        return db.batch(batch)
+    except RondoError as error:
+        return error.results if isinstance(error, BatchFailed) else [error]
+
+
+def shown(line: Line, result: Version | RondoError | int | None) -> Line:
+    if isinstance(result, RondoError):
+        status = 503 if result.maybe_applied or isinstance(result, Unavailable) else result.problem.get("status")
+        outcome = "unknown" if result.maybe_applied else "not-applied"
+        return {"status": status, "error": {"type": str(result), "outcome": outcome}}
+    if not isinstance(result, Version):
+        return {"status": 404 if result is None else 200, "value": result}
+    version, values = {"etag": result.etag, "context": result.context}, getattr(result, "values", ())
+    match [{"value": each.json(), "expires": each.expires and each.expires.isoformat()} for each in values]:
+        case []:
+            return {**version, "status": 404 if line["op"] in ("get", "list") else 204}
+        case [only]:
+            return {**version, **only, "status": 200}
+        case several:
+            return {**version, "siblings": several, "status": 409}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        endpoints, lines = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        status = 200
+        try:
+            with Client(endpoints) as db:
+                body = json.dumps(list(map(shown, lines, results(db, lines))))
+        except Exception:  # noqa: BLE001
+            status, body = 500, traceback.format_exc()
+        self.send_response_only(status)
+        self.end_headers()
+        self.wfile.write(body.encode())
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 256
+
+
+if __name__ == "__main__":
+    with Server(("127.0.0.1", 0), Handler) as server:
+        print(f"http://127.0.0.1:{server.server_port}", flush=True)
+        server.serve_forever()
