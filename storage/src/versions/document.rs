@@ -229,18 +229,18 @@ impl Object {
         self.counted_entries(Dot { actor: ActorId(0), counter: 0 })
     }
 
-    /// The stored entries, and under this dot the void increments that only the receipts show so far.
+    /// The stored entries, what ended lives have taken, and under this dot the void increments that only the receipts show so far.
     fn counted_entries(&self, dot: Dot) -> Cow<'_, Entries> {
         let stored = &self.as_document().entries;
-        if !self.has_receipts() || !stored.iter().any(|entry| entry.kind == Kind::Tally) {
+        if !stored.iter().any(|entry| entry.kind == Kind::Ending || entry.kind == Kind::Tally && self.has_receipts()) {
             return Cow::Borrowed(stored);
         }
         let mut all = stored.to_vec();
-        let voids = counter::voids(&all, &self.receipts(), dot);
-        if voids.is_empty() {
+        let (ended, voids) = (counter::ended(&all), counter::voids(&all, &self.receipts(), dot));
+        if ended.is_empty() && voids.is_empty() {
             return Cow::Borrowed(stored);
         }
-        all.extend(voids.iter());
+        all.extend(voids.iter().chain(ended));
         all.sort();
         all.dedup();
         Cow::Owned(all.into_iter().collect())

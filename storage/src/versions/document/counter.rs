@@ -7,6 +7,7 @@
 //! - An increment that two instances have carried out is **void** in one of the tallies (`voids.rs`).
 //! - The tallies of runs that have ended are folded into a **carry** (`fold.rs`).
 
+mod endings;
 mod fold;
 mod legacy;
 mod voids;
@@ -19,6 +20,7 @@ use super::entries::{self, Entry, Kind};
 use super::{Author, DocumentError};
 use crate::versions::wire::{from_zigzag, zigzag};
 use crate::versions::{ActorId, CausalContext, Metadata, Object, Receipts};
+pub(super) use endings::ended;
 use fold::Carry;
 use voids::Increment;
 pub(super) use voids::voids;

@@ -37,6 +37,7 @@ pub(super) enum Kind {
     Receipt,
     Void,
     Carry,
+    Ending,
     /// Marks the removal of a whole object.
     Razed,
     /// Names a concurrent value that a PUT has decided against. That is no conflict any more.
@@ -47,7 +48,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// The place of a kind is its stored byte.
-    const STORED: [Self; 16] = [
+    const STORED: [Self; 17] = [
         Self::Head,
         Self::Deletion,
         Self::Meta,
@@ -64,6 +65,7 @@ impl Kind {
         Self::Carry,
         Self::Razed,
         Self::Overruled,
+        Self::Ending,
     ];
 
     pub(super) fn is_head(self) -> bool {
@@ -121,7 +123,7 @@ impl Entry<'_> {
             Kind::Head | Kind::Deletion => return Head::read(*self).map(drop),
             Kind::Object | Kind::Term | Kind::Saved | Kind::Pruned | Kind::Razed => 0,
             Kind::Tally | Kind::Receipt | Kind::Overruled => 2,
-            Kind::Taken | Kind::Void => 4,
+            Kind::Taken | Kind::Void | Kind::Ending => 4,
             Kind::Carry => 5,
         };
         let mut reader = Reader::new(self.data);

@@ -23,6 +23,35 @@ fn an_owner_that_has_missed_a_renewal_erases_nothing() {
     }
 }
 
+/// D4. The third owner may have renewed the document later than the first one has shortened its lifetime.
+#[test]
+fn an_owner_that_has_missed_a_shorter_lifetime_brings_no_increments_back() {
+    for (old, is_renewed) in [(add("n", 20), false), (add("n", 20).lasting(500), false), (add("n", 20), true)] {
+        let mut owners = Owners::after(&old);
+        owners.write(2, &add("n", 100));
+        owners.heal();
+        owners.write(0, &request(Action::Refresh).lasting(1));
+        assert_eq!(owners.json(0), json!({"n": 120}));
+        if is_renewed {
+            owners.write(1, &request(Action::Refresh).lasting(1_000));
+        }
+        owners.now_us += 2 * SECOND;
+        owners.write(2, &add("n", 1));
+        owners.send(0, 2);
+        assert_eq!(owners.json(2), json!({"n": 1}));
+        owners.write(2, &add("n", 1));
+        for added in 2..5 {
+            assert_eq!(owners.healed(), json!({"n": added + if is_renewed { 120 } else { 0 }}));
+            owners.agree();
+            owners.write(added % 3, &add("n", 1));
+        }
+        owners.heal();
+        owners.write(0, &put(json!({"n": 0})).having(&owners.token(0)));
+        owners.write(2, &add("n", 7));
+        assert_eq!(owners.healed(), json!({"n": 7}));
+    }
+}
+
 /// D4.
 #[test]
 fn a_key_that_a_stale_owner_makes_anew_inherits_nothing() {

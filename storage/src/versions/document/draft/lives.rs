@@ -66,6 +66,8 @@ impl<'a> Draft<'a> {
         let is_deletion =
             !self.staying().any(|it| self.life.shows(&it)) && !self.added.iter().any(|it| it.kind.is_field());
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
+        let is_shortened = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
+        self.update_endings(is_exact && is_shortened);
         if span.term == 0 && is_exact {
             let is_replaced = |it: &&Entry<'_>| it.kind == Kind::Term && it.dot.counter == self.life.span.term;
             self.held.iter().find(is_replaced).into_iter().for_each(|term| self.discard(term));
