@@ -127,6 +127,7 @@ impl Write {
             answered: false,
         };
         let mut actions = Actions::new();
+        write.part_series();
         write.begin(now, &mut actions);
         (write, actions)
     }

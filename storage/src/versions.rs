@@ -16,7 +16,7 @@
 //! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
 //!
-//! V10 to V12 are about repeated requests ([`receipts`]).
+//! V10 to V13 are about repeated requests ([`receipts`]).
 
 pub mod conflict;
 pub mod context;
@@ -39,7 +39,7 @@ pub use envelope::EnvelopeError;
 pub use etag::{ETag, ETagError};
 pub use generation::Generation;
 pub use object::{Concurrent, ConcurrentDots, Object};
-pub use receipts::{Receipt, Receipts};
+pub use receipts::{Receipt, Receipts, Series};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};
 pub use token::{ContextTokens, TokenError};

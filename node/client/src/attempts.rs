@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::error::Reach;
 use crate::http::transport::{Reading, silent};
 use crate::routing::Member;
+use crate::series::Series;
 use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result};
 
 /// A timeout leaves time for this many nodes, even if all but the last one hang.
@@ -78,6 +79,8 @@ pub struct Attempts {
     /// When the limit began to count, since `began`.
     counted_from: Duration,
     idempotency_key: Option<String>,
+    /// A failure ends it: an owner that is cut off must not learn that the request is over, and forget its attempt.
+    series: Option<Series>,
     /// The failure of the first attempt that may have been carried out.
     in_doubt: Option<Error>,
     /// When that attempt began. Until there is one, when the last attempt began.
@@ -114,8 +117,9 @@ impl Attempts {
 
     /// Begins attempts with [`Policy::Once`]. They wait this long at most for nodes that are busy.
     pub(crate) fn once(client: &Client, request: &Request, wait: Duration) -> Self {
-        let attempts = Self::with(&client.retrying_for(wait), Vec::new());
-        Self { policy: Policy::Once, is_repeatable: request.sets_key, ..attempts }
+        let mut attempts = Self::with(&client.retrying_for(wait), Vec::new());
+        (attempts.policy, attempts.is_repeatable) = (Policy::Once, request.sets_key);
+        attempts
     }
 
     fn with(client: &Client, owners: Vec<Arc<Member>>) -> Self {
@@ -132,6 +136,7 @@ impl Attempts {
             began: Instant::now(),
             counted_from: Duration::ZERO,
             idempotency_key: None,
+            series: None,
             in_doubt: None,
             attempted: Instant::now(),
             is_repeatable: true,
@@ -148,6 +153,7 @@ impl Attempts {
     /// Turns to the next node after a failed attempt, and waits until that may be asked. Returns the error of the whole
     /// request if there is no next attempt.
     pub async fn failed(&mut self, mut error: Error) -> Result<()> {
+        self.series = None;
         if error.maybe_applied() {
             self.in_doubt.get_or_insert_with(|| error.clone());
         }
@@ -243,6 +249,8 @@ impl Attempts {
         assert!(self.is_repeatable || !self.maybe_applied(), "this request must not be carried out twice");
         if request.is_write && self.idempotency_key.is_none() {
             self.idempotency_key = Some(random_name()?);
+            // The writes of a stream go on after its attempts have ended.
+            self.series = matches!(reading, Reading::Whole).then(|| self.client.shared.series.take());
         }
         self.check().await?;
         if !self.maybe_applied() {
@@ -308,10 +316,12 @@ impl Attempts {
         let key = self.idempotency_key.as_deref().filter(|_| request.is_write);
         // Rounded up: with an age that is too small, a node could overlook that it has forgotten the first attempt.
         let age = key.filter(|_| self.maybe_applied()).map(|_| (self.attempted.elapsed().as_millis() + 1).to_string());
+        let series = key.and(self.series.as_ref()).and_then(Series::header);
         let headers = [
             ("Authorization", authorization.as_deref()),
             ("Idempotency-Key", key),
             ("Idempotency-Age", age.as_deref()),
+            ("Idempotency-Series", series.as_deref()),
         ];
         match &self.nodes[self.current].way {
             Way::Endpoint(_) => {
@@ -375,6 +385,12 @@ impl Attempts {
             Way::Endpoint(index) => &self.client.shared.endpoints[*index],
             Way::Owner(member) => member.endpoint(),
         }
+    }
+}
+
+impl Drop for Attempts {
+    fn drop(&mut self) {
+        self.series.take().into_iter().for_each(|series| self.client.shared.series.give_back(series));
     }
 }
 

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use crate::attempts::{Limit, Patience};
 use crate::http::transport::Transport;
 use crate::routing::Router;
+use crate::series::IdleSeries;
 use crate::{Answer, Attempts, Authorities, Endpoint, Error, Lines, Request, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) transport: Arc<Transport>,
     pub(crate) router: Option<Router>,
     pub(crate) retries: AtomicU64,
+    pub(crate) series: IdleSeries,
     /// When a node has last said that the cluster version has no receipts.
     pub(crate) lacked_receipts: Mutex<Option<Instant>>,
     tokens: Tokens,
@@ -220,9 +222,9 @@ impl Builder {
         let of_system = || endpoints.iter().any(Endpoint::is_tls).then(Authorities::of_system);
         let transport = Transport::new(reqwest::Client::builder(), authorities.or_else(of_system).unwrap_or_default())?;
         let (failed, router) = (vec![None; endpoints.len()].into(), is_routing.then(Router::default));
-        let (retries, lacked_receipts) = Default::default();
+        let (retries, series, lacked_receipts) = Default::default();
         let shared =
-            Shared { endpoints, failed, transport: transport.into(), router, retries, lacked_receipts, tokens };
+            Shared { endpoints, failed, transport: transport.into(), router, retries, series, lacked_receipts, tokens };
         let patience =
             Patience { limit: Limit::Within(TIMEOUT), silence: ATTEMPT_TIMEOUT, fails_fast: false, check_within: None };
         Ok(Client { shared: shared.into(), patience, preferred: None })

@@ -16,6 +16,7 @@ mod client;
 mod error;
 mod http;
 mod routing;
+mod series;
 mod value;
 
 pub use attempts::Attempts;

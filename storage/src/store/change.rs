@@ -9,7 +9,7 @@ use rondo_simulation::mutant;
 use super::{Condition, Lifetime};
 use crate::engine::Durability;
 use crate::versions::document::{Action, Edit};
-use crate::versions::{CausalContext, Conflict, Dot, Metadata, Object, Receipt, Sibling};
+use crate::versions::{CausalContext, Conflict, Dot, Metadata, Object, Receipt, Series, Sibling};
 
 /// What a bucket does with writes without a context.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -58,6 +58,8 @@ pub struct Attempt {
     pub is_repeated: bool,
     /// When the first attempt began, in µs since 1970, by the [slowest clock](super::ClusterClock::slowest_us).
     pub since_us: u64,
+    /// The series of the request. Only from cluster version 8 on.
+    pub series: Option<Series>,
     /// What other owners hold, as far as they have told the coordinator. It does not travel.
     pub learnt: Option<Arc<Object>>,
     /// Whether the store must do with that. Otherwise it can ask for more with [`Behind`](super::StoreError::Behind).

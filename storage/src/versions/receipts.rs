@@ -9,6 +9,9 @@
 //!   request stay until every owner has seen them, because an absent owner may hold another attempt.
 
 mod encoding;
+mod series;
+
+pub use series::Series;
 
 use super::{ActorId, Dot, Metadata, PastWrite};
 
@@ -31,12 +34,24 @@ pub struct Receipt {
     pub is_repeated: bool,
     /// Whether another attempt has taken the place of this one. Its version is then gone, although no client has replaced it.
     pub is_superseded: bool,
+    /// The series of the request, if its client has named one.
+    pub series: Option<Series>,
 }
 
 impl Receipt {
     /// The receipt of a first attempt.
     pub fn new(id: u64, dot: Dot, at_us: u64) -> Self {
-        Self { at_us, id, dot, sum: None, amount: None, trace: 0, is_repeated: false, is_superseded: false }
+        Self {
+            at_us,
+            id,
+            dot,
+            sum: None,
+            amount: None,
+            trace: 0,
+            is_repeated: false,
+            is_superseded: false,
+            series: None,
+        }
     }
 
     /// For how long after its first attempt a request is recognised, in µs, unless its key is busy. Nodes repeat a write much
@@ -73,6 +88,8 @@ pub struct Receipts {
     forgotten: [Horizon; 2],
     /// Every owner has seen the repeated requests up to this time.
     settled_us: u64,
+    /// Up to this time, the receipts of answered requests are forgotten (V13).
+    answered_us: u64,
 }
 
 /// The index of an id's horizon.
@@ -151,8 +168,9 @@ impl Receipts {
 
     /// Forgets the receipts that are too old or too many (V12). `settled_us`: every owner has seen what was written before.
     pub fn forget(&mut self, now_us: u64, settled_us: u64) {
+        let is_answered = self.answered();
         for (chosen_by, horizon) in self.forgotten.iter_mut().enumerate() {
-            let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by);
+            let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by && !is_answered(receipt));
             let is_due = |(receipt, later): &(&Receipt, usize)| {
                 let is_register = receipt.dot.actor == ActorId::REGISTER;
                 let has_key = Metadata::is_chosen_by_client(receipt.id);
@@ -182,6 +200,7 @@ impl Receipts {
             own.raise(theirs.at_us, theirs.counter);
         }
         self.settled_us = self.settled_us.max(other.settled_us);
+        self.answered_us = self.answered_us.max(other.answered_us);
         self.drop_forgotten();
     }
 
@@ -200,7 +219,9 @@ impl Receipts {
     }
 
     fn drop_forgotten(&mut self) {
-        let Self { kept, forgotten, settled_us } = self;
+        let is_answered = self.answered();
+        let Self { kept, forgotten, settled_us, answered_us } = self;
+        kept.retain(|receipt| receipt.at_us > *answered_us || !is_answered(receipt));
         kept.retain(|receipt| {
             let horizon = &mut forgotten[chooser(receipt.id)];
             let stays = receipt.at_us > horizon.at_us || receipt.is_repeated && receipt.at_us > *settled_us;

@@ -1,4 +1,4 @@
-//! V10 to V12: a request is one write, however often and wherever it is attempted.
+//! V10 to V13: a request is one write, however often and wherever it is attempted.
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rondo_ring::{ClusterVersion, Random};
 use rondo_storage::store::{Attempt, Change, Condition, Store, StoreError, Stored, Ttl};
-use rondo_storage::versions::{CausalContext, ETag, Metadata, Object, Receipts};
+use rondo_storage::versions::{CausalContext, ETag, Metadata, Object, Receipts, Series};
 
 use crate::store_reaping::settle;
 use crate::store_support::*;
@@ -28,6 +28,12 @@ fn keyed(request: u64, change: Change) -> Change {
 
 fn marked(since_us: u64, change: Change) -> Change {
     Change { attempt: Attempt { is_repeated: true, since_us, ..Attempt::default() }, ..change }
+}
+
+/// The request with this number of a client.
+fn in_series(client: u64, number: u64, change: Change) -> Change {
+    let attempt = Attempt { series: Series::from_bits(number << 32 | client), ..change.attempt.clone() };
+    keyed(client << 20 | number, Change { attempt, ..change })
 }
 
 fn held(store: &Store) -> Object {
@@ -93,6 +99,37 @@ fn a_repetition_is_refused_only_if_its_first_attempt_may_be_forgotten() {
     assert_eq!(values_of(&held(&a)), [last.to_string()]);
     write(&a, &key("a"), marked(NOW_US + 5_000, keyed(999, put("its first attempt was lost"))));
     assert_eq!(values_of(&held(&a)), ["its first attempt was lost"]);
+}
+
+#[test]
+fn answered_requests_push_out_no_receipt_that_a_client_still_needs() {
+    let ([a, b, stale], clock) = owners();
+    let first = write(&a, &key("a"), in_series(9, 1, put("its answer is lost")));
+    for step in 3..1_000 {
+        clock.set(NOW_US + step * 1_000);
+        let (at, other) = if step % 2 == 0 { (&b, &a) } else { (&a, &b) };
+        assert!(write(at, &key("a"), in_series(step % 3, step / 3, put("busy"))).object.len() < 400);
+        send(at, other);
+        if step == 50 {
+            send(at, &stale);
+        }
+    }
+    heal(&[&a, &b, &stale]);
+    assert_eq!(held(&stale).receipts().iter().count(), 4 + Receipts::ANSWERED_KEPT + 1);
+    assert_eq!(write(&b, &key("a"), marked(NOW_US, in_series(9, 1, put("its answer is lost")))).dot, first.dot);
+    assert_eq!(refused(&b, &key("a"), in_series(1, 7, put("busy"))), StoreError::OutcomeForgotten);
+    assert_eq!(values_of(&held(&b)), ["busy"]);
+    write(&b, &key("a"), marked(NOW_US, keyed(5, put("its first attempt was lost"))));
+    assert_eq!(heal(&[&a, &b]), ["its first attempt was lost"]);
+}
+
+#[test]
+fn a_series_keeps_the_receipt_of_a_request_that_a_node_has_repeated() {
+    let ([absent, b, _], _) = owners();
+    write(&absent, &key("a"), in_series(1, 1, put("old")));
+    write(&b, &key("a"), in_series(1, 1, marked(NOW_US, put("old"))));
+    (2..300).for_each(|number| drop(write(&b, &key("a"), in_series(1, number, put("new")))));
+    assert_eq!(heal(&[&absent, &b]), ["new"]);
 }
 
 #[test]

@@ -65,6 +65,8 @@ struct Client {
     /// The index of its usage in the workload. `None` if it only reads a key for a survey.
     team: Option<usize>,
     open: Option<OpenCall>,
+    /// The number of its repetitions. Each ends its series.
+    repetitions: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +114,7 @@ impl Clients {
         for (team, usage) in all.workload.usages.clone().into_iter().enumerate() {
             let (key, size) = (all.new_key(usage), if usage == Usage::Alone { 1 } else { TEAM });
             all.keys.push(key);
-            all.clients.extend((0..size).map(|_| Client { team: Some(team), open: None }));
+            all.clients.extend((0..size).map(|_| Client { team: Some(team), open: None, repetitions: 0 }));
         }
         all
     }
@@ -147,7 +149,7 @@ impl Clients {
             let quorum = if is_linearizable { Quorum::Majority } else { Quorum::One };
             for node in nodes(&self.histories[key]) {
                 let client = self.clients.len();
-                self.clients.push(Client { team: None, open: None });
+                self.clients.push(Client { team: None, open: None, repetitions: 0 });
                 self.begin(client, key, Request { quorum, ..Request::default() }, now).survey = Some(self.surveys);
                 readers.push((client, node));
             }
@@ -170,6 +172,13 @@ impl Clients {
         let (mut http, age) =
             (self.codec.request(&self.histories[key], call), now - self.histories[key].calls[call].began);
         http.headers.extend(may_be_applied.then(|| ("Idempotency-Age", age.as_millis().to_string())));
+        if may_be_applied {
+            self.clients[client].repetitions += 1;
+        } else if (client + key) % 3 != 0 {
+            // The others are like curl.
+            let series = format!("{client}-{key}-{}:{}", self.clients[client].repetitions, call + 1);
+            http.headers.push(("Idempotency-Series", series));
+        }
         Some((node, http))
     }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use rondo_storage::store::{Attempt, Condition};
-use rondo_storage::versions::ETag;
 use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Mismatch, Path};
+use rondo_storage::versions::{ETag, Series};
 
 use crate::wire::{
     TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
@@ -137,13 +137,17 @@ pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
     etag.ok_or(WireError::Value("ETag"))
 }
 
-/// A first attempt takes no byte, so earlier releases can read it.
+/// A first attempt outside of a series takes no byte, so earlier releases can read it.
 pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
     if attempt.is_repeated {
         out.extend_from_slice(&attempt.since_us.to_le_bytes());
     }
+    attempt.series.iter().for_each(|series| out.extend_from_slice(&series.to_bits().to_le_bytes()));
 }
 
-pub(super) fn take_repetition(input: &mut Bytes) -> Result<Attempt, WireError> {
-    Ok(Attempt { is_repeated: true, since_us: take_u64(input)?, ..Attempt::default() })
+pub(super) fn take_attempt(input: &mut Bytes, is_repeated: bool, has_series: bool) -> Result<Attempt, WireError> {
+    let since_us = if is_repeated { take_u64(input)? } else { 0 };
+    let series =
+        has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
+    Ok(Attempt { is_repeated, since_us, series, ..Attempt::default() })
 }

@@ -13,7 +13,7 @@ use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Change;
 use rondo_storage::versions::document::Action as DocumentAction;
-use rondo_storage::versions::{CausalContext, Metadata, Object};
+use rondo_storage::versions::{CausalContext, Metadata, Object, Series};
 
 use crate::answer::{Failure, ReadAnswer};
 use crate::bucket::QuorumKind;
@@ -42,6 +42,17 @@ impl Write {
             && self.reads_first()
             && self.needs_majority()
             && self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
+    }
+
+    /// Keeps a write that reads no quorum from ending the memory of a request that a node has forwarded twice (V13). Its
+    /// client knows of one attempt only, and the owner with the first one may be cut off. So such writes form a series of their
+    /// own, and leave it when they are forwarded.
+    pub(crate) fn part_series(&mut self) {
+        if self.request.change.attempt.series.is_some() && !self.needs_majority() {
+            let (series, origin) = (&mut self.request.change.attempt.series, &self.request.origin);
+            *series =
+                series.filter(|_| matches!(origin, Origin::Client { .. })).map(|it| Series { name: !it.name, ..it });
+        }
     }
 
     /// Reads the owners. `missing`: what the client has seen, if this node's store has asked for it.

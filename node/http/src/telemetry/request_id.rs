@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rondo_coordinator::Trace;
 use rondo_ring::Random;
-use rondo_storage::versions::Metadata;
+use rondo_storage::versions::{Metadata, Series};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::problem::Problem;
@@ -19,6 +19,8 @@ pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-i
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// It does not begin with `Rondo-`, because earlier releases refuse such headers if they do not know them.
 const IDEMPOTENCY_AGE: HeaderName = HeaderName::from_static("idempotency-age");
+/// Says that the client has the answers to its earlier writes.
+const IDEMPOTENCY_SERIES: HeaderName = HeaderName::from_static("idempotency-series");
 
 /// Generates ids that no other request on any node has, except with a probability of 2⁻⁶⁴. One per worker.
 pub(crate) struct RequestIds {
@@ -58,9 +60,10 @@ impl RequestIds {
 /// Bit that is set in a write id if it comes from an `Idempotency-Key`.
 const IDEMPOTENT: u64 = 1 << 63;
 
-/// An `Idempotency-Key`, as a hash. For a repetition also its `Idempotency-Age`, and when that arrived.
+/// An `Idempotency-Key`, as a hash. For a repetition also its `Idempotency-Age`, and when that arrived. Then its
+/// `Idempotency-Series`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IdempotencyKey(u64, Option<(Duration, Instant)>);
+pub(crate) struct IdempotencyKey(u64, Option<(Duration, Instant)>, Option<Series>);
 
 impl IdempotencyKey {
     /// Reads the header. `None` if there is none.
@@ -74,9 +77,10 @@ impl IdempotencyKey {
             milliseconds.ok_or_else(|| bad_age(age))
         });
         let age = age.transpose()?.map(|milliseconds| (Duration::from_millis(milliseconds), Instant::now()));
+        let series = headers.get(IDEMPOTENCY_SERIES).filter(|value| !value.is_empty()).map(read_series).transpose()?;
         let shown = String::from_utf8_lossy(value.as_bytes());
         match (visible(value), values.next()) {
-            (Some(text), None) => Ok(Some(Self(xxh3_64(text.as_bytes()), age))),
+            (Some(text), None) => Ok(Some(Self(xxh3_64(text.as_bytes()), age, series))),
             (Some(_), Some(_)) => Err(Problem::parameter(NAME, &shown, "one header of this name")),
             (None, _) => Err(Problem::parameter(NAME, &shown, "1 to 128 characters of visible ASCII")),
         }
@@ -84,7 +88,12 @@ impl IdempotencyKey {
 
     /// The key of a line in a batch that has this key.
     pub(crate) fn of_line(self, index: usize) -> Self {
-        Self(xxh3_64(format!("{self}-{index}").as_bytes()), self.1)
+        Self(xxh3_64(format!("{self}-{index}").as_bytes()), self.1, self.2)
+    }
+
+    /// The series of the write. All lines of a batch have the same number in it, because they are answered together.
+    pub(crate) fn series(self) -> Option<Series> {
+        self.2
     }
 
     /// The time since the first attempt, if the client has marked this one as a repetition.
@@ -117,6 +126,17 @@ impl fmt::Display for IdempotencyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
+}
+
+fn read_series(value: &HeaderValue) -> Result<Series, Problem> {
+    let parts = visible(value).and_then(|text| text.rsplit_once(':')).filter(|(name, _)| !name.is_empty());
+    let series = |(name, number): (&str, &str)| {
+        Some(Series { name: xxh3_64(name.as_bytes()) as u32, number: number.parse().ok()? })
+    };
+    parts.and_then(series).ok_or_else(|| {
+        let allowed = "a name, a colon and a number from 1 to 4294967295, such as f3a9c1d2e07b:12";
+        Problem::parameter("Idempotency-Series", &String::from_utf8_lossy(value.as_bytes()), allowed)
+    })
 }
 
 fn bad_age(age: &HeaderValue) -> Problem {
@@ -155,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_name_and_what_is_written_name_the_write() {
-        let (one, other) = (IdempotencyKey(7 << 16, None), IdempotencyKey(8 << 16, None));
+        let (one, other) = (IdempotencyKey(7 << 16, None, None), IdempotencyKey(8 << 16, None, None));
         let text = Metadata { content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
         let (red, green) = (Bytes::from_static(b"red"), Bytes::from_static(b"green"));
         let id = one.of(Some(&red), &text);

@@ -8,6 +8,7 @@ use rondo_coordinator::put::WriteRequest;
 use rondo_coordinator::{Failure, ReadAnswer, Trace, WriteAnswer};
 use rondo_ring::ClusterVersion;
 use rondo_storage::store::Attempt;
+use rondo_storage::versions::Series;
 
 use crate::lifecycle::panics::{vital, vital_call};
 use crate::request::drive::Driver;
@@ -15,13 +16,16 @@ use crate::request::steps::Answered;
 use crate::service::{Service, SharedServices};
 
 impl Service {
-    /// The attempt of a client that says that it first sent its request this long ago. During an upgrade it counts as a first
-    /// attempt, because no row has receipts yet.
-    pub fn repetition(&self, age: Duration) -> Attempt {
-        let is_repeated = self.view().is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_WRITES);
+    /// The attempt of a client. With an age, it says that it first sent its request that long ago. During an upgrade it counts
+    /// as a first attempt without a series, because no row has receipts yet.
+    pub fn attempt(&self, age: Option<Duration>, series: Option<Series>) -> Attempt {
+        if self.view().is_none_or(|view| view.cluster_version() < ClusterVersion::EXACT_WRITES) {
+            return Attempt::default();
+        }
+        let Some(age) = age else { return Attempt { series, ..Attempt::default() } };
         let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
         let since_us = self.driver.local.store().clock().slowest_us().saturating_sub(age_us);
-        Attempt { is_repeated, since_us, ..Attempt::default() }
+        Attempt { is_repeated: true, since_us, series, ..Attempt::default() }
     }
 
     /// Carries out a client's write. The trace is sent with every operation to the peers.

@@ -55,7 +55,9 @@ impl Inner {
         if let Some(memory) = &mut writing.memory {
             // Both sides of a partition can carry out an increment, and be too busy to remember it until they meet.
             let may_have_twin = receipt.amount.is_some() && author.is_apart && !footing.has_quorum;
-            let is_repeated = may_have_twin && memory.receipts.iter().count() < APART_MAX;
+            // In a series, the client's next request tells whether the receipt is needed.
+            let is_repeated =
+                may_have_twin && change.attempt.series.is_none() && memory.receipts.iter().count() < APART_MAX;
             memory.keep(change, Receipt { is_repeated, ..receipt });
             held.set_receipts(&memory.receipts);
         }

@@ -31,6 +31,8 @@ impl Inner {
             None => held.receipts(),
         };
         receipts.forget(now_us, settled_us);
+        // Only an absent owner can hide an attempt for long.
+        receipts.forget_answered(|| if self.keeps_hints(key) { Receipts::KEPT } else { Receipts::ANSWERED_KEPT });
         Memory { receipts, now_us, settled_us }
     }
 
@@ -46,6 +48,10 @@ impl Memory {
     pub(in crate::store) fn recall(&self, change: &Change) -> Result<Option<Receipt>, StoreError> {
         let Some(id) = change.request_id().filter(|_| !mutant("recalls no request")) else { return Ok(None) };
         let earlier = self.receipts.of(id);
+        if earlier.is_none() && change.attempt.series.is_some_and(|series| self.receipts.has_passed(series)) {
+            reached("refused late attempts");
+            return Err(StoreError::OutcomeForgotten);
+        }
         if !change.attempt.is_repeated {
             return Ok(earlier);
         }
@@ -70,7 +76,8 @@ impl Memory {
     pub(super) fn keep(&mut self, change: &Change, receipt: Receipt) {
         if change.request_id().is_some() {
             self.receipts.supersede(receipt.id, receipt.dot);
-            self.receipts.add(Receipt { is_repeated: receipt.is_repeated || change.attempt.is_repeated, ..receipt });
+            let is_repeated = receipt.is_repeated || change.attempt.is_repeated;
+            self.receipts.add(Receipt { is_repeated, series: change.attempt.series, ..receipt });
         }
     }
 

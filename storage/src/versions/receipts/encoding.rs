@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Horizon, Receipt, Receipts};
+use super::{Horizon, Receipt, Receipts, Series};
 use crate::versions::wire::{Reader, Sink, from_zigzag, zigzag};
 use crate::versions::{ActorId, Dot, EnvelopeError, Object};
 
@@ -48,7 +48,7 @@ impl Receipts {
         out.put_varint(self.settled_us);
         out.put_varint(self.kept.len() as u64);
         let (mut actors, mut before, mut last_sum) = (SmallVec::<[ActorId; 8]>::new(), (0, 0), 0);
-        for &Receipt { at_us, id, dot, sum, amount, trace, is_repeated, is_superseded } in &self.kept {
+        for &Receipt { at_us, id, dot, sum, amount, trace, is_repeated, is_superseded, .. } in &self.kept {
             let place = actors.iter().position(|actor| *actor == dot.actor).unwrap_or(actors.len());
             let flags =
                 [(is_repeated, REPEATED), (is_superseded, SUPERSEDED), (sum.is_some(), SUM), (trace != 0, TRACE)];
@@ -72,6 +72,12 @@ impl Receipts {
                 out.put_varint(trace);
             }
             before = (at_us, dot.counter);
+        }
+        if self.answered_us != 0 || self.iter().any(|receipt| receipt.series.is_some()) {
+            out.put_varint(self.answered_us);
+            for Receipt { series, .. } in &self.kept {
+                out.put_varint(series.map_or(0, Series::to_bits));
+            }
         }
         out.into()
     }
@@ -107,8 +113,16 @@ impl Receipts {
                 trace,
                 is_repeated,
                 is_superseded,
+                series: None,
             });
         }
-        reader.end().map(|()| Self { kept, forgotten, settled_us })
+        let mut answered_us = 0;
+        if reader.remaining() > 0 {
+            answered_us = reader.varint()?;
+            for receipt in &mut kept {
+                receipt.series = Series::from_bits(reader.varint()?);
+            }
+        }
+        reader.end().map(|()| Self { kept, forgotten, settled_us, answered_us })
     }
 }

@@ -96,6 +96,7 @@ def exchange(attempts: Attempts, lines: Sequence[Line]) -> Plan[None]:
             if not any(line.is_open for line in failures):
                 return
             yield pause
+        attempts.finish()
     except Unavailable:
         # Each line has its own last failure.
         return

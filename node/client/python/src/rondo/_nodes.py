@@ -15,6 +15,7 @@ from typing import Any, TypedDict, TypeVar
 import httpx
 
 from ._errors import ConditionFailed, RondoError, Unavailable
+from ._series import IdleSeries
 from ._values import Version
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
@@ -115,6 +116,7 @@ class Nodes:
         if not self.urls:
             raise ValueError("there is no endpoint")
         self.current = 0
+        self.series = IdleSeries()
         self.lacks_receipts_until = 0.0
         self.timeout = settings.get("timeout", 30.0)
         self.attempt_timeout = settings.get("attempt_timeout", 6.0)
@@ -181,6 +183,7 @@ class Attempts:
         self.not_before = [0.0] * len(nodes.urls)
         self.is_distrusted = [False] * len(nodes.urls)
         self.idempotency_key = None if method in READS else uuid.uuid4().hex
+        self.series = None if method in READS else nodes.series.take()
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
 
@@ -192,6 +195,7 @@ class Attempts:
         while True:
             result = yield from self.make(path + repeats if self.maybe_applied else path, headers, body)
             if isinstance(result, Reply) and result.status < 300:
+                self.finish()
                 return result
             yield self.fail(result)
 
@@ -205,6 +209,7 @@ class Attempts:
                 self.attempted = time.monotonic()
             age = int((time.monotonic() - self.attempted) * 1000) + 1 if self.maybe_applied else None
             marks = {"Idempotency-Key": self.idempotency_key, "Idempotency-Age": age}
+            marks["Idempotency-Series"] = self.series.header() if self.series else None
             # A node that hangs must leave time for another one.
             seconds = min(self.nodes.attempt_timeout, self.seconds_left() / min(2, len(self.nodes.urls)))
             return self.request(path, {**marks, **headers}, body, max(seconds, PAUSE_SECONDS_MIN))
@@ -222,6 +227,15 @@ class Attempts:
         url, extensions = self.nodes.urls[self.node] + path, {"timeout": httpx.Timeout(seconds).as_dict()}
         return httpx.Request(self.method, url, headers=sent, content=body, extensions=extensions)
 
+    def finish(self) -> None:
+        """Lets the series go on if the request has had one attempt.
+
+        After several, an owner that is cut off must not learn that the request is over, and forget its attempt.
+        """
+        series, self.series = self.series, None
+        if series and not self.failures and not self.maybe_applied:
+            self.nodes.series.give_back(series)
+
     def not_from_a_node(self) -> RondoError:
         return RondoError(f"{self.nodes.urls[self.node]}: the response is not from Rondo", None, self.maybe_applied)
 
@@ -234,6 +248,7 @@ class Attempts:
         # One bad certificate is the fault of its node. If all are bad, waiting does not help.
         self.is_distrusted[self.node] = isinstance(result, httpx.ConnectError) and "CERTIFICATE_VERIFY" in failure.cause
         if not failure.is_retryable or all(self.is_distrusted):
+            self.finish()
             raise replace(failure, is_retryable=False).error(url, self.maybe_applied)
         pause = backoff(self.failures // len(self.not_before)) + failure.retry_after
         self.failures += 1

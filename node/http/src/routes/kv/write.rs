@@ -27,7 +27,6 @@ use crate::routes::kv::operation::{Write, WriteKind};
 use crate::routes::kv::registers;
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
-use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
 
 /// Pause before a read is repeated because the write that it needs cannot be read yet.
@@ -87,10 +86,10 @@ async fn attempt(
     let content =
         (preferred == PreferredReturn::Representation).then(|| (change.value.clone(), change.metadata.clone()));
     let named = asked.idempotency_key.map(|name| name.of(change.value.as_ref(), &change.metadata));
-    // With `repeats`, the context says since when the first attempt must be remembered.
-    let age = |name: IdempotencyKey| name.age().or(asked.document.repeats.as_ref().map(|_| Duration::ZERO));
-    if let Some(age) = asked.idempotency_key.and_then(age) {
-        change.attempt = state.service().repetition(age);
+    if let Some(name) = asked.idempotency_key {
+        // With `repeats`, the context says since when the first attempt must be remembered.
+        let age = name.age().or(asked.document.repeats.as_ref().map(|_| Duration::ZERO));
+        change.attempt = state.service().attempt(age, name.series());
     }
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {

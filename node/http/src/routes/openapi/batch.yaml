@@ -7,7 +7,7 @@ operations:
     description: >-
       Each line of the request is an operation, as a JSON object. Each line of the response is its result, in the same
       order. A batch has at most 10,000 lines and 64 MiB. It is not a transaction.
-    parameters: [$IdempotencyKey, $IdempotencyAge]
+    parameters: [$IdempotencyKey, $IdempotencyAge, $IdempotencySeries]
     requestBody:
       content:
         application/octet-stream: {schema: {type: string, format: binary}}

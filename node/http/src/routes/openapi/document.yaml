@@ -180,6 +180,13 @@ parameters:
       Marks a repetition of a write with an `Idempotency-Key`: the milliseconds since its first attempt began. If the key
       may have forgotten that attempt, the write is refused. Empty counts as absent.
     schema: {type: string, pattern: '^[0-9]{0,18}$'}
+  IdempotencySeries:
+    name: Idempotency-Series
+    in: header
+    description: >-
+      `NAME:NUMBER`, for a write with an `Idempotency-Key`. Says that the writes with this random name and lower numbers were
+      sent once and are over, so that their keys can forget them. Empty counts as absent.
+    schema: {type: string, pattern: '^([!-~]{1,100}:[1-9][0-9]{0,9})?$'}
   IfNoneMatchRead:
     name: If-None-Match
     in: header

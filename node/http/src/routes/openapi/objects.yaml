@@ -5,7 +5,7 @@ operations:
     tags: [Objects]
     summary: Stores a value under a key that the node chooses
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge]
+      $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge, $IdempotencySeries]
     requestBody: &value
       description: >-
         The value: any data of up to `limits.value_bytes` (4 MiB). `Content-Type` (default `application/octet-stream`)
@@ -68,7 +68,7 @@ operations:
       With a context, the write replaces the versions that the context covers. Without one, the bucket's `blind_put`
       decides what it replaces.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge]
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge, $IdempotencySeries]
     requestBody: *value
     responses:
       200:
@@ -118,6 +118,7 @@ operations:
       - $IfNoneMatchWrite
       - $IdempotencyKey
       - $IdempotencyAge
+      - $IdempotencySeries
       - name: min
         in: query
         description: In a linearizable bucket, a lower sum is a 409, and nothing is added.
@@ -141,7 +142,7 @@ operations:
     description: >-
       Without a body, the value, its content type and its metadata stay, and `Rondo-Ttl` or `ttl` is required.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl, $IdempotencyAge]
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl, $IdempotencyAge, $IdempotencySeries]
     requestBody:
       description: >-
         A JSON Merge Patch (RFC 7396), in a linearizable bucket or one with `conflict=merge`. A linearizable bucket also
@@ -169,7 +170,7 @@ operations:
       With a context, the delete removes the versions that the context covers, and a concurrent version survives.
       Without one, it removes everything that was acknowledged before.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $RondoContext, $IfMatch,
-      $IdempotencyKey, $IdempotencyAge]
+      $IdempotencyKey, $IdempotencyAge, $IdempotencySeries]
     responses:
       204:
         description: >-

@@ -1,0 +1,59 @@
+//! Requests that a client sends one after the other (Ongaro, "Consensus: bridging theory and practice", 2014, section 6.3).
+//!
+//! - **V13** A later request of a series shows that the client has the answers to the earlier ones. Their receipts can go
+//!   without shortening the row's memory of any other request, and a late attempt of them is refused.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use super::{Receipt, Receipts};
+
+/// The place of a request in its series.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Series {
+    /// A hash of the name that the client has chosen.
+    pub name: u32,
+    /// It is higher for each request.
+    pub number: NonZeroU32,
+}
+
+impl Series {
+    /// The form that is stored and travels: the number stands above the name.
+    pub fn to_bits(self) -> u64 {
+        u64::from(self.number.get()) << 32 | u64::from(self.name)
+    }
+
+    /// Reads that form. `None` if the number is 0.
+    pub fn from_bits(bits: u64) -> Option<Self> {
+        Some(Self { name: bits as u32, number: NonZeroU32::new((bits >> 32) as u32)? })
+    }
+}
+
+impl Receipts {
+    /// How many receipts of answered requests stay. A proxy may have repeated one without its client's knowledge.
+    pub const ANSWERED_KEPT: usize = 4;
+
+    /// Whether the client has gone on to a later request.
+    pub fn has_passed(&self, series: Series) -> bool {
+        self.iter().filter_map(|receipt| receipt.series).any(|it| it.name == series.name && it.number > series.number)
+    }
+
+    /// Forgets the receipts of answered requests, except the latest. `kept` returns their number.
+    pub fn forget_answered(&mut self, kept: impl FnOnce() -> usize) {
+        let is_answered = self.answered();
+        let mut answered = self.iter().rev().filter(|receipt| is_answered(receipt)).peekable();
+        let last_us = answered.peek().is_some().then(|| answered.nth(kept())).flatten().map(|last| last.at_us);
+        drop(answered);
+        self.answered_us = self.answered_us.max(last_us.unwrap_or(0));
+        self.drop_forgotten();
+    }
+
+    /// Tells whether the client of a request has its answer, and no other attempt is known.
+    pub(super) fn answered(&self) -> impl Fn(&Receipt) -> bool + use<> {
+        let mut latest = BTreeMap::new();
+        for Series { name, number } in self.iter().filter_map(|receipt| receipt.series) {
+            latest.entry(name).and_modify(|highest| *highest = number.max(*highest)).or_insert(number);
+        }
+        move |receipt| !receipt.is_repeated && receipt.series.is_some_and(|it| latest.get(&it.name) > Some(&it.number))
+    }
+}
