@@ -40,6 +40,8 @@ pub struct Workload {
     pub batches: u64,
     /// The bytes by which each plain value is longer.
     pub padding: usize,
+    /// How many of three clients number their writes, as the libraries do.
+    pub numbering: usize,
 }
 
 impl Workload {
@@ -56,6 +58,7 @@ impl Workload {
             has_guards: false,
             batches: 0,
             padding: 0,
+            numbering: 2,
         }
     }
 }
@@ -174,8 +177,7 @@ impl Clients {
         http.headers.extend(may_be_applied.then(|| ("Idempotency-Age", age.as_millis().to_string())));
         if may_be_applied {
             self.clients[client].repetitions += 1;
-        } else if (client + key) % 3 != 0 {
-            // The others are like curl.
+        } else if (client + key) % TEAM < self.workload.numbering {
             let series = format!("{client}-{key}-{}:{}", self.clients[client].repetitions, call + 1);
             http.headers.push(("Idempotency-Series", series));
         }

@@ -9,6 +9,7 @@ mod numbers;
 mod options;
 mod proxy;
 mod routing;
+mod series;
 mod table;
 
 use std::sync::{Arc, LazyLock};

@@ -354,7 +354,8 @@ pub fn thresholds(seed: u64) -> Setup {
                 (0, 0),
                 Duration::from_millis(5),
             );
-            (Workload { usages: vec![Usage::Counter], pause_max: seconds(20), ..busy }, outage, 70)
+            let numbering = (seed / 3 % 4) as usize;
+            (Workload { usages: vec![Usage::Counter], numbering, pause_max: seconds(20), ..busy }, outage, 70)
         }
         _ => {
             let small = Workload::new([Siblings, Lww].map(Bucket::of).into(), (1, 1), Duration::from_millis(400));

@@ -1,7 +1,10 @@
 //! The first seeds of the kinds of run in which the reference model judges.
 
+use rondo_model::Kind;
 use rondo_sim::kinds;
 use rondo_sim::many::run_all;
+
+use crate::scenes;
 
 #[test]
 fn the_model_allows_every_answer_under_any_faults() {
@@ -28,6 +31,17 @@ fn nothing_returns_while_a_link_flaps_during_a_join() {
 #[test]
 fn no_read_goes_back_between_the_sides_of_a_split() {
     run_all((1..4).map(kinds::split), |_| {}).check(&["calls that read", "calls that wrote", "hints kept"]);
+}
+
+#[test]
+fn a_busy_counter_refuses_no_repetition_of_clients_that_number_their_writes() {
+    let refused = |numbering| {
+        let scenes = [Kind::Merge, Kind::Linearizable].map(|kind| scenes::busy_counter(kind, numbering));
+        let summary = run_all(scenes.into_iter(), |_| {});
+        summary.check(&["calls that wrote"]);
+        summary.happened.contains_key("refused repetitions")
+    };
+    assert_eq!((refused(0), refused(3)), (true, false));
 }
 
 #[test]

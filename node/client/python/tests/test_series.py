@@ -1,0 +1,17 @@
+"""A client numbers its writes, so that a busy key still knows the one whose answer was lost."""
+
+import pytest
+from test_faults import proxy
+
+
+@pytest.mark.parametrize("bucket", ["counters", "documents"])
+def test_a_lost_answer_is_given_again_after_many_writes_of_another_client(cluster, connect, db, name, bucket):
+    def forward_and_count_on(request, body):
+        key = request.headers["Idempotency-Key"]
+        assert cluster.send("POST", request.path, body, Idempotency_Key=key).status == 200
+        for _ in range(140):
+            db.add(bucket, name)
+
+    with proxy(502, before=forward_and_count_on, reads_from=cluster) as (url, _):
+        assert connect([url, cluster.url()], timeout=120, attempt_timeout=60).add(bucket, name) == 1
+    assert db.add(bucket, name) == 142
