@@ -172,7 +172,7 @@ impl Register {
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
-            StoreError::OutcomeForgotten if self.request.operation.is_repeated() => {
+            StoreError::OutcomeForgotten if self.request.operation.is_marked() => {
                 self.answer(Err(Failure::OutcomeForgotten), actions);
             }
             StoreError::LowDisk if self.outcome == Outcome::NotApplied => self.answer(Err(Failure::LowDisk), actions),

@@ -69,11 +69,19 @@ pub struct Attempt {
 }
 
 impl Change {
-    /// The id under which the write leaves a receipt. A renewal may be carried out any number of times, so it needs none,
-    /// except in a register, whose leader keeps one itself.
+    /// The id under which the write leaves a receipt.
     pub fn request_id(&self) -> Option<u64> {
-        let refreshes = || self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
-        Some(self.metadata.write_id).filter(|&id| id != 0 && !self.renews() && !refreshes())
+        Some(self.metadata.write_id).filter(|&id| id != 0)
+    }
+
+    /// Whether a renewal with this receipt is carried out once more, because it is not marked as a repetition and finds the same
+    /// version. Earlier releases ignored its `Idempotency-Key`, so a script may use one key for all its renewals.
+    pub(super) fn renews_again(&self, held: &Object, earlier: &Receipt) -> bool {
+        let refreshes = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
+        (refreshes || self.renews())
+            && Metadata::is_chosen_by_client(earlier.id)
+            && !self.attempt.is_repeated
+            && held.siblings.iter().all(|version| earlier.follows(version))
     }
 
     /// Whether the write only gives a version a new lifetime.
@@ -143,7 +151,10 @@ impl Change {
         let (modified_us, expires_us) = (earlier.at_us, self.expires_us(earlier.at_us));
         let metadata = Metadata { modified_us, expires_us, ..Metadata::default() };
         let replaced = Sibling { dot: earlier.dot, value: None, metadata };
-        let version = held.siblings.iter().find(|version| version.metadata.write_id == earlier.id);
+        let version = match self.renews() {
+            true => held.shown(now_us, self.conflict).find(|version| earlier.follows(version)),
+            false => held.siblings.iter().find(|version| version.metadata.write_id == earlier.id),
+        };
         if !held.is_document() {
             return self.already_written(held, version.unwrap_or(&replaced), now_us);
         }

@@ -48,9 +48,10 @@ impl Operation {
         matches!(self, Self::Write(_) | Self::Add(..))
     }
 
-    /// Whether its client has said that an earlier attempt may have been carried out.
-    pub fn is_repeated(&self) -> bool {
-        matches!(self, Self::Write(change) | Self::Add(.., change) if change.attempt.is_repeated)
+    /// Whether its client has said that an earlier attempt may have been carried out, or has named a series. Both need
+    /// cluster version 8.
+    pub fn is_marked(&self) -> bool {
+        matches!(self, Self::Write(change) | Self::Add(.., change) if change.attempt.is_repeated || change.attempt.series.is_some())
     }
 }
 
@@ -275,7 +276,10 @@ impl Inner {
         };
         version.dot = self.next_dot(proposal, round, &current)?;
         if let Some((memory, change)) = memory.as_mut().zip(proposal.change()).filter(|_| is_renewed) {
-            memory.receipts.add(Receipt::new(change.metadata.write_id, version.dot, now_us));
+            // A repetition rewrites the version too, but keeps the receipt of its first attempt.
+            if memory.receipts.of(change.metadata.write_id).is_none() {
+                memory.note(change, version.dot, None);
+            }
         }
         let judgement = sign(proposal, &mut version, judgement, memory, &mut current);
         current.update(&current.context.clone(), version);
@@ -413,19 +417,14 @@ fn judge(
     latest_us: u64,
 ) -> Result<Verdict, StoreError> {
     let (version, id) = (current.register(), change.metadata.write_id);
-    if let Some(earlier) = memory.recall(change)? {
-        let judgement = Judgement::Written { dot: earlier.dot, sum: earlier.sum };
+    let is_done = |earlier: &Receipt| proposal.attempted_after.is_some() || !change.renews_again(current, earlier);
+    let is_recalled = !(change.renews() && mutant("recalls no renewal"));
+    if let Some(earlier) = memory.recall(change)?.filter(|earlier| is_recalled && is_done(earlier)) {
+        let renewed = version.filter(|version| change.renews() && earlier.follows(version));
+        let judgement = Judgement::Written { dot: renewed.map_or(earlier.dot, Sibling::name), sum: earlier.sum };
         let Some(version) = version.filter(|_| change.attempt.is_repeated) else { return Ok(Verdict::Keep(judgement)) };
         memory.note_repetition(earlier);
         return Ok(Verdict::Rewrite(Box::new(version.clone()), judgement));
-    }
-    // Unlike in an eventual bucket, a renewal has a receipt. If its answer is lost, the next leader would otherwise undo a
-    // later renewal, or refuse one that readers have seen.
-    if let Some(earlier) =
-        change.renews().then(|| memory.receipts.of(id)).flatten().filter(|_| !mutant("recalls no renewal"))
-    {
-        let name = version.map(Sibling::name).filter(|name| name.counter < earlier.dot.counter);
-        return Ok(Verdict::Keep(Judgement::Written { dot: name.unwrap_or(earlier.dot), sum: None }));
     }
     if memory.receipts.has_other_content(id) {
         return Err(StoreError::IdempotencyKeyReused);

@@ -13,7 +13,7 @@ mod series;
 
 pub use series::Series;
 
-use super::{ActorId, Dot, Metadata, PastWrite};
+use super::{ActorId, Dot, Metadata, PastWrite, Sibling};
 
 /// One attempt of a request that was carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +58,11 @@ impl Receipt {
     /// sooner than clients do.
     pub fn window_us(id: u64) -> u64 {
         if Metadata::is_chosen_by_client(id) { 60_000_000 } else { 5_000_000 }
+    }
+
+    /// Whether the version was written no later than this attempt.
+    pub fn follows(&self, version: &Sibling) -> bool {
+        version.name().counter <= self.dot.counter
     }
 
     /// Whether the request is still within its [window](Self::window_us). Its row is not reaped until then.

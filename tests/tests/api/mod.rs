@@ -26,6 +26,7 @@ mod one_client;
 mod openapi;
 mod overview;
 mod refusals;
+mod repetitions;
 mod sessions;
 mod shapes;
 mod spellings;

@@ -91,6 +91,12 @@ impl IdempotencyKey {
         Self(xxh3_64(format!("{self}-{index}").as_bytes()), self.1, self.2)
     }
 
+    /// The id of a renewal with this key. It does not depend on the value that an attempt finds, and is not taken for
+    /// another write with the same key.
+    pub(crate) fn of_renewal(self) -> NonZeroU64 {
+        Self(!self.0, None, None).of(None, &Metadata::default())
+    }
+
     /// The series of the write. All lines of a batch have the same number in it, because they are answered together.
     pub(crate) fn series(self) -> Option<Series> {
         self.2

@@ -91,7 +91,8 @@ impl Memory {
 
     /// The answer to a write of an eventual bucket that was carried out before. `None` if it is to be carried out now.
     pub(super) fn repeat(&mut self, held: &mut Object, change: &Change) -> Result<Option<Updated>, StoreError> {
-        let Some(earlier) = self.recall(change)?.filter(|earlier| !is_unfinished(earlier, held, change)) else {
+        let is_done = |earlier: &Receipt| !is_unfinished(earlier, held, change) && !change.renews_again(held, earlier);
+        let Some(earlier) = self.recall(change)?.filter(is_done) else {
             let adds = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Add(..)));
             let is_reused = adds && self.receipts.has_other_content(change.metadata.write_id);
             return if is_reused { Err(StoreError::IdempotencyKeyReused) } else { Ok(None) };

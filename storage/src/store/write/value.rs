@@ -26,6 +26,7 @@ impl Inner {
             let shown = held.shown(now_us, change.conflict).next().map(|version| version.dot);
             let renewed = shown.and_then(|shown| held.renew(shown, (session.knows_after, dot), order, expires_us));
             let renewed = renewed.expect("invariant: the condition holds, so a version is shown").clone();
+            writing.sign(held, dot);
             return Ok(change.already_written(held, &renewed, now_us));
         }
         let count = |object: &Object| object.shown(now_us, change.conflict).count();

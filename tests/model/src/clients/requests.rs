@@ -133,7 +133,7 @@ impl Habits {
             ttl: has_ttl.then(|| Duration::from_secs([1, 2, 3, 5, 40_000, 50_000, 60_000][random.index(7)])),
             keeps_ttl: is_edit && random.chance(self.lifetimes / 2),
             quorum: if random.chance(self.other_quorums) { other_quorum } else { Quorum::Majority },
-            has_key: !is_read && !is_refresh && random.chance(self.keys),
+            has_key: !is_read && random.chance(self.keys),
             is_batched: has_line && random.chance(self.batches),
             operation,
             min,

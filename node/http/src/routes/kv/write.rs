@@ -12,7 +12,7 @@ use rondo_ring::ClusterVersion;
 use rondo_server::Answered;
 use rondo_storage::store::{Change, Condition};
 use rondo_storage::versions::document::{self, Action};
-use rondo_storage::versions::{ETag, Metadata, Sibling};
+use rondo_storage::versions::{ETag, Metadata, Receipt, Sibling};
 
 use crate::admission::Class;
 use crate::problem::{Kind, Problem};
@@ -85,7 +85,10 @@ async fn attempt(
     asked.note_bytes(state, || bytes);
     let content =
         (preferred == PreferredReturn::Representation).then(|| (change.value.clone(), change.metadata.clone()));
-    let named = asked.idempotency_key.map(|name| name.of(change.value.as_ref(), &change.metadata));
+    let named = asked.idempotency_key.map(|name| match kind {
+        WriteKind::Renew => name.of_renewal(),
+        _ => name.of(change.value.as_ref(), &change.metadata),
+    });
     if let Some(name) = asked.idempotency_key {
         // With `repeats`, the context says since when the first attempt must be remembered.
         let age = name.age().or(asked.document.repeats.as_ref().map(|_| Duration::ZERO));
@@ -123,8 +126,9 @@ async fn attempt(
 ///
 /// During an upgrade, the value is written as a new version instead. That can conflict with a concurrent write.
 async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Written, Problem> {
-    // A repeated renewal does no harm, and each attempt may write another value.
-    let mut asked = ObjectRequest { idempotency_key: None, ..write.asked.clone() };
+    let has_receipts = state.view()?.cluster_version() >= ClusterVersion::EXACT_WRITES;
+    let idempotency_key = write.asked.idempotency_key.filter(|_| has_receipts);
+    let mut asked = ObjectRequest { idempotency_key, ..write.asked.clone() };
     // The write needs a majority in any case. With fewer owners, the read could miss the value.
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
     let mut held = state.admit(Class::Upload, &asked.client)?;
@@ -139,7 +143,14 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
             }
             Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
         };
-        let version = judge(&asked, &read, write.change.condition.as_ref(), state.service().wall_us())?;
+        let earlier = idempotency_key.and_then(|name| read.object.receipts().of(name.of_renewal().get()));
+        let version = match judge(&asked, &read, write.change.condition.as_ref(), state.service().wall_us()) {
+            Ok(version) => version,
+            Err(problem) => {
+                let is_repeated = idempotency_key.is_some_and(|name| name.age().is_some());
+                return earlier.filter(|_| is_repeated).map(|earlier| renewed_before(&read, &earlier)).ok_or(problem);
+            }
+        };
         let unchanged = match ETag::of([version.name()]) {
             Some(etag) if state.view()?.cluster_version() >= ClusterVersion::OVERWRITES => Condition::Renewing(etag),
             etag => Condition::AnyOf(etag.into_iter().collect()),
@@ -149,9 +160,12 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
         let metadata = Metadata { modified_us: 0, expires_us: 0, ..metadata };
         // The condition names the version that is replaced. A context could leave it as a sibling.
         let change = Change { value, metadata, condition: Some(unchanged), context: None, ..write.change.clone() };
-        let keeps_name = change.renews() && asked.bucket.is_linearizable();
+        let keeps_name = change.renews();
+        // The value of a later write is not what the first attempt has renewed.
+        let is_same = earlier.is_none_or(|earlier| earlier.follows(version));
         match attempt(state, Write { asked: &asked, change, ..write }, timing).await? {
-            // A leader that recognises the renewal of a version that is replaced by now no longer knows its name.
+            Ok(written) if !is_same => return Ok(Written { content: None, ..written }),
+            // An owner that recognises the renewal of a version that is replaced by now no longer knows its name.
             Ok(Written { answer, content }) if keeps_name => {
                 return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content });
             }
@@ -167,6 +181,26 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
     }
     let detail = "other writes replaced the value again and again until the deadline; its lifetime has not changed";
     Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
+}
+
+/// The answer to a renewal that has succeeded once, and would be refused now.
+fn renewed_before(read: &ReadAnswer, earlier: &Receipt) -> Written {
+    let version = read.object.siblings.iter().find(|version| earlier.follows(version));
+    let dot = version.map_or(earlier.dot, Sibling::name);
+    let answer = WriteAnswer {
+        dot,
+        context: [dot].into_iter().collect(),
+        siblings: 1,
+        modified_us: version.map_or(earlier.at_us, |version| version.metadata.modified_us),
+        expires_us: version.map_or(0, |version| version.metadata.expires_us),
+        acks: read.acks,
+        n: read.n,
+        hinted: 0,
+        sloppy: read.sloppy,
+        has_counters: false,
+        sum: None,
+    };
+    Written { answer, content: None }
 }
 
 /// Returns the version that gets the new lifetime.

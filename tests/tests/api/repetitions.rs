@@ -1,0 +1,41 @@
+//! Attempts that arrive after later writes, in every kind of bucket.
+
+use rondo_tests::Cluster;
+use serde_json::json;
+
+use super::documents::at;
+
+#[test]
+fn a_late_attempt_changes_neither_a_later_value_nor_its_lifetime() {
+    let cluster = Cluster::start(1);
+    cluster.make_linearizable("registers");
+    for bucket in ["siblings", "lww", "merge", "registers"] {
+        if bucket != "registers" {
+            cluster[0].set_bucket(bucket, &json!({"conflict": bucket})).expect(200);
+        }
+        let ask = |method, query: &str| at(&cluster[0], method, &format!("{bucket}/k{query}"));
+        let renew = |ttl| ask("PATCH", &format!("?ttl={ttl}")).header("Idempotency-Key", "renewal");
+        let expiry = || ask("GET", "").send().expect(200).header("Rondo-Expires").map(String::from);
+        ask("PUT", "").body("1").send().expect(204);
+        let expiries = ["1h", "2h", "3h"].map(|ttl| {
+            renew(ttl).send().expect(204);
+            expiry()
+        });
+        assert!(expiries[0].is_some() && expiries[0] != expiries[1] && expiries[1] != expiries[2], "{bucket}");
+
+        let put = |number: &str| {
+            let request = ask("PUT", "").header("Idempotency-Key", number);
+            request.header("Idempotency-Series", format!("ann:{number}").as_str()).body(number.to_owned()).send()
+        };
+        let later = put("3").expect(204);
+        assert_eq!(put("2").problem(503)["type"], "urn:rondo:problem:outcome-forgotten", "{bucket}");
+        for age in ["", "100", "200"] {
+            let repeated = renew("3h").header("Idempotency-Age", age).send().expect(204);
+            assert_ne!(repeated.header("ETag"), later.header("ETag"), "{bucket}");
+            assert_eq!((expiry(), ask("GET", "").send().json()), (None, json!(3)), "{bucket}");
+        }
+        ask("DELETE", "").send().expect(204);
+        renew("3h").header("Idempotency-Age", "300").send().expect(204);
+        ask("GET", "").send().expect(404);
+    }
+}
