@@ -127,7 +127,7 @@ impl Write {
             answered: false,
         };
         let mut actions = Actions::new();
-        write.part_series();
+        write.mark_if_weak();
         write.begin(now, &mut actions);
         (write, actions)
     }

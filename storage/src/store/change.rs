@@ -62,7 +62,9 @@ pub struct Attempt {
     pub series: Option<Series>,
     /// What other owners hold, as far as they have told the coordinator. It does not travel.
     pub learnt: Option<Arc<Object>>,
-    /// Whether the store must do with that. Otherwise it can ask for more with [`Behind`](super::StoreError::Behind).
+    /// Whether the attempt goes on without having read a majority of the owners. It does not travel.
+    pub is_weak: bool,
+    /// Whether the store must do with what was learnt. Otherwise it can ask for more with [`Behind`](super::StoreError::Behind).
     pub is_final: bool,
     /// The dot that the write got in its first round, if it is written again.
     pub first_round: Option<Dot>,
@@ -115,7 +117,7 @@ impl Change {
     /// that it replaces.
     pub(super) fn seen(&self, held: &Object) -> CausalContext {
         let names_versions = self.condition.as_ref().is_some_and(Condition::names_versions);
-        match (&self.context, self.conflict, self.blind) {
+        let mut seen = match (&self.context, self.conflict, self.blind) {
             (Some(context), Conflict::Siblings | Conflict::Merge, _) => context.clone(),
             (Some(context), Conflict::Lww, _) => {
                 let mut all = held.context.clone();
@@ -126,7 +128,16 @@ impl Change {
                 CausalContext::default()
             }
             (None, _, _) => held.context.clone(),
+        };
+        // The first attempt may be out of reach, and a later version may have replaced it. That one must outlast the merge (V11).
+        let Attempt { is_weak, is_repeated, since_us, .. } = self.attempt;
+        let has_key = Metadata::is_chosen_by_client(self.metadata.write_id);
+        if is_weak && is_repeated && has_key && self.conflict == Conflict::Lww && self.condition.is_none() {
+            let later = held.siblings.iter().filter(|version| version.metadata.modified_us > since_us);
+            let unseen = later.filter(|version| self.context.as_ref().is_none_or(|it| !it.contains(version.dot)));
+            unseen.for_each(|version| held.withhold(version.dot, &mut seen));
         }
+        seen
     }
 
     /// Returns true if the version is what this request would write. The write id alone is not enough, since a client

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rondo_ring::{ClusterVersion, Random};
 use rondo_storage::store::{Attempt, Change, Condition, Store, StoreError, Stored, Ttl};
-use rondo_storage::versions::{CausalContext, ETag, Metadata, Object, Receipts, Series};
+use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object, Receipts, Series};
 
 use crate::store_reaping::settle;
 use crate::store_support::*;
@@ -170,6 +170,20 @@ fn blind_writes_in_opposite_orders_leave_the_last_one() {
     assert_eq!(heal(&[&a, &b]), ["1"]);
     write(&c, &key("a"), put("concurrent"));
     assert_eq!(heal(&[&a, &b, &c]), ["1", "concurrent"]);
+}
+
+#[test]
+fn a_repetition_across_a_partition_does_not_win_against_the_write_that_has_replaced_it() {
+    let ([a, b, _], clock) = owners();
+    let lww = |change| Change { conflict: Conflict::Lww, ..change };
+    let first = write(&a, &key("a"), keyed(1, lww(put("old"))));
+    clock.set(NOW_US + 1_000);
+    write(&b, &key("a"), lww(after(&first.context, "new")));
+    clock.set(NOW_US + 2_000);
+    let mut again = marked(NOW_US, keyed(1, lww(put("old"))));
+    again.attempt.is_weak = true;
+    write(&b, &key("a"), again);
+    assert_eq!(heal(&[&a, &b]), ["new"]);
 }
 
 #[test]

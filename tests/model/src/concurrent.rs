@@ -164,6 +164,15 @@ impl<'a> Judge<'a> {
         Some((promise, format!("has neither {mark} of #{origin}, nor what may have replaced it")))
     }
 
+    /// Whether the read shows a weak write whose second copy may have a later timestamp than `origin`.
+    fn may_be_behind_stray_copy(&self, origin: usize, read: usize) -> bool {
+        let mut shown = self.marks[read].iter().filter_map(|mark| self.origin(mark)).map(|write| &self.calls[write]);
+        self.circumstances.allows_stray_copies
+            && self.bucket.kind == Kind::Lww
+            && self.calls[read].survey.is_none()
+            && shown.any(|write| !write.has_majority() && write.ended >= self.calls[origin].began)
+    }
+
     /// Whether a read has the mark, or has a reason to lack it. A plain version gives way only to one that is accounted for in
     /// turn, or to a delete.
     fn is_accounted_for(&self, mark: &Mark, origin: usize, read: usize, visited: &mut Calls) -> bool {
@@ -177,6 +186,7 @@ impl<'a> Judge<'a> {
         };
         self.marks[read].contains(mark)
             || self.may_be_lost(origin, read)
+            || self.may_be_behind_stray_copy(origin, read)
             || self.writes_until(read).any(replaces_it)
             || self.may_have_expired(origin, read)
             || self.saves_removed_object(origin, mark, read)

@@ -44,14 +44,15 @@ impl Write {
             && self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
     }
 
-    /// Keeps a write that reads no quorum from ending the memory of a request that a node has forwarded twice (V13). Its
-    /// client knows of one attempt only, and the owner with the first one may be cut off. So such writes form a series of their
-    /// own, and leave it when they are forwarded.
-    pub(crate) fn part_series(&mut self) {
-        if self.request.change.attempt.series.is_some() && !self.needs_majority() {
-            let (series, origin) = (&mut self.request.change.attempt.series, &self.request.origin);
-            *series =
-                series.filter(|_| matches!(origin, Origin::Client { .. })).map(|it| Series { name: !it.name, ..it });
+    /// Notes that the write needs no majority, and so may miss the receipts of other owners.
+    pub(crate) fn mark_if_weak(&mut self) {
+        if !self.needs_majority() {
+            let (attempt, is_from_client) =
+                (&mut self.request.change.attempt, matches!(self.request.origin, Origin::Client { .. }));
+            attempt.is_weak = self.plan.read_set.len() > 1;
+            // A node may have forwarded the request before this one twice, without its client's knowledge. The owner with the
+            // first attempt must keep that receipt (V13). So weak writes form a series of their own, unless they are forwarded.
+            attempt.series = attempt.series.filter(|_| is_from_client).map(|it| Series { name: !it.name, ..it });
         }
     }
 
@@ -71,6 +72,7 @@ impl Write {
     /// Takes the result of that read. Returns false if the write has to fail without it.
     pub(super) fn on_owners_read(&mut self, read: &Result<ReadAnswer, Failure>) -> bool {
         read.iter().for_each(|read| self.note_learnt(read.object.clone()));
+        self.request.change.attempt.is_weak &= read.is_err();
         if self.request.quorum == QuorumKind::Sloppy {
             // An earlier attempt is not carried out again, and it may have had no read.
             let Change { attempt, metadata, .. } = &self.request.change;
