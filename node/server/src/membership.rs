@@ -128,6 +128,8 @@ pub(crate) struct Published {
     pub(crate) are_hints_given_up: bool,
     /// Whether this node does not vote on the topology or the catalogue, because its disk is an old copy (G14).
     pub(crate) lacks_votes: bool,
+    /// Whether it has gone on deciding with that disk, so that other members may have another topology (G26).
+    pub(crate) may_have_forked: bool,
     /// How far an upgrade has come.
     pub(crate) upgrade: Status,
     /// What a node without a cluster is waiting for.

@@ -245,6 +245,11 @@ impl AntiEntropy {
         Some(Refill::new(&self.store, &view, self.buckets.n_max()))
     }
 
+    /// Whether a refill has to wait. Under a forked topology, it would make this node part of a second majority (G26).
+    pub(crate) fn may_have_forked(&self) -> bool {
+        self.membership.now().may_have_forked
+    }
+
     /// Lets a refill follow partitions that have changed hands, and members that were declared lost. `known`: the
     /// topology that it follows already.
     pub(crate) fn follow(&self, refill: &mut Refill, known: &mut Epoch) {

@@ -45,6 +45,10 @@ async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock)
     let (mut rounds, mut known) = (JoinSet::new(), Epoch(0));
     let mut taken_up = clock.now();
     loop {
+        if anti_entropy.may_have_forked() {
+            reached("refills that waited for one topology");
+            return Ok(());
+        }
         if let Some(view) = anti_entropy.view().filter(|_| clock.now() >= taken_up + RETRY_AFTER)
             && !mutant("awaits earlier refills")
         {

@@ -229,6 +229,7 @@ impl Member {
         let published = self.task.published.load();
         let unchanged = states == self.states
             && published.view.is_some() == self.serving
+            && published.may_have_forked == self.chain.may_have_forked()
             && published.out_of_reach.len() == self.out_of_reach().count();
         drop(published);
         if !unchanged {
@@ -276,6 +277,7 @@ impl Member {
             are_hints_given_up: self.are_hints_given_up(),
             lacks_votes: self.chain.decisions.state().lacks_votes
                 || self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.state().lacks_votes),
+            may_have_forked: self.chain.may_have_forked(),
             upgrade: self.upgrade_status(),
             end: self.end.clone(),
         });

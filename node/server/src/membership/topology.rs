@@ -70,6 +70,10 @@ pub(super) struct TopologyChain {
     /// The starts of this disk as they were when it began to serve. They change if a member that was away remembers more
     /// than the disk has.
     starts: StartHistory,
+    /// The epoch of the topology that the disk had at the start.
+    first_epoch: Epoch,
+    /// Whether the topology had gone beyond that when the disk turned out to be old.
+    has_voted_with_old_disk: bool,
     pub(super) next_step: Duration,
     /// Since when all buckets have an N below that of the table.
     too_wide_since: Option<Duration>,
@@ -101,6 +105,8 @@ impl TopologyChain {
         let state = stored.unwrap_or_else(|| AcceptorState::new(founded()));
         Self {
             in_force: Arc::new(state.known.clone()),
+            first_epoch: state.known.epoch(),
+            has_voted_with_old_disk: false,
             decisions: Decisions::new(this, state, random_id() as u64),
             writes,
             installation: Installation::default(),
@@ -189,6 +195,11 @@ impl TopologyChain {
         asked.into_iter().take(ASKED_MAX).collect()
     }
 
+    /// Whether other members may have another topology under the same epoch. The next decision ends that (G26).
+    pub(super) fn may_have_forked(&self) -> bool {
+        self.has_voted_with_old_disk && self.decisions.state().lacks_votes
+    }
+
     /// Judges the disk, for the votes on both chains. `reported`: the members that have told all they remember of it.
     pub(super) fn judge_disk(
         &mut self,
@@ -198,6 +209,7 @@ impl TopologyChain {
     ) {
         if starts != self.starts {
             self.starts = starts;
+            self.has_voted_with_old_disk = self.in_force.epoch() > self.first_epoch;
             self.decisions.distrust_disk();
             catalogue.iter_mut().for_each(|catalogue| catalogue.distrust_disk());
         }
