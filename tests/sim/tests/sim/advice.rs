@@ -33,7 +33,10 @@ fn the_advice_leads_out_of_faults_that_meet() {
 
 #[test]
 fn two_histories_of_members_and_modes_become_one() {
-    check(first(kinds::forks, 3), &["documents stored", "excused: old disks decided an epoch again", "refills that waited for one topology"]);
+    check(
+        first(kinds::forks, 3),
+        &["documents stored", "excused: old disks decided an epoch again", "refills that waited for one topology"],
+    );
 }
 
 #[test]

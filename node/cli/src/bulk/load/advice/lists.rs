@@ -32,6 +32,8 @@ struct Shape {
     is_in_array: bool,
     /// Whether a plain value in it is named like a key, so that it is a record itself.
     has_key: bool,
+    /// Whether its first member is named `0`, like a row number.
+    is_numbered: bool,
     occurrences: usize,
     parts: usize,
     /// The parts that look like records.
@@ -58,12 +60,19 @@ pub(super) fn find(sample: &Sample, given: Option<&str>) -> Vec<List> {
     if let Some((pointer, shape)) = shapes.iter().find(|(pointer, shape)| is_list(shape) && is_given(pointer)) {
         return vec![list(pointer, shape)];
     }
+    // pandas writes a table column by column. Any flags would make a record of each column.
+    let is_column = |(pointer, shape): &(&String, &Shape)| pointer.rfind('/') == Some(0) && shape.is_numbered;
+    if is_wrapper && root.parts > 1 && shapes.iter().filter(is_column).count() == root.parts {
+        return Vec::new();
+    }
     let is_fit = |shape: &Shape| match (shape.is_object, shape.is_in_array) {
         (true, is_in_array) => is_wrapper && !is_in_array,
         // A list in one of many elements would leave the others out.
         (false, is_in_array) => !is_in_array || 2 * shape.bytes > root.bytes,
     };
     let mut found: Vec<_> = shapes.iter().filter(|(_, shape)| is_list(shape) && is_fit(shape)).collect();
+    // The fields of a table's schema can outnumber its rows.
+    found.retain(|(pointer, _)| *pointer != "/schema/fields");
     found.sort_by_key(|(_, shape)| (Reverse(shape.records), shape.is_object));
     let whole = List { is_likely: !is_wrapper || found.iter().all(|(_, shape)| shape.records == 1), ..whole };
     let found = found.into_iter().take(TRIED_MAX).map(|(pointer, shape)| list(pointer, shape));
@@ -76,6 +85,7 @@ fn measure(mut walker: Walker, shapes: &mut BTreeMap<String, Shape>) -> Result<(
         open.truncate(part.depth);
         let (mut is_in_array, mut is_wanted) = (false, part.has_parts() && part.depth < DEPTH_MAX);
         if let Some(outer) = open.last().and_then(|pointer| shapes.get_mut(pointer)) {
+            outer.is_numbered |= outer.parts == 0 && part.is_member && part.name == "0";
             outer.parts += 1;
             outer.records += usize::from(if part.is_member { part.first == b'{' } else { part.has_parts() });
             outer.has_key |= !part.has_parts() && USUAL.iter().any(|name| name.eq_ignore_ascii_case(&part.name));
