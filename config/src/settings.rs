@@ -109,6 +109,8 @@ pub struct Settings {
     pub seeds: Vec<String>,
     /// Number of nodes that form a new cluster together, this one included, 1 to 64. Not used if there is a cluster.
     pub bootstrap_expect: Option<u8>,
+    /// Data centre, named like a zone. Zones lie within it, and `local-quorum` waits for no other one.
+    pub region: Option<String>,
     /// Failure domain, 1 to 64 bytes of `[A-Za-z0-9._-]`. The owners of a key are in different zones if possible.
     pub zone: String,
     /// Share of the keys relative to the other nodes, 1 to 1,000.
@@ -194,6 +196,7 @@ impl Default for Settings {
             advertise_client: None,
             seeds: Vec::new(),
             bootstrap_expect: None,
+            region: None,
             zone: "default".into(),
             weight: 1,
             cluster_secret_file: None,
@@ -296,7 +299,8 @@ impl Settings {
     }
 
     fn check_names(&self, invalid: &mut Vec<InvalidSetting>) {
-        for (key, value) in [("name", &self.name), ("zone", &self.zone)] {
+        let region = self.region.iter().map(|region| ("region", region));
+        for (key, value) in [("name", &self.name), ("zone", &self.zone)].into_iter().chain(region) {
             if !is_name(value) {
                 add_invalid(invalid, key, "1 to 64 of A-Z a-z 0-9 . _ - are allowed");
             }
@@ -424,7 +428,7 @@ fn engine_option(error: EngineError) -> String {
     parts.map_or(text.clone(), |(option, allowed)| format!("{}: {allowed}", option.replacen(" is ", " = ", 1)))
 }
 
-/// Whether a text can be the name of a node or of a zone.
+/// Whether a text can be the name of a node, a zone or a region.
 pub fn is_name(text: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     (1..=64).contains(&text.len()) && text.bytes().all(allowed)

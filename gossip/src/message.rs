@@ -2,7 +2,7 @@
 //! version byte. Every message is a request or the reply to one.
 //!
 //! The cluster versions in a message follow it, one byte each, where release 0.1.0 ignores them. The former members of its
-//! topology come last.
+//! topology, and the places of its regions, come last.
 
 pub(crate) mod founding;
 pub(crate) mod upgrade;
@@ -24,6 +24,8 @@ use upgrade::{Question, Standing};
 const FORMAT: u8 = 8;
 /// First byte of a message that release 0.1.0 must refuse, because it would store the content without its cluster version.
 const FORMAT_VERSIONED: u8 = 9;
+/// First byte of a request that release 0.2.0 must refuse too, because it would take the region for a part of the zone.
+const FORMAT_REGION: u8 = 10;
 
 /// A heartbeat with updates. The request and the reply each carry one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,7 +172,7 @@ pub struct Request {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum MessageError {
     /// The message has the format of another release.
-    #[error("membership message has format {0:?}, but this release uses {FORMAT} and {FORMAT_VERSIONED}")]
+    #[error("membership message has format {0:?}, but this release uses {FORMAT} to {FORMAT_REGION}")]
     Format(Option<u8>),
     /// The content does not match the format.
     #[error("malformed membership message")]
@@ -182,6 +184,7 @@ impl Message {
     pub fn encode(&self) -> Vec<u8> {
         let trailer = self.trailer();
         let format = if trailer.is_empty() || self.is_for_every_release() { FORMAT } else { FORMAT_VERSIONED };
+        let format = if self.joins_a_region() { FORMAT_REGION } else { format };
         let mut bytes = postcard::to_extend(self, vec![format]).expect("writing to a vector cannot fail");
         bytes.extend(trailer);
         bytes
@@ -190,7 +193,7 @@ impl Message {
     /// Decodes a message from the wire.
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         match bytes.split_first() {
-            Some((&(FORMAT | FORMAT_VERSIONED), rest)) => {
+            Some((&(FORMAT..=FORMAT_REGION), rest)) => {
                 let (mut message, trailer) =
                     postcard::take_from_bytes::<Self>(rest).map_err(|_| MessageError::Malformed)?;
                 message.take_trailer(trailer)?;
@@ -228,7 +231,7 @@ mod tests {
         let probed = Message::ProbeReport(ProbeReport { node, reached: true, is_healthy: false });
         assert_eq!(Message::decode(&probed.encode()), Ok(probed));
         assert_eq!(Message::decode(&[]), Err(MessageError::Format(None)));
-        assert_eq!(Message::decode(&[10, 1]), Err(MessageError::Format(Some(10))));
+        assert_eq!(Message::decode(&[11, 1]), Err(MessageError::Format(Some(11))));
         assert_eq!(Message::decode(&[FORMAT, 200, 1]), Err(MessageError::Malformed));
     }
 }

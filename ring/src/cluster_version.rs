@@ -39,6 +39,8 @@ impl ClusterVersion {
     pub const CONFIRMED_TIME: Self = Self(8);
     /// Release 0.3.0: the catalogue remembers the tokens that were revoked or replaced.
     pub const ENDED_TOKENS: Self = Self(8);
+    /// Release 0.3.0: members have regions, and a topology has their places.
+    pub const REGIONS: Self = Self(8);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::assign;
+use crate::blocks;
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 use crate::preference::Preferences;
+use crate::regions::Places;
 use crate::table::Owners;
 use crate::view::NodeList;
 
@@ -13,7 +14,7 @@ use crate::view::NodeList;
 pub struct Member {
     /// The node's id.
     pub id: NodeId,
-    /// Failure domain, 1 to 255 bytes. Owners are in distinct zones if there are at least N zones.
+    /// Failure domain with its [region](crate::regions), 1 to 255 bytes. Owners are in distinct zones if there are at least N zones.
     pub zone: String,
     /// Relative share of the data, 1 to 1,000.
     pub weight: u32,
@@ -221,7 +222,7 @@ impl Layout {
     /// Creates the founding layout, epoch 1. The order of `members` does not matter.
     pub fn found(members: Vec<Member>, partitions: PartitionCount, n: ReplicationFactor) -> Result<Self, LayoutError> {
         let members = in_order(members)?;
-        let rows = assign::found(&members, partitions.get().into(), n.get().into());
+        let rows = blocks::found(&members, &Places::dealt(&members, n), partitions.get().into(), n.get().into());
         Ok(Self::assemble(Epoch(1), partitions, n, members, rows))
     }
 
@@ -229,16 +230,13 @@ impl Layout {
     pub fn successor(&self, members: Vec<Member>) -> Result<Self, LayoutError> {
         let members = in_order(members)?;
         let epoch = self.epoch.0.checked_add(1).ok_or(LayoutError::Epoch(self.epoch.0))?;
-        Ok(self.replanned(Epoch(epoch), members, self.n))
+        let places = Places::dealt(&members, self.n);
+        Ok(self.replanned(Epoch(epoch), members, self.n, &places))
     }
 
-    /// Like [`successor`](Self::successor), with another epoch and N. `members` are valid and sorted by id.
-    pub(crate) fn replanned(&self, epoch: Epoch, members: Vec<Member>, n: ReplicationFactor) -> Self {
-        let renamed: Vec<Option<u16>> = self.members.iter().map(|old| index_of(&members, old.id)).collect();
-        // With a smaller N the first owners stay, because buckets with this N have their data there.
-        let rename = |row: &Owners| row.iter().take(n.get().into()).map(|&old| renamed[usize::from(old)]).collect();
-        let previous: Vec<Vec<Option<u16>>> = self.rows.iter().map(rename).collect();
-        let rows = assign::succeed(&members, &previous, n.get().into());
+    /// Like [`successor`](Self::successor), with another epoch, N and places. `members` are valid and sorted by id.
+    pub(crate) fn replanned(&self, epoch: Epoch, members: Vec<Member>, n: ReplicationFactor, places: &Places) -> Self {
+        let rows = blocks::succeed(&members, places, &self.members, &self.rows, n.get().into());
         Self::assemble(epoch, self.partitions, n, members, rows)
     }
 
@@ -313,7 +311,7 @@ impl Layout {
     }
 
     /// The owners of a partition in the table, the primary first. There are min(N, members) of them, or fewer in a
-    /// table that mixes two layouts while a small cluster grows.
+    /// table that mixes two layouts while a small cluster grows, or if the regions have fewer places.
     pub fn owners(&self, partition: PartitionId) -> &[NodeId] {
         let partition = usize::from(partition.0);
         self.rows.get(partition).map_or(&[], |row| &self.owners[self.starts[partition]..][..row.len()])

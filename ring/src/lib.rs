@@ -34,11 +34,14 @@
 //!   neighbours as possible.
 //! - **R8** A preference list has min(members, 12) distinct nodes: the owners, then fallbacks. Each fallback is in a
 //!   zone that is least represented in the list so far.
+//! - **R9** With regions, a row has the first N [`Places`] for which there are members. R1 to R7 hold within each region, and
+//!   a change in one region moves nothing in another while all places are filled. Fallbacks come in turn from the regions of the row.
 //!
 //! The following hold for every topology:
 //!
 //! - **T1** 1, 3 or 5 normal members are voters, in as many zones as possible. A voter that leaves or is lost is
-//!   replaced by the same decision. One that is only down stays.
+//!   replaced by the same decision. One that is only down stays. Of two regions, the first has all voters if it has three
+//!   members. Of more regions, none has a majority.
 //! - **T2** With R + W > N, a read finds every acknowledged write, in buckets of every N, also while partitions move
 //!   and nodes use topologies of different ages. The owners that a read asks are always a set that writes need, both
 //!   in its own topology and in the ones before and after. Replicas refuse operations that were planned with a topology
@@ -57,15 +60,19 @@
 //! - **T9** A resize changes the N of a bucket through the same phases. Whenever the number of owners changes, every
 //!   receiver copies from every old owner. The next resize begins after the former owners have removed their rows. A resize
 //!   can be taken back until a partition is `Filled`.
+//! - **T10** All members have a region, or none. A region with places has a normal member. T2 also holds for majorities within a
+//!   region, whatever happens to the places.
 
 mod assign;
 mod balance;
+mod blocks;
 pub mod cluster_version;
 pub mod ids;
 pub mod layout;
 mod order;
 mod partition_set;
 mod preference;
+pub mod regions;
 mod share;
 mod table;
 pub mod topology;
@@ -75,6 +82,7 @@ pub use cluster_version::ClusterVersion;
 pub use ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 pub use layout::{Layout, LayoutError, Member, Move};
 pub use partition_set::PartitionSet;
+pub use regions::Places;
 pub use rondo_simulation::{self as simulation, Random};
 pub use topology::{Phase, Placement, Replication, Topology, TopologyMember};
 pub use view::{Liveness, View};

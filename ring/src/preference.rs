@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::Random;
 use crate::ids::NodeId;
 use crate::layout::Member;
+use crate::regions::region_of;
 use crate::table::Owners;
 
 /// The maximum length of a preference list: up to seven owners, then fallbacks.
@@ -37,7 +38,7 @@ impl Preferences {
         Self { zones: zone_indexes(members), lists: vec![OnceLock::new(); partitions] }
     }
 
-    /// The list of the partition with these owners. It is min(members, 12) long.
+    /// The list of the partition with these owners. It has up to 12 members of the owners' regions, which take turns.
     ///
     /// Each fallback is in one of the zones that are least represented in the list so far. Among these nodes, rendezvous
     /// hashing (Thaler and Ravishankar, 1998) of node and partition decides, so a change of members moves few fallbacks.
@@ -47,15 +48,21 @@ impl Preferences {
             let mut seen = vec![0_u8; zones.len()];
             list.iter().for_each(|&node| seen[zones[usize::from(node)]] += 1);
             let key = |node: u16| xxh3_64_with_seed(&members[usize::from(node)].id.0.to_be_bytes(), 0);
-            let mut rest: Vec<(u64, u16)> = (0..members.len() as u16)
+            // The first place of a region stands for it.
+            let region = |node: u16| region_of(&members[usize::from(node)].zone);
+            let first_place = |node: u16| row.iter().position(|&owner| region(owner) == region(node));
+            let mut turns = vec![0_u8; row.len()];
+            let mut rest: Vec<(u64, u16, usize)> = (0..members.len() as u16)
                 .filter(|node| !row.contains(node))
-                .map(|node| (Random::nth(key(node), partition as u64 + 1), node))
+                .filter_map(|node| Some((Random::nth(key(node), partition as u64 + 1), node, first_place(node)?)))
                 .collect();
             while list.len() < PREFERENCE_LIST_MAX {
-                let rank =
-                    |&(_, &(score, node)): &(usize, &(u64, u16))| (seen[zones[usize::from(node)]], Reverse(score));
-                let Some((at, &(_, node))) = rest.iter().enumerate().min_by_key(rank) else { break };
+                let rank = |&(_, &(score, node, place)): &(usize, &(u64, u16, usize))| {
+                    (turns[place], place, seen[zones[usize::from(node)]], Reverse(score))
+                };
+                let Some((at, &(_, node, place))) = rest.iter().enumerate().min_by_key(rank) else { break };
                 rest.swap_remove(at);
+                turns[place] += 1;
                 seen[zones[usize::from(node)]] += 1;
                 list.push(node);
             }

@@ -7,8 +7,10 @@ mod former;
 mod placement;
 mod plan;
 mod recover;
+mod regions;
 mod resize;
 mod stored;
+mod voters;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,12 +24,14 @@ pub use former::FormerMembers;
 pub use placement::{Handover, Placement};
 pub use plan::{NodePlan, Plan};
 pub use recover::Recovery;
+pub use regions::RegionRefused;
 pub use resize::Replication;
 pub use stored::TopologyError;
 
 use crate::ClusterVersion;
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, Member};
+use crate::regions::{Places, region_of};
 use resize::Resizes;
 
 /// What a member may do.
@@ -48,7 +52,7 @@ pub struct TopologyMember {
     pub id: NodeId,
     /// The node's name, 1 to 255 bytes. No other member has it, except lost ones.
     pub name: String,
-    /// Failure domain, 1 to 255 bytes.
+    /// Failure domain with its [region](crate::regions), 1 to 255 bytes.
     pub zone: String,
     /// Relative share of the data, 1 to 1,000.
     pub weight: u32,
@@ -59,6 +63,11 @@ pub struct TopologyMember {
 impl TopologyMember {
     /// The maximum length of a name, in bytes.
     pub const NAME_BYTES_MAX: usize = 255;
+
+    /// The member's region. `None` in a cluster without regions.
+    pub fn region(&self) -> Option<&str> {
+        region_of(&self.zone)
+    }
 
     fn in_layout(&self) -> Member {
         Member { id: self.id, zone: self.zone.clone(), weight: self.weight }
@@ -108,6 +117,7 @@ pub struct Topology {
     resizes: Resizes,
     version: ClusterVersion,
     former: FormerMembers,
+    places: Places,
 }
 
 impl Topology {
@@ -125,7 +135,9 @@ impl Topology {
     pub fn found_with(mut members: Vec<TopologyMember>, layout: Arc<Layout>) -> Result<Self, TopologyError> {
         members.sort_by_key(|m| m.id);
         members.iter_mut().for_each(|m| m.role = Role::Normal);
-        Self::first(members, layout).checked()
+        let first = Self::first(members, layout);
+        first.check_places()?;
+        first.checked()
     }
 
     /// Creates a topology whose members never change, with this layout. The members are named after their ids.
@@ -141,10 +153,11 @@ impl Topology {
     }
 
     fn first(members: Vec<TopologyMember>, layout: Arc<Layout>) -> Self {
-        Self {
+        let mut first = Self {
             epoch: Epoch(1),
             recovery_id: 0,
-            voters: choose_voters(&members, &[], &BTreeSet::new()),
+            voters: Vec::new(),
+            places: Places::dealt(layout.members(), layout.n()),
             members,
             n: layout.n(),
             next: None,
@@ -155,7 +168,9 @@ impl Topology {
             resizes: Resizes::default(),
             version: ClusterVersion::FIRST,
             former: FormerMembers::new(),
-        }
+        };
+        first.choose_voters(&BTreeSet::new());
+        first
     }
 
     /// Returns the same topology with the next epoch. A node whose disk may lack votes proposes it, because it votes
@@ -267,32 +282,5 @@ impl Topology {
     fn owners_in_force(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
         let (read, other) = self.rule(partition);
         read.iter().chain(other).copied()
-    }
-}
-
-/// Chooses 1, 3 or 5 voters among the normal members, in as many zones as possible. `present` voters stay where the
-/// zones allow it, also those that are down. Among the others, nodes that are up come first.
-fn choose_voters(members: &[TopologyMember], present: &[NodeId], down: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    let candidates: Vec<&TopologyMember> = members.iter().filter(|m| m.is_normal()).collect();
-    let mut voters: Vec<&TopologyMember> = Vec::new();
-    for _ in 0..voter_count(candidates.len()) {
-        let rank = |m: &&&TopologyMember| {
-            let neighbours = voters.iter().filter(|voter| voter.zone == m.zone).count();
-            (neighbours, !present.contains(&m.id), down.contains(&m.id), m.id)
-        };
-        let free = candidates.iter().filter(|m| !voters.contains(*m));
-        voters.extend(free.min_by_key(rank).copied());
-    }
-    let mut ids: Vec<NodeId> = voters.iter().map(|m| m.id).collect();
-    ids.sort_unstable();
-    ids
-}
-
-/// An even number of voters would tolerate no more failures than one voter less.
-fn voter_count(members: usize) -> usize {
-    match members {
-        0..=2 => 1,
-        3 | 4 => 3,
-        _ => 5,
     }
 }

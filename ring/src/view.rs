@@ -68,9 +68,14 @@ impl View {
         }
     }
 
-    /// The zone of a node; empty if it is not a member.
+    /// The full name of a node's zone; empty if it is not a member.
     pub fn zone(&self, node: NodeId) -> &str {
         self.topology.member(node).map_or("", |member| &member.zone)
+    }
+
+    /// The region of a member. `None` in a cluster without regions.
+    pub fn region(&self, node: NodeId) -> Option<&str> {
+        self.topology.region(node)
     }
 
     /// Q, the number of partitions.
@@ -113,10 +118,17 @@ impl View {
         placement.read_set().iter().copied().filter(stays).collect()
     }
 
-    /// The fallbacks of a token for a bucket with this N, best first. None of them takes the bucket's writes.
+    /// The fallbacks of a token for a bucket with this N, best first. None of them takes the bucket's writes. They are in
+    /// regions in which it has owners.
     pub fn fallbacks(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
-        placement.preference_list().iter().copied().filter(|node| !placement.takes_writes(*node)).collect()
+        let is_near = |node| placement.read_set().iter().any(|owner| self.region(*owner) == self.region(node));
+        placement
+            .preference_list()
+            .iter()
+            .copied()
+            .filter(|&node| !placement.takes_writes(node) && is_near(node))
+            .collect()
     }
 
     /// Whether this node may be an owner of a key, before or after a move. It does not rely on the properties of the bucket,

@@ -71,6 +71,9 @@ impl Founding {
     pub fn topology(&self) -> Result<Topology, TopologyError> {
         let members = self.members.iter().map(NodeInfo::topology_member).collect();
         let mut topology = Topology::found_with(members, Arc::new(self.layout.clone()))?;
+        if !topology.places().is_empty() && self.version < ClusterVersion::REGIONS {
+            return Err(TopologyError::Version);
+        }
         topology.set_cluster_version(self.version);
         Ok(topology)
     }

@@ -1,6 +1,7 @@
-//! What is encoded at the end of a message: its cluster versions, and the former members of its topology.
+//! What is encoded at the end of a message: its cluster versions, and the former members and places of its topology.
 
-use rondo_ring::{ClusterVersion, Topology};
+use rondo_ring::regions::region_of;
+use rondo_ring::{ClusterVersion, Places, Topology};
 
 use super::{Message, MessageError};
 use crate::consensus::decisions::{Answer, Request};
@@ -11,7 +12,13 @@ impl Message {
         matches!(self, Self::Introduce(_) | Self::Formed(_) | Self::Join(..))
     }
 
-    /// The versions in the order of the fields, and then the former members if there are any. Empty in the first version.
+    /// Whether a node with a region asks to join.
+    pub(super) fn joins_a_region(&self) -> bool {
+        matches!(self, Self::Join(info, _) if region_of(&info.zone).is_some())
+    }
+
+    /// The versions in the order of the fields, and then the former members and the places, as far as there are any.
+    /// Empty in the first version.
     pub(super) fn trailer(&self) -> Vec<u8> {
         let own = match self {
             Self::Introduce(candidates) => Some(candidates.version),
@@ -25,10 +32,12 @@ impl Message {
             return Vec::new();
         }
         let bytes = versions.map(|version| version.0).collect();
-        match self.topology().map(Topology::former_members).filter(|former| !former.is_empty()) {
-            Some(former) => postcard::to_extend(former, bytes).expect("writing to a vector cannot fail"),
-            None => bytes,
-        }
+        let written = match self.topology().map(|topology| (topology.former_members(), topology.places())) {
+            Some(both @ (_, places)) if !places.is_empty() => postcard::to_extend(&both, bytes),
+            Some((former, _)) if !former.is_empty() => postcard::to_extend(former, bytes),
+            _ => Ok(bytes),
+        };
+        written.expect("writing to a vector cannot fail")
     }
 
     /// Sets what [`trailer`](Self::trailer) has returned.
@@ -44,10 +53,15 @@ impl Message {
         }
         let Some(topology) = self.topology_mut() else { return Ok(()) };
         topology.set_cluster_version(next());
+        let mut places = Places::default();
         if topology.cluster_version() >= ClusterVersion::FORMER_MEMBERS && !rest.as_slice().is_empty() {
-            topology.set_former_members(postcard::from_bytes(rest.as_slice()).map_err(|_| MessageError::Malformed)?);
+            let (former, rest) = postcard::take_from_bytes(rest.as_slice()).map_err(|_| MessageError::Malformed)?;
+            topology.set_former_members(former);
+            if !rest.is_empty() {
+                places = postcard::from_bytes(rest).map_err(|_| MessageError::Malformed)?;
+            }
         }
-        Ok(())
+        topology.set_places(places).map_err(|_| MessageError::Malformed)
     }
 
     fn topology(&self) -> Option<&Topology> {

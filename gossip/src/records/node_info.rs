@@ -26,7 +26,7 @@ pub struct NodeInfo {
     pub id: NodeId,
     /// The node's name, unique in the cluster, 1 to 255 bytes.
     pub name: String,
-    /// The node's failure domain.
+    /// The node's failure domain, with its region if it has one.
     pub zone: String,
     /// The node's relative share of the data.
     pub weight: u32,

@@ -229,6 +229,9 @@ pub(super) struct ServerArgs {
     /// Number of nodes that form a new cluster together, this one included
     #[arg(long, value_name = "K")]
     pub(super) bootstrap_expect: Option<String>,
+    /// Data centre of the node, in a cluster that spans distant ones
+    #[arg(long)]
+    pub(super) region: Option<String>,
     /// Failure domain of the node [default: default]
     #[arg(long)]
     pub(super) zone: Option<String>,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::Change;
 use super::plan::in_order;
-use super::{Handover, Phase, Replication, Role, Topology, TopologyMember, choose_voters};
+use super::{Handover, Phase, Replication, Role, Topology, TopologyMember};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 
 /// What the driver knows when it computes the next topology. Outdated facts delay a move, but never break it.
@@ -75,7 +75,7 @@ impl Topology {
         }
         let mut new = self.clone();
         new.change_members(facts);
-        if new.members != self.members || new.n != self.n {
+        if new.members != self.members || new.n != self.n || new.places != self.places {
             new.plan_moves();
         }
         new.withdraw_resize(facts);
@@ -96,23 +96,27 @@ impl Topology {
         if new == *self {
             return None;
         }
-        new.requested_by = if new.members == self.members { String::new() } else { facts.requested_by.clone() };
+        let is_same = new.members == self.members && new.places == self.places;
+        new.requested_by = if is_same { String::new() } else { facts.requested_by.clone() };
         Some(new.decided_after(self, self.epoch.next_version()?))
     }
 
     /// Carries out the requested changes that are allowed, and replaces voters that leave or are lost.
     fn change_members(&mut self, facts: &Facts) {
-        let before = self.members.clone();
-        let due = |change: &&Change| match change {
+        let (members, places) = (self.members.clone(), self.places.clone());
+        let is_due = |topology: &Self, change: &Change| match change {
+            Change::Regions(places) => topology.check_reach(places, &facts.down).is_ok(),
             Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
             _ => true,
         };
-        for change in in_order(&facts.changes).into_iter().filter(due) {
-            // A refused change changes nothing.
-            _ = self.check_majorities([], change, &facts.factors_in_force).and_then(|()| self.apply(change));
+        for change in in_order(&facts.changes) {
+            if is_due(self, change) {
+                // A refused change changes nothing.
+                _ = self.check_majorities([], change, &facts.factors_in_force).and_then(|()| self.apply(change));
+            }
         }
-        if self.members != before {
-            self.voters = choose_voters(&self.members, &self.voters, &facts.down);
+        if self.members != members || self.places != places {
+            self.choose_voters(&facts.down);
         }
     }
 

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Role, Topology, TopologyMember};
+use super::{RegionRefused, Role, Topology, TopologyMember};
 use crate::ids::{NodeId, ReplicationFactor};
 use crate::layout::{LayoutError, check_members};
+use crate::regions::{Places, full_zone, zone_within};
+use crate::view::NodeList;
 use rondo_simulation::mutant;
 
 /// A requested change. A request can be repeated: once it is carried out, it changes nothing more.
@@ -29,10 +31,12 @@ pub enum Change {
     },
     /// A member gets another weight.
     Weight(NodeId, u32),
-    /// A member is in another zone.
+    /// A member is in another zone of its region.
     Zone(NodeId, String),
     /// The table gets this N. It must be the greatest N of all buckets.
     Owners(ReplicationFactor),
+    /// The regions get these places, from cluster version 8 on. Members without a region get one.
+    Regions(Places),
 }
 
 impl Change {
@@ -42,7 +46,7 @@ impl Change {
             Self::Join(new) => Some(new.id),
             Self::Leave(id) | Self::Stay(id) | Self::Remove(id) | Self::Weight(id, _) | Self::Zone(id, _) => Some(*id),
             Self::Replace { lost, .. } => Some(*lost),
-            Self::Owners(_) => None,
+            Self::Owners(_) | Self::Regions(_) => None,
         }
     }
 
@@ -60,7 +64,7 @@ impl Change {
             )
             | (Self::Weight(id, _), Self::Weight(of, _))
             | (Self::Zone(id, _), Self::Zone(of, _)) => id == of,
-            (Self::Owners(_), Self::Owners(_)) => true,
+            (Self::Owners(_), Self::Owners(_)) | (Self::Regions(_), Self::Regions(_)) => true,
             _ => self == earlier,
         }
     }
@@ -115,6 +119,9 @@ pub enum ChangeRefused {
     /// The zone, the weight or the number of members is out of range.
     #[error(transparent)]
     Layout(#[from] LayoutError),
+    /// The regions do not allow it.
+    #[error(transparent)]
+    Regions(#[from] RegionRefused),
 }
 
 impl Topology {
@@ -137,7 +144,8 @@ impl Topology {
     }
 
     /// Refuses to give up a member if most owners of one of its partitions are lost then, in a bucket with one of these
-    /// `factors`. The members that `earlier` requests give up count as lost.
+    /// `factors`. The members that `earlier` requests give up count as lost. The same holds for the owners in its region,
+    /// if there are several: they alone may have the latest `local-quorum` writes.
     pub fn check_majorities<'a>(
         &self,
         earlier: impl IntoIterator<Item = &'a Change>,
@@ -148,8 +156,11 @@ impl Topology {
         let Some(member) = member.filter(|_| !mutant("gives up majorities")) else { return Ok(()) };
         let given_up: BTreeSet<NodeId> = earlier.into_iter().filter_map(Change::lost).chain([member.id]).collect();
         let is_lost = |owner: &&NodeId| given_up.contains(owner) || self.has_role(**owner, Role::Lost);
+        let are_most_lost = |owners: &[NodeId]| owners.iter().filter(is_lost).count() > owners.len() / 2;
         let loses = |owners: &&[NodeId]| {
-            owners.contains(&member.id) && owners.iter().filter(is_lost).count() > owners.len() / 2
+            let near =
+                NodeList::from_iter(owners.iter().copied().filter(|owner| self.region(*owner) == member.region()));
+            owners.contains(&member.id) && (are_most_lost(owners) || near.len() > 1 && are_most_lost(&near))
         };
         factors.iter().try_for_each(|&n| {
             match self.partitions().map(|partition| self.placement(partition, n).read_set()).filter(loses).count() {
@@ -168,27 +179,33 @@ impl Topology {
             Change::Stay(id) => of(id, &|member| member.role != Role::Leaving),
             Change::Remove(id) => of(id, &|member| member.role == Role::Lost),
             Change::Weight(id, weight) => of(id, &|member| member.weight == *weight),
-            Change::Zone(id, zone) => of(id, &|member| member.zone == *zone),
+            Change::Zone(id, zone) => of(id, &|member| zone_within(&member.zone) == zone_within(zone)),
+            Change::Regions(places) => self.places == *places,
             Change::Owners(n) => self.n == self.table_n(*n),
         }
     }
 
     /// Returns the change with which a new node becomes a member. If a member with its name is down, the node takes its
-    /// place.
+    /// place, unless they are in different regions.
     pub fn admission(&self, new: TopologyMember, is_down: impl Fn(NodeId) -> bool) -> Result<Change, ChangeRefused> {
         let namesake = self.members.iter().find(|m| m.role != Role::Lost && m.name == new.name && m.id != new.id);
+        let new = self.located(new, namesake);
         let change = match namesake {
-            Some(lost) if is_down(lost.id) => Change::Replace { lost: lost.id, by: new },
+            Some(lost) if is_down(lost.id) && lost.region() == new.region() => {
+                Change::Replace { lost: lost.id, by: new }
+            }
             _ => Change::Join(new),
         };
         self.check(&change).map(|()| change)
     }
 
-    /// Carries out a change of the members, or of N. It does not compute what moves.
+    /// Carries out a change of the members, of N or of the places. It does not compute what moves.
     pub(super) fn apply(&mut self, change: &Change) -> Result<(), ChangeRefused> {
         self.members = self.members_after(change)?;
-        if let Change::Owners(n) = change {
-            self.n = self.table_n(*n);
+        match change {
+            Change::Owners(n) => self.n = self.table_n(*n),
+            Change::Regions(places) => self.places = places.clone(),
+            _ => {}
         }
         Ok(())
     }
@@ -204,12 +221,23 @@ impl Topology {
                 member.ok_or(ChangeRefused::NotAMember(*id))?.role = Role::Lost;
             }
             Change::Weight(id, weight) => present(&mut members, *id)?.weight = *weight,
-            Change::Zone(id, zone) => present(&mut members, *id)?.zone.clone_from(zone),
+            Change::Zone(id, zone) => {
+                let member = present(&mut members, *id)?;
+                member.zone = full_zone(member.region(), zone_within(zone));
+                self.check_region(member)?;
+            }
+            Change::Regions(places) => self.name_regions(&mut members, places)?,
         }
         if let Change::Join(new) | Change::Replace { by: new, .. } = change {
+            self.check_region(new)?;
             admit(&mut members, new)?;
         }
-        self.check_count(&members, if matches!(change, Change::Remove(_)) { self.n_after_resize() } else { self.n })?;
+        match change {
+            Change::Regions(places) => self.check_filled(&members, places)?,
+            _ if !self.places.is_empty() => self.check_filled(&members, &self.places)?,
+            Change::Remove(_) => self.check_count(&members, self.n_after_resize())?,
+            _ => self.check_count(&members, self.n)?,
+        }
         check_members(&members.iter().map(TopologyMember::in_layout).collect::<Vec<_>>())?;
         Ok(members)
     }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use smallvec::SmallVec;
+
 use super::{Phase, Replication, Role, Topology};
 use crate::ClusterVersion;
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
@@ -60,7 +62,8 @@ impl Topology {
     }
 
     /// Returns who copies a partition from whom, for the buckets of every N together. A receiver can have several
-    /// sources here: the table's order matters to buckets with a smaller N.
+    /// sources here: the table's order matters to buckets with a smaller N. Those of its own region come first, so that
+    /// the others have little left to send.
     pub fn handovers(&self, partition: PartitionId) -> Vec<Handover> {
         let mut all: Vec<Handover> = Vec::new();
         for one in self.factors_of(partition).flat_map(|n| self.placement(partition, n).sources_and_receivers()) {
@@ -69,8 +72,8 @@ impl Topology {
                 None => all.push(one),
             }
         }
-        for Handover { sources, .. } in &mut all {
-            sources.sort_unstable();
+        for Handover { receiver, sources } in &mut all {
+            sources.sort_unstable_by_key(|source| (self.region(*source) != self.region(*receiver), *source));
             sources.dedup();
         }
         all
@@ -108,7 +111,19 @@ impl<'a> Placement<'a> {
 
     /// Whether an owner that stays may ask for rows in this move: the bucket gets fewer owners, or another N.
     pub fn may_fill_old_owners(&self) -> bool {
-        self.new.len() < self.old.len() || self.is_resized()
+        self.shrinks() || self.is_resized()
+    }
+
+    /// Whether the bucket gets fewer owners, in all or in one region.
+    fn shrinks(&self) -> bool {
+        if self.topology.places.is_empty() {
+            return self.new.len() < self.old.len();
+        }
+        let regions =
+            |owners: &[NodeId]| SmallVec::<[_; 7]>::from_iter(owners.iter().map(|owner| self.topology.region(*owner)));
+        let (old, new) = (regions(self.old), regions(self.new));
+        old.iter()
+            .any(|region| new.iter().filter(|it| *it == region).count() < old.iter().filter(|it| *it == region).count())
     }
 
     fn is_resized(&self) -> bool {
@@ -134,23 +149,24 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns who copies the data of this bucket from whom in this move, whatever its phase. Each new owner takes over
-    /// from one node that stops being an owner. An owner whose place in the order changes copies nothing.
+    /// from one node of its region that stops being an owner. An owner whose place in the order changes copies nothing.
     ///
     /// If the number of owners changes, a quorum after the move need not meet one before it. So the receivers copy from all
     /// old owners (T9). In a larger set they are the new owners: no more owners lack a write than before. In a smaller set
-    /// they are all owners.
+    /// they are all owners. The same holds for the owners in each region (T10).
     pub fn sources_and_receivers(&self) -> impl Iterator<Item = Handover> + use<'a> {
         let (topology, old) = (self.topology, self.old);
-        let takes_over =
-            old.len() == self.new.len() || (mutant("copies one owner for a wider set") && !self.is_resized());
+        let takes_over = (old.len() == self.new.len() && !self.shrinks())
+            || (mutant("copies one owner for a wider set") && !self.is_resized());
         // The voters wait for each receiver, so all releases in the cluster must name the same ones.
         let all_receive = match topology.cluster_version() >= ClusterVersion::UPGRADES {
-            true => self.new.len() < old.len(),
+            true => self.shrinks(),
             false => self.is_resized() && old.len() > 1,
         };
-        let (leave, join) = (without(old, self.new), without(self.new, if all_receive { &[] } else { old }));
-        join.into_iter().enumerate().map(move |(index, receiver)| {
-            let source = leave.get(index).or(old.first()).copied().filter(|_| takes_over);
+        let (mut leave, join) = (without(old, self.new), without(self.new, if all_receive { &[] } else { old }));
+        join.into_iter().map(move |receiver| {
+            let near = leave.iter().position(|owner| topology.region(*owner) == topology.region(receiver));
+            let source = near.map(|index| leave.remove(index)).or(old.first().copied()).filter(|_| takes_over);
             let can_send = |owner: &NodeId| *owner != receiver && !topology.has_role(*owner, Role::Lost);
             let sources = match source.filter(|source| !topology.has_role(*source, Role::Lost)) {
                 Some(source) => NodeList::from_slice(&[source]),

@@ -91,9 +91,8 @@ impl Topology {
 
     /// The successor of `held` with the present members, or `held` itself if nothing changes.
     fn table_after(&self, held: &Arc<Layout>) -> Arc<Layout> {
-        let members = self.members.iter().filter(|m| m.is_normal()).map(TopologyMember::in_layout).collect();
         let epoch = held.epoch().max(self.goal().epoch()).max(self.current.epoch());
-        let successor = held.replanned(epoch.next_layout(), members, self.n);
+        let successor = held.replanned(epoch.next_layout(), self.normal_in_layout(), self.n, &self.places);
         if successor.same_table(held) { held.clone() } else { Arc::new(successor) }
     }
 
@@ -104,6 +103,10 @@ impl Topology {
             return planned;
         }
         Arc::new(planned.mixed(before, self.members_in_layout(), filled))
+    }
+
+    pub(super) fn normal_in_layout(&self) -> Vec<Member> {
+        self.members.iter().filter(|m| m.is_normal()).map(TopologyMember::in_layout).collect()
     }
 
     fn members_in_layout(&self) -> Vec<Member> {

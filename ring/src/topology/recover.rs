@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::changes::present;
-use super::{ChangeRefused, Phase, Role, Topology, choose_voters};
+use super::{ChangeRefused, Phase, Role, Topology};
 use crate::ids::{Epoch, NodeId, PartitionId};
 
 /// A topology that continues a cluster without its lost members.
@@ -43,7 +43,8 @@ impl Topology {
             member.role = if survivors.contains(&member.id) { Role::Normal } else { Role::Lost };
         }
         (new.recovery_id, new.requested_by) = (recovery_id, by.into());
-        new.voters = choose_voters(&new.members, &self.voters, &BTreeSet::new());
+        new.drop_lost_regions();
+        new.choose_voters(&BTreeSet::new());
         new.keep_most_copies();
         let survives = |partition: &PartitionId| new.rule(*partition).0.iter().any(|owner| survivors.contains(owner));
         let lost = self.partitions().filter(|partition| !survives(partition)).collect();

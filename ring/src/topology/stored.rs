@@ -8,6 +8,7 @@ use super::{FormerMembers, Phase, Resizes, Role, Topology, TopologyMember};
 use crate::cluster_version::{ClusterVersion, only_in_json};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, LayoutError, check_members};
+use crate::regions::Places;
 
 /// Why a topology was refused.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -41,6 +42,12 @@ pub enum TopologyError {
     /// A partition waits for a resize that cannot move it.
     #[error("partition {0} waits for a resize, but there is no such move")]
     Resize(u16),
+    /// The regions of the members do not fit each other, or the places.
+    #[error("all members need a region, or none, and a region with places needs a member")]
+    Regions,
+    /// A founder has a region, and another one may not know of regions.
+    #[error("regions need cluster version 8")]
+    Version,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -64,6 +71,8 @@ pub(super) struct StoredTopology {
     version: ClusterVersion,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
     former: FormerMembers,
+    #[serde(default, skip_serializing_if = "Places::is_empty", with = "only_in_json")]
+    places: Places,
 }
 
 impl From<Topology> for StoredTopology {
@@ -85,6 +94,7 @@ impl From<Topology> for StoredTopology {
             resizes,
             version,
             former,
+            places: topology.places,
         }
     }
 }
@@ -111,6 +121,7 @@ impl TryFrom<StoredTopology> for Topology {
             resizes,
             version,
             former,
+            places: stored.places,
         }
         .checked()
     }
@@ -121,6 +132,10 @@ impl Topology {
     pub(super) fn checked(self) -> Result<Self, TopologyError> {
         check_members(&self.members.iter().map(TopologyMember::in_layout).collect::<Vec<_>>())?;
         self.check_names()?;
+        // A message has the places at its end. They are checked when they are set.
+        if !self.places.is_empty() {
+            self.check_places()?;
+        }
         self.check_voters()?;
         self.check_partitions()?;
         self.check_resize()?;

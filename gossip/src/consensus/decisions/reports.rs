@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_ring::topology::{Change, ChangeRefused, Copied, Facts, TopologyMember};
-use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, Places, Topology};
 use serde::{Deserialize, Serialize};
 
 use super::is_majority;
@@ -89,11 +89,12 @@ pub struct Reports {
     /// Since when each member's reports have shown the same topology, and that it abstains.
     abstains_since: BTreeMap<NodeId, Duration>,
     collected: CollectedChanges,
-    /// The last topology that this node has seen as the driver: its epoch, members and cluster version.
+    /// The last topology that this node has seen as the driver: its epoch, members, places and cluster version.
     epoch: Epoch,
     members: Vec<TopologyMember>,
+    places: Places,
     version: ClusterVersion,
-    /// The last topology that may have changed the members or the cluster version.
+    /// The last topology that may have changed one of these.
     members_since: Epoch,
 }
 
@@ -251,8 +252,9 @@ impl Reports {
     /// members and changed them back.
     fn changes_due(&mut self, topology: &Topology, now: Duration) -> Vec<RequestedChange> {
         let has_missed_some = topology.epoch().0 > std::mem::replace(&mut self.epoch, topology.epoch()).0 + 1;
-        if has_missed_some || topology.members() != self.members || topology.cluster_version() != self.version {
-            self.version = topology.cluster_version();
+        let are_others = topology.members() != self.members || *topology.places() != self.places;
+        if has_missed_some || are_others || topology.cluster_version() != self.version {
+            (self.version, self.places) = (topology.cluster_version(), topology.places().clone());
             (self.members, self.members_since) = (topology.members().to_vec(), topology.epoch());
         }
         let fresh = self.received.values().filter(|(_, at)| now < *at + REPORT_AGE_MAX).map(|(report, _)| report);

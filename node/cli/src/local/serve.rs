@@ -45,6 +45,7 @@ fn flags(args: &ServerArgs) -> Vec<Flag> {
         ("advertise_client", &args.advertise_client),
         ("seeds", &args.seeds),
         ("bootstrap_expect", &args.bootstrap_expect),
+        ("region", &args.region),
         ("zone", &args.zone),
         ("weight", &args.weight),
         ("cluster_secret_file", &args.cluster_secret_file),
@@ -90,10 +91,10 @@ mod tests {
     #[test]
     fn every_flag_is_a_setting() {
         let line = "rondo --name a --data-dir d --client-addr 127.0.0.1:1 --peer-addr 127.0.0.1:2 --advertise h:1 \
-                    --advertise-client h:2 --seeds h:3,h:4 --bootstrap-expect 3 --zone z --weight 2 \
+                    --advertise-client h:2 --seeds h:3,h:4 --bootstrap-expect 3 --region r --zone z --weight 2 \
                     --cluster-secret-file s --insecure";
         let flags = flags(&Line::parse_from(line.split_whitespace()).server);
-        assert_eq!(flags.len(), 12);
+        assert_eq!(flags.len(), 13);
         let settings = Sources { flags, ..Sources::default() }.load().unwrap().settings;
         assert_eq!((settings.name.as_str(), settings.seeds.len(), settings.weight), ("a", 2, 2));
         assert!(settings.insecure);

@@ -470,7 +470,7 @@ fn own_record(settings: &Settings, directory: &DataDirectory, (client, peer): (S
     NodeInfo {
         id: directory.node(),
         name: settings.name.clone(),
-        zone: settings.zone.clone(),
+        zone: rondo_ring::regions::full_zone(settings.region.as_deref(), &settings.zone),
         weight: settings.weight,
         peer_addr: settings.advertised_peer(peer),
         peer_socket: None,

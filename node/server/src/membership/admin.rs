@@ -86,7 +86,7 @@ impl Admin {
     /// The average size of one copy of a partition, from what the members' disks use.
     fn replica_bytes(&self, view: &View) -> f64 {
         let current = view.topology().current();
-        let replicas = f64::from(current.partitions().get()) * f64::from(current.n().get());
+        let replicas = current.members().iter().map(|member| current.owned_partitions(member.id)).sum::<usize>() as f64;
         let used: u64 = self.membership.now().members.iter().map(|member| member.disk_used_bytes).sum();
         used as f64 / replicas
     }
@@ -145,6 +145,10 @@ pub(crate) fn check_liveness(view: &View, change: &Change) -> Result<(), ChangeE
         }
         Change::Leave(id) if is_down(id) => {
             of(id).map_or(Ok(()), |member| Err(ChangeError::Down { name: member.name.clone() }))
+        }
+        Change::Regions(places) => {
+            let down = view.topology().members().iter().map(|member| member.id).filter(is_down).collect();
+            Ok(view.topology().check_reach(places, &down)?)
         }
         _ => Ok(()),
     }

@@ -8,6 +8,7 @@ use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::decisions::{Decided, RequestedChange};
 use rondo_gossip::upgrade::refuse_join;
 use rondo_gossip::{Message, NodeInfo};
+use rondo_ring::regions::{region_of, zone_within};
 use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
@@ -193,8 +194,19 @@ impl Member {
         if self.is_new {
             self.task.history.note_own(EventKind::Joined, &format!("zone {zone}, weight {weight}"));
         }
-        if *zone != self.task.this.zone {
-            let set = &self.task.this.zone;
+        match (member.region(), region_of(&self.task.this.zone)) {
+            (None, Some(set)) => {
+                tracing::warn!("this cluster has no regions yet: `rondo regions {set}=3` names its first")
+            }
+            (Some(region), Some(set)) if region != set => {
+                tracing::warn!(
+                    "this member is in region {region}, not {set} as set: it must leave and join to change that"
+                );
+            }
+            _ => {}
+        }
+        let (zone, set) = (zone_within(zone), zone_within(&self.task.this.zone));
+        if zone != set {
             tracing::warn!("this member is in zone {zone}, not {set} as set: `rondo zone {name} {set}` moves it");
         }
         if weight != self.task.this.weight {

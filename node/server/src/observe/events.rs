@@ -47,7 +47,7 @@ pub enum EventKind {
     Leaving,
     /// A member that was leaving stays.
     Staying,
-    /// A member has another weight, or is in another zone.
+    /// A member has another weight, or is in another zone. Or the regions have other places.
     Moved,
     /// A member does not answer.
     Down,
@@ -272,6 +272,9 @@ pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChang
         let detail = format!("zone {}, weight {}", joined.zone, joined.weight);
         changes.push((EventKind::Joined, joined.name.clone(), detail));
         changes.extend(role_change(Role::Normal, joined));
+    }
+    if old.places() != new.places() {
+        changes.push((EventKind::Moved, String::new(), format!("regions {}", new.places())));
     }
     let recovery = new.epoch().recovery();
     if recovery > old.epoch().recovery() {

@@ -1,0 +1,178 @@
+//! The regions of a topology, and the rules for changing them (T10).
+
+use std::collections::BTreeSet;
+
+use super::{Change, ChangeRefused, Role, Topology, TopologyError, TopologyMember};
+use crate::ClusterVersion;
+use crate::ids::NodeId;
+use crate::regions::{Places, full_zone};
+
+/// Why the regions do not allow a change.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum RegionRefused {
+    /// A member may not know of regions.
+    #[error("regions need cluster version 8: finish the upgrade first, as `rondo upgrade` shows")]
+    Version,
+    /// No region was named.
+    #[error("at least one region must have places")]
+    NoPlaces,
+    /// A new node has a region, and the members have none.
+    #[error("the node is in region {0}, but the members are in none: name theirs first, as in `rondo regions NAME=3`")]
+    Unnamed(String),
+    /// A new node has no region, and the members have several.
+    #[error("the cluster has the regions {0}: start the node with --region")]
+    Missing(String),
+    /// Several regions were named at first, and they are not the zones of the members.
+    #[error("the members have no region yet: name one for all of them, or each of their zones ({0}) as a region")]
+    Zones(String),
+    /// Members get their first region only at rest, because it decides who copies from whom.
+    #[error("the members get a region only while nothing moves: `rondo transfers --wait` waits for that")]
+    Moving,
+    /// A region would lack members for its places.
+    #[error(
+        "region {region} would have {members} members for {places} places: start nodes with `--region {region}` first, or \
+         give it fewer places with `rondo regions`"
+    )]
+    TooFewMembers {
+        /// The region.
+        region: String,
+        /// The number of its members that would own data.
+        members: usize,
+        /// The number of its places.
+        places: u8,
+    },
+    /// Too many members are down for the change to be carried out.
+    #[error("{0} cannot be reached: wait for that, or if they are lost for good, use `rondo recover --lost {0}`")]
+    Away(String),
+}
+
+impl Topology {
+    /// The places of the regions. Partitions may still be moving to them.
+    pub fn places(&self) -> &Places {
+        &self.places
+    }
+
+    /// Sets those of a topology that is being decoded. Fails unless they fit the members.
+    pub fn set_places(&mut self, places: Places) -> Result<(), TopologyError> {
+        self.places = places;
+        self.check_places()
+    }
+
+    /// The region of a member. `None` in a cluster without regions.
+    pub fn region(&self, node: NodeId) -> Option<&str> {
+        if self.places.is_empty() { None } else { self.member(node)?.region() }
+    }
+
+    /// The regions of the members: those with places in their order, then the others by name.
+    pub fn regions(&self) -> Vec<&str> {
+        let names = self.members.iter().filter(|m| m.role != Role::Lost).filter_map(TopologyMember::region);
+        let mut regions = Vec::from_iter(BTreeSet::from_iter(names));
+        regions.sort_by_key(|region| self.places.position(region).unwrap_or(usize::MAX));
+        regions
+    }
+
+    /// The members of a region, without those that were declared lost.
+    pub fn members_in<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a TopologyMember> {
+        self.members.iter().filter(move |m| m.role != Role::Lost && m.region() == Some(region))
+    }
+
+    /// The number of members below which the region of this node cannot shrink, or the cluster if it has no regions.
+    pub fn members_needed(&self, node: NodeId) -> usize {
+        self.region(node).map_or(self.n.get(), |region| self.places.of(region)).into()
+    }
+
+    /// The most owners that a key can have, whatever the N of its bucket.
+    pub fn owners_max(&self) -> usize {
+        match self.places.is_empty() {
+            true => self.members.iter().filter(|m| m.role != Role::Lost).count(),
+            false => self.places.iter().map(|(region, count)| self.members_in(region).count().min(count.into())).sum(),
+        }
+    }
+
+    /// Refuses new places while a region is away that has or gets some, or most of the voters that they bring. The moves
+    /// could not end, or nothing could be decided any more.
+    pub fn check_reach(&self, places: &Places, down: &BTreeSet<NodeId>) -> Result<(), ChangeRefused> {
+        let mut after = self.clone();
+        after.apply(&Change::Regions(places.clone()))?;
+        after.choose_voters(down);
+        let is_away = |(region, _): (&str, u8)| after.members_in(region).all(|m| down.contains(&m.id));
+        let has_majority = after.voters.iter().filter(|voter| !down.contains(voter)).count() > after.voters.len() / 2;
+        if has_majority && !self.places.iter().chain(places.iter()).any(is_away) {
+            return Ok(());
+        }
+        let away = self.members.iter().filter(|m| m.role != Role::Lost && down.contains(&m.id));
+        let names = BTreeSet::from_iter(away.map(|m| m.name.as_str()));
+        Err(RegionRefused::Away(Vec::from_iter(names).join(",")).into())
+    }
+
+    pub(super) fn normal_in<'a>(&'a self, region: Option<&'a str>) -> impl Iterator<Item = &'a TopologyMember> {
+        self.members.iter().filter(move |m| m.is_normal() && m.region() == region)
+    }
+
+    pub(super) fn check_places(&self) -> Result<(), TopologyError> {
+        let are_named = self.members.iter().all(|m| m.region().is_none() == self.places.is_empty());
+        let are_filled = self.places.iter().all(|(region, _)| self.normal_in(Some(region)).next().is_some());
+        if are_named && are_filled { Ok(()) } else { Err(TopologyError::Regions) }
+    }
+
+    /// Gives a new node without a region that of the member which it replaces, or the only one. Such a node has the
+    /// settings with which the cluster ran before its region was named.
+    pub(super) fn located(&self, new: TopologyMember, replaced: Option<&TopologyMember>) -> TopologyMember {
+        let regions = self.regions();
+        let only = regions.first().copied().filter(|_| regions.len() == 1);
+        let implied = replaced.and_then(TopologyMember::region).or(only).filter(|_| new.region().is_none());
+        TopologyMember { zone: full_zone(implied, &new.zone), ..new }
+    }
+
+    /// Refuses a member with a region if the others have none, and the reverse.
+    pub(super) fn check_region(&self, member: &TopologyMember) -> Result<(), RegionRefused> {
+        match (member.region(), self.places.is_empty()) {
+            (Some(_), true) if self.version < ClusterVersion::REGIONS => Err(RegionRefused::Version),
+            (Some(region), true) => Err(RegionRefused::Unnamed(region.into())),
+            (None, false) => Err(RegionRefused::Missing(self.regions().join(", "))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Puts members without a region into the only one of `places`, or into that with the name of their zone.
+    pub(super) fn name_regions(&self, members: &mut [TopologyMember], places: &Places) -> Result<(), RegionRefused> {
+        let only = Some(places.first().ok_or(RegionRefused::NoPlaces)?).filter(|_| places.iter().len() == 1);
+        if !self.places.is_empty() {
+            return Ok(());
+        }
+        if self.version < ClusterVersion::REGIONS {
+            return Err(RegionRefused::Version);
+        }
+        if self.is_changing() {
+            return Err(RegionRefused::Moving);
+        }
+        let zones = BTreeSet::from_iter(self.members.iter().map(|m| m.zone.as_str()));
+        if only.is_none() && zones != places.iter().map(|(region, _)| region).collect() {
+            return Err(RegionRefused::Zones(Vec::from_iter(zones).join(", ")));
+        }
+        members.iter_mut().for_each(|m| m.zone = full_zone(only.or(Some(&m.zone)), &m.zone));
+        Ok(())
+    }
+
+    /// Refuses a change after which a region has more places without a member than now.
+    pub(super) fn check_filled(&self, members: &[TopologyMember], places: &Places) -> Result<(), RegionRefused> {
+        places.iter().try_for_each(|(region, places)| {
+            let members = members.iter().filter(|m| m.is_normal() && m.region() == Some(region)).count();
+            let unfilled = usize::from(self.places.of(region)).saturating_sub(self.normal_in(Some(region)).count());
+            let is_allowed = members + unfilled >= places.into();
+            is_allowed.then_some(()).ok_or_else(|| RegionRefused::TooFewMembers {
+                region: region.into(),
+                members,
+                places,
+            })
+        })
+    }
+
+    /// Takes the places from regions without a survivor. If none is left, the survivors get places like founders.
+    pub(super) fn drop_lost_regions(&mut self) {
+        self.places = self.places.only(|region| self.normal_in(Some(region)).next().is_some());
+        if self.places.is_empty() {
+            self.places = Places::dealt(&self.normal_in_layout(), self.n);
+        }
+    }
+}
