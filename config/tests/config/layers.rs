@@ -204,6 +204,7 @@ fn the_shipped_file_shows_every_default() {
         worker_threads: 1,
         advertise: None,
         advertise_client: None,
+        region: None,
         backup_target: None,
         backup_encrypt_to: None,
         bootstrap_expect: None,

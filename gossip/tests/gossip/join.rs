@@ -81,3 +81,19 @@ fn a_node_that_is_bound_to_a_founding_does_not_ask() {
     let requests = node.tick(Duration::from_secs(1), 9);
     assert!(requests.iter().all(|request| !matches!(request.message, Message::Join(..))));
 }
+
+/// Release 0.2.0 reads the formats 8 and 9.
+#[test]
+fn regions_travel_only_between_nodes_that_know_them() {
+    let join = Message::Join(Box::new(NodeInfo { zone: "us/a".into(), ..info(4) }), ClusterVersion::REGIONS);
+    assert_eq!(join.encode()[0], 10);
+    let founding = Founding { version: ClusterVersion::REGIONS, ..founding(7) };
+    let facts = Facts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..Facts::default() };
+    let topology = founding.topology().unwrap().advance(&facts).unwrap();
+    let admitted = Message::Admitted(Box::new(Admission { founding, topology, members: Vec::new() }));
+    let bytes = admitted.encode();
+    assert!(Message::decode(bytes.strip_suffix(b"\x01\x02eu\x03").unwrap()).is_err(), "regions without places");
+    for message in [join, admitted] {
+        assert_eq!(Message::decode(&message.encode()), Ok(message));
+    }
+}

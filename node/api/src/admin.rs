@@ -9,9 +9,9 @@ use crate::schema;
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AcceptedChange {
     /// The command.
-    #[schemars(extend("enum" = ["leave", "stay", "remove", "replace", "weight", "zone"]))]
+    #[schemars(extend("enum" = ["leave", "stay", "remove", "replace", "weight", "zone", "regions"]))]
     pub change: String,
-    /// Name of the member that changes.
+    /// Name of the member that changes. For `regions`, of the one that answers.
     pub node: String,
     /// Its id.
     #[schemars(with = "schema::NodeId")]
@@ -26,9 +26,9 @@ pub struct AcceptedChange {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedChange {
     /// The command.
-    #[schemars(extend("enum" = ["join", "leave", "stay", "remove", "replace", "weight", "zone"]))]
+    #[schemars(extend("enum" = ["join", "leave", "stay", "remove", "replace", "weight", "zone", "regions"]))]
     pub change: String,
-    /// Name of the member that would change.
+    /// Name of the member that would change. For `regions`, of the one that answers.
     pub node: String,
     /// Its id.
     #[schemars(with = "schema::NodeId")]

@@ -15,6 +15,7 @@ pub mod listing;
 pub mod metadata;
 pub mod nodes;
 mod problem;
+mod regions;
 pub mod reports;
 mod ring;
 pub mod schema;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 pub use checks::{Advice, Check};
 pub use fields::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
 pub use problem::Problem;
+pub use regions::Region;
 pub use ring::Ring;
 pub use value::{HeaderText, ValueForm};
 
@@ -84,6 +86,9 @@ pub struct Cluster {
     pub upgrade: Option<Upgrade>,
     /// How many partitions have all their owners.
     pub partitions: Partitions,
+    /// The regions in the order of their places. Absent in a cluster without regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<Region>,
     /// All members, by name.
     #[schemars(length(min = 1))]
     pub members: Vec<Member>,
@@ -193,7 +198,10 @@ pub struct Member {
     pub id: String,
     /// Name, unique in the cluster.
     pub name: String,
-    /// Failure domain.
+    /// Data centre. Absent in a cluster without regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// Failure domain within the region.
     pub zone: String,
     /// Share of the data relative to the other members.
     #[schemars(range(min = 1, max = 1000))]
@@ -259,6 +267,9 @@ pub struct Node {
     pub name: Option<String>,
     /// `null` like the name.
     pub zone: Option<String>,
+    /// Absent in a cluster without regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
 }
 
 /// `GET /readyz?verbose`. Nodes of other releases may leave out fields.

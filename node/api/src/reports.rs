@@ -30,7 +30,12 @@ pub enum Question {
     /// Asks for its requests of the last hour: the end of each step in seconds since 1970, with its [`RequestCounts`].
     /// From cluster version 7 on.
     History,
+    /// Asks how far the other regions are behind the member. The answer is its [`Lags`]. Only in a cluster with regions.
+    Lags,
 }
+
+/// For each region, by how many seconds it lags.
+pub type Lags = BTreeMap<String, u64>;
 
 /// What a member finds wrong with itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +47,9 @@ pub struct Findings {
     /// Set by the node that has asked, if the member has not answered.
     #[serde(skip)]
     pub is_silent: bool,
+    /// Its answer to [`Question::Lags`].
+    #[serde(skip)]
+    pub lags: Lags,
 }
 
 impl Findings {

@@ -19,11 +19,14 @@ pub struct Ring {
     pub n: u8,
     /// Names of members. The other fields refer to them by their place in this list.
     pub members: Vec<String>,
-    /// The client address of each member, host:port. `null` unless the node that answers sees it up.
+    /// The client address of each member, host:port. `null` unless the node that answers sees it up, and is in its region.
     #[serde(default)]
     pub addresses: Vec<Option<String>>,
     /// The owners of each partition, the first one first.
     pub owners: Vec<Vec<usize>>,
+    /// The owners of each partition in the region of the node that answers, for the greatest N. Absent without regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub local_owners: Vec<Vec<usize>>,
     /// The later owners of the partitions that move.
     #[schemars(with = "BTreeMap<String, Vec<usize>>")]
     pub moving: BTreeMap<u16, Vec<usize>>,

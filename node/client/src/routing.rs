@@ -34,6 +34,8 @@ struct Table {
 impl Router {
     /// The owners of a key that are known to answer, in the order of its preference list. A bucket with any N has a prefix
     /// of that list, so the first one owns the key in every bucket. It also leads the register and judges conditions.
+    ///
+    /// With regions, only the owners in that of the endpoints are used. They forward requests on buckets that are elsewhere.
     pub(crate) fn owners(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
         let Some(table) = self.table(client) else { return Vec::new() };
         let owners = &table.owners[usize::from(table.partitions.partition_of(token).0)];
@@ -64,7 +66,8 @@ async fn refresh(client: Client, old: Option<Arc<Table>>) {
 impl Table {
     /// Members that stay keep their connections. A node of an earlier release gives no addresses.
     fn new(ring: Ring, client: &Client, old: Option<&Self>) -> Option<Self> {
-        let partitions = PartitionCount::new(ring.owners.len().try_into().ok()?).ok()?;
+        let owners = if ring.local_owners.is_empty() { ring.owners } else { ring.local_owners };
+        let partitions = PartitionCount::new(owners.len().try_into().ok()?).ok()?;
         let old = old.into_iter().flat_map(|old| old.members.iter().flatten());
         let known: HashMap<_, _> =
             old.map(|member| ((member.cluster(), member.endpoint().authority()), member)).collect();
@@ -76,6 +79,6 @@ impl Table {
             None => Member::new(endpoint, &ring.cluster_id, &client.shared.transport),
         };
         let members = ring.addresses.iter().map(|address| member(model.beside(address.as_ref()?)?)).collect();
-        Some(Self { partitions, owners: ring.owners, members })
+        Some(Self { partitions, owners, members })
     }
 }

@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { badge, bar, button, card, el, empty, patch, table } from "./dom.js";
-import { ago, bytes, count, latency, number, percent, secondsUntil, sum } from "./format.js";
+import { ago, bytes, count, duration, latency, number, percent, secondsUntil, sum } from "./format.js";
 import { address } from "./page.js";
 import { workList } from "./work.js";
 
@@ -52,6 +52,7 @@ export async function home(page) {
       verdict(state.cluster),
       conflicts(state.buckets),
       el("div", { class: "tiles" }, trafficTiles(traffic, points), diskTile(state.cluster.members)),
+      ...(state.cluster.regions ? [regions(state.cluster.regions)] : []),
       el("div", { class: "columns" }, card("In the background", workList(state)), hotBuckets(state.nodes.hot_buckets)),
       events(state.events, limit < EVENTS_MAX && showOlder),
     );
@@ -146,6 +147,16 @@ const tile = (title, value, detail, picture) =>
     el("p", { class: "note" }, detail),
     picture,
   );
+
+function regions(all) {
+  const row = ({ name, places, members, up, lag_seconds: lag }) => [
+    name,
+    number(places),
+    up ? badge(`${up} of ${members} up`, up === members ? "good" : "warn") : badge("out of reach", "bad"),
+    lag ? duration(lag) : "none",
+  ];
+  return card("Regions", table("Regions", { Region: 6, Places: 4, Members: 8, Lag: 5 }, all.map(row)));
+}
 
 function hotBuckets(buckets) {
   const row = ({ name, operations_per_second: rate }) =>

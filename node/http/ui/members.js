@@ -22,3 +22,5 @@ export function nameTag(name) {
 }
 
 export const stateBadge = (state) => badge(state, TONES[state]);
+
+export const fullZone = ({ region, zone }) => (region ? `${region}/${zone}` : zone);

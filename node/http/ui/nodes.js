@@ -4,7 +4,7 @@ import { changeButtons } from "./changes.js";
 import { bar, el, patch, table } from "./dom.js";
 import { bytes, duration, latency, number, percent, some } from "./format.js";
 import { HeatMap } from "./heat-map.js";
-import { colour, nameTag, stateBadge } from "./members.js";
+import { colour, fullZone, nameTag, stateBadge } from "./members.js";
 
 const COLUMNS = { Member: 8, State: 10, Zone: 6, Weight: 6, Disk: 7.5, Requests: 7.5, Load: 7, Changes: 16 };
 
@@ -34,7 +34,7 @@ const twoLines = (first, second) => [el("div", {}, first), el("small", { title: 
 
 /** `activity` is missing for a member that has just joined, and its `report` if the member does not answer. */
 function cells(member, activity, page) {
-  const { name, state, zone, weight, share, disk, version } = member;
+  const { name, state, weight, share, disk, version } = member;
   const report = state === "down" ? null : activity?.report;
   const shown = report?.drained && state === "up" ? "drained" : state;
   const { all } = report?.traffic ?? {};
@@ -42,7 +42,7 @@ function cells(member, activity, page) {
   return [
     twoLines(nameTag(name), report ? `${version}, up ${duration(report.uptime_seconds)}` : version),
     twoLines(stateBadge(shown), activity ? seen(activity) : "–"),
-    zone,
+    fullZone(member),
     twoLines(weight, `${percent(share)} share`),
     [twoLines(bytes(disk.used_bytes), `${bytes(disk.available_bytes)} free`), bar(fullness, colour(name))],
     twoLines(all ? `${number(all.per_second)} / s` : "–", `p99 ${latency(all?.p99_ms)}`),

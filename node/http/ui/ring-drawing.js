@@ -3,7 +3,7 @@
 
 import { patch, svg } from "./dom.js";
 import { count, percent } from "./format.js";
-import { colour } from "./members.js";
+import { colour, fullZone } from "./members.js";
 
 const [OUTER, FIRST_BAND, FURTHER_BANDS, BAND_GAP] = [286, 36, 40, 3];
 const INNER = OUTER - FIRST_BAND - FURTHER_BANDS;
@@ -54,7 +54,7 @@ export class RingDrawing {
   /** Draws the answer of `/v1/partitions`. */
   draw(partitions, members) {
     [this.#partitions, this.#members] = [partitions, members];
-    const drawn = JSON.stringify([partitions.epoch, members.map(({ name, zone }) => [name, zone])]);
+    const drawn = JSON.stringify([partitions.epoch, members.map((member) => [member.name, fullZone(member)])]);
     if (drawn === this.#drawn) return;
     this.#drawn = drawn;
     const arcs = (d, owner) => {
@@ -176,9 +176,9 @@ function role({ name }, hovered, key) {
 
 /** A fill for each name. With one zone there is nothing to tell apart, and no hatching. */
 function patterns(names, members) {
-  const zones = [...new Set(members.map(({ zone }) => zone))].sort();
+  const zones = [...new Set(members.map(fullZone))].sort();
   return names.map((name) => {
-    const zone = zones.indexOf(members.find((member) => member.name === name)?.zone);
+    const zone = zones.indexOf(fullZone(members.find((member) => member.name === name) ?? {}));
     return svg(
       "pattern",
       { id: patternId(name), width: 8, height: 8, patternUnits: "userSpaceOnUse" },

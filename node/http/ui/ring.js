@@ -3,7 +3,7 @@
 import { get, ringPath } from "./api.js";
 import { bar, el, field, patch } from "./dom.js";
 import { count, percent, some } from "./format.js";
-import { colour, nameTag, stateBadge } from "./members.js";
+import { colour, fullZone, nameTag, stateBadge } from "./members.js";
 import { RingDrawing, zoneSwatch } from "./ring-drawing.js";
 
 const BUCKET_NAME = "[A-Za-z0-9._\\-]{1,255}";
@@ -79,8 +79,8 @@ function explanation(placed, partitions) {
 
 function membersList(members, hover) {
   const largest = Math.max(...members.map(({ share }) => share));
-  const zones = [...new Set(members.map(({ zone }) => zone))].sort();
-  const row = ({ name, zone, share, state }) => {
+  const zones = [...new Set(members.map(fullZone))].sort();
+  const row = ({ name, region, zone, share, state }) => {
     const [show, hide] = [() => hover(name), () => hover()];
     const listeners = { onmouseenter: show, onfocus: show, onclick: show, onmouseleave: hide, onblur: hide };
     return el(
@@ -90,7 +90,7 @@ function membersList(members, hover) {
         "button",
         { type: "button", ...listeners },
         el("span", { class: "name-tag" }, zoneSwatch(name), name),
-        el("span", { class: "note" }, zone),
+        el("span", { class: "note" }, fullZone({ region, zone })),
         bar(share / largest, colour(name)),
         el("span", {}, percent(share)),
         stateBadge(state),

@@ -54,8 +54,11 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 
 fn checks() -> Vec<Vec<u8>> {
     let [check, severity, problem, remedy] = ["disk", "warning", "full", "add a node"].map(String::from);
-    let findings =
-        Findings { advice: vec![Advice { check, severity, problem, remedy }], untrusted: vec![3], is_silent: false };
+    let findings = Findings {
+        advice: vec![Advice { check, severity, problem, remedy }],
+        untrusted: vec![3],
+        ..Findings::default()
+    };
     vec![encoded(&Question::Checks), encoded(&findings)]
 }
 

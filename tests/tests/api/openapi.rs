@@ -424,6 +424,9 @@ fn changes_of_the_members_are_answered_as_it_says() {
         let sent = request("POST", &asked.url(&format!("/v1/admin/{target}"))).header("Rondo-By", "a test");
         document.check("POST", &path, sent.body(body.to_string()).send().expect(status));
     };
+    post("regions?plan=true", json!({"regions": [{"name": "eu", "places": 3}]}), 200);
+    post("regions", json!({"regions": [{"name": "eu", "places": 8}]}), 400);
+    post("regions", json!({"regions": "x".repeat(70_000)}), 413);
     for (command, body) in [
         ("drain", json!({"node": other})),
         ("leave", json!({"node": other})),

@@ -102,8 +102,11 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
         TokenCommand::Ls(of) => report(&of.target, "/v1/tokens", |list: &AccessTokens| listed(&list.tokens)).await,
         TokenCommand::Revoke { name, target } => {
             let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
-            call(&target.target.endpoint, request, PATIENCE).await?.successful()?;
-            say(&format!("{name}: revoked"));
+            let answer = call(&target.target.endpoint, request, PATIENCE).await?.successful()?;
+            let but = |regions| {
+                format!(", but nodes in {regions} have not confirmed it, and accept it while they are cut off")
+            };
+            say(&format!("{name}: revoked{}", answer.header("rondo-unreached").map(but).unwrap_or_default()));
             Ok(())
         }
     }

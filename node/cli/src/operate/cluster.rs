@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::arguments::{RingArgs, Target};
 use crate::bulk::backup::LastBackup;
 use crate::connection::client::{PATIENCE, call, call_unchecked, fetch};
-use crate::operate::members::upgrade;
+use crate::operate::members::{regions, upgrade};
 use crate::operate::transfers;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say, shell_word, table};
@@ -33,7 +33,8 @@ pub(crate) async fn status(target: &Target) -> Result<(), Failure> {
             let (verdict, summary) = (verdict(&cluster), summary(&cluster));
             let workers = Vec::from_iter(cluster.workers.iter().map(ToString::to_string)).join(", ");
             let workers = if workers.is_empty() { workers } else { format!("\nworkers of this node: {workers}") };
-            print(&format!("{verdict}\n\n{summary}{backup}{version}{workers}\n\n{}{moves}", short(&cluster.members)))?;
+            let tables = Vec::from_iter(regions::text(&cluster.regions).into_iter().chain([short(&cluster.members)]));
+            print(&format!("{verdict}\n\n{summary}{backup}{version}{workers}\n\n{}{moves}", tables.join("\n\n")))?;
         }
         Output::Json => {
             let mut shown: Value = answer.json()?;
@@ -147,12 +148,17 @@ fn summary(cluster: &Cluster) -> String {
     )
 }
 
+/// A zone, behind its region if it has one.
+fn zone(region: Option<&str>, zone: &str) -> String {
+    region.map_or_else(|| zone.into(), |region| format!("{region}/{zone}"))
+}
+
 fn short(members: &[Member]) -> String {
     let row = |m: &Member| {
         vec![
             m.name.clone(),
             m.state.clone(),
-            m.zone.clone(),
+            zone(m.region.as_deref(), &m.zone),
             m.weight.to_string(),
             percent(m.share),
             bytes(m.disk.used_bytes),
@@ -172,7 +178,7 @@ fn long(members: &[Member]) -> String {
             m.name.clone(),
             m.id.clone(),
             m.state.clone(),
-            m.zone.clone(),
+            zone(m.region.as_deref(), &m.zone),
             m.weight.to_string(),
             m.client_addr.clone(),
             m.peer_addr.clone(),
@@ -186,7 +192,9 @@ fn long(members: &[Member]) -> String {
 }
 
 fn ownership(cluster: &Cluster) -> String {
-    let row = |m: &Member| vec![m.name.clone(), m.zone.clone(), m.owned_partitions.to_string(), percent(m.share)];
+    let row = |m: &Member| {
+        vec![m.name.clone(), zone(m.region.as_deref(), &m.zone), m.owned_partitions.to_string(), percent(m.share)]
+    };
     let rows: Vec<_> = cluster.members.iter().map(row).collect();
     let members = table(&["name", "zone", "partition replicas", "share"], &rows);
     format!("{} partitions, epoch {}\n\n{members}", cluster.partitions.total, cluster.epoch)
@@ -194,7 +202,9 @@ fn ownership(cluster: &Cluster) -> String {
 
 fn placement(place: &KeyPlacement, bucket: &str) -> String {
     let known = |text: &Option<String>| text.clone().unwrap_or_else(|| "(unknown)".into());
-    let row = |role: &str, node: &Node| vec![role.to_string(), known(&node.name), known(&node.zone), node.id.clone()];
+    let row = |role: &str, node: &Node| {
+        vec![role.to_string(), known(&node.name), zone(node.region.as_deref(), &known(&node.zone)), node.id.clone()]
+    };
     let owners = place.owners.iter().enumerate().map(|(i, owner)| row(&format!("owner {}", i + 1), owner));
     let fallbacks = place.fallbacks.iter().map(|node| row("fallback", node));
     let rows: Vec<_> = owners.chain(fallbacks).collect();

@@ -1,8 +1,9 @@
-//! `rondo leave | stay | remove | replace | weight | zone`, and what `rondo plan` says of them.
+//! `rondo leave | stay | remove | replace | weight | zone | regions`, and what `rondo plan` says of them.
 
 pub(crate) mod arguments;
 pub(crate) mod drain;
 pub(crate) mod recover;
+pub(crate) mod regions;
 pub(crate) mod upgrade;
 
 use std::time::Duration;
@@ -10,8 +11,8 @@ use std::time::Duration;
 use clap::Args;
 use http::Method;
 use indicatif::HumanDuration;
-use rondo_api::Member;
 use rondo_api::admin::{AcceptedChange, PlannedChange, PlannedMember};
+use rondo_api::{Cluster, Member};
 use rondo_client::{Answer, Request};
 use serde_json::{Value, json};
 
@@ -34,10 +35,15 @@ pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(),
         ChangeCommand::Leave { member: None, .. } => {
             call_unchecked(&target.endpoint, command.request(), None).await?.successful()?
         }
+        ChangeCommand::Regions { regions, .. } if regions.is_empty() => return regions::list(target).await,
+        ChangeCommand::Regions { regions, .. } => {
+            regions::check_first(target, regions).await?;
+            send(target, command.request()).await?
+        }
         _ => send(target, command.request()).await?,
     };
     let accepted: AcceptedChange = answer.json()?;
-    let what = format!("{} {}", accepted.change, accepted.node);
+    let what = format!("{} {}", accepted.change, command.subject(&accepted.node));
     if !wait {
         let text =
             || format!("{what}: accepted. It begins within seconds: `rondo transfers --wait` shows the progress");
@@ -45,21 +51,32 @@ pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(),
     }
     say(&format!("{what}: accepted. It begins within seconds"));
     let is_as_requested = |member: Option<&Member>| command.is_shown_by(member);
-    until(&target.endpoint, Goal::Member { member: &accepted.id, is_as_requested: &is_as_requested }).await?;
+    match command {
+        ChangeCommand::Regions { regions, .. } => {
+            until(&target.endpoint, Goal::Cluster(&|cluster: &Cluster| regions::are_shown(regions, cluster))).await?;
+        }
+        _ => until(&target.endpoint, Goal::Member { member: &accepted.id, is_as_requested: &is_as_requested }).await?,
+    }
     show(target, &answer, || format!("{what}: complete"))
 }
 
 /// Shows what a change would move. Changes nothing.
 pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
     let (mut request, target) = match command {
-        PlanCommand::Join { name, zone, weight, target } => {
-            (admin("join", &json!({"node": name, "zone": zone, "weight": weight})), target)
+        PlanCommand::Join { name, region, zone, weight, target } => {
+            let mut body = json!({"node": name, "zone": zone, "weight": weight});
+            // Earlier releases refuse this field.
+            region.iter().for_each(|region| body["region"] = json!(region));
+            (admin("join", &body), target)
         }
         PlanCommand::Change(change) => (change.request(), change.options()),
     };
     request.path.push_str("?plan=true");
     let answer = send(target, request.only_reading()).await?;
-    let planned: PlannedChange = answer.json()?;
+    let mut planned: PlannedChange = answer.json()?;
+    if let PlanCommand::Change(change) = command {
+        planned.node = change.subject(&planned.node);
+    }
     show(target, &answer, || in_words(&planned))
 }
 
@@ -84,7 +101,16 @@ impl<O: Args> ChangeCommand<O> {
             | Self::Remove { options, .. }
             | Self::Replace { options, .. }
             | Self::Weight { options, .. }
-            | Self::Zone { options, .. } => options,
+            | Self::Zone { options, .. }
+            | Self::Regions { options, .. } => options,
+        }
+    }
+
+    /// What changes, in words. `member` is the name in the answer.
+    fn subject(&self, member: &str) -> String {
+        match self {
+            Self::Regions { regions, .. } => Vec::from_iter(regions.iter().map(ToString::to_string)).join(" "),
+            _ => member.into(),
         }
     }
 
@@ -97,6 +123,7 @@ impl<O: Args> ChangeCommand<O> {
             Self::Replace { lost, new, .. } => admin("replace", &json!({"old": lost, "new": new})),
             Self::Weight { member, weight, .. } => admin("weight", &json!({"node": member, "weight": weight})),
             Self::Zone { member, zone, .. } => admin("zone", &json!({"node": member, "zone": zone})),
+            Self::Regions { regions, .. } => admin("regions", &json!({ "regions": regions })),
         }
     }
 
@@ -108,6 +135,7 @@ impl<O: Args> ChangeCommand<O> {
             Self::Remove { .. } | Self::Replace { .. } => member.is_none(),
             Self::Weight { weight, .. } => member.is_some_and(|member| member.weight == *weight),
             Self::Zone { zone, .. } => member.is_some_and(|member| member.zone == *zone),
+            Self::Regions { .. } => false,
         }
     }
 }

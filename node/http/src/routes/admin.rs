@@ -1,4 +1,4 @@
-//! `/v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone` and `recover`: changes of the members.
+//! `/v1/admin/leave`, `stay`, `remove`, `replace`, `weight`, `zone`, `regions` and `recover`: changes of the members.
 //! `/v1/admin/backup` is in `admin/backup.rs`, `/v1/admin/drain` in `admin/drain.rs`, and
 //! `/v1/admin/log` in `admin/log.rs`.
 //!
@@ -13,6 +13,7 @@ pub(crate) mod drain;
 pub(crate) mod log;
 mod plan;
 pub(crate) mod recover;
+mod regions;
 pub(crate) mod repair;
 pub(crate) mod tokens;
 pub(crate) mod upgrade;
@@ -36,6 +37,7 @@ use command::Command;
 pub(crate) use drain::drain;
 use plan::planned;
 pub(crate) use recover::recover;
+pub(crate) use regions::Regions;
 
 /// The route that shows the progress of a change.
 const PROGRESS: &str = "/v1/transfers";
@@ -45,6 +47,7 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
     let Command { body, is_plan, by } = Command::<B>::read(state, parts, incoming, B::ALLOWED).await?;
     let view = state.view()?;
     let (member, change) = body.change(&Members(&view))?;
+    regions::check_buckets(state.service(), &change, view.topology().owners_max())?;
     let refused = |error| refused(&error, view.topology());
     if is_plan {
         let plan = state.service().admin().plan(&[change]).map_err(refused)?;

@@ -8,6 +8,7 @@ pub(crate) mod local;
 pub(crate) mod nodes;
 pub(crate) mod partitions;
 pub(crate) mod quorum_check;
+mod regions;
 pub(crate) mod replicas;
 pub(crate) mod ring;
 pub(crate) mod staleness;
@@ -21,6 +22,7 @@ use rondo_api::reports::Findings;
 use rondo_api::{Cluster, Disk, Member, Partitions};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_gossip::NodeInfo;
+use rondo_ring::regions::zone_within;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, TopologyMember, View};
 use rondo_server::{Delay, ReapingStatus, Sender, Service};
@@ -107,6 +109,7 @@ pub(crate) fn checked(
         workers: service.workers().status(),
         upgrade: Some(upgrade::status(service, &view)),
         partitions,
+        regions: regions::shown(&view, &findings),
         members: members(&service.members(), &view, is_failing),
     };
     let way_out = WayOut::of(&view, &service.buckets().in_force(), &findings);
@@ -233,7 +236,7 @@ fn health<'a>(partitions: Partitions, view: &View, buckets: impl Iterator<Item =
         Partitions { quorum: 1.., .. } => Health::Degraded,
         _ => Health::Healthy,
     };
-    let members = view.topology().members().iter().filter(|member| member.role != Role::Lost).count();
+    let members = view.topology().owners_max();
     let of_bucket = |bucket: &Bucket| match usize::from(bucket.n.get()) > members {
         true => Health::Degraded,
         false => Health::Healthy,
@@ -251,7 +254,8 @@ fn members(infos: &[NodeInfo], view: &View, is_failing: impl Fn(NodeId) -> bool)
         share: share(owned(info.id), replicas),
         id: info.id.to_string(),
         name: info.name.clone(),
-        zone: member.zone.clone(),
+        region: member.region().map(String::from),
+        zone: zone_within(&member.zone).into(),
         weight: member.weight,
         state: state(view, member, is_failing(info.id)).into(),
         client_addr: info.client_addr.clone(),

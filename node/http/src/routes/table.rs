@@ -11,7 +11,9 @@ use crate::auth::access::Need;
 use crate::auth::audit::Audit;
 use crate::problem::Problem;
 use crate::router::Body;
-use crate::routes::admin::{Leave, Remove, Replace, Stay, Weight, Zone, backup, buckets, log, repair, tokens, upgrade};
+use crate::routes::admin::{
+    Leave, Regions, Remove, Replace, Stay, Weight, Zone, backup, buckets, log, repair, tokens, upgrade,
+};
 use crate::routes::bulk::{batch, delete_many, listing, watch};
 use crate::routes::cluster::{events, health, hints, local, nodes, partitions, replicas, ring, staleness, transfers};
 use crate::routes::kv::{change, get, terraform};
@@ -126,6 +128,8 @@ routes! {
         POST   replace                admin::change::<Replace>,   Cluster,                Change, Other,      Free;
     "/v1/admin/weight"
         POST   setWeight              admin::change::<Weight>,    Cluster,                Change, Other,      Free;
+    "/v1/admin/regions"
+        POST   setRegions             admin::change::<Regions>,   Cluster,                Change, Other,      Free;
     "/v1/admin/zone"
         POST   setZone                admin::change::<Zone>,      Cluster,                Change, Other,      Free;
     "/v1/admin/drain"

@@ -4,7 +4,7 @@ use std::fmt;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-use rondo_api::{Advice, Check, Member, Partitions, Upgrade};
+use rondo_api::{Advice, Check, Member, Partitions, Region, Upgrade};
 use rondo_metrics::{gauge, gauges};
 use rondo_server::{Progress, Readiness};
 
@@ -24,6 +24,7 @@ pub(crate) struct ClusterMetrics {
     cluster: Option<(Vec<Member>, Partitions)>,
     /// What this node finds wrong with the cluster and with itself.
     advice: Vec<Advice>,
+    regions: Vec<Region>,
     upgrade: Option<Upgrade>,
     transfers: Progress,
 }
@@ -32,6 +33,7 @@ impl ClusterMetrics {
     pub(crate) fn of(state: &HttpState) -> Self {
         let service = state.service();
         let checked = cluster::checked(state, service.overview().own_findings(), |_| true).ok();
+        let regions = checked.iter().flat_map(|seen| seen.regions.clone()).collect();
         let (cluster, advice) = checked.map(|seen| ((seen.members, seen.partitions), seen.advice)).unzip();
         let is_ready = service.readiness() == Readiness::Ready;
         let upgrade = service.view().map(|view| upgrade::status(service, &view));
@@ -39,6 +41,7 @@ impl ClusterMetrics {
             is_ready,
             cluster,
             advice: advice.unwrap_or_default(),
+            regions,
             upgrade,
             transfers: service.admin().own_transfers(),
         }
@@ -62,6 +65,14 @@ impl Collector for ClusterMetrics {
             let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], fails(name)));
             gauges(encoder, "check_failing", "1 while a check of rondo status finds a problem", None, checks)?;
         }
+        let mut of_regions = |name, help, value: fn(&Region) -> f64| {
+            let values = self.regions.iter().map(|region| ([("region", region.name.as_str())], value(region)));
+            gauges(encoder, name, help, None, values)
+        };
+        of_regions("region_places", "Owners that a key can have in a region", |it| it.places.into())?;
+        of_regions("region_members", "Members of a region", |it| it.members as f64)?;
+        of_regions("region_members_up", "Members of a region that are not down", |it| it.up as f64)?;
+        of_regions("region_lag_seconds", "How far a region is behind this node", |it| it.lag_seconds as f64)?;
         if let Some(Upgrade { cluster_version, highest_version, held, .. }) = self.upgrade {
             let mut number = |name, help, value: u8| gauge(encoder, name, help, None, f64::from(value));
             number("cluster_version", "The version of the formats and features in use", cluster_version)?;
@@ -86,6 +97,7 @@ mod tests {
                 is_ready: false,
                 cluster,
                 advice: Vec::new(),
+                regions: Vec::new(),
                 upgrade: None,
                 transfers: Progress::default(),
             };

@@ -4,6 +4,7 @@
 mod checks;
 mod history;
 mod hot_buckets;
+mod lag;
 mod round_trips;
 mod samples;
 mod summary;
@@ -200,6 +201,7 @@ impl Reporter {
             // A node that is starting has not judged its disk yet. With an answer it would count as a sound owner.
             Some(Question::Checks) if self.view().is_none() => Vec::new(),
             Some(Question::Checks) => encode(&self.findings()),
+            Some(Question::Lags) => encode(&self.lags()),
             Some(Question::Copy(row)) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),

@@ -1,9 +1,10 @@
 //! Who may use this node, and the record of what they did.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rondo_config::AccessToken;
-use rondo_ring::ClusterVersion;
+use rondo_ring::{ClusterVersion, NodeId};
 use rondo_storage::store::Store;
 
 use crate::BucketError;
@@ -65,12 +66,16 @@ impl Access {
         self.change(TokenChange::restore(name, hash, grant)).await
     }
 
-    /// Revokes an access token on every node. Returns false if there is none of this name.
-    pub async fn revoke_token(&self, name: &str) -> Result<bool, BucketError> {
-        self.change(TokenChange::Revoke(name.into())).await
+    /// Revokes an access token on every node. Returns those that have confirmed it, or `None` if there is no such token.
+    pub async fn revoke_token(&self, name: &str) -> Result<Option<BTreeSet<NodeId>>, BucketError> {
+        self.edit(TokenChange::Revoke(name.into())).await
     }
 
     async fn change(&self, change: TokenChange) -> Result<bool, BucketError> {
+        Ok(self.edit(change).await?.is_some())
+    }
+
+    async fn edit(&self, change: TokenChange) -> Result<Option<BTreeSet<NodeId>>, BucketError> {
         let version = self.membership.now().view.as_ref().ok_or(BucketError::NotServing)?.cluster_version();
         let random = rondo_host::random();
         let edited = self.membership.edit(move |entries, writes| {
@@ -80,7 +85,7 @@ impl Access {
             }
             Ok(!writes.is_empty())
         });
-        Ok(edited.await?.0)
+        edited.await.map(|(has_changed, confirmed)| has_changed.then_some(confirmed))
     }
 
     /// Adds an entry to the audit log.

@@ -1,4 +1,4 @@
-//! Tests of the topology: the invariants T1 to T9.
+//! Tests of the topology: the invariants T1 to T10.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 
@@ -6,6 +6,7 @@ mod changes;
 mod joins;
 mod phases;
 mod recovery;
+mod regions;
 mod resizes;
 mod sequences;
 mod stored;

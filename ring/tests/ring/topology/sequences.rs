@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use rondo_ring::regions::full_zone;
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{NodeId, Phase, Placement, Random, Topology};
 
 use super::member;
+use super::regions::{REGIONS, check_blocks, founded, places};
 use super::world::World;
 use crate::common::{n, partitions, q, rules};
 
@@ -43,15 +45,16 @@ fn any_event() -> impl Strategy<Value = Event> {
 /// Carries out an event. The random numbers choose the nodes.
 fn happen(world: &mut World, event: Event, random: &mut Random) {
     let id = world.any_member(random);
-    let (zone, weight) = (random.index(4), 1 + random.below(3) as u32);
+    let (zone, weight) = (format!("zone-{}", random.index(4)), 1 + random.below(3) as u32);
+    let zone = full_zone(world.topology.region(id), &zone);
     match event {
-        Event::Join => world.request(Change::Join(world.newcomer(zone, weight))),
+        Event::Join => world.request(Change::Join(world.newcomer(&zone, weight))),
         Event::Leave => world.request(Change::Leave(id)),
         Event::Stay => world.request(Change::Stay(id)),
         Event::Remove => world.request(Change::Remove(id)),
-        Event::Replace => world.request(Change::Replace { lost: id, by: world.newcomer(zone, weight) }),
+        Event::Replace => world.request(Change::Replace { lost: id, by: world.newcomer(&zone, weight) }),
         Event::Weight => world.request(Change::Weight(id, weight)),
-        Event::Zone => world.request(Change::Zone(id, format!("zone-{zone}"))),
+        Event::Zone => world.request(Change::Zone(id, zone)),
         Event::Widen => world.request(Change::Owners(n(5).max(world.topology.n()))),
         Event::Recover => world.recover_without(id),
         Event::Stop => world.stop(id),
@@ -67,6 +70,15 @@ fn happen(world: &mut World, event: Event, random: &mut Random) {
         Event::Write => world.write(random),
         Event::Read => world.read(random),
     }
+}
+
+/// Some of the regions, in any order. There are at least two places, so that the loss of one member loses no write.
+fn any_places(random: &mut Random) -> Change {
+    let mut regions = REGIONS;
+    random.shuffle(&mut regions);
+    let counts: [&[u8]; 9] = [&[2], &[3], &[3, 3], &[3, 3], &[2, 4], &[1, 3], &[3, 1], &[3, 3, 1], &[1, 1, 1]];
+    let words = regions.iter().zip(*random.pick(&counts).unwrap()).map(|(region, count)| format!("{region}={count} "));
+    places(&String::from_iter(words))
 }
 
 /// What must be true of any two successive topologies.
@@ -118,6 +130,33 @@ proptest! {
         prop_assert!(topology.next().is_none() && topology.members().iter().all(|m| m.role == Role::Normal));
         rules::check(topology.current());
         prop_assert_eq!(topology.current().members().len(), topology.members().len());
+        world.check_all_reads();
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: ProptestConfig::default().cases / 4, ..ProptestConfig::default() })]
+
+    /// T10 and R9: the same while regions come, go and change their places, also for majorities within a region.
+    #[test]
+    fn regions_change_without_losing_writes(
+        sizes in prop::collection::vec(3_usize..=4, 2..=3),
+        owners in 3_u8..=7,
+        events in prop::collection::vec((any_event(), any::<u64>()), 1..600),
+    ) {
+        let mut world = World::new(founded(&sizes, owners));
+        for (event, seed) in events {
+            let random = &mut Random::new(seed);
+            match random.below(150) {
+                0 | 1 => world.request(any_places(random)),
+                // A move between regions needs many nodes, and would rarely end by chance.
+                2 => world.heal(check_decision),
+                _ => happen(&mut world, event, random),
+            }
+        }
+        world.heal(check_decision);
+        prop_assert!(!world.topology.is_changing());
+        check_blocks(&world.topology);
         world.check_all_reads();
     }
 }

@@ -10,6 +10,7 @@ use rondo_ring::topology::{Change, Copied, Facts, Role};
 use rondo_ring::{NodeId, PartitionId, Phase, Placement, Random, Topology};
 
 use super::member;
+use super::regions::REGIONS;
 use crate::common::{n, node, partitions};
 
 /// The keys of all buckets with one N, in one partition.
@@ -28,11 +29,26 @@ struct Write {
     id: usize,
     place: Place,
     w: usize,
+    /// The region of a client that writes and reads at `local-quorum` instead. `w` is then the smallest majority that it needed.
+    region: Option<&'static str>,
+}
+
+/// The owners that count for a request, and how many of them a write and a read need.
+struct Votes {
+    of: Vec<NodeId>,
+    w: usize,
+    r: usize,
 }
 
 impl Write {
-    fn r(self) -> usize {
-        usize::from(self.place.1) + 1 - self.w
+    /// A region without owners needs a majority of all.
+    fn votes(self, topology: &Topology, owners: &[NodeId]) -> Votes {
+        if self.region.is_none() {
+            return Votes { of: owners.to_vec(), w: self.w, r: usize::from(self.place.1) + 1 - self.w };
+        }
+        let near = Vec::from_iter(owners.iter().copied().filter(|owner| topology.region(*owner) == self.region));
+        let of = if near.is_empty() { owners.to_vec() } else { near };
+        Votes { w: of.len() / 2 + 1, r: of.len() / 2 + 1, of }
     }
 }
 
@@ -83,10 +99,10 @@ impl World {
     }
 
     /// A new member with a number that no node had before.
-    pub(crate) fn newcomer(&self, zone: usize, weight: u32) -> rondo_ring::TopologyMember {
+    pub(crate) fn newcomer(&self, zone: &str, weight: u32) -> rondo_ring::TopologyMember {
         let taken = |number: &usize| self.nodes.contains_key(&node(*number)) || self.requested(node(*number));
         let number = (0..).find(|number| !taken(number)).unwrap();
-        rondo_ring::TopologyMember { weight, ..member(number, &format!("zone-{zone}")) }
+        rondo_ring::TopologyMember { weight, ..member(number, zone) }
     }
 
     fn requested(&self, id: NodeId) -> bool {
@@ -235,24 +251,29 @@ impl World {
     /// Any node coordinates a write with a random N and W.
     pub(crate) fn write(&mut self, random: &mut Random) {
         let coordinator = self.any_coordinator(random);
-        let bucket = 1 + random.below(5) as u8;
+        let has_regions = !self.topology.places().is_empty();
+        let bucket = 1 + random.below(if has_regions { 7 } else { 5 }) as u8;
+        let region = REGIONS.get(random.index(REGIONS.len() + 1)).copied().filter(|_| has_regions);
         let partition = PartitionId(random.below(self.topology.current().partitions().get().into()) as u16);
-        let write = Write { id: self.writes, place: (partition, bucket), w: 1 + random.index(bucket.into()) };
+        let mut write =
+            Write { id: self.writes, place: (partition, bucket), w: 1 + random.index(bucket.into()), region };
         self.writes += 1;
         let topology = self.nodes[&coordinator].installed.clone();
         let accepts = |id, placement: Placement<'_>| placement.accepts_write(id, topology.epoch());
         let accepting = self.accepting(write.place, random, accepts);
         let placement = topology.placement(partition, n(bucket));
-        let sets: Vec<&[NodeId]> = [placement.read_set()].into_iter().chain(placement.other_set()).collect();
+        let sets = [placement.read_set()].into_iter().chain(placement.other_set());
+        let sets = Vec::from_iter(sets.map(|owners| write.votes(&topology, owners)));
+        write.w = sets.iter().map(|set| set.w).min().unwrap();
         let mut holders: Vec<NodeId> = Vec::new();
         for id in accepting {
-            let lacks = |set: &&[NodeId]| set.iter().filter(|owner| holders.contains(owner)).count() < write.w;
-            if sets.iter().any(|set| set.contains(&id) && lacks(set)) {
+            let lacks = |set: &Votes| set.of.iter().filter(|owner| holders.contains(owner)).count() < set.w;
+            if sets.iter().any(|set| set.of.contains(&id) && lacks(set)) {
                 holders.push(id);
                 self.nodes.get_mut(&id).unwrap().writes.entry(write.place).or_default().insert(write.id);
             }
         }
-        let enough = |set: &&[NodeId]| set.iter().filter(|owner| holders.contains(owner)).count() >= write.w;
+        let enough = |set: &Votes| set.of.iter().filter(|owner| holders.contains(owner)).count() >= set.w;
         // A single acknowledgement of a lost node is outside of the promise.
         if sets.iter().all(enough) && (write.w > 1 || !holders.iter().any(|id| self.lost.contains(id))) {
             self.acknowledged.push(write);
@@ -266,10 +287,11 @@ impl World {
         let topology = &self.nodes[&coordinator].installed;
         let mut answers = self.accepting(write.place, random, |_, placement| placement.accepts_read(topology.epoch()));
         let placement = topology.placement(write.place.0, n(write.place.1));
-        answers.retain(|id| placement.read_set().contains(id));
-        answers.truncate(write.r());
+        let Votes { of, r, .. } = write.votes(topology, placement.read_set());
+        answers.retain(|id| of.contains(id));
+        answers.truncate(r);
         // A read that only lost nodes answer is outside of the promise.
-        if answers.len() == write.r() && answers.iter().any(|id| !self.lost.contains(id)) {
+        if answers.len() == r && answers.iter().any(|id| !self.lost.contains(id)) {
             let found = answers.iter().any(|id| self.holds(*id, write));
             assert!(found, "T2: {write:?} is not at {answers:?}, asked by {coordinator}: {placement:?}");
         }
@@ -299,8 +321,9 @@ impl World {
     pub(crate) fn check_all_reads(&self) {
         for write in &self.acknowledged {
             let owners = self.topology.placement(write.place.0, n(write.place.1)).read_set();
-            let missing = owners.iter().filter(|id| !self.holds(**id, *write)).count();
-            assert!(missing < write.r(), "T2: {write:?} is missing at {missing} of {owners:?}");
+            let Votes { of, r, .. } = write.votes(&self.topology, owners);
+            let missing = of.iter().filter(|id| !self.holds(**id, *write)).count();
+            assert!(missing < r, "T2: {write:?} is missing at {missing} of {owners:?}");
         }
     }
 }

@@ -60,7 +60,7 @@ impl Subject {
                 let grant = Grant { scopes, buckets, created_s: 0, expires_s: None, limits: Default::default() };
                 matches!(service.access().create_token(&name, &AccessToken::given(&name), grant).await, Ok(true))
             }
-            Self::Token(number) => matches!(service.access().revoke_token(&format!("t{number}")).await, Ok(true)),
+            Self::Token(number) => matches!(service.access().revoke_token(&format!("t{number}")).await, Ok(Some(_))),
         }
     }
 

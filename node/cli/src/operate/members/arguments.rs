@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::regions::RegionPlaces;
 use crate::arguments::Target;
 
 /// A change of the members. `O` has the options of the command: `rondo plan` has fewer than the commands themselves.
@@ -56,6 +57,14 @@ pub(crate) enum ChangeCommand<O: Args> {
         #[command(flatten)]
         options: O,
     },
+    /// Show the regions, or set how many owners of a key each has. A bucket has the first N of these places
+    Regions {
+        /// All regions in order, such as eu=3 us=3. A region with 0 places hands over its data
+        #[arg(value_name = "REGION=PLACES")]
+        regions: Vec<RegionPlaces>,
+        #[command(flatten)]
+        options: O,
+    },
 }
 
 /// `rondo plan`.
@@ -65,6 +74,9 @@ pub(crate) enum PlanCommand {
     Join {
         /// Name of the new node
         name: String,
+        /// Its region [default: that of the node that answers]
+        #[arg(long)]
+        region: Option<String>,
         /// Its zone [default: that of the node that answers]
         #[arg(long)]
         zone: Option<String>,
@@ -91,7 +103,7 @@ pub(crate) struct ChangeOptions {
 /// `rondo recover`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// Names or ids of the members that are lost for good, separated by commas
+    /// Names or ids of the members that are lost for good, or names of whole regions, separated by commas
     #[arg(long, value_name = "MEMBER,…", value_delimiter = ',', required = true)]
     pub(crate) lost: Vec<String>,
     /// Continue without them at once. Otherwise the command shows what would be lost, and asks

@@ -24,6 +24,8 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) enum Goal<'a> {
     /// Nothing more.
     Rest,
+    /// The cluster as a whole is as requested.
+    Cluster(&'a dyn Fn(&Cluster) -> bool),
     /// A member is as requested.
     Member {
         /// Its id or name.
@@ -86,12 +88,17 @@ struct Waiting<'a> {
 impl Waiting<'_> {
     /// `elapsed` is the time since the start.
     fn is_over(&mut self, now: &Observation, elapsed: Duration) -> Result<bool, Failure> {
-        let rests = now.rests();
+        // If only the order of the regions changes, no member gets or gives a whole partition.
+        let rests = now.rests() && !(matches!(self.goal, Goal::Cluster(_)) && now.cluster.moving);
         self.has_begun |= !rests;
-        let Goal::Member { member, is_as_requested } = self.goal else {
-            return Ok(rests && (self.has_begun || elapsed >= BEGUN_WITHIN));
+        let is_as_requested = match self.goal {
+            Goal::Rest => return Ok(rests && (self.has_begun || elapsed >= BEGUN_WITHIN)),
+            Goal::Cluster(is_as_requested) => is_as_requested(&now.cluster),
+            Goal::Member { member, is_as_requested } => {
+                is_as_requested(now.cluster.members.iter().find(|m| m.id == member || m.name == member))
+            }
         };
-        if is_as_requested(now.cluster.members.iter().find(|m| m.id == member || m.name == member)) {
+        if is_as_requested {
             self.last_as_requested = elapsed;
             return Ok(rests);
         }

@@ -1,6 +1,7 @@
 //! The bodies of requests for a change, and the change that each stands for.
 
 use rondo_config::is_name;
+use rondo_ring::regions::{full_zone, zone_within};
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{Member, NodeId, TopologyMember, View};
 use schemars::JsonSchema;
@@ -38,6 +39,15 @@ impl<'a> Members<'a> {
     /// Finds the member that a field names.
     pub(super) fn named(&self, field: &str, given: &str) -> Result<&'a TopologyMember, Problem> {
         self.find(given).ok_or_else(|| self.unknown(field, given, "no member has this name or id"))
+    }
+
+    /// Like [`named`](Self::named). If no member has the name but a region has, returns all its members.
+    pub(super) fn all_named(&self, field: &str, given: &str) -> Result<Vec<NodeId>, Problem> {
+        let of_region = Vec::from_iter(self.0.topology().members_in(given).map(|member| member.id));
+        match self.named(field, given) {
+            Err(_) if !of_region.is_empty() => Ok(of_region),
+            found => found.map(|member| vec![member.id]),
+        }
     }
 
     /// The member that has received the request.
@@ -208,6 +218,9 @@ pub(crate) struct Join {
     /// Default: that of this node.
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     zone: Option<String>,
+    /// Default: that of this node.
+    #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
+    region: Option<String>,
     #[schemars(range(min = 1, max = 1000), extend("default" = 1))]
     weight: Option<u32>,
 }
@@ -217,7 +230,10 @@ impl Join {
 
     /// The member that it would be. Its id is made up.
     pub(super) fn member(&self, members: &Members<'_>) -> Result<TopologyMember, Problem> {
-        let zone = self.zone.as_ref().map_or_else(|| Ok(members.this()?.zone.clone()), |z| checked_name("zone", z))?;
+        let this = members.this()?;
+        let region = self.region.as_deref().or(this.region()).map(|name| checked_name("region", name)).transpose()?;
+        let zone = checked_name("zone", self.zone.as_deref().unwrap_or(zone_within(&this.zone)))?;
+        let zone = full_zone(region.as_deref(), &zone);
         let (name, weight) = (checked_name("node", &self.node)?, checked_weight(self.weight.unwrap_or(1))?);
         Ok(TopologyMember { id: NodeId(u128::MAX), name, zone, weight, role: Role::Normal })
     }
@@ -228,7 +244,7 @@ fn checked_weight(weight: u32) -> Result<u32, Problem> {
     Some(weight).filter(|weight| (1..=Member::WEIGHT_MAX).contains(weight)).ok_or_else(refused)
 }
 
-fn checked_name(field: &str, name: &str) -> Result<String, Problem> {
+pub(super) fn checked_name(field: &str, name: &str) -> Result<String, Problem> {
     let refused = || Problem::parameter(field, name, "1 to 64 bytes of A-Z a-z 0-9 . _ -");
     is_name(name).then(|| name.to_owned()).ok_or_else(refused)
 }

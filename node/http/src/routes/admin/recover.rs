@@ -30,7 +30,7 @@ const ALLOWED: &str = r#"{"lost":["n1","n2"]}"#;
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "RecoverWanted", extend("example" = {"lost": ["n1", "n2"]}))]
 pub(crate) struct Recover {
-    /// Names or ids of members.
+    /// Names or ids of members, or names of whole regions.
     #[schemars(length(min = 1), inner(length(min = 1)))]
     lost: Vec<String>,
     /// Without it, the response says what would be lost, and nothing changes.
@@ -69,7 +69,8 @@ fn lost_members(body: &Recover, members: &Members<'_>) -> Result<BTreeSet<NodeId
     if body.lost.is_empty() {
         return Err(Problem::parameter("lost", "[]", "the names or ids of one or more members"));
     }
-    body.lost.iter().map(|given| members.named("lost", given).map(|member| member.id)).collect()
+    let named: Result<Vec<_>, _> = body.lost.iter().map(|given| members.all_named("lost", given)).collect();
+    Ok(named?.into_iter().flatten().collect())
 }
 
 /// `before` is the topology that the recovery replaces. A partition counts if it is affected in a bucket with any of these N.

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use http::{Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode};
 use rondo_api::backup::SavedToken;
 use rondo_api::{AccessToken, AccessTokens, NewAccessToken};
 use rondo_config::is_name;
@@ -152,17 +152,22 @@ fn checked_saved(SavedToken { name, hash, grant }: &SavedToken) -> Result<(Strin
     wanted.checked(created_s).map(|(name, grant)| (name, Grant { expires_s, limits, ..grant }))
 }
 
-/// `DELETE /v1/tokens/{name}`: revokes a token on every node.
+/// `DELETE /v1/tokens/{name}`: revokes a token on every node. Names the regions in which one has not confirmed that.
 pub(crate) async fn revoke(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
+    let view = state.view()?;
     let name = path::decode(rest)?;
     let revoked = state.service().access().revoke_token(&name).await.map_err(|error| failed(&error))?;
-    if !revoked {
+    let Some(confirmed) = revoked else {
         let name: String = name.chars().take(100).collect();
         return Err(Problem::new(Kind::NoSuchToken, format!("there is no access token {name:?}")));
-    }
+    };
+    let mut unreached = view.topology().regions();
+    unreached.retain(|region| view.topology().members_in(region).any(|member| !confirmed.contains(&member.id)));
     let mut response = Response::default();
+    if let Some(regions) = HeaderValue::try_from(unreached.join(", ")).ok().filter(|regions| !regions.is_empty()) {
+        response.headers_mut().insert("rondo-unreached", regions);
+    }
     *response.status_mut() = StatusCode::NO_CONTENT;
     Ok(response)
 }

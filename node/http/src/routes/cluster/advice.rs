@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rondo_api::{Advice, Check, Cluster};
 
+use crate::routes::cluster::regions;
 use crate::routes::cluster::way_out::WayOut;
 
 /// A disk with less than this share of free space needs attention.
@@ -30,11 +31,17 @@ pub(crate) fn add_advice(
     cluster.verdict = verdict.into();
 }
 
+/// Whether the whole region of a member is down. It then gets one advice for all.
+fn is_region_away(cluster: &Cluster, name: &str) -> bool {
+    let own = cluster.members.iter().find(|member| member.name == name).and_then(|member| member.region.as_ref());
+    cluster.regions.iter().any(|region| Some(&region.name) == own && region.up == 0)
+}
+
 fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut) -> Vec<Advice> {
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(cluster.regions.iter().filter_map(regions::advice));
     let mut add = |check: Check, problem: String, remedy: String| found.push(check.advice(problem, remedy));
     let lost = down.join(",");
-    for name in down {
+    for name in down.iter().filter(|name| !is_region_away(cluster, name)) {
         let otherwise = match way_out {
             WayOut::Recover => {
                 format!("If all disks of those that are down are lost for good: rondo recover --lost {lost}")
@@ -46,6 +53,9 @@ fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut) -> Vec<Advice> {
     }
     for reason in cluster.reasons.iter().filter(|reason| !reason.ends_with("is down")) {
         let (check, remedy) = match reason.contains("n=") || reason.starts_with("n is") {
+            true if !cluster.regions.is_empty() => {
+                (Check::Owners, "Add places with rondo regions, or lower the n of an eventual bucket".into())
+            }
             true => (
                 Check::Owners,
                 format!(
@@ -89,6 +99,7 @@ mod tests {
         let member = Member {
             id: "1".into(),
             name: "n1".into(),
+            region: None,
             zone: "a".into(),
             weight: 1,
             state: state.into(),
@@ -115,6 +126,7 @@ mod tests {
             reaping_delays: Vec::new(),
             upgrade: None,
             partitions: Partitions::default(),
+            regions: Vec::new(),
             members: vec![member],
         }
     }

@@ -16,24 +16,32 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let cluster_id = format!("{:032x}", service.cluster_id().ok_or_else(|| state.not_ready())?);
     let known: BTreeMap<_, _> = service.members().iter().map(|info| (info.id, info.client_addr.clone())).collect();
     let is_up = |node| view.liveness(node) == Liveness::Up && !service.is_failing(node);
-    let address = |node| known.get(&node).filter(|_| is_up(node)).cloned();
+    let address = |node| known.get(&node).filter(|_| is_up(node) && is_local(&view, node)).cloned();
     let addresses = view.topology().members().iter().map(|member| address(member.id)).collect();
     Ok(json(&Ring { cluster_id, addresses, ..partitions(&view, service.buckets().defaults().n) }))
 }
 
+/// Clients get only the nodes of their own region. At another one, `local-quorum` would miss their writes.
+fn is_local(view: &View, node: NodeId) -> bool {
+    view.region(node) == view.region(view.this())
+}
+
 fn partitions(view: &View, n: ReplicationFactor) -> Ring {
     let topology = view.topology();
-    let places = |nodes: &[NodeId]| {
-        let place = |node: &NodeId| topology.members().iter().position(|member| member.id == *node);
-        nodes.iter().take(n.get().into()).filter_map(place).collect::<Vec<_>>()
-    };
+    let place = |node: &NodeId| topology.members().iter().position(|member| member.id == *node);
+    let places = |nodes: &[NodeId]| nodes.iter().take(n.get().into()).filter_map(place).collect::<Vec<_>>();
     let all = || (0..view.partitions().get()).map(PartitionId);
     let owners: Vec<_> = all().map(|partition| places(view.placement_of(partition, n).read_set())).collect();
     let later = topology.next().into_iter().flat_map(|next| all().map(|partition| places(next.owners(partition))));
     let moving = (0..).zip(later).filter(|(partition, later)| owners[usize::from(*partition)] != *later).collect();
+    let local = |partition| {
+        let owners = view.placement_of(partition, topology.n()).read_set().iter();
+        owners.filter(|owner| is_local(view, **owner)).filter_map(place).collect()
+    };
+    let local_owners = all().filter(|_| !topology.places().is_empty()).map(local).collect();
     let members = topology.members().iter().map(|member| member.name.clone()).collect();
     let (cluster_id, addresses) = Default::default();
-    Ring { cluster_id, addresses, epoch: topology.epoch().0, n: n.get(), members, owners, moving }
+    Ring { cluster_id, addresses, epoch: topology.epoch().0, n: n.get(), members, owners, local_owners, moving }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use rondo_api::{KeyPlacement, Node};
 use rondo_gossip::NodeInfo;
+use rondo_ring::regions::zone_within;
 use rondo_ring::{NodeId, View};
 use rondo_storage::Key;
 
@@ -31,7 +32,8 @@ fn nodes(ids: &[NodeId], view: &View, members: &[NodeInfo]) -> Vec<Node> {
     let node = |&id: &NodeId| Node {
         id: id.to_string(),
         name: members.iter().find(|info| info.id == id).map(|info| info.name.clone()),
-        zone: view.topology().member(id).map(|member| member.zone.clone()),
+        zone: view.topology().member(id).map(|member| zone_within(&member.zone).into()),
+        region: view.region(id).map(String::from),
     };
     ids.iter().map(node).collect()
 }

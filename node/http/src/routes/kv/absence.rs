@@ -51,9 +51,9 @@ pub(crate) fn of_cluster<'a>(
     let members = view.topology().members();
     let mut reasons: Vec<_> = members.iter().filter_map(|member| absent(view, member, is_failing(member.id))).collect();
     reasons.sort_unstable();
-    let there = members.iter().filter(|member| member.role != Role::Lost).count();
+    let there = view.topology().owners_max();
     let too_few = |n: ReplicationFactor| usize::from(n.get()) > there;
-    let there = count(there, "member");
+    let there = count(there, if view.topology().places().is_empty() { "member" } else { "place" });
     if too_few(n) {
         reasons.push(format!("n is {}, but the cluster has {there}", n.get()));
     }

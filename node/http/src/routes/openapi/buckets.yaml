@@ -44,7 +44,10 @@ operations:
   revokeToken:
     tags: [Access]
     summary: Revokes an access token
-    responses: {204: {description: 'No node accepts the token any more, after a second at most.'}}
+    responses:
+      204:
+        description: No node accepts the token any more, after a second at most, unless it is cut off.
+        headers: {Rondo-Unreached: $Unreached}
     errors: [NoSuchToken, TooManyBuckets, NotStored, TimedOut]
   restoreToken:
     tags: [Access]

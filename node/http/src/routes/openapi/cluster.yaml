@@ -140,6 +140,16 @@ operations:
     requestBody: {required: true, json: $ZoneWanted}
     responses: *changed
     errors: *refused
+  setRegions:
+    tags: [Members]
+    summary: Gives the regions their places among the owners of every key
+    description: >-
+      A bucket has the first N places. Members that have no region yet get the only one that is named, or that with
+      the name of their zone.
+    parameters: [$Plan, $RondoBy]
+    requestBody: {required: true, json: $RegionsWanted}
+    responses: *changed
+    errors: *refused
   recover:
     tags: [Members]
     summary: Continues without members that are lost for good

@@ -316,6 +316,7 @@ headers:
     required: true
     schema: {type: string, pattern: '^/v1/kv/[A-Za-z0-9._-]{1,255}/[0-9a-f]{30}$'}
   Progress: {description: The path that shows the progress., required: true, schema: {const: /v1/transfers}}
+  Unreached: {description: The regions in which a node has not confirmed the change., schema: {type: string}}
   RetryAfter:
     description: Seconds to wait before the next attempt.
     required: true

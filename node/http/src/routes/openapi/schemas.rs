@@ -23,6 +23,7 @@ pub(super) fn derived() -> Map<String, Value> {
         SchemaSettings::draft2020_12().for_deserialize(),
         changes::Join, changes::Leave, changes::Remove, changes::Replace, changes::Stay, changes::Weight, changes::Zone,
         drain::DrainWanted, log::Level, recover::Recover, repair::RepairRequest, tokens::Wanted, upgrade::UpgradeWanted,
+        crate::routes::admin::Regions,
     };
     schemas.extend(derive! {
         SchemaSettings::draft2020_12().for_serialize().with_transform(RecursiveTransform(as_written)),

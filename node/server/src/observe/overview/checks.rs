@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::Obstacle;
-use rondo_api::reports::{Findings, Question};
+use rondo_api::reports::{Findings, Lags, Question};
 use rondo_api::{Advice, Check};
 use rondo_coordinator::Now;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
 use rondo_storage::store::{KeyTrouble, LARGE_ROW_BYTES, StoreStatus};
 
+use super::lag::Outages;
 use super::{Overview, REUSE_FOR, Reporter, others};
 use crate::Server;
 use crate::background::backup::name_of;
@@ -36,6 +37,7 @@ pub(super) struct Checks {
     moves: Mutex<Standstill<(Epoch, u64, usize)>>,
     /// Follows the epoch while this node lacks votes.
     votes: Mutex<Standstill<Epoch>>,
+    outages: Mutex<Outages>,
     /// The last findings of the other members, and when they were complete. Locked while new ones are collected.
     collected: tokio::sync::Mutex<Option<(Now, BTreeMap<NodeId, Findings>)>>,
 }
@@ -97,7 +99,16 @@ impl Reporter {
             advice,
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
             is_silent: false,
+            lags: self.lags(),
         }
+    }
+
+    pub(super) fn lags(&self) -> Lags {
+        let Some(view) = self.view() else { return Lags::new() };
+        let now_us = self.parts.store.clock().now_us();
+        let kept = self.parts.store.hints().counts().into_iter().filter(|(_, hints)| hints.count > 0);
+        let waited = kept.map(|(node, hints)| (node, now_us.saturating_sub(hints.oldest_us) / 1_000_000)).collect();
+        self.checks.outages.lock().lags(&view, &waited, self.parts.clock.now())
     }
 
     fn troubled_keys(&self, this: &str) -> impl Iterator<Item = Advice> {
@@ -205,8 +216,10 @@ impl Overview<'_> {
     async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, Findings> {
         let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
         let asked = expected.iter().copied().filter(|node| view.liveness(*node) == Liveness::Up);
-        let mut found =
-            self.ask(view, asked.filter(|node| !self.driver.replicas.is_silent(*node)), &Question::Checks).await;
+        let asked = asked.filter(|node| !self.driver.replicas.is_silent(*node));
+        let lags = self.ask(view, asked.clone().filter(|node| view.region(*node).is_some()), &Question::Lags);
+        let (mut found, mut lags) = tokio::join!(self.ask::<Findings>(view, asked, &Question::Checks), lags);
+        found.iter_mut().for_each(|(node, found)| found.lags = lags.remove(node).unwrap_or_default());
         for node in expected {
             let problem = format!("{} does not answer", name_of(view, node));
             let advice = vec![Check::Member.advice(problem, "Its own checks are missing here. Ask again")];

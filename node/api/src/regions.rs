@@ -1,0 +1,21 @@
+//! The regions in `GET /v1/cluster`.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A data centre of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(extend("additionalProperties" = true))]
+pub struct Region {
+    /// The name.
+    pub name: String,
+    /// How many owners of a key it has, in a bucket whose N includes all places. With 0 it stores nothing.
+    #[schemars(range(max = 7))]
+    pub places: u8,
+    /// The number of its members.
+    pub members: usize,
+    /// Those that are not down, as seen by the node that answers.
+    pub up: usize,
+    /// How long writes of other regions have waited for it, or how long it has been out of reach.
+    pub lag_seconds: u64,
+}

@@ -1,0 +1,207 @@
+//! Regions: R9, T10, and their part of T1.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use rondo_ring::topology::{Change, ChangeRefused, Facts, RegionRefused};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, PartitionId, Places, Token, Topology, View};
+use serde_json::json;
+
+use super::{all_done, cluster, member, settle};
+use crate::common::{n, node, partitions, q, rules};
+
+pub(super) const REGIONS: [&str; 3] = ["eu", "us", "za"];
+
+/// A cluster whose regions have so many members, in two zones each. They are numbered through.
+pub(super) fn founded(sizes: &[usize], owners: u8) -> Topology {
+    let regions = REGIONS.iter().zip(sizes).flat_map(|(region, size)| std::iter::repeat_n(region, *size));
+    let members = regions.enumerate().map(|(number, region)| member(number, &format!("{region}/zone-{}", number % 2)));
+    upgraded(Topology::found(members.collect(), q(16), n(owners)).unwrap())
+}
+
+fn upgraded(mut topology: Topology) -> Topology {
+    topology.set_cluster_version(ClusterVersion::REGIONS);
+    topology
+}
+
+pub(super) fn places(text: &str) -> Change {
+    Change::Regions(text.parse().unwrap())
+}
+
+fn begun(topology: &Topology, changes: &[Change]) -> Topology {
+    topology.advance(&Facts { changes: changes.to_vec(), ..all_done(topology) }).unwrap()
+}
+
+fn settled(topology: Topology) -> Topology {
+    settle(topology).pop().inspect(check_blocks).unwrap()
+}
+
+fn regions_of(topology: &Topology, nodes: &[NodeId]) -> String {
+    Vec::from_iter(nodes.iter().map(|node| topology.region(*node).unwrap())).join(" ")
+}
+
+fn row(topology: &Topology) -> String {
+    regions_of(topology, topology.current().owners(PartitionId(0)))
+}
+
+fn voters(topology: &Topology) -> [usize; 3] {
+    REGIONS.map(|region| topology.voters().iter().filter(|voter| topology.region(**voter) == Some(region)).count())
+}
+
+fn without(topology: &Topology, lost: std::ops::Range<usize>) -> Topology {
+    let survivors = topology.members().iter().map(|m| m.id).filter(|id| lost.clone().all(|lost| node(lost) != *id));
+    settled(topology.recover(&survivors.collect(), 1).unwrap().topology)
+}
+
+fn refusal(topology: &Topology, change: &Change) -> RegionRefused {
+    let Err(ChangeRefused::Regions(refused)) = topology.check(change) else { panic!("{change:?} is allowed") };
+    refused
+}
+
+/// R9: the places of each region, taken as a layout of their own, have R1 to R4.
+pub(super) fn check_blocks(topology: &Topology) {
+    let (layout, mut start) = (topology.current(), 0);
+    for (region, places) in topology.places().iter() {
+        let members = Vec::from_iter(layout.members().iter().filter(|m| topology.region(m.id) == Some(region)));
+        let width = members.len().min(places.into()).min(usize::from(layout.n().get()) - start);
+        let index = |owner: &NodeId| members.iter().position(|m| m.id == *owner).expect("R9: a foreign owner");
+        let owners = Vec::from_iter(partitions(layout).flat_map(|p| &layout.owners(p)[start..][..width]).map(index));
+        if width > 0 {
+            let block = json!({"epoch": 1, "partitions": 16, "n": width, "members": members, "owners": owners});
+            rules::check(&serde_json::from_value(block).unwrap());
+        }
+        start += width;
+    }
+    assert!(partitions(layout).all(|partition| layout.owners(partition).len() == start), "R9: further owners");
+}
+
+#[test]
+fn founders_get_places_and_voters() {
+    for (sizes, owners, places, expected) in [
+        (&[1][..], 3, "eu=3", [1, 0, 0]),
+        (&[3, 3], 3, "eu=3 us=3", [3, 0, 0]),
+        (&[3, 5], 6, "us=3 eu=3", [0, 5, 0]),
+        (&[2, 2], 3, "eu=2 us=2", [2, 1, 0]),
+        (&[2, 2, 2], 3, "eu=1 us=1 za=1", [2, 2, 1]),
+        (&[3, 1, 1], 3, "eu=1 us=1 za=1", [1, 1, 1]),
+        (&[3, 3, 1], 7, "eu=3 us=3 za=1", [2, 2, 1]),
+    ] {
+        let topology = settled(founded(sizes, owners));
+        assert_eq!((&*topology.places().to_string(), voters(&topology)), (places, expected), "{sizes:?}");
+    }
+    assert!(Topology::found(vec![member(0, "eu/a"), member(1, "a")], q(16), n(3)).is_err());
+}
+
+#[test]
+fn a_second_region_takes_nothing_from_the_first() {
+    let start = upgraded(cluster(4, 16));
+    let joins = [4, 5, 6].map(|number| Change::Join(member(number, "us/a")));
+    let mut topology = start.clone();
+    for changes in [&[places("eu=3")][..], &joins, &[places("eu=3 us=3")]] {
+        topology = begun(&topology, changes);
+        assert!(topology.next().is_none(), "{changes:?}");
+    }
+    let wide = settled(begun(&topology, &[Change::Owners(n(6))]));
+    assert_eq!((&*row(&wide), wide.voters()), ("eu eu eu us us us", start.voters()));
+    assert!(partitions(wide.current()).all(|p| wide.current().owners(p)[..3] == *start.current().owners(p)));
+}
+
+#[test]
+fn zones_become_regions() {
+    let members = (0..6).map(|number| member(number, REGIONS[number % 2])).collect();
+    let start = upgraded(Topology::found(members, q(16), n(6)).unwrap());
+    assert_eq!(refusal(&start, &places("eu=3 za=3")), RegionRefused::Zones("eu, us".into()));
+    assert_eq!(row(&settled(begun(&start, &[places("us=3 eu=3")]))), "us us us eu eu eu");
+}
+
+#[test]
+fn the_first_region_goes_and_comes_back() {
+    let start = founded(&[3, 3], 6);
+    let in_peace = settled(begun(&start, &[places("us=3")]));
+    let in_peace = settled(begun(&in_peace, &[0, 1, 2].map(|number| Change::Leave(node(number)))));
+    for alone in [in_peace, without(&start, 0..3)] {
+        assert_eq!((&*row(&alone), alone.regions(), voters(&alone)), ("us us us", vec!["us"], [0, 3, 0]));
+        let joined = begun(&alone, &[7, 8, 9].map(|number| Change::Join(member(number, "eu/a"))));
+        let back = settled(begun(&joined, &[places("eu=3 us=3")]));
+        assert_eq!((&*row(&back), voters(&back)), ("eu eu eu us us us", [3, 0, 0]));
+    }
+    assert_eq!(row(&without(&begun(&start, &[places("eu=3")]), 0..3)), "us us us", "the survivors had no places");
+}
+
+#[test]
+fn places_wait_for_new_members_after_a_partial_loss() {
+    let reduced = without(&founded(&[3, 3], 3), 0..2);
+    assert_eq!(row(&reduced), "eu us us");
+    let mended = settled(begun(&reduced, &[7, 8].map(|number| Change::Join(member(number, "eu/a")))));
+    assert_eq!(row(&mended), "eu eu eu");
+}
+
+#[test]
+fn changes_that_break_a_region_are_refused() {
+    let (plain, two) = (upgraded(cluster(3, 16)), founded(&[3, 3], 6));
+    let joins = |zone| Change::Join(member(9, zone));
+    for change in [places("eu=3"), joins("eu/a")] {
+        assert_eq!(refusal(&cluster(3, 16), &change), RegionRefused::Version);
+    }
+    assert_eq!(refusal(&plain, &joins("us/a")), RegionRefused::Unnamed("us".into()));
+    assert_eq!(refusal(&begun(&plain, &[joins("a")]), &places("eu=3")), RegionRefused::Moving);
+    assert_eq!(refusal(&two, &joins("a")), RegionRefused::Missing("eu, us".into()));
+    assert_eq!(refusal(&two, &places("")), RegionRefused::NoPlaces);
+    for change in [Change::Leave(node(5)), Change::Remove(node(0)), places("eu=4"), places("eu=3 za=1")] {
+        assert!(matches!(refusal(&two, &change), RegionRefused::TooFewMembers { .. }), "{change:?}");
+    }
+    for text in ["eu", "eu=0", "=1", "a/b=1", "eu=1 eu=1", "eu=4 us=4"] {
+        assert!(text.parse::<Places>().is_err(), "{text}");
+    }
+}
+
+#[test]
+fn most_of_a_region_is_given_up_only_by_a_recovery() {
+    let two = founded(&[3, 3], 6);
+    let [first, second] = [3, 4].map(|number| Change::Remove(node(number)));
+    assert_eq!(two.check_majorities([], &second, &[n(6)].into()), Ok(()));
+    assert!(two.check_majorities([&first], &second, &[n(6)].into()).is_err());
+    for (down, wanted) in [(3..6, "eu=3"), (3..5, "us=3 eu=3")] {
+        let facts = Facts { changes: vec![places(wanted)], down: down.map(node).collect(), ..all_done(&two) };
+        assert_eq!(two.advance(&facts), None, "{wanted}");
+    }
+}
+
+#[test]
+fn a_node_replaces_only_a_namesake_of_its_region() {
+    let two = founded(&[3, 3], 6);
+    let namesake = |zone| rondo_ring::TopologyMember { id: node(9), ..member(0, zone) };
+    assert_eq!(two.admission(namesake("a"), |_| true), Ok(Change::Replace { lost: node(0), by: namesake("eu/a") }));
+    assert_eq!(two.admission(namesake("us/a"), |_| true), Err(ChangeRefused::NameTaken("n0".into())));
+    assert_eq!(founded(&[3], 3).admission(member(9, "a"), |_| true), Ok(Change::Join(member(9, "eu/a"))));
+}
+
+#[test]
+fn fallbacks_are_in_the_regions_of_the_bucket() {
+    let topology = founded(&[20, 6], 6);
+    let view = View::new(node(0), topology.clone().into(), |_| Liveness::Up);
+    let fallbacks = |owners| regions_of(&topology, &view.fallbacks(Token(7), n(owners)));
+    assert_eq!([fallbacks(6), fallbacks(3)], ["eu us eu us eu us", "eu eu eu"]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
+
+    /// R9: neither data nor a place crosses the border of a region in which a member joins or leaves.
+    #[test]
+    fn a_change_of_members_stays_in_its_region(
+        sizes in prop::collection::vec(5_usize..=7, 2..=3),
+        owners in 1_u8..=7,
+        number in 0_usize..10,
+        joins: bool,
+    ) {
+        let start = founded(&sizes, owners);
+        let changed = start.member(node(number)).unwrap();
+        let change = if joins { Change::Join(member(99, &changed.zone)) } else { Change::Leave(changed.id) };
+        let moving = begun(&start, &[change]);
+        let handovers = partitions(moving.current()).flat_map(|partition| moving.handovers(partition));
+        let nodes = BTreeSet::from_iter(handovers.flat_map(|it| it.sources.into_iter().chain([it.receiver])));
+        prop_assert!(nodes.iter().all(|node| moving.region(*node) == changed.region()), "{nodes:?}");
+        settled(moving);
+    }
+}
