@@ -4,8 +4,8 @@ import re
 
 from playwright.sync_api import expect
 
-from browser import NARROW
-from cluster import eventually
+from browser import NARROW, Tab
+from cluster import Cluster, eventually
 
 # What the first load of the console may transfer, without the answers of the API.
 BYTES_MAX = 150_000
@@ -162,6 +162,23 @@ def backup_progress(tab, cluster):
     cluster.send("POST", "/v1/admin/backup/7", bytes(4), "n3", Content_Type="application/vnd.rondo.backup")
     expect(tab.page.locator(".work .busy")).to_contain_text(re.compile(r"1 of 64 partitions copied\d+ (s|min) left"))
     expect(tab.page.get_by_role("button", name="Back up now")).to_be_disabled()
+
+
+def regions(tab: Tab, cluster: Cluster) -> None:
+    """The other tests need a cluster without regions, so they are added to the answer of a real node."""
+    state = cluster.get("/v1/cluster")
+    near = {"name": "eu", "places": 3, "members": 5, "up": 5, "lag_seconds": 0}
+    state["regions"] = [near, near | {"name": "us", "up": 0, "lag_seconds": 42}]
+    state["members"] = [member | {"region": "eu"} for member in state["members"]]
+    tab.page.route("**/v1/cluster", lambda route: route.fulfill(json=state))
+    tab.visit("home")
+    rows = tab.page.get_by_role("group", name="Regions").locator("tbody tr")
+    expect(rows).to_have_text([re.compile("eu.*5 of 5 up.*none"), re.compile("us.*out of reach.*42 s")])
+    tab.check_access("regions")
+    for address in ["nodes", "ring"]:
+        tab.visit(address)
+        tab.shows("eu/east")
+    tab.page.unroute_all(behavior="ignoreErrors")
 
 
 def keyboard(tab, _):

@@ -69,7 +69,17 @@ impl Load {
 
     /// As [`Self::start`], with R and W `quorum` instead of 2.
     pub fn start_with_majorities(addresses: &[std::net::SocketAddr], bucket: &str, threads: usize) -> Self {
-        Self::start_with(Shared { level: "quorum", ..Shared::default() }, addresses, bucket, threads)
+        Self::start_at_level(addresses, bucket, threads, "quorum")
+    }
+
+    /// As [`Self::start`], with this R and W.
+    pub fn start_at_level(
+        addresses: &[std::net::SocketAddr],
+        bucket: &str,
+        threads: usize,
+        level: &'static str,
+    ) -> Self {
+        Self::start_with(Shared { level, ..Shared::default() }, addresses, bucket, threads)
     }
 
     fn start_with(shared: Shared, addresses: &[std::net::SocketAddr], bucket: &str, threads: usize) -> Self {

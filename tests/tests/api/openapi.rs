@@ -424,9 +424,6 @@ fn changes_of_the_members_are_answered_as_it_says() {
         let sent = request("POST", &asked.url(&format!("/v1/admin/{target}"))).header("Rondo-By", "a test");
         document.check("POST", &path, sent.body(body.to_string()).send().expect(status));
     };
-    post("regions?plan=true", json!({"regions": [{"name": "eu", "places": 3}]}), 200);
-    post("regions", json!({"regions": [{"name": "eu", "places": 8}]}), 400);
-    post("regions", json!({"regions": "x".repeat(70_000)}), 413);
     for (command, body) in [
         ("drain", json!({"node": other})),
         ("leave", json!({"node": other})),
@@ -458,6 +455,15 @@ fn changes_of_the_members_are_answered_as_it_says() {
                 document.check(method, path, answer.expect(status));
             }
         }
+    }
+    let named = Cluster::builder(1).arguments(&["--region", "eu"]).start();
+    for (query, places, status) in [("?plan=true", 1, 200), ("", 0, 400), ("", 8, 400), ("", 4, 409), ("", 1, 202)] {
+        let body = json!({"regions": [{"name": "eu", "places": places}]}).to_string();
+        let sent = request("POST", &named[0].url(&format!("/v1/admin/regions{query}"))).body(body);
+        document.check("POST", "/v1/admin/regions", sent.send().expect(status));
+    }
+    for path in ["/v1/cluster", "/v1/partitions"] {
+        document.get(&named, path, path, 200);
     }
     every_success_was_seen(&document, "Members");
 }
