@@ -122,6 +122,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Drain(_) => _ = recode::<bool>(answer),
             reports::Question::Checks => _ = recode::<reports::Findings>(answer),
             reports::Question::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
+            reports::Question::Lags => _ = recode::<reports::Lags>(answer),
         },
         _ => panic!("this release does not know messages of kind {kind}"),
     }
