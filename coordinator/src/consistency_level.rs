@@ -1,5 +1,6 @@
 //! R and W as requests and buckets give them: a number or a word.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -7,8 +8,8 @@ use rondo_ring::ReplicationFactor;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The number of owners that must vote (R) or acknowledge (W).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+/// The number of owners that must vote (R) or acknowledge (W). Its order is only for sorting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsistencyLevel {
     /// This number of the N owners, from 1 to N.
     Count(u8),
@@ -19,9 +20,9 @@ pub enum ConsistencyLevel {
     Quorum,
     /// All N owners.
     All,
-    /// A majority of the owners in the coordinating node's zone, or a majority of N if that zone has no owners.
+    /// A majority of the owners in the client's [site](crate::sites), or a majority of N if that site has no owners.
     LocalQuorum,
-    /// A majority of the owners in every zone that has owners. Only for W.
+    /// A majority of the owners in every site that has owners. Only for W.
     EachQuorum,
 }
 
@@ -70,15 +71,24 @@ impl ConsistencyLevel {
         if fits { Ok(self) } else { Err(refused()) }
     }
 
-    /// Returns true if both choices need the same number of owners in any zone layout: `one` equals 1, `all` equals N.
+    /// Returns true if both choices need the same number of owners in any layout: `one` equals 1, `all` equals N.
     pub fn is_equivalent(self, other: Self, n: ReplicationFactor) -> bool {
         self == other || self.count(n).is_some_and(|count| other.count(n) == Some(count))
     }
 
-    /// Returns the choice, or a majority if the choice needs fewer owners or depends on zones.
+    /// Returns true if the choice counts the owners by their sites.
+    pub fn is_regional(self) -> bool {
+        matches!(self, Self::LocalQuorum | Self::EachQuorum)
+    }
+
+    /// Raises an R to a majority. If writes have a regional `w`, a majority of the client's site meets them.
     #[must_use]
-    pub fn at_least_quorum(self, n: ReplicationFactor) -> Self {
-        if self.count(n) > Self::Quorum.count(n) { self } else { Self::Quorum }
+    pub fn at_least_quorum(self, n: ReplicationFactor, w: Self) -> Self {
+        match self.count(n).cmp(&Self::Quorum.count(n)) {
+            Ordering::Greater => self,
+            Ordering::Less if w.is_regional() => Self::LocalQuorum,
+            Ordering::Less | Ordering::Equal => Self::Quorum,
+        }
     }
 
     /// Returns the choice that means the same for owners with another N, while a bucket is resized to `n`. Two choices with
@@ -92,7 +102,7 @@ impl ConsistencyLevel {
         }
     }
 
-    /// Returns the number of owners, or `None` if it depends on zones.
+    /// Returns the number of owners, or `None` if it depends on sites.
     fn count(self, n: ReplicationFactor) -> Option<u8> {
         match self {
             Self::Count(count) => Some(count),
@@ -248,9 +258,15 @@ mod tests {
 
     #[test]
     fn fewer_than_a_majority_become_one() {
-        let raised = |text: &str, of| text.parse::<ConsistencyLevel>().unwrap().at_least_quorum(n(of)).to_string();
+        let raised = |text: &str, of| {
+            text.parse::<ConsistencyLevel>().unwrap().at_least_quorum(n(of), ConsistencyLevel::Quorum).to_string()
+        };
         assert_eq!(["1", "one", "2", "local-quorum"].map(|text| raised(text, 3)), ["quorum"; 4]);
         assert_eq!([raised("3", 3), raised("all", 3), raised("3", 5)], ["3", "all", "quorum"]);
+        for w in [ConsistencyLevel::LocalQuorum, ConsistencyLevel::EachQuorum] {
+            let raised = |text: &str| text.parse::<ConsistencyLevel>().unwrap().at_least_quorum(n(6), w).to_string();
+            assert_eq!(["one", "local-quorum", "quorum"].map(raised), ["local-quorum", "local-quorum", "quorum"]);
+        }
     }
 
     #[test]

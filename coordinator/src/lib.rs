@@ -40,6 +40,8 @@
 //!   several owners reports success only after an attempt that was marked as a repetition (V12).
 //! - **C18** A sloppy request passes over several silent nodes within a second, with the default settings, even if they are
 //!   believed to be up. The limit of C9 does not hold it back.
+//! - **C19** `local-quorum` counts in the [site](sites) of the node that the client asked, whichever owner coordinates. For the
+//!   clients of one site, it is the majority of C12, C16 and C17. Only a condition makes it wait for another site.
 
 pub mod answer;
 pub mod bucket;
@@ -54,6 +56,7 @@ mod plan;
 pub mod put;
 pub mod quorum;
 pub mod register;
+pub mod sites;
 pub mod staleness;
 pub mod trace;
 mod traffic_limits;
@@ -61,7 +64,7 @@ mod visibility;
 pub mod wire;
 
 pub use answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
-pub use bucket::{Bucket, BucketState, FieldError, Mode, QuorumKind};
+pub use bucket::{Bucket, BucketState, Conditions, FieldError, Mode, QuorumKind};
 pub use consistency_level::{ConsistencyLevel, ConsistencyLevelError, LevelUse};
 pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;
@@ -71,7 +74,7 @@ pub use message::{
     ZonedNode,
 };
 pub use options::{CoordinatorOptions, OptionError};
-pub use put::{Origin, Write, WriteRequest};
+pub use put::{Locality, Origin, Write, WriteRequest};
 pub use register::{Register, RegisterAnswer, RegisterRequest};
 pub use trace::Trace;
 pub use traffic_limits::TrafficLimits;

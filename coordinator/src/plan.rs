@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{MovedOwners, ZonedNode};
 use crate::quorum::Quorum;
+use crate::sites::site_of_zone;
 pub(crate) use fallbacks::{FOR_SILENCE_MAX, Fallbacks};
 
 /// The maximum number of moves that a request follows. A partition changes hands in three steps.
@@ -33,6 +34,8 @@ pub(crate) struct Owner {
 pub(crate) enum Purpose {
     /// R votes of the owners that reads ask.
     Read(ConsistencyLevel),
+    /// A majority of these owners, and one of those in the client's site. Four of six can miss two of three.
+    ReadBothMajorities,
     /// W acknowledgements, while the partition moves of its old and of its new owners.
     Write(ConsistencyLevel),
 }
@@ -44,6 +47,8 @@ pub(crate) struct Scope {
     pub(crate) token: Token,
     pub(crate) n: Replication,
     pub(crate) purpose: Purpose,
+    /// The node that the client has asked. A local quorum counts in its site (C19).
+    pub(crate) entry: NodeId,
 }
 
 /// The owners of a key, and the quorum over them. Created from one view, so a request never mixes two layouts. It changes
@@ -54,7 +59,7 @@ pub(crate) struct Plan {
     /// The epoch that last changed who serves the partition. Replicas that know other owners refuse operations with it.
     pub(crate) epoch: Epoch,
     /// The owners that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
-    /// node's zone come first.
+    /// node's zone come first, then those of its site. A local quorum puts other sites last.
     pub(crate) read_set: SmallVec<[Owner; 7]>,
     /// The owners that only take writes. Mostly none.
     pub(crate) write_only: SmallVec<[Owner; 1]>,
@@ -67,9 +72,20 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn new(view: &Arc<View>, token: Token, n: impl Into<Replication>, purpose: Purpose) -> Self {
+        Self::for_client_of(view.this(), view, token, n.into(), purpose)
+    }
+
+    /// Plans a request whose client has asked the node `entry`.
+    pub(crate) fn for_client_of(
+        entry: NodeId,
+        view: &Arc<View>,
+        token: Token,
+        n: Replication,
+        purpose: Purpose,
+    ) -> Self {
         let placement = view.placement(token, n);
         let sets = (placement.read_set(), placement.other_set().unwrap_or_default());
-        let scope = Scope { view: view.clone(), token, n: placement.n, purpose };
+        let scope = Scope { view: view.clone(), token, n: placement.n, purpose, entry };
         Self::over(scope, (placement.since, placement.phase), sets, |node| view.zone(node))
     }
 
@@ -98,27 +114,38 @@ impl Plan {
         let (this, own_zone) = (view.this(), view.zone(view.this()));
         let (level, other) = match scope.purpose {
             Purpose::Read(level) => (level, none),
+            Purpose::ReadBothMajorities => (ConsistencyLevel::LocalQuorum, none),
             Purpose::Write(level) => (level, other),
         };
+        let (site_of, site) = (|node| site_of_zone(zone_of(node)), site_of_zone(view.zone(scope.entry)));
+        let is_local = level == ConsistencyLevel::LocalQuorum;
+        // A node that has just joined or left may be in any site.
+        let level = if is_local && site.is_empty() { ConsistencyLevel::EachQuorum } else { level };
         let (read_n, other_n) = scope.n.in_phase(phase);
-        let mut quorum = Quorum::new(read_n, level, read, &zone_of, own_zone);
+        let mut quorum = Quorum::new(read_n, level, read, site_of, site);
         if !other.is_empty() {
-            quorum.add_set(other_n, level, other, &zone_of, own_zone);
+            quorum.add_set(other_n, level, other, site_of, site);
+        } else if matches!(scope.purpose, Purpose::ReadBothMajorities) {
+            quorum.add_set(read_n, ConsistencyLevel::Quorum, read, site_of, site);
         }
         let owner =
             |(place, &node): (usize, &NodeId)| Owner { node, liveness: liveness(view, node), rank: place as u8 };
         let mut read_set: SmallVec<[Owner; 7]> = read.iter().enumerate().map(owner).collect();
         // The sort is stable: equal owners stay in the table's order, so nodes of one zone forward to the same owner.
-        read_set.sort_by_key(|o| (o.node != this, o.liveness, zone_of(o.node) != own_zone));
+        read_set.sort_by_key(|owner| {
+            let zone = zone_of(owner.node);
+            let is_far = zone != own_zone && site_of_zone(zone) != site_of_zone(own_zone);
+            (owner.node != this, is_local && !quorum.counts(owner.node), owner.liveness, is_far, zone != own_zone)
+        });
         let write_only = other.iter().enumerate().filter(|(_, node)| !read.contains(node)).map(owner).collect();
         Self { this, epoch, read_set, write_only, quorum, scope, reported: None, moves: 0 }
     }
 
     /// Returns a plan for the same owners without any votes.
     pub(crate) fn anew(&self, purpose: Purpose) -> Self {
-        let Scope { view, token, n, .. } = &self.scope;
+        let Scope { view, token, n, entry, .. } = &self.scope;
         let plan = match &self.reported {
-            None => Self::new(view, *token, *n, purpose),
+            None => Self::for_client_of(*entry, view, *token, *n, purpose),
             Some(moved) => Self::as_reported(Scope { purpose, ..self.scope.clone() }, moved),
         };
         Self { moves: self.moves, ..plan }

@@ -5,12 +5,13 @@
 //!
 //! The other files are for what most writes do not need. `forward.rs` hands a write to another node, which coordinates
 //! it. `hints.rs` handles owners that miss the write, `catch_up.rs` versions that the coordinator lacks, and `moves.rs`
-//! owners that change meanwhile.
+//! owners that change meanwhile. `locality.rs` has the rules of `local-quorum` and `each-quorum`.
 
 mod catch_up;
 mod coordination;
 mod forward;
 mod hints;
+mod locality;
 mod moves;
 
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use crate::quorum::{Decision, Quorum};
 use crate::{Action, Actions, Event, Now};
 pub(crate) use coordination::{Coordination, LocalState};
 use forward::{Forwarding, Probes};
+pub use locality::Locality;
 
 /// Assumed minimum time that a client waits before it gives up without closing its connection.
 pub const CLIENT_PATIENCE_MIN: Now = Now::from_secs(2);
@@ -54,6 +56,8 @@ pub struct WriteRequest {
     pub deadline: Now,
     /// The sender of the request.
     pub origin: Origin,
+    /// What a local quorum depends on.
+    pub locality: Locality,
 }
 
 impl ForwardedWrite {
@@ -73,7 +77,7 @@ impl ForwardedWrite {
         let begin_until = now + alone;
         let origin = Origin::Peer { exclusive_until: if is_first { begin_until } else { Now::ZERO }, begin_until };
         let deadline = now + left - (left / 10).min(MARGIN_MAX);
-        Ok(WriteRequest { key, change, n, w, quorum, deadline, origin })
+        Ok(WriteRequest { key, change, n, w, quorum, deadline, origin, locality: Locality::default() })
     }
 }
 
@@ -107,7 +111,8 @@ impl Write {
     /// Starts a write. If too many owners are known to be down for W, it fails at once and nothing is written anywhere.
     pub fn start(request: WriteRequest, view: &Arc<View>, options: &CoordinatorOptions, now: Now) -> (Self, Actions) {
         let n = view.replication(request.key.bucket(), request.n);
-        let plan = Plan::new(view, request.key.token(), n, Purpose::Write(request.w));
+        let plan =
+            Plan::for_client_of(request.locality.entry(view), view, request.key.token(), n, Purpose::Write(request.w));
         let fallbacks = Fallbacks::new(view, request.key.token(), n, request.quorum);
         let role = Role::Coordinating(Coordination::new(LocalState::Updating));
         let exclusive_until = match request.origin {
@@ -155,7 +160,7 @@ impl Write {
             return self.decide(now, actions);
         }
         self.wake_at_deadline(actions);
-        self.request.change.metadata.is_overwrite = self.is_plain_overwrite(now);
+        self.mark_if_overwrite(now);
         if self.is_conditional() {
             return self.catch_up(now, actions);
         }

@@ -3,10 +3,12 @@
 //! It follows the put core of Riak KV. Results are added one at a time. After each, the tally tells whether there are
 //! enough votes, whether there can still be enough, and how many there are. It does not know what the votes are about.
 
-use rondo_ring::{NodeId, ReplicationFactor};
+use rondo_ring::topology::Placement;
+use rondo_ring::{NodeId, ReplicationFactor, Topology};
 use smallvec::SmallVec;
 
-use crate::consistency_level::ConsistencyLevel;
+use crate::consistency_level::{ConsistencyLevel, LevelUse};
+use crate::sites::site;
 
 /// The state of one owner's vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +44,7 @@ pub enum Decision {
     Impossible,
 }
 
-/// The votes needed from a set of owners: from all of them, or from those of one zone.
+/// The votes needed from a set of owners: from all of them, or from those of one site.
 #[derive(Clone, Copy, Debug)]
 struct RequiredVotes {
     /// A bit for each owner, in the order of `Quorum::owners`.
@@ -80,14 +82,14 @@ pub struct Quorum {
 
 impl Quorum {
     /// Creates a tally. `owners` are distinct. A cluster smaller than N has fewer than N owners. Then `all` means these,
-    /// and `quorum` their majority; a number that is greater is impossible from the start. `zone_of` returns an owner's
-    /// zone; `own_zone` is the zone of the coordinating node.
+    /// and `quorum` their majority; a number that is greater is impossible from the start. `site_of` returns an owner's
+    /// site; `own_site` is the site of the client.
     pub fn new<'a>(
         n: ReplicationFactor,
         level: ConsistencyLevel,
         owners: &[NodeId],
-        zone_of: impl Fn(NodeId) -> &'a str,
-        own_zone: &str,
+        site_of: impl Fn(NodeId) -> &'a str,
+        own_site: &str,
     ) -> Self {
         let (owned, needs) = (SmallVec::new(), SmallVec::new());
         let mut quorum = Self {
@@ -99,10 +101,37 @@ impl Quorum {
             required: 0,
             fallbacks: Vec::new(),
         };
-        quorum.add_set(n, level, owners, zone_of, own_zone);
+        quorum.add_set(n, level, owners, site_of, own_site);
         quorum.reported = quorum.set_of(|_| true);
         quorum.required = quorum.needs.iter().map(|need| need.votes).sum();
         quorum
+    }
+
+    /// Creates the tally that a request from a client in this site has in a partition. The status asks it what would succeed.
+    pub fn of(
+        topology: &Topology,
+        placement: &Placement<'_>,
+        (usage, level): (LevelUse, ConsistencyLevel),
+        own_site: &str,
+    ) -> Self {
+        let ((read_n, other_n), site_of) = (placement.n.in_phase(placement.phase), |node| site(topology, node));
+        let mut quorum = Self::new(read_n, level, placement.read_set(), site_of, own_site);
+        if let (LevelUse::Write, Some(others)) = (usage, placement.other_set()) {
+            quorum.add_set(other_n, level, others, site_of, own_site);
+        }
+        quorum
+    }
+
+    /// Returns true if the votes of these owners would be enough.
+    pub fn is_met_by(&self, votes: impl Fn(NodeId) -> bool) -> bool {
+        let voters = self.set_of(votes);
+        self.needs.iter().all(|need| (need.of & voters).count_ones() >= need.votes.into())
+    }
+
+    /// Returns true if the node is an owner whose vote helps. That of another site does not help a local quorum.
+    pub fn counts(&self, node: NodeId) -> bool {
+        let owner = self.set_of(|owner| owner == node);
+        self.needs.iter().any(|need| need.of & owner != 0)
     }
 
     /// Adds a set of owners whose votes are needed as well. Both sets together have at most 14 owners. In a resize
@@ -112,8 +141,8 @@ impl Quorum {
         n: ReplicationFactor,
         level: ConsistencyLevel,
         owners: &[NodeId],
-        zone_of: impl Fn(NodeId) -> &'a str,
-        own_zone: &str,
+        site_of: impl Fn(NodeId) -> &'a str,
+        own_site: &str,
     ) {
         for &node in owners {
             if !self.owners.iter().any(|owner| owner.node == node) {
@@ -122,7 +151,7 @@ impl Quorum {
         }
         let all = self.set_of(|node| owners.contains(&node));
         self.common &= all;
-        let in_zone = |zone: &str| self.set_of(|node| owners.contains(&node) && zone_of(node) == zone);
+        let in_site = |site: &str| self.set_of(|node| owners.contains(&node) && site_of(node) == site);
         let majority_of = |of: u16| RequiredVotes { of, votes: of.count_ones() as u8 / 2 + 1 };
         let counted = |votes| RequiredVotes { of: all, votes };
         let (most, n) = (n.get(), (owners.len() as u8).clamp(1, n.get()));
@@ -130,14 +159,14 @@ impl Quorum {
             ConsistencyLevel::Count(count) => self.needs.push(counted(count.min(most))),
             ConsistencyLevel::One => self.needs.push(counted(1)),
             ConsistencyLevel::All => self.needs.push(counted(n)),
-            ConsistencyLevel::LocalQuorum if in_zone(own_zone) != 0 => {
-                self.needs.push(majority_of(in_zone(own_zone)));
+            ConsistencyLevel::LocalQuorum if in_site(own_site) != 0 => {
+                self.needs.push(majority_of(in_site(own_site)));
             }
             ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => self.needs.push(counted(n / 2 + 1)),
             ConsistencyLevel::EachQuorum => {
-                let zones: SmallVec<[u16; 7]> = owners.iter().map(|&node| in_zone(zone_of(node))).collect();
-                let first_of_zone = |(index, zone): &(usize, &u16)| !zones[..*index].contains(zone);
-                self.needs.extend(zones.iter().enumerate().filter(first_of_zone).map(|(_, &zone)| majority_of(zone)));
+                let sites: SmallVec<[u16; 7]> = owners.iter().map(|&node| in_site(site_of(node))).collect();
+                let first_of_site = |(index, site): &(usize, &u16)| !sites[..*index].contains(site);
+                self.needs.extend(sites.iter().enumerate().filter(first_of_site).map(|(_, &site)| majority_of(site)));
             }
         }
     }
@@ -316,180 +345,4 @@ impl Quorum {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn n(n: u8) -> ReplicationFactor {
-        ReplicationFactor::new(n).unwrap()
-    }
-
-    fn nodes(count: u128) -> Vec<NodeId> {
-        (1..=count).map(NodeId).collect()
-    }
-
-    /// Nodes 1–3 are in zone a, 4–5 in b, 6 in c.
-    fn zone_of(node: NodeId) -> &'static str {
-        match node.0 {
-            1..=3 => "a",
-            4..=5 => "b",
-            _ => "c",
-        }
-    }
-
-    fn quorum(n_: u8, level: ConsistencyLevel, owners: u128) -> Quorum {
-        Quorum::new(n(n_), level, &nodes(owners), zone_of, "a")
-    }
-
-    #[test]
-    fn required_for_every_n_and_word() {
-        for n_ in 1..=7 {
-            let required = |level| quorum(n_, level, u128::from(n_)).required();
-            assert_eq!(required(ConsistencyLevel::One), 1);
-            assert_eq!(required(ConsistencyLevel::All), n_);
-            assert_eq!(required(ConsistencyLevel::Quorum), n_ / 2 + 1);
-            assert!((1..=n_).all(|count| required(ConsistencyLevel::Count(count)) == count));
-        }
-    }
-
-    /// C2, C4: an owner counts once, even if it replies again. Other nodes never count.
-    #[test]
-    fn a_node_counts_once() {
-        let mut tally = quorum(3, ConsistencyLevel::Count(2), 3);
-        tally.ack(NodeId(1));
-        tally.ack(NodeId(1));
-        tally.ack(NodeId(9));
-        assert_eq!((tally.acked(), tally.decision()), (1, Decision::Undecided));
-        tally.fail(NodeId(1));
-        tally.fail(NodeId(2));
-        tally.ack(NodeId(2));
-        assert_eq!((tally.acked(), tally.decision()), (1, Decision::Undecided));
-        tally.ack(NodeId(3));
-        assert_eq!((tally.acked(), tally.decision()), (2, Decision::Satisfied));
-    }
-
-    #[test]
-    fn it_is_impossible_as_soon_as_too_many_failed() {
-        let mut tally = quorum(5, ConsistencyLevel::Quorum, 5);
-        tally.fail(NodeId(1));
-        tally.fail(NodeId(2));
-        assert_eq!(tally.decision(), Decision::Undecided);
-        tally.fail(NodeId(3));
-        assert_eq!(tally.decision(), Decision::Impossible);
-    }
-
-    #[test]
-    fn a_small_cluster_meets_what_its_nodes_can() {
-        assert_eq!(quorum(3, ConsistencyLevel::Count(2), 1).decision(), Decision::Impossible);
-        for (level, members, required) in [
-            (ConsistencyLevel::Quorum, 1, 1),
-            (ConsistencyLevel::Quorum, 2, 2),
-            (ConsistencyLevel::All, 2, 2),
-            (ConsistencyLevel::Quorum, 0, 1),
-        ] {
-            let tally = quorum(3, level, members);
-            let expected = if members == 0 { Decision::Impossible } else { Decision::Undecided };
-            assert_eq!((tally.required(), tally.decision(), tally.n()), (required, expected, 3));
-        }
-    }
-
-    #[test]
-    fn a_local_quorum_counts_only_its_zone() {
-        let mut tally = quorum(6, ConsistencyLevel::LocalQuorum, 6);
-        assert_eq!(tally.required(), 2);
-        [4, 5, 6, 1].into_iter().for_each(|node| tally.ack(NodeId(node)));
-        assert_eq!((tally.decision(), tally.acked()), (Decision::Undecided, 4));
-        tally.fail(NodeId(2));
-        assert_eq!(tally.decision(), Decision::Undecided);
-        tally.ack(NodeId(3));
-        assert_eq!(tally.decision(), Decision::Satisfied);
-    }
-
-    #[test]
-    fn a_zone_without_owners_takes_a_majority_of_all() {
-        let owners = nodes(3);
-        let tally = Quorum::new(n(3), ConsistencyLevel::LocalQuorum, &owners, zone_of, "z");
-        assert_eq!(tally.required(), 2);
-    }
-
-    #[test]
-    fn each_quorum_takes_a_majority_in_every_zone() {
-        let mut tally = quorum(6, ConsistencyLevel::EachQuorum, 6);
-        assert_eq!(tally.required(), 2 + 2 + 1);
-        [1, 2, 3, 4, 5].into_iter().for_each(|node| tally.ack(NodeId(node)));
-        assert_eq!(tally.decision(), Decision::Undecided);
-        let mut failed = tally.clone();
-        failed.fail(NodeId(6));
-        assert_eq!(failed.decision(), Decision::Impossible);
-        tally.ack(NodeId(6));
-        assert_eq!(tally.decision(), Decision::Satisfied);
-    }
-
-    /// A write while node 3 hands the partition to node 6: two owners that stay satisfy both sets.
-    #[test]
-    fn an_owner_that_stays_counts_in_both_sets() {
-        let joint = |level| {
-            let mut tally = quorum(3, level, 3);
-            tally.add_set(n(3), level, &[NodeId(1), NodeId(2), NodeId(6)], zone_of, "a");
-            tally
-        };
-        let after = |level, acks: &[u128]| {
-            let mut tally = joint(level);
-            acks.iter().for_each(|&node| tally.ack(NodeId(node)));
-            (tally.decision(), tally.acked())
-        };
-        assert_eq!(after(ConsistencyLevel::Quorum, &[1, 2]), (Decision::Satisfied, 2));
-        assert_eq!(after(ConsistencyLevel::Quorum, &[1, 3]), (Decision::Undecided, 2), "the new owners lack a vote");
-        assert_eq!(after(ConsistencyLevel::Quorum, &[1, 6]), (Decision::Undecided, 1), "the old owners lack a vote");
-        assert_eq!(after(ConsistencyLevel::Quorum, &[1, 3, 6]), (Decision::Satisfied, 2));
-        assert_eq!(after(ConsistencyLevel::All, &[1, 2, 3]), (Decision::Undecided, 3));
-        assert_eq!(after(ConsistencyLevel::EachQuorum, &[1, 2]), (Decision::Undecided, 2), "zone c has a new owner");
-        let mut tally = joint(ConsistencyLevel::Quorum);
-        [1, 3].into_iter().for_each(|node| tally.ask(NodeId(node)));
-        assert!(tally.wants(NodeId(2)) && tally.wants(NodeId(6)));
-        [2, 3].into_iter().for_each(|node| tally.fail(NodeId(node)));
-        assert_eq!(tally.decision(), Decision::Impossible);
-    }
-
-    #[test]
-    fn no_more_owners_are_wanted_than_needed() {
-        let mut tally = quorum(3, ConsistencyLevel::Count(2), 3);
-        tally.ask(NodeId(1));
-        assert!(tally.wants(NodeId(2)));
-        tally.ask(NodeId(2));
-        assert!(!tally.wants(NodeId(3)) && tally.could_use(NodeId(3)));
-        tally.fail(NodeId(2));
-        assert!(tally.wants(NodeId(3)) && !tally.wants(NodeId(2)));
-    }
-    /// The partition moves on from nodes 1, 2, 3 to 1, 2, 6. A vote counts as long as its owner does.
-    #[test]
-    fn votes_outlive_the_set_that_they_were_cast_in() {
-        let of = |owners: &[u128]| {
-            let owners: Vec<NodeId> = owners.iter().copied().map(NodeId).collect();
-            Quorum::new(n(3), ConsistencyLevel::All, &owners, zone_of, "a")
-        };
-        let mut before = of(&[1, 2, 3]);
-        before.ask(NodeId(1));
-        [2, 3].into_iter().for_each(|node| before.ack(NodeId(node)));
-        let mut after = of(&[1, 2, 6]);
-        after.take_over(&before);
-        assert_eq!((after.acked(), after.is_open(NodeId(1)), after.is_open(NodeId(6))), (1, false, true));
-        after.reopen(NodeId(2));
-        assert_eq!((after.acked(), after.is_open(NodeId(2))), (0, true));
-    }
-
-    /// Node 6 keeps a hint for node 3, and becomes an owner itself.
-    #[test]
-    fn a_fallback_that_becomes_an_owner_counts_once() {
-        let mut before = quorum(3, ConsistencyLevel::Count(2), 3);
-        before.fail(NodeId(3));
-        before.add_fallback(NodeId(3), NodeId(6));
-        let mut after = Quorum::new(n(3), ConsistencyLevel::Count(2), &nodes(3), zone_of, "a");
-        after.add_set(n(3), ConsistencyLevel::Count(2), &[NodeId(1), NodeId(2), NodeId(6)], zone_of, "a");
-        after.take_over(&before);
-        after.ack(NodeId(6));
-        after.ack(NodeId(1));
-        assert_eq!((after.acked(), after.decision()), (2, Decision::Undecided), "the new owners lack a vote");
-        after.ack(NodeId(2));
-        assert_eq!(after.decision(), Decision::Satisfied);
-    }
-}
+mod tests;

@@ -5,9 +5,11 @@ use rondo_storage::Key;
 
 use crate::bucket::Bucket;
 use crate::consistency_level::ConsistencyLevel;
-use crate::quorum::{Decision, Quorum};
+use crate::quorum::Quorum;
+use crate::sites::site;
 
-/// Whether a read with the bucket's own R shows a write, whichever node coordinates it.
+/// Whether a read with the bucket's own R shows a write, whichever node coordinates it. In a cluster with regions, these
+/// are the nodes of this node's region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Visibility {
     /// A read can miss it.
@@ -39,14 +41,17 @@ impl Visibility {
         owners: &[NodeId],
         holders: &[NodeId],
     ) -> Self {
-        let lacking = || owners.iter().copied().filter(|owner| !holders.contains(owner));
-        // If these are a majority of N, they are also one in some zone. So zones without owners need no check.
-        let can_answer_in_zone_of = |reader| {
-            let mut votes = Quorum::new(n, r, owners, |node| view.zone(node), view.zone(reader));
-            lacking().for_each(|owner| votes.ack(owner));
-            votes.decision() == Decision::Satisfied
+        let site_of = |node| site(view.topology(), node);
+        let votes_at = |reader| Quorum::new(n, r, owners, site_of, site_of(reader));
+        let own = view.region(view.this()).map(|_| votes_at(view.this()));
+        let lacks = |owner| !holders.contains(&owner) && own.as_ref().is_none_or(|votes| votes.counts(owner));
+        let lacking = || owners.iter().copied().filter(|&owner| lacks(owner));
+        let can_miss = match &own {
+            Some(votes) => votes.is_met_by(lacks),
+            // If these are a majority of N, they are also one in some zone. So zones without owners need no check.
+            None => lacking().any(|reader| votes_at(reader).is_met_by(lacks)),
         };
-        if !lacking().any(can_answer_in_zone_of) {
+        if !can_miss {
             Self::Everywhere
         } else if lacking().all(|owner| view.liveness(owner) != Liveness::Up) {
             Self::AmongThoseUp

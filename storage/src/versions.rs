@@ -13,7 +13,8 @@
 //!   sibling has replaced.
 //! - **V7** The version shown by a last-writer-wins bucket depends only on the set of siblings, including tombstones
 //!   and expired versions. It does not depend on the order of merges.
-//! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write.
+//! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write,
+//!   and none whose majority was that of another site.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
 //!
 //! V10 to V13 are about repeated requests ([`receipts`]).

@@ -76,6 +76,7 @@ impl Cluster {
             quorum: QuorumKind::Strict,
             deadline: DEADLINE,
             origin: Origin::Client { write_id: NonZeroU64::MIN },
+            locality: Default::default(),
         };
         let (write, actions) = Write::start(request, &self.views[trial.writer], &self.options, Now::ZERO);
         let holds = std::array::from_fn(|_| None);

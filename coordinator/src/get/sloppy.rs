@@ -23,7 +23,7 @@ impl Read {
         while self.plan.quorum.decision() == Decision::Impossible
             && let Some(&Replica { node: owner, is_fallback: stands_in, .. }) = self.replicas.get(index)
         {
-            if !stands_in && self.plan.quorum.has_failed(owner) {
+            if !stands_in && self.plan.quorum.has_failed(owner) && self.plan.quorum.counts(owner) {
                 let Some(node) = self.fallbacks.assign(owner, &mut self.plan.quorum) else { break };
                 self.ask_fallback(node, now, actions);
             }

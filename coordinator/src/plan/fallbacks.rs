@@ -3,9 +3,14 @@
 //! All nodes ask them in the order of the preference list: nodes of other zones first. Suspect nodes are asked last.
 //! Each fallback replaces one owner of a request. An owner, the coordinating node included, is never a fallback,
 //! because a node counts once.
+//!
+//! An owner gets a fallback of its own region while there is one. An owner whose vote does not count gets none, or a region that
+//! is cut off would use up those of the other.
+
+use std::sync::Arc;
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{Liveness, NodeId, Replication, Token, View};
+use rondo_ring::{Liveness, NodeId, Replication, Token, Topology, View};
 use smallvec::SmallVec;
 
 use crate::bucket::QuorumKind;
@@ -20,6 +25,8 @@ pub(crate) struct Fallbacks {
     available: SmallVec<[NodeId; 4]>,
     /// Fallbacks that were asked, each with the owner that it replaces.
     asked: SmallVec<[(NodeId, NodeId); 2]>,
+    /// Tells the regions. `None` in a strict quorum.
+    topology: Option<Arc<Topology>>,
 }
 
 impl Fallbacks {
@@ -33,7 +40,7 @@ impl Fallbacks {
         // The sort is stable: the preference list decides among equals.
         available.sort_by_key(|&node| view.liveness(node));
         available.reverse();
-        Self { available, asked: SmallVec::new() }
+        Self { available, asked: SmallVec::new(), topology: Some(view.topology().clone()) }
     }
 
     /// Returns the fallbacks that were not asked yet, the best last.
@@ -46,9 +53,11 @@ impl Fallbacks {
         self.available.retain(|node| !nodes.contains(node));
     }
 
-    /// Assigns the next fallback to an owner. Returns `None` if none is left.
+    /// Assigns the next fallback to an owner. Returns `None` if none is left, or if it would not count.
     pub(crate) fn assign(&mut self, owner: NodeId, quorum: &mut Quorum) -> Option<NodeId> {
-        let fallback = self.available.pop()?;
+        let topology = self.topology.as_ref().filter(|_| quorum.counts(owner))?;
+        let near = self.available.iter().rposition(|&node| topology.region(node) == topology.region(owner));
+        let fallback = self.available.remove(near.or(self.available.len().checked_sub(1))?);
         self.assign_to(fallback, owner, quorum);
         Some(fallback)
     }
@@ -56,6 +65,7 @@ impl Fallbacks {
     /// Assigns one more fallback to each of these silent owners, first to those with the fewest. Returns the new fallbacks,
     /// each with its owner.
     pub(crate) fn pass_over(&mut self, mut owners: NodeList, quorum: &mut Quorum) -> Vec<(NodeId, NodeId)> {
+        owners.retain(|owner| quorum.counts(*owner));
         owners.sort_by_key(|owner| self.asked.iter().filter(|(_, replaced)| replaced == owner).count());
         owners.truncate(FOR_SILENCE_MAX.saturating_sub(self.asked.len()));
         owners.into_iter().map_while(|owner| Some((self.assign(owner, quorum)?, owner))).collect()
@@ -86,7 +96,6 @@ mod tests {
     use crate::quorum::Decision;
     use rondo_ring::ReplicationFactor;
     use rondo_ring::{Layout, Member, PartitionCount};
-    use std::sync::Arc;
 
     /// Seven nodes in three zones.
     fn view(liveness: impl Fn(NodeId) -> Liveness) -> Arc<View> {

@@ -38,7 +38,7 @@ use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::get::{Read, ReadRequest};
 use crate::message::ReplicaReply;
-use crate::plan::{Fallbacks, Owner, Plan, Purpose};
+use crate::plan::{Fallbacks, Owner, Plan};
 use crate::{Action, Actions, Now};
 
 impl Write {
@@ -59,21 +59,16 @@ impl Write {
             && !mutant("shows every overwrite")
     }
 
-    fn needs_majority(&self) -> bool {
-        self.request.quorum == QuorumKind::Strict
-            && usize::from(self.plan.quorum.required()) > self.plan.read_set.len() / 2
-    }
-
     /// Reads what a quorum holds, before the condition is judged.
     pub(crate) fn catch_up(&mut self, now: Now, actions: &mut Actions) {
         self.coordination().local = LocalState::CatchingUp;
-        let read = self.quorum_read(ConsistencyLevel::Quorum, None, self.request.deadline, now);
+        let read = self.quorum_read(None, self.request.deadline, now);
         actions.push(Action::CatchUp(Box::new(read)));
     }
 
     /// Creates a read of what a majority of the owners holds.
-    fn quorum_read(&self, r: ConsistencyLevel, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
-        let (write, plan) = (&self.request, self.plan.anew(Purpose::Read(r)));
+    fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
+        let (write, r, plan) = (&self.request, ConsistencyLevel::Quorum, self.plan.anew(self.votes_to_read()));
         let request =
             ReadRequest { key: write.key.clone(), n: write.n, r, quorum: QuorumKind::Strict, at_least, deadline };
         Read::new(request, plan, Fallbacks::default(), |_| None, &self.options, now)
@@ -86,6 +81,9 @@ impl Write {
         if self.answered || is_abandoned || now >= self.request.deadline {
             self.coordination().local = LocalState::NotStored;
             return self.time_out(actions);
+        }
+        if read.is_ok() {
+            self.note_reach_of_read();
         }
         if !self.is_conditional() && self.on_owners_read(&read) {
             return self.update(actions);

@@ -49,7 +49,7 @@ impl Write {
     /// Returns the owners that may judge the condition, in the order in which every node asks them.
     fn judging_order(&self) -> SmallVec<[NodeId; 7]> {
         let mut owners = self.plan.read_set.clone();
-        owners.retain(|owner| owner.liveness != Liveness::Down);
+        owners.retain(|owner| owner.liveness != Liveness::Down && self.may_coordinate(owner.node));
         owners.sort_by_key(|owner| (owner.liveness, owner.rank));
         owners.iter().map(|owner| owner.node).collect()
     }
@@ -65,7 +65,7 @@ impl Write {
     /// Returns the owners that may coordinate a write that this node's store has refused.
     pub(crate) fn other_coordinators(&self) -> SmallVec<[NodeId; 7]> {
         if !self.is_conditional() {
-            return self.plan.reachable_in_read_set();
+            return self.reachable_coordinators();
         }
         let mut owners = self.judging_order();
         owners.retain(|owner| *owner != self.plan.this);
@@ -80,7 +80,7 @@ impl Write {
         if self.plan.owns() {
             return SmallVec::from_slice(&[self.plan.this]);
         }
-        let mut owners = self.plan.reachable_in_read_set();
+        let mut owners = self.reachable_coordinators();
         owners.extend(self.coordinating_fallbacks());
         owners
     }

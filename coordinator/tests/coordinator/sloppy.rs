@@ -273,7 +273,7 @@ fn change(value: Option<&str>) -> Change {
 fn request(w: u8, quorum: QuorumKind, change: Change) -> WriteRequest {
     let origin = Origin::Client { write_id: NonZeroU64::MIN };
     let (w, deadline) = (ConsistencyLevel::Count(w), Duration::from_secs(5));
-    WriteRequest { key: key(), change, n: n(), w, quorum, deadline, origin }
+    WriteRequest { key: key(), change, n: n(), w, quorum, deadline, origin, locality: Default::default() }
 }
 
 fn texts(object: &Object) -> Vec<String> {

@@ -161,7 +161,16 @@ impl Cluster {
     fn write(&self, node: u128, change: Change) -> Result<WriteAnswer, Failure> {
         let origin = Origin::Client { write_id: NonZeroU64::MIN };
         let (n, w, deadline) = (self.layout.n(), ConsistencyLevel::Quorum, Duration::from_secs(5));
-        let request = WriteRequest { key: key(), change, n, w, quorum: QuorumKind::Strict, deadline, origin };
+        let request = WriteRequest {
+            key: key(),
+            change,
+            n,
+            w,
+            quorum: QuorumKind::Strict,
+            deadline,
+            origin,
+            locality: Default::default(),
+        };
         self.run_write(NodeId(node), request)
     }
 

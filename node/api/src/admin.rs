@@ -78,6 +78,9 @@ pub struct RecoveryLosses {
     pub survivors: Vec<String>,
     /// The partitions that lose data.
     pub partitions: LostPartitions,
+    /// The buckets that may lose writes which were acknowledged with their own W. `*` stands for all without properties.
+    #[serde(default)]
+    pub buckets: Vec<String>,
 }
 
 /// Numbers of partitions.
@@ -88,7 +91,7 @@ pub struct LostPartitions {
     pub total: u16,
     /// Partitions whose data is lost, at least in the bucket with the smallest N.
     pub without_survivor: usize,
-    /// Partitions that have lost a majority of their owners. Writes that only those acknowledged are lost.
+    /// Partitions that have lost a majority of their owners, or enough for a bucket's W. Writes that only those acknowledged are lost.
     pub without_quorum: usize,
 }
 

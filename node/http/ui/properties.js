@@ -15,6 +15,7 @@ const PROPERTIES = {
   conflict: ["Conflicts", "With lww, concurrent writes are lost. An empty bucket can merge JSON.",
     ["siblings", "lww", "merge"]],
   blind_put: ["A write without a context", "What it does with earlier versions.", ["overwrite", "sibling"]],
+  conditions: ["Conditions", "Regional: with local-quorum, each region judges its own.", ["global", "regional"]],
   max_siblings: ["Most siblings", "1 to 1,000 versions of a key."],
   durability: ["Durability", "With fsync, an acknowledged write is on disk.", ["fsync", "interval"]],
   ttl: ["Lifetime", "Seconds, or such as 7d. Empty: for ever."],
@@ -25,7 +26,8 @@ const LIMITS = {
   bytes_per_second: ["Bytes per second", "On each node. Empty: no limit."],
   value_bytes: ["Largest value", "In bytes. Empty: the limit of the node."],
 };
-const ONLY_EVENTUAL = ["r", "w", "quorum", "conflict", "blind_put", "max_siblings"];
+const UNSHOWN = { conditions: "global" };
+const ONLY_EVENTUAL = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
 
 const pathOf = (bucket) => `/v1/buckets/${encodeURIComponent(bucket)}`;
 
@@ -40,7 +42,7 @@ export async function propertiesPart(page) {
   );
   const open = () => (location.hash = address("admin", { bucket: bucket.value }));
   const place = el("div");
-  const show = (properties) => place.replaceChildren(editor(name, { ...defaults, ...properties }, show));
+  const show = (properties) => place.replaceChildren(editor(name, { ...UNSHOWN, ...defaults, ...properties }, show));
   if (name) show(await get(pathOf(name)));
   await page.follow();
   return el(

@@ -64,6 +64,8 @@ pub struct Attempt {
     pub learnt: Option<Arc<Object>>,
     /// Whether the attempt goes on without having read a majority of the owners. It does not travel.
     pub is_weak: bool,
+    /// Whether the owners that were read are a majority of one site only. It does not travel.
+    pub is_local: bool,
     /// Whether the store must do with what was learnt. Otherwise it can ask for more with [`Behind`](super::StoreError::Behind).
     pub is_final: bool,
     /// The dot that the write got in its first round, if it is written again.
@@ -154,6 +156,11 @@ impl Change {
 
     /// Whether the store has all that a quorum of the owners held when the attempt began.
     pub(super) fn knows_quorum(&self) -> bool {
+        self.has_read_owners() && !self.attempt.is_local
+    }
+
+    /// Whether it has all that the quorum of this write held then.
+    pub(super) fn has_read_owners(&self) -> bool {
         self.condition.is_some() || self.attempt.learnt.is_some()
     }
 

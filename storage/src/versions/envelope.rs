@@ -1,5 +1,7 @@
 //! The envelope: the encoded form of an object, on disk and between peers. Byte table: `docs/formats.md`.
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -50,6 +52,7 @@ const OVERWRITE: u8 = 1;
 const RENEWED: u8 = 2;
 /// From cluster version 8 on.
 const REWRITTEN: u8 = 4;
+const SITE: u8 = 8;
 /// The smallest past write: id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
@@ -221,6 +224,9 @@ fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     if metadata.first_counter != 0 {
         sink.put_u64(metadata.first_counter);
     }
+    if let Some(site) = metadata.site {
+        sink.put_varint(site.get().into());
+    }
     if metadata.write_id != 0 {
         sink.put_u64(metadata.write_id);
     }
@@ -269,6 +275,7 @@ fn flags_of(sibling: &Sibling) -> u8 {
 fn more_flags_of(metadata: &Metadata) -> u8 {
     (if metadata.is_overwrite { OVERWRITE } else { 0 })
         | (if metadata.renewed_us != 0 { RENEWED } else { 0 })
+        | metadata.site.map_or(0, |_| SITE)
         | if metadata.first_counter != 0 { REWRITTEN } else { 0 }
 }
 
@@ -276,7 +283,7 @@ fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibl
     let flags = reader.u8()?;
     let has = |flag: u8| flags & flag != 0;
     let more = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
-    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN) != 0) {
+    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE) != 0) {
         return Err(EnvelopeError::Content("unknown flags"));
     }
     let modified_us = reader.u64()?;
@@ -286,6 +293,7 @@ fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibl
         is_overwrite: more & OVERWRITE != 0,
         renewed_us: if more & RENEWED != 0 { non_zero(reader)? } else { 0 },
         first_counter: if more & REWRITTEN != 0 { non_zero(reader)? } else { 0 },
+        site: if more & SITE != 0 { Some(read_site(reader)?) } else { None },
         write_id: if has(WRITE_ID) { non_zero(reader)? } else { 0 },
         past_writes: if has(PAST_WRITES) { read_past_writes(reader, dot, modified_us)? } else { Vec::new() },
         content_type: if has(CONTENT_TYPE) { non_empty(reader, whole)? } else { Bytes::new() },
@@ -332,6 +340,10 @@ fn read_past_writes(reader: &mut Reader<'_>, dot: Dot, modified_us: u64) -> Resu
         Ok(PastWrite { id, counter, sum, at_ms })
     };
     (0..count).map(read).collect()
+}
+
+fn read_site(reader: &mut Reader<'_>) -> Result<NonZeroU32, EnvelopeError> {
+    u32::try_from(reader.varint()?).ok().and_then(NonZeroU32::new).ok_or(EnvelopeError::Content("a site out of range"))
 }
 
 fn non_zero(reader: &mut Reader<'_>) -> Result<u64, EnvelopeError> {

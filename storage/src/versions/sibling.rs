@@ -1,8 +1,11 @@
 //! One version of an object, and its metadata.
 
+use std::num::NonZeroU32;
+
 use bytes::Bytes;
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{ActorId, CausalContext, Dot, PastWrite};
 
@@ -31,6 +34,8 @@ pub struct Metadata {
     pub past_writes: Vec<PastWrite>,
     /// True for a plain overwrite: a PUT without a context or a condition that a majority has to take (V8).
     pub is_overwrite: bool,
+    /// The [mark](Self::mark_of) of a site, if the majority of an overwrite is only that of its site.
+    pub site: Option<NonZeroU32>,
     /// Rises with each new lifetime of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
     pub renewed_us: u64,
     /// For an overwrite that was written again in its second round: the counter of its first dot. Otherwise 0.
@@ -41,6 +46,11 @@ impl Metadata {
     /// The number of bits in the id of a write that identify its content. They detect a client that uses an id for two
     /// values. The others must tell billions of requests apart.
     pub const CONTENT_BITS: u32 = 16;
+
+    /// What a version stores of the name of a region or a zone.
+    pub fn mark_of(site: &str) -> NonZeroU32 {
+        NonZeroU32::new(xxh3_64(site.as_bytes()) as u32).unwrap_or(NonZeroU32::MIN)
+    }
 
     /// Returns whether the id comes from an `Idempotency-Key`.
     pub fn is_chosen_by_client(write_id: u64) -> bool {
@@ -105,6 +115,7 @@ impl Sibling {
         let (own, theirs) = (&self.metadata, &other.metadata);
         own.is_overwrite
             && (theirs.is_overwrite || mutant("hides any write"))
+            && own.site == theirs.site
             && self.rank() > other.rank()
             && own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX
     }

@@ -44,6 +44,18 @@ fn only_overwrites_that_race_each_other_are_hidden() {
 }
 
 #[test]
+fn a_local_overwrite_hides_only_those_of_its_site() {
+    let local = |actor, site| {
+        let mut object = first(actor, actor, true);
+        object.siblings[0].metadata.site = Some(Metadata::mark_of(site));
+        object
+    };
+    let all = [local(1, "eu"), first(2, 2, true), local(3, "eu"), local(4, "us"), first(5, 5, true)];
+    let raced = all.iter().fold(Object::default(), |raced, one| merged(&raced, one));
+    assert_eq!([shown(&raced, 0), shown(&raced.summary(), 0)], [[3, 4, 5]; 2]);
+}
+
+#[test]
 fn an_overwrite_that_has_expired_reveals_nothing() {
     let mut raced = merged(&first(1, 20, true), &renewed(first(2, 10, true), dot(2, 30), 900));
     assert!(shown(&raced, 100).is_empty() && raced.drop_expired(100) && shown(&raced, 100).is_empty());

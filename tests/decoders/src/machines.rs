@@ -144,7 +144,16 @@ pub(crate) fn take(reply: &ReplicaReply) {
 
     let origin = Origin::Client { write_id: NonZeroU64::MIN };
     let w = ConsistencyLevel::All;
-    let request = WriteRequest { key, change: change(), n: n(), w, quorum, deadline: DEADLINE, origin };
+    let request = WriteRequest {
+        key,
+        change: change(),
+        n: n(),
+        w,
+        quorum,
+        deadline: DEADLINE,
+        origin,
+        locality: Default::default(),
+    };
     let (mut write, actions) = Write::start(request, view(), &options, Now::ZERO);
     assert_eq!(drive(actions, reply, |event, now| write.on_event(event, now)), 1);
     list(reply, &options);

@@ -17,7 +17,6 @@ use rondo_storage::versions::{CausalContext, Metadata, Object, Series};
 
 use crate::answer::{Failure, ReadAnswer};
 use crate::bucket::QuorumKind;
-use crate::consistency_level::ConsistencyLevel;
 use crate::put::{LocalState, Origin, Write};
 use crate::{Action, Actions, Now};
 
@@ -62,10 +61,8 @@ impl Write {
         self.request.change.attempt.is_final = missing.is_some();
         self.coordination().local = LocalState::CatchingUp;
         let patience =
-            if self.needs_majority() { self.request.deadline } else { now + self.options.forward_patience() / 2 };
-        let stays_local = missing.is_none() && self.request.w == ConsistencyLevel::LocalQuorum;
-        let r = if stays_local { ConsistencyLevel::LocalQuorum } else { ConsistencyLevel::Quorum };
-        let read = self.quorum_read(r, missing, patience.min(self.request.deadline), now).before_write();
+            if self.needs_read() { self.request.deadline } else { now + self.options.forward_patience() / 2 };
+        let read = self.quorum_read(missing, patience.min(self.request.deadline), now).before_write();
         actions.push(Action::CatchUp(Box::new(read)));
     }
 
@@ -79,7 +76,11 @@ impl Write {
             let is_incomplete = attempt.learnt.as_ref().is_none_or(|it| it.receipts().of(metadata.write_id).is_some());
             self.coordination().is_incomplete = is_incomplete;
         }
-        matches!(read, Ok(_) | Err(Failure::ContextNotReached)) || !self.needs_majority()
+        matches!(read, Ok(_) | Err(Failure::ContextNotReached)) || !self.needs_read()
+    }
+
+    fn needs_read(&self) -> bool {
+        self.needs_majority() && !self.asks_for_room()
     }
 
     fn note_learnt(&mut self, theirs: Object) {

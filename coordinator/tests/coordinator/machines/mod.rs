@@ -111,7 +111,7 @@ fn write_request(w: u8, quorum: QuorumKind, origin: Origin) -> WriteRequest {
         durability: Durability::Fsync,
     };
     let w = ConsistencyLevel::Count(w);
-    WriteRequest { key: key(), change, n: n(), w, quorum, deadline: DEADLINE, origin }
+    WriteRequest { key: key(), change, n: n(), w, quorum, deadline: DEADLINE, origin, locality: Default::default() }
 }
 
 fn client() -> Origin {

@@ -30,7 +30,7 @@ pub(crate) async fn condition(
     let Some(since) = since.filter(|_| headers.get_all(IF_UNMODIFIED_SINCE).iter().count() == 1) else {
         return Err(Problem::parameter("If-Unmodified-Since", &text, "one date, as in Sun, 06 Nov 1994 08:49:37 GMT"));
     };
-    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
     // Boxed, so that the future of every other write stays small.
     let read = Box::pin(get::fetch(state, asked, timing)).await;
     let object = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write))?.object;

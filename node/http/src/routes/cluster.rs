@@ -20,11 +20,11 @@ use std::sync::Arc;
 
 use rondo_api::reports::Findings;
 use rondo_api::{Cluster, Disk, Member, Partitions};
-use rondo_coordinator::{Bucket, ConsistencyLevel};
+use rondo_coordinator::Bucket;
 use rondo_gossip::NodeInfo;
 use rondo_ring::regions::zone_within;
 use rondo_ring::topology::Role;
-use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, TopologyMember, View};
+use rondo_ring::{Liveness, NodeId, PartitionId, Replication, ReplicationFactor, TopologyMember, View};
 use rondo_server::{Delay, ReapingStatus, Sender, Service};
 
 use crate::problem::Problem;
@@ -32,7 +32,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::admin::upgrade;
 use crate::routes::cluster::advice::add_advice;
-use crate::routes::cluster::way_out::WayOut;
+use crate::routes::cluster::way_out::{WayOut, Writes};
 use crate::routes::kv::absence;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
@@ -112,7 +112,7 @@ pub(crate) fn checked(
         regions: regions::shown(&view, &findings),
         members: members(&service.members(), &view, is_failing),
     };
-    let way_out = WayOut::of(&view, &service.buckets().in_force(), &findings);
+    let way_out = WayOut::of(&view, &Writes::of(service, &view), &findings);
     add_advice(
         &mut cluster,
         &names_of_down(&view),
@@ -130,34 +130,6 @@ pub(crate) fn checked(
 pub(crate) fn summary(service: &Service, view: &View) -> (Vec<Member>, Partitions) {
     let is_failing = |node| service.is_failing(node);
     (members(&service.members(), view, is_failing), partitions(view, service.buckets().defaults().n, is_failing))
-}
-
-/// How many owners the partitions would have without these members, in the bucket that would suffer most. Its quorum is
-/// what its R and W need.
-pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeId]) -> Partitions {
-    let is_absent = |node| absent.contains(&node) || service.is_failing(node);
-    let counted = |(n, needed)| partitions_needing(view, n, is_absent, |owners| owners.min(needed));
-    let others: BTreeSet<_> = service.buckets().all().iter().map(|(_, bucket)| owners_needed(bucket)).collect();
-    let worse =
-        |worst: Partitions, other: Partitions| if other.below_quorum > worst.below_quorum { other } else { worst };
-    others.into_iter().map(counted).fold(counted(owners_needed(&service.buckets().defaults())), worse)
-}
-
-/// The N of a bucket, and how many of these owners its reads and writes need.
-fn owners_needed(bucket: &Bucket) -> (ReplicationFactor, usize) {
-    let owners = bucket.n.get().into();
-    (bucket.n, needed(bucket.r, owners).max(needed(bucket.w, owners)))
-}
-
-/// How many owners a level needs. `each-quorum` counts as all, which it is unless a zone has three owners.
-/// `local-quorum` counts as a majority.
-pub(crate) fn needed(level: ConsistencyLevel, owners: usize) -> usize {
-    match level {
-        ConsistencyLevel::Count(count) => count.into(),
-        ConsistencyLevel::One => 1,
-        ConsistencyLevel::All | ConsistencyLevel::EachQuorum => owners,
-        ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => owners / 2 + 1,
-    }
 }
 
 /// Whether a member is neither down nor declared lost.
@@ -204,26 +176,28 @@ fn present(view: &View, node: NodeId) -> Option<&TopologyMember> {
 /// lost, or if it fails this node's requests at the moment. In a cluster with fewer members than N, requests need a
 /// majority of the owners that there are.
 fn partitions(view: &View, n: ReplicationFactor, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
-    partitions_needing(view, n, is_failing, |owners| owners / 2 + 1)
+    let is_there = |node| is_serving(view, node) && !is_failing(node);
+    count_partitions(view, n.into(), is_there, |partition| {
+        let owners = view.placement_of(PartitionId(partition), n).read_set();
+        owners.iter().filter(|owner| is_there(**owner)).count() > owners.len() / 2
+    })
 }
 
-/// `quorum` returns how many of a number of owners are needed.
-fn partitions_needing(
+fn count_partitions(
     view: &View,
-    n: ReplicationFactor,
-    is_failing: impl Fn(NodeId) -> bool,
-    quorum: impl Fn(usize) -> usize,
+    n: Replication,
+    is_there: impl Fn(NodeId) -> bool,
+    has_quorum: impl Fn(u16) -> bool,
 ) -> Partitions {
-    let is_there = |owner: &&NodeId| is_serving(view, **owner) && !is_failing(**owner);
     let mut counted = Partitions::default();
-    for partition in (0..view.partitions().get()).map(PartitionId) {
-        let owners = view.placement_of(partition, n).read_set();
-        let there = owners.iter().filter(is_there).count();
+    for partition in 0..view.partitions().get() {
+        let owners = view.placement_of(PartitionId(partition), n).read_set();
+        let is_whole = owners.len() >= n.after.get().into() && owners.iter().all(|owner| is_there(*owner));
         counted.total += 1;
-        match there {
-            _ if there == usize::from(n.get()) => counted.all_owners += 1,
-            _ if there >= quorum(owners.len()) => counted.quorum += 1,
-            _ => counted.below_quorum += 1,
+        match (has_quorum(partition), is_whole) {
+            (true, true) => counted.all_owners += 1,
+            (true, false) => counted.quorum += 1,
+            (false, _) => counted.below_quorum += 1,
         }
     }
     counted

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_coordinator::{Bucket, ConsistencyLevel, ListAnswer, ListRequest};
+use rondo_coordinator::{Bucket, Conditions, ConsistencyLevel, FieldError, ListAnswer, ListRequest};
 use rondo_ring::topology::Role;
-use rondo_ring::{NodeId, View};
+use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_simulation::{mutant, reached};
 use serde_json::{Map, Value};
 
@@ -40,12 +40,25 @@ impl Service {
     pub async fn set_bucket(&self, name: &str, fields: Option<Map<String, Value>>) -> Result<Bucket, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
         let (defaults, resized) = (self.buckets().defaults(), view.topology().resized(name));
+        if view.cluster_version() < ClusterVersion::REGIONS {
+            check_conditions(&self.bucket(name), fields.as_ref())?;
+        }
         let change = Arc::new(Change { name: name.into(), fields, defaults, resized });
         let changing =
             Changing { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };
         // In a task of its own, so that a client that disconnects leaves no fence.
         rondo_host::spawn(changing.run()).await.map_err(|_| BucketError::Storage("shutting down".into()))?
     }
+}
+
+/// Refuses `conditions=regional`, because an earlier release could not read the bucket's entry.
+fn check_conditions(current: &Bucket, fields: Option<&Map<String, Value>>) -> Result<(), BucketError> {
+    let wanted = fields.and_then(|fields| current.changed(fields).ok());
+    if wanted.is_none_or(|wanted| wanted.conditions == Conditions::Global) {
+        return Ok(());
+    }
+    let (value, allowed) = (r#""regional""#.into(), "global, until the upgrade of the cluster is finished".into());
+    Err(BucketError::Refused(vec![FieldError { field: "conditions".into(), value, allowed }]))
 }
 
 struct Changing {

@@ -100,5 +100,14 @@ fn request(driver: &Driver, key: Key, version: &Sibling) -> WriteRequest {
         durability: Durability::Fsync,
     };
     let (w, quorum, deadline) = (ConsistencyLevel::Quorum, QuorumKind::Strict, driver.clock.now() + WRITE_MAX);
-    WriteRequest { key, change, n: bucket.first_n(), w, quorum, deadline, origin: Origin::Client { write_id } }
+    WriteRequest {
+        key,
+        change,
+        n: bucket.first_n(),
+        w,
+        quorum,
+        deadline,
+        origin: Origin::Client { write_id },
+        locality: Default::default(),
+    }
 }

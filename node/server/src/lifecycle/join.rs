@@ -1,13 +1,17 @@
 //! Joining: a node founds or finds its cluster, then checks its disk against what the other members remember.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_coordinator::ConsistencyLevel;
+use rondo_coordinator::sites::site;
 use rondo_gossip::{Founding, NodeInfo};
 use rondo_host::spawn_blocking;
 use rondo_peers::Network;
+use rondo_ring::{NodeId, View};
 use rondo_storage::store::{StartVerdict, Store, judge_start};
 use tokio::sync::watch;
 
@@ -118,7 +122,7 @@ impl Joining {
 
     /// Waits until the other members have connected to this node. Once it is ready, the next node may be stopped, so
     /// the other members must know its address by then. If some that seem alive stay silent, a majority is enough.
-    /// Without a majority there is no quorum here.
+    /// Without a majority there is no quorum here, unless the site of this node works by itself.
     async fn reached(&self, ready: &watch::Sender<Readiness>) {
         let mut changes = self.shared.membership.changes();
         let mut patience = pin!(tokio::time::sleep(REACHED_BY_ALL_MAX));
@@ -128,7 +132,8 @@ impl Joining {
             let silent: Vec<_> =
                 published.members.iter().filter(|member| published.out_of_reach.contains(&member.id)).collect();
             let (others, needed) = (published.members.len() - 1, published.members.len() / 2);
-            let is_reached = others - silent.len() >= needed;
+            let is_reached = others - silent.len() >= needed
+                || published.view.as_ref().is_some_and(|view| self.is_reached_by_site(view, &published.out_of_reach));
             let is_alive = |member: &&NodeInfo| published.is_up(member.id);
             if is_reached && (patience.is_elapsed() || !silent.iter().any(is_alive)) {
                 return;
@@ -141,6 +146,17 @@ impl Joining {
                 () = &mut patience, if !patience.is_elapsed() => {}
             }
         }
+    }
+
+    /// Whether most members of this node's site have reached it, and can serve without the others. A zone is taken for a data
+    /// centre only if a bucket reads within it. A node that has met no other knows too little of its own disk.
+    fn is_reached_by_site(&self, view: &View, silent: &BTreeSet<NodeId>) -> bool {
+        let own = site(view.topology(), view.this());
+        let near = || view.topology().members().iter().filter(|member| site(view.topology(), member.id) == own);
+        let reads_locally =
+            || self.shared.buckets.all().iter().any(|(_, bucket)| bucket.r == ConsistencyLevel::LocalQuorum);
+        near().filter(|member| !silent.contains(&member.id)).count() > (near().count() / 2).max(1)
+            && (view.region(view.this()).is_some() || reads_locally())
     }
 
     /// Waits for the refill, up to [`CATCH_UP_MAX`]. Once this node is ready, the next one may be restarted, and a

@@ -148,6 +148,9 @@ impl Driver {
         if n != request.n {
             (request.n, request.w) = (n, request.w.for_any_n(request.n));
         }
+        if request.change.condition.is_some() {
+            request.locality.conditions = self.buckets.get(request.key.bucket()).conditions;
+        }
         let now = self.clock.now();
         let (machine, actions) = Write::start(request, view, &self.options, now);
         self.run(machine, actions, trace, now)
@@ -484,6 +487,7 @@ mod tests {
             quorum: QuorumKind::Strict,
             deadline: driver.clock.now() + Duration::from_secs(5),
             origin: Origin::Client { write_id: NonZeroU64::MIN },
+            locality: Default::default(),
         };
         let answer = driver.write(request, &view, None).await.result.unwrap();
         assert_eq!((answer.acks, answer.n), (1, 1));

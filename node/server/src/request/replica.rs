@@ -70,7 +70,7 @@ impl PeerHandler for Handler {
             tracing::debug!(%request_id, %trace, %from, operation, key, "replica operation");
         }
         let reply = traced(&request, arrival.trace.as_deref(), reply);
-        serve(&self.driver, self.membership.now().view.clone(), request, age, arrival, reply);
+        serve(&self.driver, self.membership.now().view.clone(), from, request, age, arrival, reply);
     }
 
     fn control(
@@ -127,6 +127,7 @@ fn time_queued(request: &ReplicaRequest, remaining: Duration) -> Duration {
 fn serve(
     driver: &Arc<Driver>,
     view: Option<Arc<View>>,
+    from: NodeId,
     request: ReplicaRequest,
     age: Duration,
     arrival: Arrival,
@@ -164,7 +165,7 @@ fn serve(
         }
         ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
         ReplicaRequest::List(query) => listed(driver.clone(), *query, planned, reply),
-        ReplicaRequest::Forward(write) => forwarded(driver, &view, *write, age, trace, reply),
+        ReplicaRequest::Forward(write) => forwarded(driver, &view, from, *write, age, trace, reply),
         ReplicaRequest::Register(message) => register::serve(driver, view, *message, age, planned, trace, reply),
     }
 }
@@ -208,6 +209,7 @@ fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo)
 fn forwarded(
     driver: &Arc<Driver>,
     view: &Arc<View>,
+    from: NodeId,
     write: ForwardedWrite,
     age: Duration,
     trace: Option<Arc<Trace>>,
@@ -215,7 +217,8 @@ fn forwarded(
 ) {
     match write.into_request(age, driver.clock.now()) {
         Err(refusal) => reply(Ok(ReplicaReply::Refused(refusal))),
-        Ok(request) => {
+        Ok(mut request) => {
+            request.locality.forwarded_by = Some(from);
             let writing = driver.write(request, view, trace);
             rondo_host::spawn(async { reply(Ok(ReplicaReply::Forwarded(writing.await.result))) });
         }

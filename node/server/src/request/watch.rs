@@ -11,6 +11,7 @@ mod keys;
 mod log;
 mod missed;
 mod question;
+mod witnesses;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -18,8 +19,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_coordinator::{ConsistencyLevel, Visibility};
-use rondo_ring::{ClusterVersion, Liveness, NodeId};
+use rondo_coordinator::{Bucket, Visibility};
+use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId};
 use rondo_storage::Key;
 use rondo_storage::store::{Store, WallClock};
 use rondo_storage::versions::Object;
@@ -40,6 +41,7 @@ pub(crate) use log::{ChangeLog, ChangePage};
 use log::{KEPT, Question};
 pub use missed::Missed;
 pub(crate) use question::WatchQuestion;
+use witnesses::Witnesses;
 
 /// Maximum number of watched buckets.
 const BUCKETS_MAX: usize = 1_000;
@@ -122,6 +124,9 @@ struct WatchState {
     /// The end of the last time whose writes each member has lost.
     losses: BTreeMap<NodeId, u64>,
     used: Instant,
+    witnesses: Witnesses,
+    /// The topology and the properties from which they follow.
+    basis: Option<(Epoch, Arc<Bucket>)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -226,7 +231,8 @@ impl Watches {
             let changes_max = CHANGES_MAX.min(ALL_CHANGES_MAX / watched.len().max(1));
             for ((name, bucket), page) in watched.iter().zip(pages) {
                 if let Some(page) = page {
-                    bucket.take(node, page, self.writes_min(name), changes_max, &self.judge(name));
+                    self.follow_witnesses(name, bucket);
+                    bucket.take(node, page, changes_max, &self.judge(name));
                 }
             }
             match (is_complete, has_changes) {
@@ -270,16 +276,12 @@ impl Watches {
         self.membership.now().view.as_ref().is_none_or(|view| view.liveness(node) == Liveness::Down)
     }
 
-    /// The number of owners that have every acknowledged write, unless a request asked for fewer.
-    fn writes_min(&self, bucket: &str) -> usize {
-        let properties = self.buckets.get(bucket);
-        let first = properties.first_n();
-        let n = self.membership.now().view.as_ref().map_or(first.into(), |view| view.replication(bucket, first));
-        let n = usize::from(n.before.min(n.after).min(properties.n).get());
-        match properties.w {
-            ConsistencyLevel::Count(w) if !properties.is_linearizable() => n.min(w.into()),
-            ConsistencyLevel::One if !properties.is_linearizable() => 1,
-            _ => n / 2 + 1,
+    /// Chooses the witnesses anew if the topology or the properties have changed.
+    fn follow_witnesses(&self, name: &str, watched: &WatchedBucket) {
+        let (Some(view), bucket) = (self.membership.now().view.clone(), self.buckets.get(name)) else { return };
+        let (basis, mut state) = (Some((view.topology().epoch(), bucket.clone())), watched.state.lock());
+        if state.basis != basis {
+            (state.witnesses, state.basis) = (Witnesses::of(&view, name, &bucket), basis);
         }
     }
 
@@ -338,7 +340,7 @@ impl Subscription {
         self.events.try_recv()
     }
 
-    /// Whether most members are out of reach. The client then learns more at another node.
+    /// Whether most witnesses are out of reach. The client then learns more at another node.
     pub fn is_cut_off(&self) -> bool {
         !self.bucket.state.lock().has_half(Position::is_in_reach)
     }
@@ -366,9 +368,11 @@ impl WatchedBucket {
             keys: KeyStates::new(CHANGES_MAX),
             losses: BTreeMap::new(),
             used: Instant::now(),
+            witnesses: Witnesses::all(1),
+            basis: None,
         };
         state.set_members(members);
-        state.advance(1);
+        state.advance();
         let (events, progress) = (broadcast::Sender::new(EVENTS_WAITING_MAX), watch::Sender::new(()));
         Arc::new(Self { state: Mutex::new(state), events, progress })
     }
@@ -382,7 +386,7 @@ impl WatchedBucket {
     }
 
     /// Reports the changes of a node.
-    fn take(&self, node: NodeId, page: ChangePage, writes_min: usize, changes_max: usize, judge: Judge<'_>) {
+    fn take(&self, node: NodeId, page: ChangePage, changes_max: usize, judge: Judge<'_>) {
         let mut state = self.state.lock();
         let position = state.position(node).upto;
         // Without a client, nothing was promised.
@@ -390,7 +394,9 @@ impl WatchedBucket {
             state.keys.note_gap(node);
             state.losses.insert(node, page.since.max(position));
             // Other nodes that have lost writes of the same time may have had the same ones.
-            if state.losses.values().filter(|upto| **upto + SKEW_MAX_US > position).count() >= writes_min {
+            let lost =
+                state.losses.iter().filter(|(it, upto)| state.witnesses.has(**it) && **upto + SKEW_MAX_US > position);
+            if state.witnesses.has(node) && lost.count() >= state.witnesses.writes_min {
                 self.report(WatchEvent::new(state.id, String::new(), Object::default()));
             }
         }
@@ -404,7 +410,7 @@ impl WatchedBucket {
         page.changes.iter().filter_map(|change| state.keys.expiries.event(id, change)).for_each(|it| self.report(it));
         // Only now: a client that has got some of these events must get the others too.
         state.positions.insert(node, Position { upto: page.upto, since: Some(page.since), answered: Instant::now() });
-        state.advance(writes_min);
+        state.advance();
         self.progress.send_replace(());
     }
 
@@ -451,22 +457,23 @@ impl WatchState {
         up().all(|position| position.since.is_some() && position.upto + log::BEGIN_US >= latest)
     }
 
-    /// Whether this holds for half of the members.
+    /// Whether this holds for half of the witnesses.
     fn has_half(&self, holds: impl Fn(&Position) -> bool) -> bool {
-        self.positions.values().filter(|position| holds(position)).count() * 2 >= self.positions.len()
+        let witnesses = || self.positions.iter().filter(|(node, _)| self.witnesses.has(**node));
+        witnesses().filter(|(_, position)| holds(position)).count() * 2 >= witnesses().count()
     }
 
-    fn advance(&mut self, writes_min: usize) {
-        self.read_upto = self.lowest(writes_min);
+    fn advance(&mut self) {
+        self.read_upto = self.lowest();
         self.id = self.keys.id(self.read_upto);
     }
 
     /// The stamp up to which all logs were read. A node that has not answered for a long time does not count, because the
     /// others have forgotten by then what it still has. But if such nodes may be the only ones with a write, the id stands
     /// still.
-    fn lowest(&self, writes_min: usize) -> u64 {
+    fn lowest(&self) -> u64 {
         let read = self.positions.values().filter(|position| position.answered.elapsed() < KEPT);
-        if self.positions.len() - read.clone().count() >= writes_min {
+        if self.positions.len() - read.clone().count() >= self.witnesses.writes_min {
             return self.read_upto;
         }
         read.map(|position| position.upto).min().unwrap_or(self.read_upto)

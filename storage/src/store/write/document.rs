@@ -17,7 +17,7 @@ impl Inner {
             change.context.clone().filter(|_| !matches!(edit.action, Action::Add(..))).unwrap_or_default();
         self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).settle(&mut missing);
         let is_behind =
-            !held.context.covers(&missing) || !change.knows_quorum() && edit.needs_other_owners(held, now_us);
+            !held.context.covers(&missing) || !change.has_read_owners() && edit.needs_other_owners(held, now_us);
         if is_behind { Err(StoreError::Behind(missing)) } else { Ok(()) }
     }
 

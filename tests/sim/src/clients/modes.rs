@@ -70,7 +70,10 @@ async fn write(service: &Service, key: Key, value: Option<&str>, w: ConsistencyL
         return register(service, key, Operation::Write(Box::new(change)), origin).await.map(|_| Written::AsRegister);
     }
     let (n, quorum, deadline) = (bucket.first_n(), QuorumKind::Strict, service.now() + LAST_TIMEOUT);
-    service.write(WriteRequest { key, change, n, w, quorum, deadline, origin }, None).await.result?;
+    service
+        .write(WriteRequest { key, change, n, w, quorum, deadline, origin, locality: Default::default() }, None)
+        .await
+        .result?;
     Ok(if w == ConsistencyLevel::One { Written::ByOne } else { Written::ByQuorum })
 }
 

@@ -167,7 +167,7 @@ impl World {
         if is_blind && quorum == QuorumKind::Strict && (has_majority || self.setup.fixed_n(&key).is_none()) {
             self.history.key(&key).overwrites.insert(label, has_majority);
         }
-        let request = WriteRequest { key, change, n, w, quorum, deadline, origin };
+        let request = WriteRequest { key, change, n, w, quorum, deadline, origin, locality: Default::default() };
         self.ask(
             node,
             |service| service.write(request, None),

@@ -70,6 +70,9 @@ pub(super) fn parse(fields: &Map<String, Value>, defaults: &Bucket) -> Result<Bu
 pub(super) fn difference(from: &Bucket, to: &Bucket) -> Map<String, Value> {
     let (old, mut fields) = (json!(from), json!(to).as_object().cloned().unwrap_or_default());
     fields.retain(|name, value| old[name] != *value);
+    if from.conditions != to.conditions && !to.is_linearizable() {
+        fields.insert("conditions".into(), json!(to.conditions));
+    }
     if from.limits != to.limits {
         let TrafficLimits { requests_per_second: requests, bytes_per_second: bytes, value_bytes } = to.limits;
         let limits = json!({"requests_per_second": requests, "bytes_per_second": bytes, "value_bytes": value_bytes});

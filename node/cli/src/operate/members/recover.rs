@@ -42,11 +42,17 @@ async fn send(args: &RecoverArgs, confirm: bool) -> Result<Answer, Failure> {
 
 fn in_words(losses: &RecoveryLosses) -> String {
     let LostPartitions { total, without_survivor, without_quorum } = losses.partitions;
+    let names = losses.buckets.iter().map(|name| if name == "*" { "all without properties" } else { name });
+    let buckets = match Vec::from_iter(names).join(", ") {
+        names if names.is_empty() => names,
+        names => format!("buckets that may lose such writes: {names}\n"),
+    };
     format!(
         "lost for good: {}\ncontinuing:    {}\n\
          {without_survivor} of {total} partitions have no copy left: their data is lost\n\
-         {without_quorum} of {total} partitions have lost most of their copies: writes that only the lost members \
-         acknowledged are lost\n\
+         {without_quorum} of {total} partitions have lost most of their copies, or W of them: writes that only the \
+         lost members acknowledged are lost\n\
+         {buckets}\
          changes of buckets and tokens that only the lost members knew are lost: revoke recently revoked tokens again",
         losses.lost.join(", "),
         losses.survivors.join(", "),
@@ -60,11 +66,12 @@ mod tests {
     #[test]
     fn it_says_what_is_lost() {
         let losses = json!({"change": "recover", "recovered": false, "lost": ["n1", "n2"], "survivors": ["n3"],
-            "partitions": {"total": 256, "without_survivor": 3, "without_quorum": 200}});
+            "partitions": {"total": 256, "without_survivor": 3, "without_quorum": 200}, "buckets": ["*", "carts"]});
         let text = in_words(&serde_json::from_value(losses).unwrap());
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[..2], ["lost for good: n1, n2", "continuing:    n3"]);
         assert!(lines[2].starts_with("3 of 256 partitions have no copy left"), "{text}");
         assert!(lines[3].starts_with("200 of 256 partitions have lost most"), "{text}");
+        assert_eq!(lines[4], "buckets that may lose such writes: all without properties, carts");
     }
 }

@@ -12,6 +12,7 @@ use super::changes::Members;
 use super::command::Command;
 use crate::problem::{Kind, Problem};
 use crate::router::json;
+use crate::routes::cluster::quorum_check::partitions_without;
 use crate::routes::{Call, HandlerResult, cluster};
 
 /// What the body can be.
@@ -44,7 +45,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     }
     // The others were drained to be stopped too.
     let stopped = view.topology().members().iter().filter(|one| one.id == member.id || is_drained(&nodes, &one.name));
-    let if_stopped = cluster::partitions_without(service, &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
+    let if_stopped = partitions_without(service, &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
     let mut response = json(&Drained { node: name.clone(), drained, others_ready, if_stopped });
     *response.status_mut() = if is_plan { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok(response)

@@ -8,7 +8,7 @@ use rondo_api::reports::Findings;
 use rondo_coordinator::Outcome;
 use rondo_gossip::decisions::RecoverRefused;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
-use rondo_ring::{NodeId, ReplicationFactor, Topology};
+use rondo_ring::{NodeId, Topology};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -17,7 +17,7 @@ use super::command::Command;
 use super::{accepted, name_of, with_names};
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::routes::cluster::way_out::lost_partitions;
+use crate::routes::cluster::way_out::{Writes, lost_partitions};
 use crate::routes::{Call, HandlerResult};
 
 /// Time limit for the survivors to agree. It takes them seconds.
@@ -50,7 +50,7 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
         false => service.admin().plan_recovery(&lost),
     };
     let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
-    let losses = losses(&recovery, &lost, view.topology(), &service.buckets().in_force(), &findings);
+    let losses = losses(&recovery, &lost, view.topology(), &Writes::of(service, &view), &findings);
     Ok(match is_confirmed {
         true => accepted(&RecoveryLosses { recovered: true, ..losses }),
         false => json(&losses),
@@ -73,22 +73,26 @@ fn lost_members(body: &Recover, members: &Members<'_>) -> Result<BTreeSet<NodeId
     Ok(named?.into_iter().flatten().collect())
 }
 
-/// `before` is the topology that the recovery replaces. A partition counts if it is affected in a bucket with any of these N.
+/// `before` is the topology that the recovery replaces. A partition counts if it is affected in any bucket.
 fn losses(
     recovery: &Recovery,
     lost: &BTreeSet<NodeId>,
     before: &Topology,
-    factors: &BTreeSet<ReplicationFactor>,
+    writes: &Writes,
     findings: &BTreeMap<NodeId, Findings>,
 ) -> RecoveryLosses {
     let survives = |owner| recovery.topology.member(owner).is_some_and(|member| member.role != Role::Lost);
     let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
+    let loses = |level| lost_partitions(&recovery.topology, [level].into_iter(), findings, survives).without_quorum > 0;
+    let buckets = writes.buckets.iter().filter(|(level, _)| loses(**level)).flat_map(|(_, names)| names.clone());
+    let levels = writes.majorities().chain(writes.buckets.keys().copied());
     RecoveryLosses {
         change: "recover".into(),
         recovered: false,
         lost: lost.iter().map(|id| name_of(*id, before)).collect(),
         survivors: survivors.map(|member| member.name.clone()).collect(),
-        partitions: lost_partitions(&recovery.topology, factors, findings, survives),
+        partitions: lost_partitions(&recovery.topology, levels, findings, survives),
+        buckets: BTreeSet::from_iter(buckets).into_iter().collect(),
     }
 }
 
@@ -107,7 +111,15 @@ mod tests {
     use super::*;
     use crate::request::json_body::parse_or_empty as parse;
     use rondo_api::admin::LostPartitions;
+    use rondo_ring::ReplicationFactor;
     use serde_json::json;
+
+    /// A bucket for each N, which is its name.
+    fn writes(factors: &[u8]) -> Writes {
+        let factors = BTreeSet::from_iter(factors.iter().map(|&n| ReplicationFactor::new(n).unwrap()));
+        let buckets = factors.iter().map(|&n| ((n.into(), Default::default()), vec![n.get().to_string()])).collect();
+        Writes { factors, buckets }
+    }
 
     #[test]
     fn a_recovery_must_be_confirmed() {
@@ -124,10 +136,10 @@ mod tests {
         let body: Recover = parse(br#"{"lost":["n1","n2","n3"]}"#, "").unwrap();
         let lost = lost_members(&body, &Members(&view)).unwrap();
         let recovery = view.topology().recover(&BTreeSet::from([NodeId(4)]), 7).unwrap();
-        let losses = losses(&recovery, &lost, view.topology(), &[view.topology().n()].into(), &BTreeMap::new());
+        let losses = losses(&recovery, &lost, view.topology(), &writes(&[3]), &BTreeMap::new());
         // n4 owns 12 of the 16 partitions, each with two of the lost members.
         let expected = json!({"change": "recover", "recovered": false, "lost": ["n1", "n2", "n3"], "survivors": ["n4"],
-            "partitions": {"total": 16, "without_survivor": 4, "without_quorum": 16}});
+            "partitions": {"total": 16, "without_survivor": 4, "without_quorum": 16}, "buckets": ["3"]});
         assert_eq!(serde_json::to_value(losses).unwrap(), expected);
     }
 
@@ -135,9 +147,9 @@ mod tests {
     fn a_bucket_with_one_owner_loses_its_data_with_one_member() {
         let view = view(4);
         let recovery = view.topology().recover(&[2, 3, 4].map(NodeId).into(), 7).unwrap();
-        let factors = [1, 3].map(|n| ReplicationFactor::new(n).unwrap()).into();
-        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &factors, &BTreeMap::new()).partitions;
-        assert_eq!(lost, LostPartitions { total: 16, without_survivor: 4, without_quorum: 4 });
+        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &writes(&[1, 3]), &BTreeMap::new());
+        assert_eq!(lost.buckets, ["1"]);
+        assert_eq!(lost.partitions, LostPartitions { total: 16, without_survivor: 4, without_quorum: 4 });
     }
 
     #[test]

@@ -149,7 +149,8 @@ impl ListingRequest {
 
     /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one.
     pub(crate) fn with_a_majority(mut self, state: &HttpState) -> Self {
-        self.options.r = self.options.r.at_least_quorum(state.service().bucket(&self.bucket).n);
+        let bucket = state.service().bucket(&self.bucket);
+        self.options.r = self.options.r.at_least_quorum(bucket.n, bucket.w);
         self
     }
 

@@ -63,7 +63,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     state.admit_to(&bucket)?;
     let properties = state.service().bucket(&bucket);
     let mut options = RondoHeaders::read(&HeaderMap::new())?.request_options(&query, &properties, state.limits())?;
-    options.r = options.r.at_least_quorum(properties.n);
+    options.r = options.r.at_least_quorum(properties.n, properties.w);
     let events = subscribe(state, &bucket).await?;
     let (pieces, response) = stream::events();
     let (client, request_id, with_values) = (Client::of(&parts.extensions), id.to_owned(), query.has("values"));

@@ -1,14 +1,16 @@
-//! The check that every bucket has enough owners for its own R and W.
+//! The check that every bucket has enough owners for its own R and W. It counts with the coordinator's [`Quorum`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_api::reports::Findings;
-use rondo_api::{Advice, Check};
-use rondo_coordinator::{Bucket, ConsistencyLevel, QuorumKind};
+use rondo_api::{Advice, Check, Partitions};
+use rondo_coordinator::quorum::Quorum;
+use rondo_coordinator::sites::sites;
+use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind};
 use rondo_ring::{NodeId, PartitionId, Replication, View};
 use rondo_server::Service;
 
-use crate::routes::cluster::{is_serving, needed};
+use crate::routes::cluster::{count_partitions, is_serving};
 
 /// The number of buckets that one finding names.
 const NAMES_MAX: usize = 5;
@@ -17,21 +19,68 @@ const NAMES_MAX: usize = 5;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Needs {
     n: Replication,
-    readers: usize,
-    writers: usize,
+    r: ConsistencyLevel,
+    /// `None` if writes need no owner.
+    w: Option<ConsistencyLevel>,
 }
 
 impl Needs {
     fn of(service: &Service, view: &View, name: &str, bucket: &Bucket) -> Self {
-        let n = service.replication(view, name);
-        let owners = view.placement_of(PartitionId(0), n).read_set().len();
-        let needed = |level: ConsistencyLevel| needed(service.level(name, bucket, level), owners).min(owners);
+        let strict = Self::without_fallbacks(service, view, name, bucket);
         match bucket.quorum {
-            QuorumKind::Strict => Self { n, readers: needed(bucket.r), writers: needed(bucket.w) },
+            QuorumKind::Strict => strict,
             // Fallbacks take the writes, but only an owner has the earlier ones.
-            QuorumKind::Sloppy => Self { n, readers: 1, writers: 0 },
+            QuorumKind::Sloppy => Self { r: ConsistencyLevel::One, w: None, ..strict },
         }
     }
+
+    fn without_fallbacks(service: &Service, view: &View, name: &str, bucket: &Bucket) -> Self {
+        let n = service.replication(view, name);
+        let owners = view.placement_of(PartitionId(0), n).read_set().len();
+        // Another check reports a cluster that is too small for a bucket.
+        let level = |level| match service.level(name, bucket, level) {
+            ConsistencyLevel::Count(count) if usize::from(count) > owners => ConsistencyLevel::All,
+            level => level,
+        };
+        Self { n, r: level(bucket.r), w: Some(level(bucket.w)) }
+    }
+
+    /// The sites whose clients can fare differently. A site without a member that is there has no clients.
+    fn sites(self, view: &View, is_there: impl Fn(NodeId) -> bool) -> BTreeSet<&str> {
+        let is_local = [Some(self.r), self.w].contains(&Some(ConsistencyLevel::LocalQuorum));
+        if is_local { sites(view.topology(), is_there) } else { [""].into() }
+    }
+
+    /// Whether the reads or the writes of a site get their votes in a partition.
+    fn are_met(
+        self,
+        view: &View,
+        (usage, site): (LevelUse, &str),
+        partition: u16,
+        votes: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let placement = view.placement_of(PartitionId(partition), self.n);
+        let level = if usage == LevelUse::Read { Some(self.r) } else { self.w };
+        level.is_none_or(|level| Quorum::of(view.topology(), &placement, (usage, level), site).is_met_by(votes))
+    }
+}
+
+/// How many owners the partitions would have without these members, in the bucket that would suffer most. Its quorum is
+/// what its R and W need, in every site that has a member left.
+pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeId]) -> Partitions {
+    let is_there = |node| is_serving(view, node) && !absent.contains(&node) && !service.is_failing(node);
+    let counted = |needs: Needs| {
+        let sites = needs.sites(view, is_there);
+        let requests = || sites.iter().flat_map(|&site| [(LevelUse::Read, site), (LevelUse::Write, site)]);
+        count_partitions(view, needs.n, is_there, |partition| {
+            requests().all(|it| needs.are_met(view, it, partition, is_there))
+        })
+    };
+    let needs = |name: &str, bucket: &Bucket| Needs::without_fallbacks(service, view, name, bucket);
+    let others: BTreeSet<_> = service.buckets().all().iter().map(|(name, bucket)| needs(name, bucket)).collect();
+    let worse =
+        |worst: Partitions, other: Partitions| if other.below_quorum > worst.below_quorum { other } else { worst };
+    others.into_iter().map(counted).fold(counted(needs("", &service.buckets().defaults())), worse)
 }
 
 /// Finds the buckets with partitions that cannot be read or written. `is_shown` selects those that may be named.
@@ -76,21 +125,19 @@ fn serving<'a>(
 
 /// How many partitions lack owners, and for what. `serving` has the members that answer, each with the partitions in
 /// which its reads do not count.
-fn shortfall(view: &View, needs: Needs, serving: &BTreeMap<NodeId, &[u16]>) -> Option<(usize, &'static str)> {
-    let (mut unreadable, mut unwritable) = (0, 0);
-    for partition in 0..view.partitions().get() {
-        let placement = view.placement_of(PartitionId(partition), needs.n);
-        let owners = placement.read_set();
-        let there = owners.iter().filter_map(|owner| serving.get(owner));
-        let readers = there.clone().filter(|untrusted| untrusted.binary_search(&partition).is_err());
-        unreadable += usize::from(readers.count() < needs.readers.min(owners.len()));
-        // While the partition moves, a write also needs its other owners.
-        let do_others_lack = placement.other_set().is_some_and(|others| {
-            others.iter().filter(|owner| serving.contains_key(owner)).count() < needs.writers.min(others.len() / 2 + 1)
-        });
-        unwritable += usize::from(there.count() < needs.writers.min(owners.len()) || do_others_lack);
-    }
-    [(unreadable, "read"), (unwritable, "written")].into_iter().find(|(count, _)| *count > 0)
+fn shortfall(view: &View, needs: Needs, serving: &BTreeMap<NodeId, &[u16]>) -> Option<(usize, String)> {
+    let sites = needs.sites(view, |node| serving.contains_key(&node));
+    [(LevelUse::Read, "read"), (LevelUse::Write, "written")].into_iter().find_map(|(usage, what)| {
+        let fails = |site: &str, partition: u16| {
+            let counts = |untrusted: &&[u16]| usage == LevelUse::Write || untrusted.binary_search(&partition).is_err();
+            !needs.are_met(view, (usage, site), partition, |owner| serving.get(&owner).is_some_and(counts))
+        };
+        let partitions = || 0..view.partitions().get();
+        let failing = Vec::from_iter(sites.iter().copied().filter(|site| partitions().any(|it| fails(site, it))));
+        let count = partitions().filter(|&it| failing.iter().any(|site| fails(site, it))).count();
+        let place = if failing.len() < sites.len() { format!(" in {}", failing.join(", ")) } else { String::new() };
+        (count > 0).then(|| (count, format!("{what}{place}")))
+    })
 }
 
 fn listed(names: &[String]) -> String {
@@ -109,8 +156,8 @@ mod tests {
 
     #[test]
     fn an_owner_that_waits_for_its_refill_is_no_reader() {
-        let (view, needs) = (view(3, 3, &[]), Needs { n: bucket(3).n.into(), readers: 2, writers: 2 });
+        let (view, needs) = (view(3, 3, &[]), Needs { n: bucket(3).n.into(), r: bucket(3).r, w: Some(bucket(3).w) });
         let with = |untrusted: &[u16]| shortfall(&view, needs, &[(NodeId(1), &[][..]), (NodeId(2), untrusted)].into());
-        assert_eq!((with(&[]), with(&[3, 9])), (None, Some((2, "read"))));
+        assert_eq!((with(&[]), with(&[3, 9])), (None, Some((2, "read".into()))));
     }
 }

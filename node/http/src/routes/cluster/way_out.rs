@@ -4,8 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rondo_api::admin::LostPartitions;
 use rondo_api::reports::Findings;
+use rondo_coordinator::quorum::Quorum;
+use rondo_coordinator::sites::site;
+use rondo_coordinator::{ConsistencyLevel, LevelUse};
 use rondo_ring::topology::{Change, Role};
-use rondo_ring::{NodeId, PartitionId, ReplicationFactor, Topology, View};
+use rondo_ring::{NodeId, PartitionId, Replication, ReplicationFactor, Topology, View};
+use rondo_server::Service;
 
 use crate::routes::cluster::is_serving;
 
@@ -21,19 +25,19 @@ pub(crate) enum WayOut {
 }
 
 impl WayOut {
-    /// The mildest way that the cluster would carry out. `factors`: every N that a bucket has.
-    pub(crate) fn of(
-        view: &View,
-        factors: &BTreeSet<ReplicationFactor>,
-        findings: &BTreeMap<NodeId, Findings>,
-    ) -> Self {
+    /// The mildest way that the cluster would carry out.
+    pub(crate) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, Findings>) -> Self {
         let (topology, survives) = (view.topology(), |node| is_serving(view, node));
         let down = topology.members().iter().filter(|member| member.role != Role::Lost && !survives(member.id));
         let removals = Vec::from_iter(down.map(|member| Change::Remove(member.id)));
         let is_allowed = |(at, removal)| topology.check_after(&removals[..at], removal).is_ok();
         let has_voters =
             2 * topology.voters().iter().filter(|voter| survives(**voter)).count() > topology.voters().len();
-        if !has_voters || lost_partitions(topology, factors, findings, survives).without_quorum > 0 {
+        let is_refused = |removal| topology.check_majorities(&removals, removal, &writes.factors).is_err();
+        // A bucket with W=1 has accepted that any one disk takes writes along.
+        let local = writes.buckets.keys().copied().filter(|(_, w)| *w == ConsistencyLevel::LocalQuorum);
+        let lost = || lost_partitions(topology, writes.majorities().chain(local), findings, survives);
+        if !has_voters || !removals.is_empty() && (removals.iter().any(is_refused) || lost().without_quorum > 0) {
             Self::Recover
         } else if removals.iter().enumerate().all(is_allowed) {
             Self::Remove
@@ -43,23 +47,52 @@ impl WayOut {
     }
 }
 
-/// Counts the partitions that lose data with the members that do not survive, in a bucket with any of these N. A survivor that
-/// waits for a refill may have lost what it acknowledged together with one of them.
+/// An N and a W.
+type Level = (Replication, ConsistencyLevel);
+
+/// The ways in which a cluster acknowledges writes.
+pub(crate) struct Writes {
+    /// Every N in force. A request can ask for a majority in any bucket.
+    pub(crate) factors: BTreeSet<ReplicationFactor>,
+    /// The names of the buckets by their own N and W. `*` stands for those without properties.
+    pub(crate) buckets: BTreeMap<Level, Vec<String>>,
+}
+
+impl Writes {
+    pub(crate) fn of(service: &Service, view: &View) -> Self {
+        let mut buckets = BTreeMap::<_, Vec<_>>::new();
+        for (name, bucket) in service.buckets().all().into_iter().chain([("*".into(), service.buckets().defaults())]) {
+            buckets.entry((service.replication(view, &name), bucket.w)).or_default().push(name);
+        }
+        Self { factors: service.buckets().in_force(), buckets }
+    }
+
+    pub(crate) fn majorities(&self) -> impl Iterator<Item = Level> + Clone {
+        self.factors.iter().map(|&n| (n.into(), ConsistencyLevel::Quorum))
+    }
+}
+
+/// Counts the partitions that lose data with the members that do not survive, at any of these levels. A survivor that waits for
+/// a refill may have lost what it acknowledged together with one of them.
 pub(crate) fn lost_partitions(
     topology: &Topology,
-    factors: &BTreeSet<ReplicationFactor>,
+    levels: impl Iterator<Item = Level> + Clone,
     findings: &BTreeMap<NodeId, Findings>,
     survives: impl Fn(NodeId) -> bool,
 ) -> LostPartitions {
     let total = topology.current().partitions().get();
     let mut lost = LostPartitions { total, without_survivor: 0, without_quorum: 0 };
     for partition in 0..total {
-        let sets = || factors.iter().map(|n| topology.placement(PartitionId(partition), *n).read_set());
+        let placements = || levels.clone().map(|(n, w)| (topology.placement(PartitionId(partition), n), w));
         let is_lost = |owner: &NodeId| !survives(*owner);
-        let lacks = |owner: &&NodeId| is_lost(owner) || findings.get(*owner).is_some_and(|it| it.may_lack(partition));
-        let do_most_lack = |owners: &[NodeId]| 2 * owners.iter().filter(lacks).count() > owners.len();
-        lost.without_survivor += usize::from(sets().any(|owners| owners.iter().all(is_lost)));
-        lost.without_quorum += usize::from(sets().any(|owners| owners.iter().any(is_lost) && do_most_lack(owners)));
+        let lacks = |owner| is_lost(&owner) || findings.get(&owner).is_some_and(|it| it.may_lack(partition));
+        lost.without_survivor +=
+            usize::from(placements().any(|(placement, _)| placement.read_set().iter().all(is_lost)));
+        lost.without_quorum += usize::from(placements().any(|(placement, w)| {
+            // Only the owners that reads ask have the writes from before a move.
+            let votes = |owner| Quorum::of(topology, &placement, (LevelUse::Read, w), site(topology, owner));
+            placement.read_set().iter().any(|owner| is_lost(owner) && votes(*owner).is_met_by(lacks))
+        }));
     }
     lost
 }

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use http::header::LOCATION;
 use http::request::Parts;
-use rondo_coordinator::{Failure, Outcome};
+use rondo_coordinator::{ConsistencyLevel, Failure, Outcome};
 use rondo_lines::batch::Addition;
 use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
@@ -167,7 +167,8 @@ async fn note_repetition(
     let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
     let (seen, _) = asked.tokens.open_with_sight(&asked.key, context).map_err(refused)?;
     if asked.bucket.holds_documents() {
-        asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+        // The first attempt may have gone to another site.
+        asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, ConsistencyLevel::Quorum);
         let read = get::fetch(state, asked, timing).await;
         let read =
             read.map_err(|failure| failed(state, failure, asked, RequestKind::Read).outcome(Outcome::Unknown))?;

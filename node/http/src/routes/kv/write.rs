@@ -109,6 +109,7 @@ async fn attempt(
             quorum: asked.options.quorum,
             deadline: asked.deadline,
             origin: Origin::Client { write_id },
+            locality: Default::default(),
         };
         tracing::trace!(target: "rondo::step", "write {:?}", request.key);
         let before = asked.elapsed(state);
@@ -130,7 +131,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
     let idempotency_key = write.asked.idempotency_key.filter(|_| has_receipts);
     let mut asked = ObjectRequest { idempotency_key, ..write.asked.clone() };
     // The write needs a majority in any case. With fewer owners, the read could miss the value.
-    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
     let mut held = state.admit(Class::Upload, &asked.client)?;
     let mut has_met_another = false;
     while state.service().now() < asked.deadline {

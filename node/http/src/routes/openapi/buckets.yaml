@@ -89,6 +89,11 @@ schemas:
           What a write without a context replaces. `overwrite`: everything that was acknowledged before. `sibling`:
           nothing.
         enum: [overwrite, sibling]
+      conditions: &conditions
+        description: >-
+          Who judges the condition of a write with `local-quorum`. `global`, which is not shown: one owner for all clients.
+          `regional`: one in each region, so clients of different regions can both succeed.
+        enum: [global, regional]
       durability: &durability
         description: >-
           What an acknowledgement means. `fsync`: the write is on disk. `interval`: the write is in the log, and on disk
@@ -134,6 +139,7 @@ schemas:
       mode: *mode
       conflict: *conflict
       blind_put: *blind_put
+      conditions: *conditions
       durability: *durability
       ttl:
         description: Lifetime of values whose write does not set one.

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::keys::Arrival;
 use super::log::{Change, ChangePage};
-use super::{KeyStates, WatchEvent, Watches};
+use super::{KeyStates, WatchEvent, Watches, Witnesses};
 
 /// Maximum number of changes that are remembered for one client.
 const CHANGES_MAX: usize = 10_000;
@@ -30,7 +30,8 @@ struct Reading {
     positions: BTreeMap<NodeId, u64>,
     /// The nodes that have more changes.
     unread: BTreeSet<NodeId>,
-    /// The number of nodes that do not answer, or have left.
+    witnesses: Witnesses,
+    /// The number of witnesses that do not answer, and of nodes that have left.
     absent: usize,
     /// The nodes whose log lacks changes that no gap has covered.
     incomplete: BTreeSet<NodeId>,
@@ -62,7 +63,9 @@ impl Watches {
     ) -> Result<(), SendError<Missed>> {
         let members = self.members();
         let departed = self.roster.lock().departed.values().filter(|at| **at > after).count();
-        let mut reading = Reading::new(members, departed, after);
+        let view = self.membership.now().view.clone();
+        let witnesses = view.map_or(Witnesses::all(1), |view| Witnesses::of(&view, &name, &self.buckets.get(&name)));
+        let (writes_min, mut reading) = (witnesses.writes_min, Reading::new(members, witnesses, departed, after));
         let (mut keys, mut id) = (KeyStates::new(CHANGES_MAX), after);
         while !reading.unread.is_empty() {
             let mut asked = JoinSet::new();
@@ -73,7 +76,7 @@ impl Watches {
             for (node, pages) in asked.join_all().await {
                 reading.take(node, pages.and_then(|mut pages| pages.pop().flatten()));
             }
-            if let Some(oldest_kept) = reading.gap(self.writes_min(&name)) {
+            if let Some(oldest_kept) = reading.gap(writes_min) {
                 id = oldest_kept.unwrap_or(id);
                 parts.send(Missed::Gap(id)).await?;
             }
@@ -97,10 +100,11 @@ impl Watches {
 }
 
 impl Reading {
-    fn new(members: Vec<NodeId>, departed: usize, after: u64) -> Self {
+    fn new(members: Vec<NodeId>, witnesses: Witnesses, departed: usize, after: u64) -> Self {
         Self {
             positions: members.iter().map(|node| (*node, after)).collect(),
             unread: members.into_iter().collect(),
+            witnesses,
             absent: departed,
             incomplete: BTreeSet::new(),
             has_lost: departed > 0,
@@ -125,11 +129,13 @@ impl Reading {
         let Some(page) = page else {
             self.positions.remove(&node);
             self.unread.remove(&node);
-            (self.absent, self.has_lost) = (self.absent + 1, true);
+            if self.witnesses.has(node) {
+                (self.absent, self.has_lost) = (self.absent + 1, true);
+            }
             return;
         };
         let position = self.positions.insert(node, page.upto);
-        if position.is_some_and(|position| page.lacks_some_after(position)) {
+        if self.witnesses.has(node) && position.is_some_and(|position| page.lacks_some_after(position)) {
             self.incomplete.insert(node);
             self.has_lost = true;
             self.oldest_kept = self.oldest_kept.max(Some(page.since));
@@ -180,7 +186,7 @@ mod tests {
 
     #[test]
     fn changes_come_in_the_order_of_their_stamps() {
-        let mut reading = Reading::new(vec![NodeId(1), NodeId(2), NodeId(3)], 0, 5);
+        let mut reading = Reading::new(vec![NodeId(1), NodeId(2), NodeId(3)], Witnesses::all(2), 0, 5);
         reading.take(NodeId(1), page(&[6, 9], true));
         reading.take(NodeId(2), page(&[7, 12], true));
         reading.take(NodeId(3), page(&[8, 20], false));
@@ -195,7 +201,7 @@ mod tests {
 
     #[test]
     fn each_loss_while_a_slow_client_reads_is_a_gap() {
-        let mut reading = Reading::new(vec![NodeId(1), NodeId(2), NodeId(3)], 0, 5);
+        let mut reading = Reading::new(vec![NodeId(1), NodeId(2), NodeId(3)], Witnesses::all(2), 0, 5);
         for since in [1_000_000, 2_000_000] {
             for (node, is_gap) in [(1, None), (2, Some(Some(since))), (3, None)] {
                 reading.take(NodeId(node), Some(ChangePage { since, upto: since, ..ChangePage::default() }));

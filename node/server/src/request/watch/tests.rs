@@ -5,6 +5,7 @@ use super::*;
 /// A bucket with three members and one client.
 fn watched() -> (Arc<WatchedBucket>, broadcast::Receiver<Arc<WatchEvent>>, u64) {
     let bucket = WatchedBucket::new(&[NodeId(1), NodeId(2), NodeId(3)]);
+    bucket.state.lock().witnesses = Witnesses::all(2);
     let (events, begun) = (bucket.events.subscribe(), bucket.state.lock().id);
     (bucket, events, begun)
 }
@@ -22,15 +23,15 @@ fn an_id_covers_only_what_every_member_has_reported() {
     let (bucket, _events, begun) = watched();
     let id = || bucket.state.lock().id;
     assert!(!bucket.state.lock().has_half(Position::notes_writes));
-    bucket.take(NodeId(1), page(begun, begun + 10), 2, 9, &visible);
-    bucket.take(NodeId(2), page(begun, begun + 7), 2, 9, &visible);
+    bucket.take(NodeId(1), page(begun, begun + 10), 9, &visible);
+    bucket.take(NodeId(2), page(begun, begun + 7), 9, &visible);
     assert_eq!((id(), bucket.state.lock().has_begun(|_| false)), (begun, false));
     assert!(bucket.state.lock().has_half(Position::notes_writes));
     assert!(bucket.state.lock().has_begun(|node| node == NodeId(3)));
-    bucket.take(NodeId(3), page(begun, begun + 20), 2, 9, &visible);
+    bucket.take(NodeId(3), page(begun, begun + 20), 9, &visible);
     assert_eq!(id(), begun + 7);
     bucket.state.lock().set_members(&[NodeId(1), NodeId(3)]);
-    bucket.take(NodeId(1), page(begun, begun + 30), 2, 9, &visible);
+    bucket.take(NodeId(1), page(begun, begun + 30), 9, &visible);
     assert_eq!(id(), begun + 20);
 }
 
@@ -38,7 +39,7 @@ fn an_id_covers_only_what_every_member_has_reported() {
 async fn an_id_passes_silent_members_only_if_another_one_has_each_write() {
     let (bucket, _events, begun) = watched();
     let id_after = |nodes: &[u128], upto| {
-        nodes.iter().for_each(|node| bucket.take(NodeId(*node), page(begun, upto), 2, 9, &visible));
+        nodes.iter().for_each(|node| bucket.take(NodeId(*node), page(begun, upto), 9, &visible));
         bucket.state.lock().id
     };
     tokio::time::advance(KEPT).await;
@@ -52,13 +53,13 @@ async fn an_id_passes_silent_members_only_if_another_one_has_each_write() {
 fn lost_logs_are_a_gap_if_they_may_have_had_the_same_writes() {
     let (bucket, mut events, begun) = watched();
     let second = 1_000_000;
-    let all = |at: u64| (1..=3).for_each(|node| bucket.take(NodeId(node), page(begun, at), 2, 9, &visible));
+    let all = |at: u64| (1..=3).for_each(|node| bucket.take(NodeId(node), page(begun, at), 9, &visible));
     all(begun + second);
-    bucket.take(NodeId(1), page(begun + 2 * second, begun + 2 * second), 2, 9, &visible);
+    bucket.take(NodeId(1), page(begun + 2 * second, begun + 2 * second), 9, &visible);
     assert!(events.try_recv().is_err(), "one log was lost");
     all(begun + 60 * second);
-    bucket.take(NodeId(2), page(begun + 61 * second, begun + 61 * second), 2, 9, &visible);
+    bucket.take(NodeId(2), page(begun + 61 * second, begun + 61 * second), 9, &visible);
     assert!(events.try_recv().is_err(), "another one was lost much later");
-    bucket.take(NodeId(3), page(begun + 62 * second, begun + 62 * second), 2, 9, &visible);
+    bucket.take(NodeId(3), page(begun + 62 * second, begun + 62 * second), 9, &visible);
     assert_eq!(events.try_recv().unwrap().key, "", "a third one soon after that");
 }

@@ -32,7 +32,7 @@ pub(super) async fn replace(
     if versions.is_empty() {
         return Ok(empty());
     }
-    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n);
+    asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.bucket.w);
     let read = get::fetch(state, &asked, timing).await;
     let read = read.map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
     let (mut replaced, name) = (read.object.seen().into_owned(), asked.idempotency_key);

@@ -1,0 +1,100 @@
+//! Writes with `local-quorum` or `each-quorum` (C19, docs/decisions/0090-local-quorums.md).
+//!
+//! Any two majorities of one site share an owner, so its clients get all that majorities give. But another site goes on at the same
+//! time. So a local write hides only overwrites of its own site, and its store does not take what it has read for a quorum.
+
+use rondo_ring::view::NodeList;
+use rondo_ring::{ClusterVersion, NodeId, View};
+use rondo_simulation::mutant;
+use rondo_storage::versions::Metadata;
+
+use super::Write;
+use crate::Now;
+use crate::bucket::{Conditions, QuorumKind};
+use crate::consistency_level::ConsistencyLevel;
+use crate::plan::Purpose;
+use crate::sites::site;
+
+/// What a write with `local-quorum` depends on. It does not travel: each node that gets the write fills it in.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Locality {
+    /// The node that the client has asked, if that is another one.
+    pub forwarded_by: Option<NodeId>,
+    /// The property of the bucket.
+    pub conditions: Conditions,
+}
+
+impl Locality {
+    /// The node that the client has asked.
+    pub(super) fn entry(self, view: &View) -> NodeId {
+        self.forwarded_by.filter(|_| !mutant("counts in the site of the judge")).unwrap_or(view.this())
+    }
+}
+
+impl Write {
+    /// Whether W is a strict majority, of all owners or of those in the client's site.
+    pub(crate) fn needs_majority(&self) -> bool {
+        self.request.quorum == QuorumKind::Strict && (self.needs_most_owners() || self.is_local())
+    }
+
+    fn needs_most_owners(&self) -> bool {
+        usize::from(self.plan.quorum.required()) > self.plan.read_set.len() / 2
+    }
+
+    /// Whether W is a majority of the client's site, and none of all owners.
+    fn is_local(&self) -> bool {
+        self.request.w == ConsistencyLevel::LocalQuorum && !self.needs_most_owners()
+    }
+
+    /// Whether the write asks only the client's site. A new lifetime conflicts with no other, so it needs no common judge.
+    fn stays_in_site(&self) -> bool {
+        let may_stay = !self.is_conditional()
+            || self.request.change.renews() && !mutant("renews at the common judge")
+            || self.request.locality.conditions == Conditions::Regional;
+        self.request.w == ConsistencyLevel::LocalQuorum && may_stay
+    }
+
+    /// Whether an owner may coordinate the write. One in another site could only pass it back, unless fallbacks count.
+    pub(crate) fn may_coordinate(&self, owner: NodeId) -> bool {
+        let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.is_conditional();
+        takes_any || !self.stays_in_site() || self.plan.quorum.counts(owner)
+    }
+
+    /// The other owners that may do so, without those that are down.
+    pub(crate) fn reachable_coordinators(&self) -> NodeList {
+        self.plan.reachable_in_read_set().into_iter().filter(|&owner| self.may_coordinate(owner)).collect()
+    }
+
+    /// Whether the store has asked for a majority of all owners, because a key of a local write is full. It can do without.
+    pub(crate) fn asks_for_room(&self) -> bool {
+        let change = &self.request.change;
+        self.is_local() && change.attempt.is_final && change.edit.is_none() && !self.is_conditional()
+    }
+
+    /// The votes of a read before the write. They meet every earlier write with the same W from the same site.
+    pub(crate) fn votes_to_read(&self) -> Purpose {
+        if self.stays_in_site() && !self.asks_for_room() {
+            Purpose::Read(ConsistencyLevel::LocalQuorum)
+        } else if self.request.w.is_regional() {
+            Purpose::ReadBothMajorities
+        } else {
+            Purpose::Read(ConsistencyLevel::Quorum)
+        }
+    }
+
+    /// Tells the store how far that read has reached.
+    pub(crate) fn note_reach_of_read(&mut self) {
+        self.request.change.attempt.is_local = self.is_local() && self.stays_in_site() && !self.asks_for_room();
+    }
+
+    /// Marks a plain overwrite. One that only its site has to take also gets the mark of that site (V8).
+    pub(crate) fn mark_if_overwrite(&mut self, now: Now) {
+        let (view, is_local) = (&self.plan.scope.view, self.is_local());
+        let may_name_site = view.cluster_version() >= ClusterVersion::REGIONS && !mutant("marks no local overwrite");
+        let is_overwrite = self.is_plain_overwrite(now) && (may_name_site || !is_local);
+        let metadata = &mut self.request.change.metadata;
+        metadata.is_overwrite = is_overwrite;
+        metadata.site =
+            (is_overwrite && is_local).then(|| Metadata::mark_of(site(view.topology(), self.plan.scope.entry)));
+    }
+}
