@@ -42,6 +42,8 @@ pub struct Workload {
     pub padding: usize,
     /// How many of three clients number their writes, as the libraries do.
     pub numbering: usize,
+    /// The number of regions with clients. With several, the caller gives eventual buckets the R and W `local-quorum`.
+    pub regions: usize,
 }
 
 impl Workload {
@@ -59,6 +61,7 @@ impl Workload {
             batches: 0,
             padding: 0,
             numbering: 2,
+            regions: 1,
         }
     }
 }
@@ -125,6 +128,11 @@ impl Clients {
     /// The number of clients.
     pub fn count(&self) -> usize {
         self.clients.len()
+    }
+
+    /// The region whose nodes a client must ask. Every other team is in one region, and the rest are spread over all.
+    pub fn region_of(&self, client: usize) -> usize {
+        self.clients[client].team.map_or(0, |team| if team % 2 == 0 { team / 2 } else { client }) % self.workload.regions
     }
 
     /// The histories of all keys so far.
@@ -206,10 +214,10 @@ impl Clients {
     }
 
     fn begin(&mut self, client: usize, key: usize, request: Request, began: Time) -> &mut Call {
-        let calls = &mut self.histories[key].calls;
+        let (region, calls) = (self.region_of(client), &mut self.histories[key].calls);
         let call = calls.len();
         self.clients[client].open = Some(OpenCall { key, call, may_be_applied: false, may_be_running: false });
-        calls.push(Call { client, request, began, ended: NEVER, ..Call::default() });
+        calls.push(Call { client, region, request, began, ended: NEVER, ..Call::default() });
         &mut calls[call]
     }
 

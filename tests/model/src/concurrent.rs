@@ -107,7 +107,8 @@ impl<'a> Judge<'a> {
         let losses = self.circumstances.losses.iter().filter(|loss| write.began <= *loss.end() && *loss.start() <= end);
         // An owner is refilled before the next loss. A fallback is not.
         let copies = if write.is_acknowledged() && write.request.quorum != Quorum::One { 2 } else { 1 };
-        !write.has_majority() && losses.count() >= copies
+        let is_taken_along = |(region, at)| write.depends_on(region) && (write.began..=end).contains(&at);
+        !write.has_majority() && losses.count() >= copies || self.circumstances.lost_region.is_some_and(is_taken_along)
     }
 
     fn phantom(&self, read: usize) -> Option<Finding> {

@@ -111,6 +111,10 @@ pub enum Quorum {
     Majority,
     /// All owners.
     All,
+    /// A majority in the client's region.
+    Local,
+    /// A majority in each region.
+    Each,
 }
 
 /// A request, however often it is sent.
@@ -172,6 +176,8 @@ pub enum Answer {
 pub struct Call {
     /// The number of the client.
     pub client: usize,
+    /// The region of the nodes that it asks.
+    pub region: usize,
     /// What it asked.
     pub request: Request,
     /// When the first attempt was sent.
@@ -207,16 +213,34 @@ impl Call {
         self.is_acknowledged() || self.is_given_up()
     }
 
-    /// Whether a majority of the owners has answered. Any two such calls have met at an owner.
+    /// Whether a majority of the owners has answered, at least in the client's region.
     pub(crate) fn has_majority(&self) -> bool {
         let has_succeeded = matches!(self.answer, Answer::Read(_) | Answer::Written(_));
         has_succeeded && self.request.quorum != Quorum::One && !self.is_sloppy
     }
 
+    /// Whether a later call has heard from one of the owners that have answered this one.
+    fn meets(&self, later: &Self) -> bool {
+        let overlaps = match (self.request.quorum, later.request.quorum) {
+            (Quorum::Local, Quorum::Local | Quorum::Each) => self.region == later.region,
+            // A write may act on what a majority has told it before.
+            (Quorum::Local, Quorum::All) => later.request.operation == Operation::Get,
+            (Quorum::Local, _) | (Quorum::Majority, Quorum::Local) => false,
+            _ => true,
+        };
+        overlaps && self.has_majority() && later.has_majority()
+    }
+
+    /// Whether it is a write that may be gone if this region is lost.
+    pub(crate) fn depends_on(&self, region: usize) -> bool {
+        let is_safe = self.has_majority() && (self.request.quorum != Quorum::Local || self.region != region);
+        self.may_have_written() && !is_safe
+    }
+
     /// Whether this call had succeeded when the other one began, at a node that the other one cannot have missed.
     pub(crate) fn precedes(&self, other: &Self) -> bool {
         (self.ended < other.began || self.is_line_before(other))
-            && (self.has_majority() && other.has_majority() || self.is_acknowledged() && other.survey.is_some())
+            && (self.meets(other) || self.is_acknowledged() && other.survey.is_some())
     }
 
     /// Whether both calls are lines of one batch, and this one comes first.
@@ -232,7 +256,7 @@ impl Call {
 /// How a key is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// One client waits for each answer, and uses strict majorities.
+    /// One client waits for each answer, uses strict majorities, and stays in its region.
     Alone,
     /// Several clients send any requests.
     Shared,
@@ -286,6 +310,7 @@ impl fmt::Display for Call {
         let Self { client, request, answer, nodes, .. } = self;
         let ended = if self.ended == NEVER { String::new() } else { format!("{:.3}", self.ended.as_secs_f64()) };
         let who = self.survey.map_or_else(|| format!("client {client}"), |survey| format!("survey {survey}"));
+        let who = if self.region > 0 { format!("{who} in region {}", self.region) } else { who };
         let sloppy = if self.is_sloppy { " (sloppy)" } else { "" };
         write!(f, "{:.3}..{ended} {who} at {nodes:?}: {request} -> {answer}{sloppy}", self.began.as_secs_f64())
     }

@@ -6,6 +6,7 @@
 //! - A key with one client, and any key of a linearizable bucket, behaves like a single copy (`copy.rs`, `orders.rs`).
 //! - With several clients, no acknowledged write is lost, nothing that was removed returns, and a read with a context never
 //!   goes back (`concurrent.rs`).
+//! - `local-quorum` gives all that to the clients of one region. Those of two regions meet only through `each-quorum`.
 //! - A busy counter counts each increment once (`counter.rs`).
 //! - In the end, all nodes give the same answer.
 
@@ -34,6 +35,8 @@ pub struct Circumstances {
     pub clock_error: Duration,
     /// When a disk with a copy of the key was lost. A write that no second disk had acknowledged may be gone with it.
     pub losses: Vec<RangeInclusive<Time>>,
+    /// A region that was lost with all its disks, and when. The writes that only it had to take may be gone.
+    pub lost_region: Option<(usize, Time)>,
     /// Whether a write with W=1, a sloppy quorum or no answer may show again after it was replaced, until the cluster has healed. Two nodes
     /// may have carried it out, and neither knows of the other.
     pub allows_stray_copies: bool,
@@ -68,7 +71,9 @@ pub fn judge(history: &KeyHistory, circumstances: &Circumstances) -> Result<(), 
         (Usage::Alone, _) => {
             // A write that was given up may take effect at any later time, like that of a second client.
             let given_up = history.calls.iter().find(|call| call.is_given_up());
-            orders::judge(&history.until(given_up.map_or(NEVER, |call| call.began)), circumstances)?;
+            let is_hit = |&(region, at): &_| history.calls.iter().any(|call| call.began <= at && call.depends_on(region));
+            let lost_at = circumstances.lost_region.filter(is_hit).map_or(NEVER, |(_, at)| at);
+            orders::judge(&history.until(given_up.map_or(NEVER, |call| call.began).min(lost_at)), circumstances)?;
             concurrent::judge(history, circumstances)?;
         }
     }

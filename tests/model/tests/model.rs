@@ -137,3 +137,17 @@ fn the_lines_of_a_batch_keep_their_order() {
         first.then(Put(json!("b"))).with(line(1)).then(Get).check(json!(["b"]), json!(["a"]), promise);
     }
 }
+
+#[test]
+fn a_local_write_binds_its_region_and_one_with_each_quorum_binds_all() {
+    let may_be_missed = |quorum, region, lost: Option<usize>| {
+        let written = Script::new(Kind::Siblings, Usage::Shared).then(Put(json!("a"))).with(|it| it.request.quorum = quorum);
+        let read = written.then(Get).with(|it| (it.request.quorum, it.region) = (Quorum::Local, region));
+        let lost_region = lost.map(|region| (region, Duration::from_millis(700)));
+        judge(&read.returns(json!([])).0, &Circumstances { lost_region, ..Circumstances::default() }).is_ok()
+    };
+    for (region, lost, expected) in [(0, None, false), (1, None, true), (0, Some(0), true), (0, Some(1), false)] {
+        assert_eq!(may_be_missed(Quorum::Local, region, lost), expected);
+        assert!(!may_be_missed(Quorum::Each, region, lost));
+    }
+}

@@ -2,6 +2,7 @@
 
 pub mod contract;
 pub mod ledger;
+pub mod locality;
 pub mod modes;
 pub(crate) mod objects;
 pub mod registers;

@@ -26,6 +26,8 @@ impl Exclusion {
 /// A write is gone with the only disks that had acknowledged it: one with W=1, or several with hints, which no refill brings
 /// back. So is its part in a context (docs/consistency.md, "N, R and W"; docs/deletes.md).
 pub(crate) const ONLY_COPY: Exclusion = Exclusion("excused: the only copy of a write was lost");
+/// A write is gone with the only region that had to take it (docs/consistency.md, "Local quorums").
+pub(crate) const LOST_REGION: Exclusion = Exclusion("excused: a local write was lost with its region");
 /// A write with `durability: interval` is gone after a node with its key has lost power or its disk (docs/api.md, "Buckets").
 pub(crate) const UNSYNCED: Exclusion = Exclusion("excused: a write that was not synced was lost");
 /// What began before two disks were lost at once is judged only up to then (docs/consistency.md, "N, R and W").
@@ -73,7 +75,7 @@ pub(crate) const FORGOTTEN_DECISION: Exclusion = Exclusion("excused: old disks d
 pub(crate) const SPLIT_REGISTER: Exclusion = Exclusion("excused: a register beside two unnoticed old disks");
 /// The search for an order of a register's requests gives up, and tries the first half of them (docs/checking.md).
 pub(crate) const UNDECIDED: Exclusion = Exclusion("excused: half of an undecided history");
-/// A mixed run, or one in which members or releases change, ends before a fault that it has drawn was possible
+/// A mixed run, one with sites, or one in which members or releases change, ends before a fault that it has drawn was possible
 /// (docs/reliability.md, "Simulation").
 pub(crate) const FAULT_NOT_MET: Exclusion = Exclusion("excused: a drawn fault never happened");
 

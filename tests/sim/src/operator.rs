@@ -4,4 +4,5 @@ pub(crate) mod advice;
 pub mod catalogue;
 mod members;
 pub mod recovery;
+mod regions;
 pub mod upgrades;

@@ -85,8 +85,9 @@ impl World {
     async fn live(&mut self) {
         self.found().await;
         self.begin();
+        self.change_regions().await;
         let is_found = |world: &Self| world.history.violations.iter().any(|it| it.invariant == world.setup.ends_with);
-        if self.run_until(self.setup.heals_at + HEALING, is_found).await {
+        if self.run_until(self.setup.heals_at.saturating_sub(self.now) + HEALING, is_found).await {
             return;
         }
         if self.run_until(self.setup.rests_within, Self::is_at_rest).await {

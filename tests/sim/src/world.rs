@@ -73,6 +73,10 @@ pub(crate) struct World {
     /// From when on a node may have followed a wrong clock.
     pub(crate) clocks_are_wrong_from: Option<At>,
     pub(crate) traffic: Traffic,
+    /// Until when the link from one site to another is busy with earlier messages.
+    pub(crate) links: BTreeMap<(usize, usize), Instant>,
+    /// The region that was destroyed, and when.
+    pub(crate) lost_region: Option<(usize, At)>,
     /// The node that has got an old disk with registers, until all members have told it so.
     pub(crate) restored: Option<usize>,
     /// All nodes that there have been.
@@ -116,6 +120,8 @@ impl World {
             stalled: None,
             clocks_are_wrong_from: None,
             traffic: Traffic::default(),
+            links: BTreeMap::new(),
+            lost_region: None,
             restored: None,
             nodes: Vec::new(),
             decided: BTreeMap::new(),

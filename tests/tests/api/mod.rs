@@ -36,5 +36,5 @@ mod steps;
 mod tails;
 mod terraform;
 mod traces;
-mod watch;
+pub(crate) mod watch;
 mod writes;

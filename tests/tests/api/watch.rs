@@ -14,22 +14,22 @@ use serde_json::{Value, json};
 const SOON: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
-struct Event {
+pub(crate) struct Event {
     id: String,
     kind: String,
-    data: Value,
+    pub(crate) data: Value,
 }
 
 /// A client that watches a bucket at one node.
-struct Watcher {
+pub(crate) struct Watcher {
     /// The id that precedes all events.
-    begun: String,
+    pub(crate) begun: String,
     events: Receiver<Event>,
 }
 
 impl Watcher {
     /// Returns when every later write will be reported.
-    fn start(node: &Node, path: &str, after: Option<&str>) -> Self {
+    pub(crate) fn start(node: &Node, path: &str, after: Option<&str>) -> Self {
         Self::start_late(node, path, after, || {})
     }
 
@@ -70,7 +70,7 @@ impl Watcher {
     }
 
     #[track_caller]
-    fn next(&self) -> Event {
+    pub(crate) fn next(&self) -> Event {
         self.events.recv_timeout(SOON).expect("an event")
     }
 

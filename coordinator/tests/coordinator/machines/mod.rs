@@ -10,6 +10,7 @@ mod reads;
 mod registers;
 mod repetitions;
 mod retry;
+mod sites;
 mod writes;
 
 use std::num::NonZeroU64;

@@ -139,10 +139,14 @@ fn options(history: &KeyHistory, request: &Request) -> Options {
     }));
     options.extend(request.ttl.map(|ttl| ("ttl", json!(ttl.as_secs()))));
     options.extend(request.keeps_ttl.then_some(("keep_ttl", json!(true))));
-    if request.quorum != Quorum::Majority {
-        let name = if request.operation == Operation::Get { "r" } else { "w" };
-        options.push((name, json!(if request.quorum == Quorum::One { "one" } else { "all" })));
-    }
+    let level = match request.quorum {
+        Quorum::Majority => None,
+        Quorum::One => Some("one"),
+        Quorum::All => Some("all"),
+        Quorum::Local => Some("local-quorum"),
+        Quorum::Each => Some("each-quorum"),
+    };
+    options.extend(level.map(|level| (if request.operation == Operation::Get { "r" } else { "w" }, json!(level))));
     if let Operation::Add(field, amount) = &request.operation {
         options.push(("add", json!(amount)));
         options.extend(request.min.map(|min| ("min", json!(min))));

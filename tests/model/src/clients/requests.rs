@@ -28,6 +28,8 @@ pub(super) struct Habits {
     lifetimes: u64,
     keys: u64,
     other_quorums: u64,
+    /// Writes with `each-quorum`, if `local-quorum` takes the place of a majority.
+    each_quorums: Option<u64>,
     increments: u64,
     /// Additions with bounds, and JSON Patches.
     guards: u64,
@@ -49,6 +51,7 @@ impl Habits {
         lifetimes: 400,
         keys: 1_000,
         other_quorums: 0,
+        each_quorums: None,
         increments: 500,
         batches: 1_000,
         guards: 0,
@@ -59,6 +62,7 @@ impl Habits {
         let mut one_of = |choices: &[u64]| choices[random.index(choices.len())];
         let may_be_weak = history.usage == Usage::Shared && history.bucket.kind != Kind::Linearizable;
         let may_guard = workload.has_guards && history.bucket.kind == Kind::Linearizable;
+        let is_regional = workload.regions > 1 && history.bucket.kind != Kind::Linearizable;
         let habits = Self {
             calls_max: one_of(&[4, 8, 16, 32]) as usize * if history.usage == Usage::Alone { 1 } else { 3 },
             lost_answers: one_of(&[0, 0, 200]),
@@ -74,6 +78,7 @@ impl Habits {
             renews: workload.renews,
             counters: one_of(&[0, 1, 2, 2, 14]),
             guards: if may_guard { one_of(&[0, 500, 900]) } else { 0 },
+            each_quorums: is_regional.then(|| one_of(&[0, 0, 0, 200, 1_000])),
         };
         match history.usage {
             Usage::Counter => Self { calls_max: usize::MAX, lost_answers: 2, long_pauses: 0, ..habits },
@@ -85,6 +90,15 @@ impl Habits {
 
     /// Draws the next request of a client.
     pub(super) fn request(&self, random: &mut Random, history: &KeyHistory, client: usize) -> Request {
+        let mut request = self.request_without_regions(random, history, client);
+        if let (Some(each_quorums), Quorum::Majority) = (self.each_quorums, request.quorum) {
+            let needs_each = request.operation != Operation::Get && random.chance(each_quorums);
+            request.quorum = if needs_each { Quorum::Each } else { Quorum::Local };
+        }
+        request
+    }
+
+    fn request_without_regions(&self, random: &mut Random, history: &KeyHistory, client: usize) -> Request {
         if history.usage == Usage::Counter {
             let operation = if random.chance(30) { Operation::Get } else { Operation::Add(String::new(), 1) };
             return Request {

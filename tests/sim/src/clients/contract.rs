@@ -52,7 +52,7 @@ impl World {
         self.contract.as_mut().expect("the run has the model's clients")
     }
 
-    fn contract_buckets(&self) -> impl Iterator<Item = Bucket> {
+    pub(crate) fn contract_buckets(&self) -> impl Iterator<Item = Bucket> {
         self.setup.workload.iter().flat_map(|workload| workload.buckets.iter().copied())
     }
 
@@ -85,7 +85,14 @@ impl World {
             workload.buckets = [Kind::Siblings, Kind::Lww].map(Bucket::of).into();
         }
         for bucket in Vec::from_iter(self.contract_buckets()) {
-            self.set_everywhere(bucket, bucket.properties()).await;
+            let mut properties = bucket.properties();
+            if let Some(geography) = self.setup.geography.filter(|_| bucket.kind != Kind::Linearizable) {
+                (properties["r"], properties["w"]) = ("local-quorum".into(), "local-quorum".into());
+                if geography.has_regional_conditions {
+                    properties["conditions"] = "regional".into();
+                }
+            }
+            self.set_everywhere(bucket, properties).await;
         }
     }
 
@@ -98,12 +105,13 @@ impl World {
         self.at(self.setup.heals_at + Duration::from_secs(2), |world| world.contract().clients.stop());
     }
 
-    /// Sends the next attempt of a client to the node `only`, or to any. A node that is paused carries it out when it goes on,
-    /// although its client may have left.
+    /// Sends the next attempt of a client to the node `only`, or to any of its site. A node that is paused carries it out when
+    /// it goes on, although its client may have left.
     fn attempt(&mut self, client: usize, only: Option<usize>) {
-        let (now, id) = (self.now, self.serial());
+        let (now, id, site) = (self.now, self.serial(), self.contract().clients.region_of(client));
+        let may_ask = |node: &usize| only.map_or(self.nodes[*node].site == site, |only| only == *node);
         let open = self.running().filter(|(_, it)| it.service.view().is_some() && !it.machine.is_closed());
-        let nodes: Vec<_> = open.map(|(node, _)| node).filter(|&node| only.is_none_or(|only| only == node)).collect();
+        let nodes: Vec<_> = open.map(|(node, _)| node).filter(may_ask).collect();
         if nodes.is_empty() {
             return self.after(RETRY_AFTER, move |world| world.attempt(client, only));
         }
@@ -175,6 +183,7 @@ impl World {
                 });
             });
             self.history.count("keys judged by the model");
+            self.judge_locality(history);
             let violation = self.judge_key(history, outdated_at).err();
             self.violated(NAME, violation.map(|violation| history.transcript(&violation)));
         }
@@ -192,6 +201,10 @@ impl World {
         }
         circumstances.allows_second_rounds = true;
         if exclusions::SECOND_ROUND.applies_if(judge(history, &circumstances).is_ok()) {
+            return Ok(());
+        }
+        circumstances.lost_region = self.lost_region;
+        if exclusions::LOST_REGION.applies_if(judge(history, &circumstances).is_ok()) {
             return Ok(());
         }
         let (key, began) = (key_of(history), history.calls[0].began);

@@ -125,6 +125,7 @@ impl World {
     pub(crate) fn start_namesake(&mut self, gone: usize, after: Duration) {
         let new = self.add_node();
         self.nodes[new].name = self.nodes[gone].name.clone();
+        self.nodes[new].site = self.nodes[gone].site;
         self.start_later(new, after);
     }
 

@@ -59,6 +59,8 @@ pub enum Fault {
     Split,
     /// The partition in which one node is cut off until the end of the faults.
     Outage,
+    /// The partition in which a data centre is cut off.
+    SiteCut,
 }
 
 impl Fault {
@@ -83,7 +85,7 @@ impl Fault {
             Self::Pause => 50,
             Self::PowerLoss | Self::ClockJump | Self::Restart => 35,
             Self::DiskLoss | Self::OldDisk | Self::Damage | Self::BlockedFile => 25,
-            Self::BrokenLink | Self::Flap | Self::Split | Self::Outage => 0,
+            Self::BrokenLink | Self::Flap | Self::Split | Self::Outage | Self::SiteCut => 0,
         }
     }
 

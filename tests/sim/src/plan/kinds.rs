@@ -11,6 +11,7 @@ use rondo_ring::{ClusterVersion, Random};
 use crate::clients::ledger::{EVENTUAL, LINEARIZABLE};
 use crate::history::At;
 use crate::plan::faults::{Fault, FaultPlan, Rates};
+pub use crate::plan::geography::{regions, relocating, zones};
 use crate::plan::incidents::{self, Incident};
 use crate::plan::members::{MemberChange, MemberPlan};
 use crate::plan::setup::{BucketPlan, Setup};
@@ -19,12 +20,12 @@ use crate::plan::setup::{BucketPlan, Setup};
 pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
-pub const ALL: [Kind; 20] = [
+pub const ALL: [Kind; 23] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
-    racing, expiring, flapping, split, thresholds, advice, forks,
+    racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating,
 ];
 
-fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
+pub(super) fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
     random.duration(Duration::from_millis(low), Duration::from_millis(high))
 }
 
@@ -48,6 +49,7 @@ pub fn fixed(seed: u64) -> Setup {
         nodes,
         partitions: 16,
         zones: 1 + random.index(3),
+        geography: None,
         n,
         reap_interval: Duration::from_secs(4),
         buckets: vec![BucketPlan::new("fruit", n, 3 + random.index(10))],
@@ -248,7 +250,7 @@ pub fn earlier_releases(seed: u64) -> &'static [ClusterVersion] {
 }
 
 /// Up to three of the model's buckets. The first one is strict.
-fn some_buckets(random: &mut Random) -> Vec<Bucket> {
+pub(super) fn some_buckets(random: &mut Random) -> Vec<Bucket> {
     let mut buckets = Bucket::all();
     random.shuffle(&mut buckets);
     buckets.truncate(2);
@@ -258,7 +260,7 @@ fn some_buckets(random: &mut Random) -> Vec<Bucket> {
 }
 
 /// Gives nearly all of a run's work to the clients of the reference model. With good clocks, it can judge short lifetimes.
-fn with_workload(kind: &'static str, workload: Workload, drawn: Setup) -> Setup {
+pub(super) fn with_workload(kind: &'static str, workload: Workload, drawn: Setup) -> Setup {
     let (buckets, think) = (vec![BucketPlan::new("fruit", drawn.n, 3)], drawn.heals_at / 30);
     let (workload, clock_error) =
         (Some(workload), Duration::from_millis([20, 20, 20, 400, 1_000][drawn.seed as usize % 5]));

@@ -9,6 +9,7 @@ use rondo_storage::Key;
 
 use crate::history::At;
 use crate::plan::faults::{Fault, FaultPlan};
+use crate::plan::geography::{Geography, RegionChange};
 use crate::plan::incidents::Step;
 use crate::plan::members::{MemberChange, MemberPlan};
 
@@ -31,6 +32,8 @@ pub struct Setup {
     pub partitions: u16,
     /// Number of zones, 1 to 3. Nodes are dealt to them in turn.
     pub zones: usize,
+    /// The data centres, if there are several.
+    pub geography: Option<Geography>,
     /// N with which the cluster is founded.
     pub n: u8,
     /// How often the owners agree on the rows that can go.
@@ -130,7 +133,11 @@ impl BucketPlan {
 impl Setup {
     /// Returns whether the run has planned changes, and no faults. Then no request may fail.
     pub(crate) fn is_calm(&self) -> bool {
-        self.plan.is_calm() && self.upgrade.is_none() && self.members.is_planned() && self.is_moving()
+        self.plan.is_calm() && self.upgrade.is_none() && self.members.is_planned() && self.is_moving() && !matches!(self.region_change(), Some(RegionChange::Loss(_)))
+    }
+
+    pub(crate) fn region_change(&self) -> Option<RegionChange> {
+        self.geography?.change
     }
 
     /// Returns whether all owners always answer.
@@ -145,7 +152,7 @@ impl Setup {
 
     /// Returns whether partitions change hands.
     pub(crate) fn is_moving(&self) -> bool {
-        !self.members.changes.is_empty() || self.buckets.iter().any(|bucket| !bucket.resizes.is_empty())
+        !self.members.changes.is_empty() || self.region_change().is_some() || self.buckets.iter().any(|bucket| !bucket.resizes.is_empty())
     }
 
     /// Returns whether any bucket ever has a single owner for each key.

@@ -8,7 +8,7 @@ const NAME: &str = "no run is vacuous";
 
 impl World {
     /// Checks that the run has had its faults, and successful requests. While members or releases change, a fault may have to wait
-    /// for too long. A mixed run is too short for all that it can draw.
+    /// for too long. A mixed run, or one with several sites, is too short for all that it can draw.
     pub(crate) fn judge_coverage(&mut self) {
         let mut wanted = self.missing_faults();
         wanted.retain(|_| !exclusions::FAULT_NOT_MET.applies_if(!self.has_time_for_all_faults()));
@@ -23,7 +23,7 @@ impl World {
     }
 
     pub(crate) fn has_time_for_all_faults(&self) -> bool {
-        !self.setup.is_moving() && self.setup.upgrade.is_none() && self.setup.kind != "mixed"
+        !self.setup.is_moving() && self.setup.upgrade.is_none() && self.setup.kind != "mixed" && self.setup.geography.is_none()
     }
 
     /// Names the drawn faults that have not happened so far. Of those that lose a disk one is enough: each waits until the last

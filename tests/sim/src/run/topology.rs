@@ -11,6 +11,7 @@ use rondo_storage::engine::Keyspace;
 
 use crate::exclusions;
 use crate::invariants::{hints, moves, ownership, successors};
+use crate::plan::geography::RegionChange;
 use crate::plan::setup::{BucketPlan, factor};
 use crate::world::World;
 use crate::world::process::{Node, Presence, Process};
@@ -88,7 +89,8 @@ impl World {
     /// Returns whether the table is to have no more owners than the buckets need.
     pub(crate) fn has_narrowest_table(&self) -> bool {
         let needed = self.setup.buckets.iter().map(|bucket| bucket.wanted_n(self.now)).fold(self.setup.n, u8::max);
-        self.topology().goal().n().get() <= needed
+        // The model's buckets spread to a new region.
+self.topology().goal().n().get() <= needed || self.setup.region_change() == Some(RegionChange::Gain)
     }
 
     /// Returns whether a node is, or still counts on, a member that was removed in its absence and has come back.

@@ -107,6 +107,7 @@ impl World {
             Fault::PowerLoss => "power losses",
             Fault::Pause => "pauses",
             Fault::Partition | Fault::BrokenLink | Fault::Split | Fault::Outage => "partitions",
+            Fault::SiteCut => "cuts of a site",
             Fault::Flap => "flaps",
             Fault::ClockJump => "clock jumps",
             Fault::DiskLoss => "lost disks",
@@ -128,14 +129,14 @@ impl World {
         if exclusions::SECOND_LOSS.applies_if(fault.loses_a_disk() && !is_first_loss(self)) {
             return false;
         }
-        if (fault.takes_a_node_away() || matches!(fault, Fault::Partition | Fault::Flap))
+        if (fault.takes_a_node_away() || matches!(fault, Fault::Partition | Fault::SiteCut | Fault::Flap))
             && self.an_old_disk_needs_witnesses()
         {
             return false;
         }
         match fault {
             Fault::BrokenLink if self.has_caused(fault) && self.now < self.rejoined_at + LINK_RECOVERS => false,
-            Fault::Partition | Fault::BrokenLink | Fault::Split | Fault::Outage => self.partition(fault),
+            Fault::Partition | Fault::BrokenLink | Fault::Split | Fault::Outage | Fault::SiteCut => self.partition(fault),
             Fault::Flap => self.flap(),
             Fault::ClockJump => self.clock_jumps(node),
             Fault::Damage => {
@@ -317,13 +318,14 @@ impl World {
         let kind = match fault {
             Fault::Outage => 0,
             Fault::BrokenLink => 2,
-            Fault::Split => 3,
+            Fault::Split | Fault::SiteCut => 3,
             _ => self.random.below(6),
         };
         let key = &self.any_key();
         let owners = self.owners(key);
         let side: Vec<bool> = match kind {
             _ if fault == Fault::Split => (0..nodes).map(|node| node == one || node == (one + 1) % nodes).collect(),
+            _ if fault == Fault::SiteCut => self.nodes.iter().map(|node| node.site == self.nodes[one].site).collect(),
             4.. => (0..nodes).map(|node| owners.contains(&node)).collect(),
             _ => (0..nodes).map(|_| self.random.chance(500)).collect(),
         };

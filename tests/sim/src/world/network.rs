@@ -10,7 +10,9 @@ use bytes::Bytes;
 use rondo_host::simulated::{BoxFuture, Link};
 use rondo_peers::SimulatedSession;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
+use crate::plan::geography::Geography;
 use crate::world::World;
 use crate::world::machine::Machine;
 
@@ -66,7 +68,8 @@ pub(crate) async fn connect(client: Arc<Machine>, address: SocketAddr) -> io::Re
             Some(Connection { client, server: process.machine.clone(), session })
         });
         if !world.cuts.contains(&(from, to)) {
-            world.transmit(to, from, Duration::ZERO, |_| drop(respond.send(connection)));
+            let there = world.distance(from, to);
+            world.transmit(to, from, there, |_| drop(respond.send(connection)));
         }
     });
     match response.await {
@@ -112,7 +115,7 @@ impl World {
         }
         let (slow, late) =
             if route.ends_with("ops") { (self.rates.slow_requests, self.rates.late_requests) } else { (0, 0) };
-        let extra = self.extra_delay(slow, late);
+        let extra = self.extra_delay(slow, late) + self.occupy_link(from, to, body.len());
         // An HTTP server drops its work if it learns that the client has gone.
         let notices = self.random.chance(500);
         let answering = async move {
@@ -121,14 +124,37 @@ impl World {
                 response = session.answer(route, body) => Some(response),
                 () = respond.closed(), if notices => None,
             };
-            move |world: &mut Self| {
-                world.traffic.bytes += response.as_ref().map_or(0, |(_, body)| body.len() as u64);
-                drop(respond.send(response));
-            }
+            (response, respond)
         };
         self.transmit(from, to, extra, move |_| {
-            server.call(answering, move |world, arrive| world.transmit(to, from, Duration::ZERO, arrive));
+            server.call(answering, move |world, (response, respond)| {
+                let bytes = response.as_ref().map_or(0, |(_, body)| body.len());
+                let extra = world.occupy_link(to, from, bytes);
+                world.transmit(to, from, extra, move |world| {
+                    world.traffic.bytes += bytes as u64;
+                    drop(respond.send(response));
+                });
+            });
         });
+    }
+
+    fn link(&self, from: usize, to: usize) -> Option<Geography> {
+        self.setup.geography.filter(|_| self.nodes[from].site != self.nodes[to].site)
+    }
+
+    /// Returns the time until the link between two sites has carried these bytes, and all earlier ones.
+    fn occupy_link(&mut self, from: usize, to: usize, bytes: usize) -> Duration {
+        let Some(link) = self.link(from, to) else { return Duration::ZERO };
+        let now = Instant::now();
+        let free_at = self.links.entry((self.nodes[from].site, self.nodes[to].site)).or_insert(now);
+        *free_at = now.max(*free_at) + Duration::from_secs(bytes as u64) / link.bytes_per_second;
+        *free_at - now
+    }
+
+    /// Draws the time that a message spends between two sites.
+    fn distance(&mut self, from: usize, to: usize) -> Duration {
+        let link = self.link(from, to);
+        link.map_or(Duration::ZERO, |link| link.round_trip / 2 + self.random.duration(Duration::ZERO, link.jitter))
     }
 
     /// Lets a message arrive, unless it is lost. Messages on different connections can overtake each other.
@@ -136,6 +162,7 @@ impl World {
         let stall = self.stalled.filter(|(node, _)| [from, to].contains(node));
         let delay = Duration::from_millis(1 + self.random.below(2))
             + extra
+            + self.distance(from, to)
             + stall.map_or(Duration::ZERO, |(_, until)| until.saturating_sub(self.now))
             + self.extra_delay(self.rates.slow, self.rates.late);
         let is_too_late = self.has_faults && self.now + delay > self.setup.heals_at + LATE_AFTER_HEALING;

@@ -15,6 +15,7 @@ use rondo_storage::store::{DataDirectory, Store};
 
 use crate::exclusions;
 use crate::history::At;
+use crate::plan::geography::site_name;
 use crate::plan::setup::factor;
 use crate::world::World;
 use crate::world::clock::Wall;
@@ -38,6 +39,8 @@ pub(crate) struct Node {
     /// Its peer port. Nothing listens there.
     pub(crate) address: SocketAddr,
     pub(crate) presence: Presence,
+    /// The number of its data centre.
+    pub(crate) site: usize,
     /// The highest cluster version that the node's release knows.
     pub(crate) release: ClusterVersion,
     pub(crate) wall: Arc<Wall>,
@@ -103,6 +106,7 @@ impl World {
             name: format!("n{index}"),
             address: ([127, 0, 0, 1], 10_000 + index as u16).into(),
             presence: Presence::Here,
+            site: self.setup.geography.map_or(0, |geography| geography.site_of(index)),
             release: if self.setup.upgrade.is_some() { self.earlier_release(index) } else { ClusterVersion::HIGHEST },
             wall: Wall::draw(self.created, self.setup.clock_error, &mut self.random),
             disk: Disk::default(),
@@ -144,7 +148,7 @@ impl World {
         std::mem::swap(&mut former.disk, &mut new.disk);
         (new.disk.engine, new.disk.votes) = (Arc::default(), None);
         (new.name, new.address, new.release) = (former.name.clone(), former.address, former.release);
-        former.presence = Presence::Gone;
+        (new.site, former.presence) = (former.site, Presence::Gone);
         index
     }
 
@@ -183,6 +187,11 @@ impl World {
             upgrade: setup.upgrade.clone().unwrap_or_default(),
             ..DEFAULTS.clone()
         };
+        match setup.geography {
+            Some(geography) if geography.has_regions => settings.region = Some(site_name(node.site)),
+            Some(_) => settings.zone = site_name(node.site),
+            None => {}
+        }
         settings.anti_entropy.interval_ms = setup.compare_interval.as_millis() as u32;
         settings.anti_entropy.reap_interval_ms = setup.reap_interval.as_millis() as u32;
         // Large enough that nothing is evicted, which would not follow from the seed.

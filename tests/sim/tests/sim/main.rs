@@ -3,6 +3,7 @@
 mod advice;
 mod contract;
 mod dense;
+mod distance;
 mod growth;
 mod mutants;
 mod scenes;

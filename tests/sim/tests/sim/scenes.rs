@@ -11,6 +11,7 @@ use rondo_sim::plan::members::MemberChange::{
 use rondo_sim::{BucketPlan, Setup, kinds};
 
 pub(crate) use crate::advice::death_at_the_admission;
+pub(crate) use crate::distance::far_zones;
 
 pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

@@ -18,5 +18,6 @@ mod pauses;
 mod recorded;
 mod registers;
 mod restarts;
+mod sites;
 mod stage;
 mod world;

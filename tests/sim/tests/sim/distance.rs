@@ -1,0 +1,36 @@
+//! Clusters over several data centres, with clients at `local-quorum` and `each-quorum`.
+
+use rondo_model::{Bucket, Kind, Workload};
+use rondo_sim::many::run_all;
+use rondo_sim::plan::geography::Geography;
+use rondo_sim::{Setup, kinds};
+
+use crate::scenes::ms;
+
+/// Quick clients of plain values, in two zones that are far apart.
+pub(crate) fn far_zones(seed: u64) -> Setup {
+    let drawn = kinds::zones(6 * seed);
+    let far = |drawn| Geography { round_trip: ms(200), jitter: ms(60), has_regional_conditions: false, ..drawn };
+    let workload = Workload { regions: 2, ..Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 6), ms(20)) };
+    Setup { kind: "scene", geography: drawn.geography.map(far), workload: Some(workload), heals_at: ms(5_000), ..drawn }
+}
+
+#[test]
+fn a_client_that_stays_in_its_zone_sees_a_single_copy() {
+    let summary = run_all([far_zones(0), kinds::zones(5)].into_iter(), |_| {});
+    summary.check(&["local calls judged", "calls that wrote", "calls refused"]);
+    assert!(summary.happened.contains_key("cuts of a site"), "{summary:?}");
+}
+
+#[test]
+fn a_region_that_is_cut_off_serves_its_clients() {
+    let summary = run_all((0..2).map(kinds::regions), |_| {});
+    summary.check(&["local calls judged", "calls that wrote", "forwards"]);
+    assert!(summary.happened.contains_key("cuts of a site"), "{summary:?}");
+}
+
+#[test]
+fn a_region_comes_goes_and_is_lost_while_the_other_one_serves() {
+    let summary = run_all([0, 2, 4].map(kinds::relocating).into_iter(), |_| {});
+    summary.check(&["local calls judged", "calls that wrote", "rows copied"]);
+}
