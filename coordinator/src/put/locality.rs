@@ -1,4 +1,4 @@
-//! Writes with `local-quorum` or `each-quorum` (C19, docs/decisions/0090-local-quorums.md).
+//! Writes with `local-quorum` or `each-quorum` (C19, docs/decisions/0083-local-quorums.md).
 //!
 //! Any two majorities of one site share an owner, so its clients get all that majorities give. But another site goes on at the same
 //! time. So a local write hides only overwrites of its own site, and its store does not take what it has read for a quorum.

@@ -132,7 +132,8 @@ impl Clients {
 
     /// The region whose nodes a client must ask. Every other team is in one region, and the rest are spread over all.
     pub fn region_of(&self, client: usize) -> usize {
-        self.clients[client].team.map_or(0, |team| if team % 2 == 0 { team / 2 } else { client }) % self.workload.regions
+        self.clients[client].team.map_or(0, |team| if team % 2 == 0 { team / 2 } else { client })
+            % self.workload.regions
     }
 
     /// The histories of all keys so far.

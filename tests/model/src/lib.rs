@@ -71,7 +71,8 @@ pub fn judge(history: &KeyHistory, circumstances: &Circumstances) -> Result<(), 
         (Usage::Alone, _) => {
             // A write that was given up may take effect at any later time, like that of a second client.
             let given_up = history.calls.iter().find(|call| call.is_given_up());
-            let is_hit = |&(region, at): &_| history.calls.iter().any(|call| call.began <= at && call.depends_on(region));
+            let is_hit =
+                |&(region, at): &_| history.calls.iter().any(|call| call.began <= at && call.depends_on(region));
             let lost_at = circumstances.lost_region.filter(is_hit).map_or(NEVER, |(_, at)| at);
             orders::judge(&history.until(given_up.map_or(NEVER, |call| call.began).min(lost_at)), circumstances)?;
             concurrent::judge(history, circumstances)?;

@@ -141,7 +141,8 @@ fn the_lines_of_a_batch_keep_their_order() {
 #[test]
 fn a_local_write_binds_its_region_and_one_with_each_quorum_binds_all() {
     let may_be_missed = |quorum, region, lost: Option<usize>| {
-        let written = Script::new(Kind::Siblings, Usage::Shared).then(Put(json!("a"))).with(|it| it.request.quorum = quorum);
+        let written =
+            Script::new(Kind::Siblings, Usage::Shared).then(Put(json!("a"))).with(|it| it.request.quorum = quorum);
         let read = written.then(Get).with(|it| (it.request.quorum, it.region) = (Quorum::Local, region));
         let lost_region = lost.map(|region| (region, Duration::from_millis(700)));
         judge(&read.returns(json!([])).0, &Circumstances { lost_region, ..Circumstances::default() }).is_ok()

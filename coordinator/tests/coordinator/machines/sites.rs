@@ -24,7 +24,9 @@ impl Regions {
             TopologyMember { id: NodeId(id), name: id.to_string(), zone, weight: 1, role: Role::Normal }
         };
         let topology = Topology::found((0..8).map(member).collect(), PartitionCount::new(8).unwrap(), six());
-        let topology = Arc::new(topology.unwrap().WITHVERSION(ClusterVersion::REGIONS));
+        let mut topology = topology.unwrap();
+        topology.set_cluster_version(ClusterVersion::REGIONS);
+        let topology = Arc::new(topology);
         let view = View::new(NodeId(0), topology.clone(), |_| Liveness::Up);
         let nodes = view.owners(key().token(), six()).iter().copied().chain(view.fallbacks(key().token(), six()));
         let (eu, us) = nodes.partition(|node| node.0 % 2 == 0);
@@ -38,7 +40,8 @@ impl Regions {
 }
 
 fn start(view: &Arc<View>, change: impl FnOnce(&mut WriteRequest)) -> (Write, Actions) {
-    let mut request = WriteRequest { n: six(), w: ConsistencyLevel::LocalQuorum, ..write_request(1, QuorumKind::Strict, client()) };
+    let mut request =
+        WriteRequest { n: six(), w: ConsistencyLevel::LocalQuorum, ..write_request(1, QuorumKind::Strict, client()) };
     change(&mut request);
     Write::start(request, view, &CoordinatorOptions::default(), Now::ZERO)
 }
@@ -66,7 +69,8 @@ fn a_far_judge_reads_and_waits_for_the_region_of_the_client() {
         assert_eq!((asked.iter().filter(|node| us.contains(node)).count(), change.attempt.is_local), (2, false));
         write.on_event(Event::Updated(Ok(updated())), ms(2));
         write.on_event(Event::Durable(Ok(())), ms(3));
-        let succeeds = |from| matches!(write_answer(&write.on_event(reply(from, ReplicaReply::Merged), ms(4))), Some(Ok(_)));
+        let succeeds =
+            |from| matches!(write_answer(&write.on_event(reply(from, ReplicaReply::Merged), ms(4))), Some(Ok(_)));
         assert_eq!([eu[1], eu[2], us[0], us[1]].map(succeeds), [false, false, false, true]);
     }
 }
@@ -102,7 +106,8 @@ fn a_fallback_is_in_the_region_of_its_owner_and_only_for_one_that_counts() {
     for own in [eu, us] {
         let (mut write, _) = start(&regions.view(own[0], &[eu[1], us[1]]), |it| it.quorum = QuorumKind::Sloppy);
         let sent = sends(&write.on_event(Event::Updated(Ok(updated())), ms(1)));
-        let hint = |(to, request)| if let ReplicaRequest::Hint { target, .. } = request { Some((to, target)) } else { None };
+        let hint =
+            |(to, request)| if let ReplicaRequest::Hint { target, .. } = request { Some((to, target)) } else { None };
         assert_eq!(Vec::from_iter(sent.into_iter().filter_map(hint)), [(own[3], own[1])]);
     }
 }

@@ -91,7 +91,8 @@ impl World {
     }
 
     pub(crate) fn timeout(&mut self) -> Duration {
-        self.random.duration(Duration::from_millis(300), Duration::from_secs(4))
+        let for_distance = self.setup.geography.map_or(Duration::ZERO, |geography| 10 * geography.round_trip);
+        self.random.duration(Duration::from_millis(300), Duration::from_secs(4)) + for_distance
     }
 
     /// Draws R or W. Some draws use a word instead of a number.

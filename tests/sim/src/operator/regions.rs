@@ -79,7 +79,8 @@ impl World {
     async fn destroy_region(&mut self, region: usize) -> Vec<String> {
         let (lost, others): (Vec<_>, Vec<_>) = (0..self.nodes.len()).partition(|&node| self.nodes[node].site == region);
         self.run_for(PAUSE).await;
-        self.cuts.extend(lost.iter().flat_map(|&one| others.iter().flat_map(move |&other| [(one, other), (other, one)])));
+        self.cuts
+            .extend(lost.iter().flat_map(|&one| others.iter().flat_map(move |&other| [(one, other), (other, one)])));
         let lasts = self.random.duration(Duration::ZERO, 2 * PAUSE);
         self.run_for(lasts).await;
         for &node in &lost {

@@ -88,7 +88,10 @@ pub fn relocating(seed: u64) -> Setup {
     let change = [RegionChange::Gain, RegionChange::GiveUp(region), RegionChange::Loss(region)][seed as usize / 2 % 3];
     let founding: Founding = if change == RegionChange::Gain { (&[0; 3], 3) } else { THREE_AND_THREE };
     let mut drawn = distant("relocating", seed, founding, Some(change));
-    drawn.plan.faults.retain(|(fault, _)| seed % 2 == 1 && !fault.loses_a_disk() && change != RegionChange::Loss(region));
+    drawn
+        .plan
+        .faults
+        .retain(|(fault, _)| seed % 2 == 1 && !fault.loses_a_disk() && change != RegionChange::Loss(region));
     Setup { heals_at: Duration::from_secs(40), ..drawn }
 }
 

@@ -133,7 +133,11 @@ impl BucketPlan {
 impl Setup {
     /// Returns whether the run has planned changes, and no faults. Then no request may fail.
     pub(crate) fn is_calm(&self) -> bool {
-        self.plan.is_calm() && self.upgrade.is_none() && self.members.is_planned() && self.is_moving() && !matches!(self.region_change(), Some(RegionChange::Loss(_)))
+        self.plan.is_calm()
+            && self.upgrade.is_none()
+            && self.members.is_planned()
+            && self.is_moving()
+            && !matches!(self.region_change(), Some(RegionChange::Loss(_)))
     }
 
     pub(crate) fn region_change(&self) -> Option<RegionChange> {
@@ -152,7 +156,9 @@ impl Setup {
 
     /// Returns whether partitions change hands.
     pub(crate) fn is_moving(&self) -> bool {
-        !self.members.changes.is_empty() || self.region_change().is_some() || self.buckets.iter().any(|bucket| !bucket.resizes.is_empty())
+        !self.members.changes.is_empty()
+            || self.region_change().is_some()
+            || self.buckets.iter().any(|bucket| !bucket.resizes.is_empty())
     }
 
     /// Returns whether any bucket ever has a single owner for each key.

@@ -23,7 +23,10 @@ impl World {
     }
 
     pub(crate) fn has_time_for_all_faults(&self) -> bool {
-        !self.setup.is_moving() && self.setup.upgrade.is_none() && self.setup.kind != "mixed" && self.setup.geography.is_none()
+        !self.setup.is_moving()
+            && self.setup.upgrade.is_none()
+            && self.setup.kind != "mixed"
+            && self.setup.geography.is_none()
     }
 
     /// Names the drawn faults that have not happened so far. Of those that lose a disk one is enough: each waits until the last

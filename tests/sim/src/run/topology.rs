@@ -90,7 +90,7 @@ impl World {
     pub(crate) fn has_narrowest_table(&self) -> bool {
         let needed = self.setup.buckets.iter().map(|bucket| bucket.wanted_n(self.now)).fold(self.setup.n, u8::max);
         // The model's buckets spread to a new region.
-self.topology().goal().n().get() <= needed || self.setup.region_change() == Some(RegionChange::Gain)
+        self.topology().goal().n().get() <= needed || self.setup.region_change() == Some(RegionChange::Gain)
     }
 
     /// Returns whether a node is, or still counts on, a member that was removed in its absence and has come back.

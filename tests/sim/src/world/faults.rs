@@ -136,7 +136,9 @@ impl World {
         }
         match fault {
             Fault::BrokenLink if self.has_caused(fault) && self.now < self.rejoined_at + LINK_RECOVERS => false,
-            Fault::Partition | Fault::BrokenLink | Fault::Split | Fault::Outage | Fault::SiteCut => self.partition(fault),
+            Fault::Partition | Fault::BrokenLink | Fault::Split | Fault::Outage | Fault::SiteCut => {
+                self.partition(fault)
+            }
             Fault::Flap => self.flap(),
             Fault::ClockJump => self.clock_jumps(node),
             Fault::Damage => {

@@ -121,6 +121,7 @@ fn the_model_allows_every_answer_while_nodes_are_cut_off_and_killed() {
     let circumstances = Circumstances {
         clock_error: Duration::from_millis(100),
         losses: Vec::new(),
+        lost_region: None,
         allows_stray_copies: true,
         allows_second_rounds: true,
     };

@@ -5,13 +5,17 @@ use std::time::Duration;
 use rondo_tests::{Cluster, Node, eventually, holds, request};
 use serde_json::{Value, json};
 
-use super::network::start_cluster;
+use super::network::start_with_partitions;
 use crate::api::watch::Watcher;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn admin(node: &Node, command: &str, body: &Value) -> Value {
-    request("POST", &node.url(&format!("/v1/admin/{command}?plan=true"))).body(body.to_string()).send().expect(200).json()
+    request("POST", &node.url(&format!("/v1/admin/{command}?plan=true")))
+        .body(body.to_string())
+        .send()
+        .expect(200)
+        .json()
 }
 
 /// Returns the status once it has this many members that are down.
@@ -26,11 +30,15 @@ fn status_without(node: &Node, down: usize) -> Value {
 
 #[test]
 fn a_zone_that_is_cut_off_serves_its_clients_and_a_recovery_names_their_writes() {
-    let (mut cluster, network, _) = start_cluster(6, &["a", "a", "a", "b", "b", "b"]);
-    for (name, w, conditions) in
-        [("carts", "local-quorum", "global"), ("names", "local-quorum", "regional"), ("orders", "each-quorum", "global")]
-    {
-        cluster[0].set_bucket(name, &json!({"n": 6, "r": "local-quorum", "w": w, "conditions": conditions})).expect(200);
+    let (mut cluster, network, _) = start_with_partitions(6, &["a", "a", "a", "b", "b", "b"], 16);
+    for (name, w, conditions) in [
+        ("carts", "local-quorum", "global"),
+        ("names", "local-quorum", "regional"),
+        ("orders", "each-quorum", "global"),
+    ] {
+        cluster[0]
+            .set_bucket(name, &json!({"n": 6, "r": "local-quorum", "w": w, "conditions": conditions}))
+            .expect(200);
     }
     for (node, bucket) in cluster.nodes().iter().flat_map(|node| ["carts", "names", "orders"].map(|it| (node, it))) {
         eventually(PATIENCE, "each key has six owners", || {
@@ -47,9 +55,9 @@ fn a_zone_that_is_cut_off_serves_its_clients_and_a_recovery_names_their_writes()
         assert!(advice.contains("bucket orders cannot be written") && !advice.contains("carts"), "{advice}");
         let watcher = Watcher::start(node, "carts?values=true", None);
         node.object("PUT", "carts", "ann").body("tea").send().expect(204);
-        for watcher in [&watcher, &Watcher::start(node, "carts?values=true", Some(&watcher.begun))] {
-            assert_eq!(watcher.next().data["text"], "tea");
-        }
+        assert_eq!(watcher.next().data["text"], "tea");
+        let resumed = Watcher::start(node, "carts?values=true", Some(&watcher.begun));
+        assert_eq!(resumed.next().data["text"], "tea", "there is no gap");
         request("PATCH", &node.url("/v1/kv/carts/ann?ttl=1h")).send().expect(204);
         let dump = request("GET", &node.url("/v1/kv/carts?values=true")).header("Accept", "application/x-ndjson");
         assert!(dump.send().expect(200).text().contains("tea"));

@@ -20,7 +20,7 @@ pub(crate) enum WayOut {
     Remove,
     /// Empty nodes with their names, because too few members would remain.
     Replace,
-    /// `rondo recover`, because too few voters are left, or because the operator has to confirm a loss.
+    /// `rondo recover`, because too few voters or regions are left, or because the operator has to confirm a loss.
     Recover,
 }
 
@@ -37,7 +37,11 @@ impl WayOut {
         // A bucket with W=1 has accepted that any one disk takes writes along.
         let local = writes.buckets.keys().copied().filter(|(_, w)| *w == ConsistencyLevel::LocalQuorum);
         let lost = || lost_partitions(topology, writes.majorities().chain(local), findings, survives);
-        if !has_voters || !removals.is_empty() && (removals.iter().any(is_refused) || lost().without_quorum > 0) {
+        let is_left = |(region, _)| topology.members().iter().any(|it| it.region() == Some(region) && survives(it.id));
+        if !has_voters
+            || !topology.places().iter().all(is_left)
+            || !removals.is_empty() && (removals.iter().any(is_refused) || lost().without_quorum > 0)
+        {
             Self::Recover
         } else if removals.iter().enumerate().all(is_allowed) {
             Self::Remove

@@ -24,9 +24,9 @@ impl Witnesses {
     /// With `local-quorum`, this looks at every partition.
     pub(super) fn of(view: &View, name: &str, bucket: &Bucket) -> Self {
         let n = view.replication(name, bucket.first_n());
-        let owners = n.before.min(n.after).min(bucket.n).get();
+        let owners = usize::from(n.before.min(n.after).min(bucket.n).get());
         let places = Some(view.topology().places()).filter(|places| !places.is_empty());
-        let owners = usize::from(places.map_or(owners, |places| places.total().min(owners)));
+        let owners = places.map_or(owners, |places| places.total().min(owners));
         match bucket.w {
             ConsistencyLevel::Count(w) => Self::all(owners.min(w.into())),
             ConsistencyLevel::One => Self::all(1),
