@@ -1,7 +1,7 @@
 # `make` lists the targets.
 .DEFAULT_GOAL := help
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
-	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
+	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
 .PHONY: mutants io-sample book package portable macos
 
@@ -115,6 +115,9 @@ bench-documents: ## compares a patch of one field with a plain PUT, and measures
 
 bench-catalogue: ## times changes of bucket properties among 64 buckets and among 10,000
 	$(BENCH_SUITE) catalogue
+
+bench-regions: ## requests, repairs and moves in regions that are 150 ms apart (BENCH_ROWS=registers,outage)
+	$(BENCH_SUITE) regions
 
 bench-routing: ## the CPU time of a request on 3, 6 and 12 nodes, with and without the routing of the Rust client
 	$(BENCH_SUITE) routing

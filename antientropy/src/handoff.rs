@@ -2,7 +2,7 @@
 //!
 //! - **O1** A hint is removed only after a node has durably acknowledged exactly that version.
 //! - **O2** Everything is bounded: [`TARGETS_MAX`] targets at a time, and for each of them [`WINDOW_MAX`] hints and
-//!   [`BYTES_MAX`] in flight.
+//!   [`BYTES_MAX`] in flight. A far target gets up to [`FAR_WINDOW_MAX`] hints.
 //! - **O3** A target that is slow, or busy with client requests, gets fewer hints at a time, down to one.
 //! - **O4** A delivery that is interrupted, by a crash on either side or by the network, is repeated from the hints
 //!   that are still stored.
@@ -19,6 +19,8 @@ use rondo_ring::{Epoch, NodeId};
 pub const TARGETS_MAX: usize = 4;
 /// Maximum number of hints in flight to one target.
 pub const WINDOW_MAX: usize = 64;
+/// The same for a far target, whose answers take long however idle it is.
+pub const FAR_WINDOW_MAX: usize = 256;
 /// Maximum bytes of hints in flight to one target. A single larger hint is sent alone.
 pub const BYTES_MAX: usize = 4 << 20;
 /// Maximum number of hints in a page.
@@ -28,7 +30,7 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Number of hints in flight at the beginning of a pass.
 const WINDOW_FIRST: usize = 8;
-/// A target that takes longer than this for a hint gets fewer at a time.
+/// A target that takes longer than this and two round trips for a hint gets fewer at a time.
 const SLOW: Duration = Duration::from_millis(150);
 /// How long nothing is sent to a busy target.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
@@ -51,6 +53,8 @@ pub struct AddressedHint {
     pub digest: u64,
     /// The node that must acknowledge the hint: its target, or an owner if the target is away for good or for too long.
     pub to: NodeId,
+    /// The round trip to that node, if it is far away. Otherwise zero.
+    pub distance: Duration,
     /// The epoch of the topology in which that node owns the key. A node that knows a later move of the key refuses the
     /// hint.
     pub planned: Epoch,
@@ -249,7 +253,7 @@ impl Handoff {
         delivery.in_flight_bytes -= hint.object.len();
         match sent {
             SendResult::Stored => {
-                delivery.adapt(since, now);
+                delivery.adapt(since, hint.distance, now);
                 delivery.delivered += 1;
                 delivery.removing += 1;
                 actions.push(Action::Remove { target, row: hint.row, digest: hint.digest });
@@ -345,9 +349,9 @@ impl Delivery {
     }
 
     /// Allows one more hint in flight after a quick answer, and half as many after a slow one (O3).
-    fn adapt(&mut self, since: Duration, now: Duration) {
-        if now.saturating_sub(since) <= SLOW {
-            self.window = (self.window + 1).min(WINDOW_MAX);
+    fn adapt(&mut self, since: Duration, distance: Duration, now: Duration) {
+        if now.saturating_sub(since) <= SLOW + 2 * distance {
+            self.window = (self.window + 1).min(if distance.is_zero() { WINDOW_MAX } else { FAR_WINDOW_MAX });
         } else if since >= self.narrowed_at {
             self.narrow(now);
         }

@@ -3,11 +3,13 @@
 //!
 //! The rounds are those of [`crate::round`] and only move what differs. A round that fails keeps what it has merged,
 //! and the next one continues from there. This state machine decides which round is due and which partitions are done.
+//! Near sources come first, so that far ones have little left to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_ring::topology::Role;
+use rondo_ring::view::Distances;
 use rondo_ring::{NodeId, PartitionId, ReplicationFactor, View};
 use rondo_storage::store::{PartitionSyncStatus, Store};
 
@@ -84,6 +86,7 @@ pub struct Refill {
     in_rounds: BTreeSet<PartitionId>,
     /// Sources whose last round failed, and when to ask them again. Only one round at a time does so.
     paused: BTreeMap<NodeId, Duration>,
+    distances: Distances,
 }
 
 impl Refill {
@@ -108,6 +111,7 @@ impl Refill {
     /// Takes the present owners of the partitions. Call it whenever the topology has changed: a partition can change hands
     /// during a refill, and a node that owns it no longer refuses every further round.
     pub fn follow(&mut self, view: &View, n_max: ReplicationFactor) {
+        self.distances.clone_from(view.distances());
         let is_lost = |node: NodeId| view.topology().member(node).is_none_or(|member| member.role == Role::Lost);
         for entry in &mut self.untrusted {
             let placement = view.placement_of(entry.partition, n_max);
@@ -132,6 +136,7 @@ impl Refill {
             partitions_per_round: partitions_per_round.max(1),
             running: 0,
             paused: BTreeMap::new(),
+            distances: Distances::new(),
         }
     }
 
@@ -149,7 +154,7 @@ impl Refill {
             return NextStep::Finished;
         }
         let due = if self.running < ROUNDS_MAX { self.due(now) } else { None };
-        due.map_or(NextStep::Wait(now + RETRY_AFTER), |(first, source)| self.begin(first, source))
+        due.map_or(NextStep::Wait(now + RETRY_AFTER), |(first, source)| self.begin(first, source, now))
     }
 
     fn trust(&mut self, sync_status: PartitionSyncStatus) -> NextStep {
@@ -161,17 +166,25 @@ impl Refill {
 
     /// The first partition that waits for a source that may be asked now, with that source.
     fn due(&self, now: Duration) -> Option<(usize, NodeId)> {
-        let may_be_asked = |node: &&NodeId| self.paused.get(node).is_none_or(|&until| until <= now);
         let waiting = self.untrusted.iter().enumerate().filter(|(_, entry)| !self.in_rounds.contains(&entry.partition));
-        let mut due = waiting.filter_map(|(at, entry)| Some((at, *entry.sources.iter().find(may_be_asked)?)));
+        let mut due = waiting.filter_map(|(at, entry)| Some((at, self.nearest(entry, now)?)));
         due.next()
     }
 
-    fn begin(&mut self, first: usize, source: NodeId) -> NextStep {
+    /// The nearest source of a partition that may be asked now.
+    fn nearest(&self, entry: &UntrustedPartition, now: Duration) -> Option<NodeId> {
+        let may_be_asked = |node: &NodeId| self.paused.get(node).is_none_or(|&until| until <= now);
+        entry.sources.iter().copied().filter(may_be_asked).min_by_key(|node| self.distances.get(node))
+    }
+
+    fn begin(&mut self, first: usize, source: NodeId, now: Duration) -> NextStep {
         let partitions_max = if self.untrusted[first].needs_own_round { 1 } else { self.partitions_per_round };
         let fits =
             |entry: &&UntrustedPartition| !self.in_rounds.contains(&entry.partition) && entry.sources.contains(&source);
-        let alike = self.untrusted[first..].iter().filter(fits).take(partitions_max);
+        let has_no_nearer = |entry: &&UntrustedPartition| {
+            self.nearest(entry, now).is_some_and(|node| self.distances.get(&node) == self.distances.get(&source))
+        };
+        let alike = self.untrusted[first..].iter().filter(fits).filter(has_no_nearer).take(partitions_max);
         let partitions: Vec<PartitionId> = alike.map(|entry| entry.partition).collect();
         self.in_rounds.extend(&partitions);
         self.running += 1;
@@ -311,6 +324,15 @@ mod tests {
         assert_eq!(rounds(&mut refill, MS), [(B, of(0..1))]);
         refill.take_up(of(0..2), &view, n);
         assert_eq!((refill.remaining(), rounds(&mut refill, MS)), (2, vec![(B, of(1..2))]));
+    }
+
+    #[test]
+    fn a_far_source_is_asked_about_a_partition_after_the_near_ones() {
+        let mut refill = Refill::of([(PartitionId(0), vec![A]), (PartitionId(1), vec![A, B])], 2);
+        refill.distances.insert(A, 150 * MS);
+        assert_eq!(rounds(&mut refill, MS), [(A, of(0..1)), (B, of(1..2))]);
+        refill.on_round_ended(B, &of(1..2), Some(PartitionSyncStatus::Complete), MS);
+        assert_eq!(rounds(&mut refill, MS), [(A, of(1..2))]);
     }
 
     struct FixedClock;

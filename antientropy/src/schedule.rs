@@ -2,11 +2,14 @@
 //!
 //! The node with the smaller id starts the exchanges of a pair, so the pair never has two at a time. The other node can
 //! ask it to start one soon.
+//!
+//! Rows should cross a long link once. So far pairs compare less often, and not while either node gets rows in another way.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rondo_ring::NodeId;
+use rondo_ring::view::Distances;
 
 use crate::options::AntiEntropyOptions;
 use crate::round::{PairState, RoundOutcome};
@@ -19,6 +22,22 @@ const ROOTS_PER_SECOND: u32 = 1_024;
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// Maximum factor by which pauses get longer after rounds without success or progress.
 const BACKOFF_FACTOR_MAX: u32 = 64;
+
+/// A far pair compares once in this many intervals.
+const FAR_INTERVALS: u32 = 4;
+/// Rows count as arriving for this long after the last ones.
+const ARRIVING_FOR: Duration = Duration::from_secs(3);
+/// How long a far pair is put off at most, because rows arrive in another way.
+const PUT_OFF_MAX: Duration = Duration::from_secs(30);
+
+/// A way in which a node gets writes that it has missed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Supply {
+    /// Other nodes deliver hints.
+    Hints,
+    /// A round with this node repairs them.
+    Round(NodeId),
+}
 
 /// The sync status of a pair of nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,6 +55,10 @@ struct Peer {
     alive: bool,
     running: bool,
     due: Duration,
+    is_far: bool,
+    /// A far node is not compared before this time either.
+    due_if_far: Duration,
+    put_off_since: Option<Duration>,
     /// Number of rounds in a row without success or progress.
     fruitless_rounds: u32,
     fingerprint: u64,
@@ -54,16 +77,19 @@ pub struct Schedule {
     /// are valid only for one configuration.
     configuration: u64,
     peers: BTreeMap<NodeId, Peer>,
+    /// How and when rows have last arrived.
+    supply: Option<(Supply, Duration)>,
 }
 
 impl Schedule {
     /// Creates a schedule without other nodes.
     pub fn new(this: NodeId, options: AntiEntropyOptions) -> Self {
-        Self { this, options, configuration: 0, peers: BTreeMap::new() }
+        Self { this, options, configuration: 0, peers: BTreeMap::new(), supply: None }
     }
 
     /// Sets the nodes that share keys with this one, and whether each of them answers. `configuration` identifies the
-    /// layout and the N of all buckets. A node that answers again is compared at once.
+    /// layout and the N of all buckets. A node that answers again is compared at once, unless it is far. Then its hints come
+    /// first, and the pairs of a region that is back begin at different times.
     pub fn set_peers(&mut self, peers: &[(NodeId, bool)], configuration: u64, now: Duration) {
         let changed = self.configuration != configuration;
         self.configuration = configuration;
@@ -73,6 +99,8 @@ impl Schedule {
             let peer = self.peers.entry(id).or_insert_with(|| Peer::new(begins, now));
             if alive && !peer.alive {
                 peer.expedite(now);
+                let (wait, turn) = (self.options.interval() * FAR_INTERVALS, (self.this.0 ^ id.0) as u8);
+                peer.due_if_far = now + (wait + wait * turn.into() / 256).min(PUT_OFF_MAX);
             }
             peer.alive = alive;
             if changed {
@@ -81,17 +109,46 @@ impl Schedule {
         }
     }
 
+    /// Sets which of these nodes are far away.
+    pub fn set_distances(&mut self, distances: &Distances) {
+        self.peers.iter_mut().for_each(|(id, peer)| peer.is_far = distances.contains_key(id));
+    }
+
+    /// Notes that rows arrive which this node has missed.
+    pub fn on_rows(&mut self, supply: Supply, now: Duration) {
+        self.supply = Some((supply, now));
+    }
+
+    /// Returns whether an exchange with this node has to wait, whichever side would start it.
+    pub fn puts_off(&mut self, id: NodeId, now: Duration) -> bool {
+        let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.is_far) else { return false };
+        let has_other = self.supply.is_some_and(|(supply, at)| supply != Supply::Round(id) && now < at + ARRIVING_FOR);
+        let since = peer.put_off_since.unwrap_or(now);
+        peer.put_off_since = (has_other && now < since + PUT_OFF_MAX).then_some(since);
+        peer.put_off_since.is_some()
+    }
+
+    /// The node whose exchange is due first, and when. Far nodes take long, so they leave room for near ones.
+    fn first_due(&self) -> Option<(NodeId, Duration)> {
+        let has_far = self.peers.values().any(|peer| peer.running && peer.is_far);
+        let ready = |peer: &Peer| peer.initiates && peer.alive && !peer.running && !(has_far && peer.is_far);
+        let first = self.peers.iter().filter(|(_, peer)| ready(peer)).min_by_key(|(_, peer)| (peer.due(), peer.is_far));
+        first.filter(|_| self.running() < RUNNING_MAX).map(|(&id, peer)| (id, peer.due()))
+    }
+
     /// The next node to start an exchange with, and the memory of the last one.
     /// [`on_round_ended`](Self::on_round_ended) must follow.
     pub fn next(&mut self, now: Duration) -> Option<(NodeId, PairState)> {
-        if self.running() >= RUNNING_MAX {
-            return None;
+        loop {
+            let (id, _) = self.first_due().filter(|(_, due)| *due <= now)?;
+            let is_put_off = self.puts_off(id, now);
+            let peer = self.peers.get_mut(&id)?;
+            if !is_put_off {
+                (peer.running, peer.began_configuration) = (true, self.configuration);
+                return Some((id, std::mem::take(&mut peer.pair_state)));
+            }
+            peer.due_if_far = now + ARRIVING_FOR;
         }
-        let ready = |peer: &Peer| peer.initiates && peer.alive && !peer.running && peer.due <= now;
-        let (&id, peer) = self.peers.iter_mut().filter(|(_, peer)| ready(peer)).min_by_key(|(_, peer)| peer.due)?;
-        peer.running = true;
-        peer.began_configuration = self.configuration;
-        Some((id, std::mem::take(&mut peer.pair_state)))
     }
 
     /// Takes the result of a round.
@@ -122,6 +179,9 @@ impl Schedule {
             () if incomplete => now + (RETRY_AFTER * patience).min(interval).max(roots),
             () => now + interval.max(roots),
         };
+        if outcome.succeeded && !progress && !incomplete {
+            peer.due_if_far = now + interval * FAR_INTERVALS;
+        }
         peer.pair_state = outcome.pair_state;
         if peer.began_configuration != self.configuration {
             peer.pair_state.explained.clear();
@@ -136,6 +196,7 @@ impl Schedule {
         peer.sync_status.in_sync = in_sync;
         if in_sync {
             peer.sync_status.last_success = Some(now);
+            peer.put_off_since = None;
         }
     }
 
@@ -163,10 +224,7 @@ impl Schedule {
 
     /// When to call [`next`](Self::next) again, if nothing else happens.
     pub fn wake_at(&self) -> Option<Duration> {
-        if self.running() >= RUNNING_MAX {
-            return None;
-        }
-        self.peers.values().filter(|peer| peer.initiates && peer.alive && !peer.running).map(|peer| peer.due).min()
+        self.first_due().map(|(_, due)| due)
     }
 }
 
@@ -177,6 +235,9 @@ impl Peer {
             alive: true,
             running: false,
             due: now,
+            is_far: false,
+            due_if_far: now,
+            put_off_since: None,
             fruitless_rounds: 0,
             fingerprint: 0,
             pair_state: PairState::default(),
@@ -187,7 +248,11 @@ impl Peer {
 
     fn expedite(&mut self, now: Duration) {
         self.fruitless_rounds = 0;
-        self.due = now;
+        (self.due, self.due_if_far) = (now, now);
+    }
+
+    fn due(&self) -> Duration {
+        if self.is_far { self.due.max(self.due_if_far) } else { self.due }
     }
 }
 
@@ -305,6 +370,37 @@ mod tests {
         schedule.on_round_ended(GREAT, RoundOutcome { succeeded: true, pair_state, ..RoundOutcome::default() }, later);
         schedule.set_peers(&[(GREAT, true)], 2, later);
         assert_eq!(schedule.next(2 * later), Some((GREAT, PairState::default())));
+    }
+
+    fn with_far(peers: &[NodeId]) -> Schedule {
+        let mut schedule = schedule(&Vec::from_iter(peers.iter().map(|&id| (id, true))));
+        schedule.set_distances(&peers.iter().map(|&id| (id, 150 * MS)).collect());
+        schedule
+    }
+
+    #[test]
+    fn a_far_pair_compares_less_often_and_lets_hints_go_first() {
+        let (mut schedule, interval) = (with_far(&[GREAT]), AntiEntropyOptions::default().interval());
+        assert_eq!(next_after(&mut schedule, succeeded(false, 5, 77), MS), Duration::ZERO, "a repair goes on");
+        assert_eq!(next_after(&mut schedule, succeeded(true, 0, 0), MS), 4 * interval);
+        let back = 100 * interval;
+        schedule.set_peers(&[(GREAT, false)], 1, back);
+        schedule.set_peers(&[(GREAT, true)], 1, back);
+        assert!((4 * interval..8 * interval).contains(&(schedule.wake_at().unwrap() - back)));
+        schedule.expedite(GREAT, back);
+        assert_eq!(schedule.wake_at(), Some(back));
+    }
+
+    #[test]
+    fn rows_come_from_one_far_node_at_a_time_but_no_pair_waits_for_ever() {
+        let mut schedule = with_far(&[SMALL, GREAT, NodeId(4)]);
+        for now in (0..30).map(Duration::from_secs) {
+            schedule.on_rows(Supply::Round(SMALL), now);
+            assert!(!schedule.puts_off(SMALL, now) && schedule.next(now).is_none(), "{now:?}");
+        }
+        assert!(schedule.next(PUT_OFF_MAX).is_some() && schedule.next(PUT_OFF_MAX).is_none());
+        schedule.on_rows(Supply::Hints, PUT_OFF_MAX);
+        assert!(schedule.puts_off(SMALL, PUT_OFF_MAX) && !schedule.puts_off(SMALL, PUT_OFF_MAX + ARRIVING_FOR));
     }
 
     #[test]

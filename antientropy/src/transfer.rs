@@ -27,12 +27,14 @@ mod exchange;
 mod leaving;
 pub(crate) mod pass;
 mod progress;
+mod receiving;
 mod shedding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_ring::topology::{Copied, ForeignBuckets, Role};
+use rondo_ring::view::Distances;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, Phase, ReplicationFactor, Topology, View};
 use rondo_storage::store::Store;
 
@@ -40,10 +42,13 @@ use exchange::Outcome;
 pub use exchange::{Action, Event, Exchange};
 use progress::Arrived;
 pub use progress::{Obstacle, PartitionProgress, Progress};
+use receiving::Receiving;
 use shedding::Shedding;
 
 /// Maximum number of partitions that a node copies at a time.
 const COPYING_MAX: usize = 8;
+/// The same for far sources, where each question takes a round trip. Their pages are a quarter as large.
+const FAR_COPYING_MAX: usize = 32;
 /// Maximum number of partitions that a node leaves at a time.
 const LEAVING_MAX: usize = 2;
 /// How long a partition rests after no owner could take its rows.
@@ -62,22 +67,6 @@ pub enum Step {
     Shed(PartitionId, ForeignBuckets),
     /// Run this exchange until it ends. [`Transfers::on_step`] must follow each of its steps.
     Run(Box<Exchange>),
-}
-
-/// A partition that this node copies.
-#[derive(Debug)]
-struct Receiving {
-    since: Epoch,
-    /// The nodes that it has to be copied from, one after the other.
-    sources: Vec<NodeId>,
-    /// The number of sources that are done.
-    done: usize,
-    /// How the exchange with the current source stands. `None` before it begins.
-    exchange: Option<Outcome>,
-    /// The share of the rows of the current source.
-    share: f64,
-    bytes: u64,
-    obstacle: Option<Obstacle>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +124,7 @@ pub struct Transfers {
     preparation: Preparation,
     arrived: Arrived,
     shedding: Shedding,
+    distances: Distances,
     /// That `n_min` when the last topology was prepared.
     n_min: Option<ReplicationFactor>,
 }
@@ -158,6 +148,7 @@ impl Transfers {
             preparation: Preparation::default(),
             arrived: Arrived::default(),
             shedding: Shedding::default(),
+            distances: Distances::new(),
             n_min: None,
         }
     }
@@ -207,6 +198,7 @@ impl Transfers {
     pub fn update(&mut self, store: &Store, view: &View, n_max: ReplicationFactor) {
         let topology = view.topology();
         self.installed = topology.epoch();
+        self.distances.clone_from(view.distances());
         if self.preparation.epoch <= Some(self.installed) {
             self.preparation = Preparation::default();
         }
@@ -229,7 +221,10 @@ impl Transfers {
             let placement = topology.placement(partition, topology.n());
             if placement.phase == Phase::Filling {
                 let handover = topology.handovers(partition).into_iter().find(|h| h.receiver == self.this);
-                let receiving = handover.map(|h| Receiving::new(placement.since, h.sources.to_vec()));
+                let receiving = handover.map(|mut handover| {
+                    handover.sources.sort_by_key(|source| self.distances.get(source));
+                    Receiving::new(placement.since, handover.sources.to_vec())
+                });
                 self.receiving.extend(receiving.map(|receiving| (partition, receiving)));
             }
         }
@@ -301,7 +296,8 @@ impl Transfers {
     }
 
     fn next_copy(&mut self) -> Option<Step> {
-        if self.running().count() >= COPYING_MAX {
+        let weight = |partition| if self.comes_from_afar(partition) { 1 } else { FAR_COPYING_MAX / COPYING_MAX };
+        if self.running().map(|(partition, _)| weight(*partition)).sum::<usize>() >= FAR_COPYING_MAX {
             return None;
         }
         let mut idle = self.receiving.iter_mut().filter(|(_, receiving)| receiving.exchange.is_none());
@@ -318,8 +314,15 @@ impl Transfers {
 
     /// Whether the rows of this partition should be merged now. Partitions take turns, so that the engine gets the rows in
     /// the order of their keys, and need not sort them. The others fetch their first pages meanwhile.
+    ///
+    /// Those from far sources take no turns, or a node would copy one page in a round trip.
     pub fn has_turn(&self, partition: PartitionId) -> bool {
-        !self.running().any(|(other, receiving)| *other < partition && receiving.obstacle.is_none())
+        let mut earlier = self.running().filter(|(other, _)| **other < partition && !self.comes_from_afar(**other));
+        self.comes_from_afar(partition) || !earlier.any(|(_, receiving)| receiving.obstacle.is_none())
+    }
+
+    fn comes_from_afar(&self, partition: PartitionId) -> bool {
+        self.receiving.get(&partition).and_then(Receiving::source).is_some_and(|it| self.distances.contains_key(&it))
     }
 
     /// Whether this node still copies the partition as it began to in the topology `since`. If not, rows that have waited for
@@ -426,40 +429,6 @@ impl Transfers {
         progress.leaving.extend(self.shedding.progress());
         self.arrived.estimate(&mut progress, now);
         progress
-    }
-}
-
-impl Receiving {
-    fn has_begun(&self) -> bool {
-        self.exchange.is_some() || self.done > 0 || self.sources.is_empty()
-    }
-
-    fn new(since: Epoch, sources: Vec<NodeId>) -> Self {
-        Self { since, sources, done: 0, exchange: None, share: 0.0, bytes: 0, obstacle: None }
-    }
-
-    /// The source that is next. `None`: the copy is complete.
-    fn source(&self) -> Option<NodeId> {
-        self.sources.get(self.done).copied()
-    }
-
-    /// Whether an earlier copy is still this one. If its source is lost before it is complete, the other owners are the
-    /// sources, and it begins again.
-    fn continues(&self, earlier: &Self) -> bool {
-        self.since == earlier.since && (self.sources == earlier.sources || earlier.source().is_none())
-    }
-
-    /// The share of the partition that is here.
-    fn share(&self) -> f64 {
-        match self.source() {
-            None => 1.0,
-            Some(_) => (self.done as f64 + self.share) / self.sources.len() as f64,
-        }
-    }
-
-    fn progress(&self, partition: PartitionId) -> PartitionProgress {
-        let (peer, share) = (self.source(), self.share());
-        PartitionProgress { partition, peer, bytes: self.bytes, share, obstacle: self.obstacle }
     }
 }
 

@@ -30,6 +30,7 @@ use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, Replic
 use crate::options::CoordinatorOptions;
 use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::quorum::Decision;
+use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now};
 use repair::{Held, MergedReplies};
 
@@ -55,7 +56,7 @@ pub struct ReadRequest {
 pub struct Read {
     request: ReadRequest,
     plan: Plan,
-    options: CoordinatorOptions,
+    timers: Timers,
     /// The owners, nearest first, then the fallbacks that were asked.
     replicas: SmallVec<[Replica; 7]>,
     /// Fallbacks that may be asked for their hints. Empty in a strict quorum.
@@ -110,19 +111,20 @@ impl Read {
     ) -> Self {
         let replica = |owner: &Owner| Replica::new(owner.node, owner.liveness, read_p95(owner.node));
         let mut replicas: SmallVec<[Replica; 7]> = plan.read_set.iter().map(replica).collect();
+        let timers = Timers::new(options, plan.reach());
         if !slow::is_probe_read(now) {
-            slow::move_last(plan.this, &mut replicas, options);
+            slow::move_last(plan.this, &mut replicas, &timers);
         }
         Self {
             plan,
             replicas,
-            pass_over_at: (!fallbacks.available().is_empty()).then(|| now + options.forward_patience() / 2),
+            pass_over_at: (!fallbacks.available().is_empty()).then(|| now + timers.forward_patience() / 2),
             fallbacks,
             merged: MergedReplies::default(),
             give_up_at: None,
             retry_at: None,
             wakes_at: Now::MAX,
-            options: options.clone(),
+            timers,
             began: now,
             store_took: None,
             answered: false,
@@ -292,7 +294,7 @@ impl Read {
     /// Asks for permission to hedge if an owner is late and another one can be asked. The same owner counts as late
     /// again after `hedge_after_ms`.
     fn check_late_replicas(&mut self, now: Now, actions: &mut Actions) {
-        let next = now + self.options.hedge_after();
+        let next = now + self.timers.hedge_after();
         let mut late = None;
         let this = self.plan.this;
         for replica in self.replicas.iter_mut().filter(|r| r.node != this && r.is_waiting() && now >= r.late_at) {
@@ -343,7 +345,7 @@ impl Read {
             self.give_up_at = None;
             return;
         }
-        let give_up_at = *self.give_up_at.get_or_insert(now + self.options.down_patience());
+        let give_up_at = *self.give_up_at.get_or_insert(now + self.timers.down_patience());
         if !is_pending || now >= give_up_at {
             self.answer(Err(Failure::ContextNotReached), actions);
         }
@@ -388,8 +390,8 @@ impl Read {
             Want::Digest => Pending::Digest,
         };
         let deadline = match (replica.liveness, self.answered) {
-            (Liveness::Down, _) => self.request.deadline.min(now + self.options.down_patience()),
-            (_, true) => now + self.options.background(),
+            (Liveness::Down, _) => self.request.deadline.min(now + self.timers.down_patience()),
+            (_, true) => now + self.timers.background(),
             (_, false) => self.request.deadline,
         };
         actions.push(Action::Send { to, request: ReplicaRequest::Read { key, want }, deadline });
@@ -398,7 +400,7 @@ impl Read {
     /// Returns how long to wait for the replica: its own limit, or a shorter one of an owner that could replace it.
     fn patience_for(&self, index: usize) -> Duration {
         let spare = self.replicas.iter().filter(|r| self.plan.quorum.could_use(r.node));
-        let patience = |r: &Replica| self.options.patience(r.read_p95);
+        let patience = |r: &Replica| self.timers.patience(r.read_p95);
         spare.map(patience).fold(patience(&self.replicas[index]), Duration::min)
     }
 
@@ -418,7 +420,7 @@ impl Read {
                 actions.push(Action::MergeHere { key, object, durability });
             } else {
                 let request = ReplicaRequest::Merge { key, object, durability };
-                actions.push(Action::Send { to, request, deadline: now + self.options.background() });
+                actions.push(Action::Send { to, request, deadline: now + self.timers.background() });
             }
         }
     }

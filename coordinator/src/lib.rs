@@ -46,6 +46,7 @@
 pub mod answer;
 pub mod bucket;
 pub mod consistency_level;
+mod forwarder;
 pub mod get;
 pub mod hedge;
 pub mod list;
@@ -58,6 +59,7 @@ pub mod quorum;
 pub mod register;
 pub mod sites;
 pub mod staleness;
+mod timers;
 pub mod trace;
 mod traffic_limits;
 mod visibility;

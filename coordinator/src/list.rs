@@ -35,6 +35,7 @@ use crate::answer::{Failure, Outcome};
 use crate::message::ListQuery;
 use crate::options::CoordinatorOptions;
 use crate::quorum::{Decision, Quorum};
+use crate::timers::Timers;
 use cover::{Cover, GroupId, NodeGroups};
 use position::Position;
 pub use request::{ListAnswer, ListItem, ListRequest};
@@ -99,6 +100,8 @@ pub type ListActions = SmallVec<[ListAction; 4]>;
 pub struct List {
     request: ListRequest,
     options: CoordinatorOptions,
+    /// The view at the beginning, for the distances.
+    view: Arc<View>,
     cover: Cover,
     streams: Vec<ReplicaStream>,
     /// Every key up to here is decided.
@@ -131,6 +134,7 @@ impl List {
             keys: 0,
             answered: false,
             options: options.clone(),
+            view: view.clone(),
             request,
         };
         let mut actions = ListActions::new();
@@ -358,8 +362,9 @@ impl List {
                 continue;
             }
             let after = stream.reported.clone().max(self.decided.clone());
+            let timers = Timers::new(&self.options, self.view.distance(stream.node));
             let deadline = match self.cover.is_down(stream.node) {
-                true => self.request.deadline.min(now + self.options.down_patience()),
+                true => self.request.deadline.min(now + timers.down_patience()),
                 false => self.request.deadline,
             };
             let missing = self.request.limit + 1 - self.found.entries();
@@ -371,7 +376,7 @@ impl List {
             // Few keys have siblings, so the pages grow while none is found.
             let share = if self.request.only_siblings { share.max(self.keys) } else { share };
             let rows_max = (share + ROWS_SPARE).min(ROWS_MAX) as u32;
-            let (keys, late_at) = (stream.unclear.clone(), Some(now + self.options.page_patience()));
+            let (keys, late_at) = (stream.unclear.clone(), Some(now + timers.page_patience()));
             let range = ListRange {
                 bucket: self.request.bucket.clone(),
                 selection: self.asked.clone(),

@@ -1,10 +1,8 @@
 //! Settings of the coordinator.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
-/// Settings of the coordinator. All times are in milliseconds.
+/// Settings of the coordinator. All times are in milliseconds, and grow by themselves for owners that are far away.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CoordinatorOptions {
@@ -63,43 +61,6 @@ impl CoordinatorOptions {
         let bad = ranges.into_iter().find(|&(_, value, min, max)| !(min..=max).contains(&value));
         bad.map_or(Ok(()), |(setting, value, min, max)| Err(OptionError { setting, value, min, max }))
     }
-
-    pub(crate) fn forward_patience(&self) -> Duration {
-        Duration::from_millis(self.forward_patience_ms.into())
-    }
-
-    /// Returns how long a sloppy request waits for a fallback before it asks the next one too.
-    pub(crate) fn fallback_patience(&self) -> Duration {
-        self.forward_patience() / 8
-    }
-
-    /// Returns the pause before owners are asked again that have refused because they were too slow.
-    pub(crate) fn retry_pause(&self) -> Duration {
-        self.forward_patience() / 4
-    }
-
-    /// Returns how long to wait for an owner with this p95. The minimum is a time slice of a busy machine. If a thread
-    /// had to wait for the CPU, here or on the owner, the reply is late by that much although the owner is not slow.
-    pub(crate) fn patience(&self, read_p95: Option<Duration>) -> Duration {
-        const FLOOR: Duration = Duration::from_millis(3);
-        read_p95.map_or(self.hedge_after(), |p95| p95.max(FLOOR).min(self.hedge_after()))
-    }
-
-    pub(crate) fn hedge_after(&self) -> Duration {
-        Duration::from_millis(self.hedge_after_ms.into())
-    }
-
-    pub(crate) fn page_patience(&self) -> Duration {
-        Duration::from_millis(self.page_patience_ms.into())
-    }
-
-    pub(crate) fn down_patience(&self) -> Duration {
-        Duration::from_millis(self.down_patience_ms.into())
-    }
-
-    pub(crate) fn background(&self) -> Duration {
-        Duration::from_millis(self.background_ms.into())
-    }
 }
 
 #[cfg(test)]
@@ -111,17 +72,6 @@ mod tests {
         CoordinatorOptions::default().validate().unwrap();
         let bad = CoordinatorOptions { hedge_after_ms: 0, ..CoordinatorOptions::default() };
         assert_eq!(bad.validate().unwrap_err().to_string(), "hedge_after_ms = 0: 1 to 5000 is allowed");
-    }
-
-    #[test]
-    fn patience_is_the_p95_within_its_bounds() {
-        let options = CoordinatorOptions { hedge_after_ms: 100, ..CoordinatorOptions::default() };
-        let ms = Duration::from_millis;
-        for (p95, patience) in [(None, 100), (Some(ms(0)), 3), (Some(ms(20)), 20), (Some(ms(900)), 100)] {
-            assert_eq!(options.patience(p95), ms(patience));
-        }
-        let eager = CoordinatorOptions { hedge_after_ms: 1, ..options };
-        assert_eq!(eager.patience(Some(ms(20))), ms(1));
     }
 
     #[test]

@@ -135,7 +135,8 @@ impl Plan {
         read_set.sort_by_key(|owner| {
             let zone = zone_of(owner.node);
             let is_far = zone != own_zone && site_of_zone(zone) != site_of_zone(own_zone);
-            (owner.node != this, is_local && !quorum.counts(owner.node), owner.liveness, is_far, zone != own_zone)
+            let remoteness = (is_far, view.distance(owner.node), zone != own_zone);
+            (owner.node != this, is_local && !quorum.counts(owner.node), owner.liveness, remoteness)
         });
         let write_only = other.iter().enumerate().filter(|(_, node)| !read.contains(node)).map(owner).collect();
         Self { this, epoch, read_set, write_only, quorum, scope, reported: None, moves: 0 }

@@ -31,13 +31,12 @@ use crate::message::{ForwardedWrite, Refusal, ReplicaError, ReplicaReply, Replic
 use crate::options::CoordinatorOptions;
 use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
+pub use crate::timers::CLIENT_PATIENCE_MIN;
+use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now};
 pub(crate) use coordination::{Coordination, LocalState};
 use forward::{Forwarding, Probes};
 pub use locality::Locality;
-
-/// Assumed minimum time that a client waits before it gives up without closing its connection.
-pub const CLIENT_PATIENCE_MIN: Now = Now::from_secs(2);
 
 /// A write from a client or from another node.
 #[derive(Clone, Debug)]
@@ -86,7 +85,7 @@ impl ForwardedWrite {
 pub struct Write {
     pub(crate) request: WriteRequest,
     pub(crate) plan: Plan,
-    pub(crate) options: CoordinatorOptions,
+    pub(crate) timers: Timers,
     pub(crate) role: Role,
     /// Fallbacks for owners that miss the write. Empty in a strict quorum.
     pub(crate) fallbacks: Fallbacks,
@@ -119,11 +118,11 @@ impl Write {
             Origin::Peer { exclusive_until, .. } => exclusive_until,
             Origin::Client { .. } => now + CLIENT_PATIENCE_MIN,
         };
-        let options = options.clone();
+        let timers = Timers::new(options, plan.reach());
         let mut write = Self {
             request,
             plan,
-            options,
+            timers,
             role,
             fallbacks,
             exclusive_until,
@@ -132,6 +131,10 @@ impl Write {
             answered: false,
         };
         let mut actions = Actions::new();
+        if write.is_conditional() && !view.distances().is_empty() {
+            // A judge may have to read farther than W reaches.
+            write.timers = write.timers.reaching(write.plan.anew(write.votes_to_read()).reach());
+        }
         write.mark_if_weak();
         write.begin(now, &mut actions);
         (write, actions)
@@ -256,7 +259,7 @@ impl Write {
     }
 
     pub(crate) fn send_merges(&self, to: &[NodeId], object: &Bytes, now: Now, actions: &mut Actions) {
-        let deadline = self.request.deadline.max(now + self.options.background());
+        let deadline = self.request.deadline.max(now + self.timers.background());
         for &to in to {
             let (key, object, durability) = (self.request.key.clone(), object.clone(), self.request.change.durability);
             actions.push(Action::Send { to, request: ReplicaRequest::Merge { key, object, durability }, deadline });

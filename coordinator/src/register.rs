@@ -39,10 +39,12 @@ use smallvec::SmallVec;
 use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
+use crate::forwarder::Forwarder;
 use crate::message::{Origin, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::options::CoordinatorOptions;
 use crate::plan::{Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
+use crate::timers::Timers;
 use agreement::Agreement;
 use forwarding::Forwarding;
 use leading::Leading;
@@ -183,7 +185,7 @@ pub type RegisterActions = SmallVec<[RegisterAction; 4]>;
 pub struct Register {
     request: RegisterRequest,
     plan: Plan,
-    options: CoordinatorOptions,
+    timers: Timers,
     step: Step,
     number: StepNumber,
     /// A counter that the key had reached before an attempt. `None` if there was none.
@@ -204,8 +206,8 @@ pub struct Register {
     has_proposed: bool,
     /// How often the request has begun again.
     retries: u32,
-    /// Nodes that were asked to carry out the write and have not answered, each with the time until which it may begin.
-    rivals: SmallVec<[(NodeId, Now); 1]>,
+    /// The nodes that were asked to lead. One of them may still begin when the request has gone on to other steps.
+    leaders: Forwarder,
 }
 
 /// What the request waits for.
@@ -232,11 +234,12 @@ impl Register {
             true => (Some(request.reached), Outcome::Unknown),
             false => (None, Outcome::NotApplied),
         };
-        let (plan, options) = (plan(&request, view), options.clone());
+        let plan = plan(&request, view);
+        let timers = Timers::new(options, plan.reach());
         let mut register = Self {
             request,
             plan,
-            options,
+            timers,
             step: Step::Pausing,
             number: StepNumber::default(),
             attempted_after,
@@ -248,7 +251,7 @@ impl Register {
             moved_at: None,
             has_proposed: false,
             retries: 0,
-            rivals: SmallVec::new(),
+            leaders: Forwarder::default(),
         };
         let mut actions = RegisterActions::new();
         match (&register.request.operation, register.request.origin) {
@@ -360,7 +363,7 @@ impl Register {
     /// Whether any owner may have taken the write (L4). One that was asked and has not replied may do so later.
     fn outcome(&self) -> Outcome {
         let is_open = match &self.step {
-            Step::Forwarding(forwarding) => forwarding.is_waiting(),
+            Step::Forwarding(_) => !self.leaders.waiting.is_empty(),
             Step::Leading(leading) => matches!(leading, Leading::Proposing { .. } | Leading::Accepting { .. }),
             Step::Agreeing(_) | Step::Pausing | Step::Answered => false,
         };

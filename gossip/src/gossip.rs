@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rondo_ring::view::Distances;
 use rondo_ring::{Epoch, NodeId, Random};
 
 use crate::consensus::decisions::Position;
@@ -62,6 +63,7 @@ pub struct Gossip {
     topology: Position,
     observed_clock: ObservedClock,
     health: LocalHealth,
+    distances: Distances,
     arrivals: BTreeMap<NodeId, Arrivals>,
     /// Members that have sent a request to this node since it started.
     reached_by: BTreeSet<NodeId>,
@@ -116,6 +118,7 @@ impl Gossip {
             topology: Position::NONE,
             observed_clock,
             health: LocalHealth::default(),
+            distances: Distances::new(),
             arrivals: BTreeMap::new(),
             reached_by: BTreeSet::new(),
             probes: BTreeMap::new(),
@@ -173,6 +176,17 @@ impl Gossip {
     /// Sets this node's wall clock, in µs since 1970. Exchanges carry it.
     pub fn set_wall_clock(&mut self, wall_us: u64) {
         self.wall_us = wall_us;
+    }
+
+    /// Sets which nodes are far away. Their probes get more time.
+    pub fn set_distances(&mut self, mut distances: Distances) {
+        distances.retain(|node, _| self.members.get(*node).is_some());
+        self.distances = distances;
+    }
+
+    /// The members that are far away.
+    pub fn distances(&self) -> &Distances {
+        &self.distances
     }
 
     /// Advances the time. Must be called several times in a heartbeat interval.

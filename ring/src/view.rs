@@ -1,6 +1,8 @@
 //! The membership as the coordinator sees it: an immutable view that is replaced as a whole.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 
@@ -27,7 +29,11 @@ pub struct View {
     topology: Arc<Topology>,
     /// The liveness of each member, in the order of `topology.members()`.
     liveness: Vec<Liveness>,
+    distances: Distances,
 }
+
+/// The measured round trip to each member that is far away. Empty within a data centre.
+pub type Distances = BTreeMap<NodeId, Duration>;
 
 /// A list of nodes. It does not allocate for up to seven nodes, the maximum N.
 pub type NodeList = SmallVec<[NodeId; 7]>;
@@ -37,7 +43,28 @@ impl View {
     pub fn new(this: NodeId, topology: Arc<Topology>, liveness: impl Fn(NodeId) -> Liveness) -> Self {
         let liveness =
             topology.members().iter().map(|m| if m.id == this { Liveness::Up } else { liveness(m.id) }).collect();
-        Self { this, topology, liveness }
+        Self { this, topology, liveness, distances: Distances::new() }
+    }
+
+    /// Sets which members are far away.
+    #[must_use]
+    pub fn with_distances(self, distances: Distances) -> Self {
+        Self { distances, ..self }
+    }
+
+    /// The members that are far away.
+    pub fn distances(&self) -> &Distances {
+        &self.distances
+    }
+
+    /// The round trip to a node that is far away. Zero for all others.
+    pub fn distance(&self, node: NodeId) -> Duration {
+        self.distances.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Whether a node has a [distance](Self::distance).
+    pub fn is_far(&self, node: NodeId) -> bool {
+        self.distances.contains_key(&node)
     }
 
     /// Creates the view of a cluster whose members never change. For tests and simulations.

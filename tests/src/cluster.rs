@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use rondo_relay::Relay;
 use tempfile::TempDir;
 
 use crate::disk::Disk;
@@ -26,6 +27,7 @@ const QUICKER: [(&str, &str); 2] = [("RONDO_GOSSIP__SUSPICION_MAX_MS", "3000"), 
 pub struct Cluster {
     nodes: Vec<Node>,
     environment: Vec<(String, String)>,
+    relay: Option<Relay>,
     directory: TempDir,
 }
 
@@ -35,6 +37,8 @@ pub struct Builder {
     nodes: usize,
     environment: Vec<(String, String)>,
     zones: Vec<String>,
+    sites: Vec<String>,
+    relay: Option<Relay>,
     configurations: Vec<PathBuf>,
     arguments: Vec<String>,
     expect: Option<usize>,
@@ -64,6 +68,15 @@ impl Builder {
     #[must_use]
     pub fn zones(mut self, zones: &[&str]) -> Self {
         self.zones = zones.iter().map(ToString::to_string).collect();
+        self
+    }
+
+    /// Puts the nodes at these sites, in node order. [`Cluster::relay`] delays what crosses between two sites. The nodes are
+    /// not told: they need `--region` or `--zone` for that.
+    #[must_use]
+    pub fn apart(mut self, sites: &[&str], round_trip: Duration) -> Self {
+        self.sites = sites.iter().map(ToString::to_string).collect();
+        self.relay = Some(Relay::start(round_trip).expect("a relay can be started"));
         self
     }
 
@@ -161,7 +174,8 @@ impl Builder {
             node.arguments(zone.into_iter().flatten());
             let configuration = self.configurations.get(index);
             node.arguments(configuration.into_iter().flat_map(|file| ["--config".into(), file.display().to_string()]));
-            let advertised = self.advertised.get(index);
+            let front = self.relay.as_ref().map(|relay| front(relay, &self.sites[index], node.data_dir()));
+            let advertised = self.advertised.get(index).or(front.as_ref());
             node.arguments(advertised.into_iter().flat_map(|address| ["--advertise".into(), address.to_string()]));
             node.start();
             if index == 0 && self.names.is_none() {
@@ -169,8 +183,12 @@ impl Builder {
                 seeds = vec!["--seeds".to_string(), first.to_string()];
             }
         }
-        Cluster { nodes, environment: self.environment, directory }
+        Cluster { nodes, environment: self.environment, relay: self.relay, directory }
     }
+}
+
+fn front(relay: &Relay, site: &str, directory: &Path) -> SocketAddr {
+    relay.front(site, directory, 0).expect("there is a free port")
 }
 
 impl Cluster {
@@ -230,6 +248,18 @@ impl Cluster {
     #[track_caller]
     pub fn add(&mut self, arguments: &[&str]) -> &mut Node {
         self.add_with(|node| node.arguments(arguments.iter().map(|argument| argument.to_string())))
+    }
+
+    /// Like [`add`](Self::add), at a site of a cluster whose nodes are [apart](Builder::apart).
+    #[track_caller]
+    pub fn add_at(&mut self, site: &str, arguments: &[&str]) -> &mut Node {
+        let address = front(self.relay(), site, &self.directory().join(format!("n{}", self.nodes.len() + 1)));
+        self.add(&[arguments, &["--advertise", &address.to_string()]].concat())
+    }
+
+    /// The links between nodes that are [apart](Builder::apart).
+    pub fn relay(&self) -> &Relay {
+        self.relay.as_ref().expect("the nodes are apart")
     }
 
     /// Like [`add`](Self::add). `prepare` gets the node before its start.

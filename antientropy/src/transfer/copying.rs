@@ -7,8 +7,8 @@ use rondo_storage::versions::Round;
 use super::exchange::{Action, Event, is_row_of};
 use super::pass::Pass;
 use super::progress::Obstacle;
-use crate::compare::Pair;
-use crate::question::{Answer, Question, RowPage};
+use crate::compare::{Pair, digests};
+use crate::question::{Answer, Group, Question, RowPage, packed};
 
 /// Copies the rows that differ. While one page is merged, the next one is on its way. After a failure, the same page is
 /// merged or asked for again.
@@ -24,6 +24,8 @@ pub(super) struct Copying {
     knows_rounds: bool,
     /// These promises, and the store's generation in which they were queued.
     promises: Option<(Vec<Round>, u64)>,
+    /// Whether the roots are compared before the leaves, which a far source should not send for nothing.
+    compares_roots: bool,
     /// What is left to ask for. `None` before the trees are compared.
     pub(super) left: Option<Pass>,
     /// The page that is being merged.
@@ -44,6 +46,7 @@ impl Copying {
             knows_seen,
             knows_rounds,
             promises: None,
+            compares_roots: false,
             left,
             rows,
             is_asking: false,
@@ -97,6 +100,10 @@ impl Copying {
             let (partitions, replication) = (vec![self.partition], pair.replication);
             return Some(Question::StableContexts { partitions, replication });
         }
+        if self.compares_roots {
+            // The answer about the promises has shown that the source has installed the topology (A8).
+            return Some(Question::Digests(vec![self.root()]));
+        }
         let Some(left) = &self.left else { return Some(Question::Leaves { partition: self.partition, since }) };
         let (spans, after) = left.next_page();
         (!left.is_over()).then_some(Question::Rows { spans, after, since })
@@ -108,10 +115,18 @@ impl Copying {
                 // What was replaced must not come back while the rows arrive.
                 pair.store.stability().expect_copy(self.partition, &contexts[0]);
                 self.knows_seen = true;
+                if pair.view.is_far(pair.peer) {
+                    self.avoid_leaves(pair);
+                }
             }
             (None, Some(Answer::Rounds(rounds))) if !self.knows_rounds => {
                 self.promise(rounds, pair)?;
                 self.knows_rounds = true;
+            }
+            (None, Some(Answer::Digests(roots))) if self.compares_roots && roots.len() == 1 => {
+                let ours = digests(pair.store, &self.root()).map(|root| packed(&root));
+                self.left = (ours.is_some() && ours == roots[0]).then(Pass::empty);
+                self.compares_roots = false;
             }
             (left @ None, Some(Answer::Digests(leaves)))
                 if self.knows_rounds && self.knows_seen && leaves.len() == 1 =>
@@ -133,6 +148,16 @@ impl Copying {
             _ => return Err(Obstacle::NoAnswer),
         }
         Ok(())
+    }
+
+    /// An empty node asks for all rows. Any other has mostly got them from an earlier source.
+    fn avoid_leaves(&mut self, pair: &Pair<'_>) {
+        self.compares_roots = pair.store.merkle().root(self.partition).is_some_and(|root| root != 0);
+        self.left = (!self.compares_roots).then(|| Pass::new(pair.store, self.partition, None));
+    }
+
+    fn root(&self) -> Group {
+        Group { partition: self.partition, depth: 0, below: 0, nodes: vec![0] }
     }
 
     fn promise(&mut self, rounds: Vec<Round>, pair: &Pair<'_>) -> Result<(), Obstacle> {

@@ -36,6 +36,11 @@ impl Pass {
         Self { leaves: spans.iter().map(leaf_count).sum(), spans, after: None }
     }
 
+    /// The pass through a partition that is equal on both nodes.
+    pub(super) fn empty() -> Self {
+        Self { spans: VecDeque::new(), after: None, leaves: 0 }
+    }
+
     pub(super) fn is_over(&self) -> bool {
         self.spans.is_empty()
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::handoff::{
-    Action, AddressedHint, AddressedHints, BYTES_MAX, DeliveryRoute, Handoff, PAGE_ROWS_MAX, SendResult, TARGETS_MAX,
-    WINDOW_MAX,
+    Action, AddressedHint, AddressedHints, BYTES_MAX, DeliveryRoute, FAR_WINDOW_MAX, Handoff, PAGE_ROWS_MAX,
+    SendResult, TARGETS_MAX, WINDOW_MAX,
 };
 use rondo_ring::{Epoch, NodeId, Random};
 
@@ -26,7 +26,14 @@ fn row(i: u64) -> Bytes {
 }
 
 fn hint(i: u64, digest: u64, bytes: usize) -> AddressedHint {
-    AddressedHint { row: row(i), object: Bytes::from(vec![0; bytes]), digest, to: A, planned: Epoch(1) }
+    AddressedHint {
+        row: row(i),
+        object: Bytes::from(vec![0; bytes]),
+        digest,
+        to: A,
+        distance: ms(0),
+        planned: Epoch(1),
+    }
 }
 
 fn page_of(hints: impl IntoIterator<Item = AddressedHint>) -> Option<AddressedHints> {
@@ -103,6 +110,19 @@ fn a_target_that_comes_back_ends_the_rest_of_what_went_to_others() {
     assert!(handoff.on_page(A, page_of([]), ms(1)).is_empty());
     assert!(handoff.begin_due(&[(A, DeliveryRoute::OtherOwners)], ms(5_000)).is_empty(), "no hint could be sent");
     assert_eq!(handoff.begin_due(&[(A, UP)], ms(5_001)).len(), 1);
+}
+
+#[test]
+fn a_far_target_is_not_taken_for_a_slow_one() {
+    let mut handoff = Handoff::default();
+    begun(&mut handoff);
+    let far = (0..1_000).map(|i| AddressedHint { distance: ms(300), ..hint(i, i, 10) });
+    let mut travelling = sends(&handoff.on_page(A, page_of(far), ms(0)));
+    for trip in 1..=6 {
+        let answer = |i| sends(&handoff.on_sent(A, &row(i), SendResult::Stored, ms(320 * trip)));
+        travelling = travelling.into_iter().flat_map(answer).collect();
+    }
+    assert_eq!(travelling.len(), FAR_WINDOW_MAX);
 }
 
 /// O2, O3.
@@ -191,6 +211,7 @@ impl World {
                 object: Bytes::from_static(b"o"),
                 digest,
                 to: A,
+                distance: ms(0),
                 planned: Epoch(1),
             })
             .collect();

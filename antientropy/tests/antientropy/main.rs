@@ -1,5 +1,6 @@
 //! Tests of repairs, handoff and transfers.
 
+mod distance;
 mod failures;
 mod handoff;
 mod moves;

@@ -22,7 +22,7 @@ impl Read {
     pub(super) fn waits_for_busy(&mut self, now: Now) -> bool {
         let mut hoped = self.plan.quorum.clone();
         let busy = self.replicas.iter().filter(|r| r.is_busy).inspect(|r| hoped.forgive(r.node)).count();
-        let at = self.retry_at.unwrap_or(now + self.options.retry_pause());
+        let at = self.retry_at.unwrap_or(now + self.timers.retry_pause());
         let waits = busy > 0 && hoped.decision() != Decision::Impossible && at < self.request.deadline;
         self.retry_at = waits.then_some(at);
         waits

@@ -55,7 +55,7 @@ impl Read {
         let before = actions.len();
         (0..self.replicas.len()).for_each(|_| self.ask_one_more(now, actions));
         self.fetch(now, FetchMode::Hedge, actions);
-        let patience = self.options.forward_patience();
+        let patience = self.timers.forward_patience();
         if actions.len() > before || now < self.began + patience {
             self.pass_over_at = Some(now + patience / 2);
             return;
@@ -65,7 +65,7 @@ impl Read {
         for (fallback, _) in self.fallbacks.pass_over(silent, &mut self.plan.quorum) {
             reached("silent nodes passed over by reads");
             self.ask_fallback(fallback, now, actions);
-            self.pass_over_at = Some(now + self.options.fallback_patience());
+            self.pass_over_at = Some(now + self.timers.fallback_patience());
         }
     }
 

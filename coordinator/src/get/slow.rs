@@ -4,7 +4,7 @@ use rondo_ring::NodeId;
 
 use super::Replica;
 use crate::Now;
-use crate::options::CoordinatorOptions;
+use crate::timers::Timers;
 
 /// Returns true for one read in 31. Such a read does not ask slow owners last, so that their recovery is noticed. The
 /// budget allows more hedges than that, so the read costs its client no more than a hedge. The clock selects these
@@ -15,9 +15,9 @@ pub(super) fn is_probe_read(now: Now) -> bool {
 }
 
 /// Moves much slower owners behind the others with the same liveness.
-pub(super) fn move_last(this: NodeId, replicas: &mut [Replica], options: &CoordinatorOptions) {
+pub(super) fn move_last(this: NodeId, replicas: &mut [Replica], timers: &Timers) {
     const SLOW_FACTOR: u32 = 4;
-    let known = |r: &Replica| r.read_p95.filter(|_| r.node != this).map(|p95| options.patience(Some(p95)));
+    let known = |r: &Replica| r.read_p95.filter(|_| r.node != this).map(|p95| timers.patience(Some(p95)));
     let Some(best) = replicas.iter().filter_map(known).min() else { return };
     let slow = |r: &Replica| known(r) > Some(best * SLOW_FACTOR);
     if replicas.iter().any(slow) {

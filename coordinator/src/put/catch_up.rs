@@ -71,7 +71,7 @@ impl Write {
         let (write, r, plan) = (&self.request, ConsistencyLevel::Quorum, self.plan.anew(self.votes_to_read()));
         let request =
             ReadRequest { key: write.key.clone(), n: write.n, r, quorum: QuorumKind::Strict, at_least, deadline };
-        Read::new(request, plan, Fallbacks::default(), |_| None, &self.options, now)
+        Read::new(request, plan, Fallbacks::default(), |_| None, &self.timers.options, now)
     }
 
     /// Merges what the quorum holds into this node's store.

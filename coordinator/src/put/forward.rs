@@ -130,7 +130,7 @@ impl Write {
         if let Role::Forwarding(forwarding) = &self.role
             && forwarding.is_pausing
             && !self.answered
-            && (forwarding.next_ask_at..self.exclusive_until).contains(&now)
+            && (forwarding.nodes.next_ask_at..self.exclusive_until).contains(&now)
         {
             self.role = Role::Coordinating(Coordination::new(LocalState::NotStored));
             return self.begin_anew(now, actions);
@@ -163,7 +163,7 @@ impl Write {
         step: impl FnOnce(&mut Forwarding, &ForwardContext<'_>, &mut Actions),
     ) {
         if let (Role::Forwarding(forwarding), false) = (&mut self.role, self.answered) {
-            let (request, plan, options) = (&self.request, &self.plan, &self.options);
+            let (request, plan, timers) = (&self.request, &self.plan, &self.timers);
             let (quorum, exclusive_until) = (&plan.quorum, self.exclusive_until);
             let marks = marks_repetitions(plan);
             let (probes, fallbacks) = (&self.probes, self.fallbacks.available());
@@ -173,7 +173,8 @@ impl Write {
                 fallbacks,
                 quorum,
                 epoch: plan.epoch,
-                options,
+                view: &plan.scope.view,
+                timers,
                 exclusive_until,
                 marks,
                 now,
@@ -192,8 +193,9 @@ impl Write {
     /// Coordinates the write here, because no node that was asked has done so. Some of them may have begun it.
     fn coordinate_here(&mut self, now: Now, actions: &mut Actions) {
         let Role::Forwarding(forwarding) = &self.role else { return };
-        self.fallbacks.exclude(&forwarding.asked);
-        let (may_be_elsewhere, forwarded) = (forwarding.outcome() == Outcome::Unknown, forwarding.waiting.to_vec());
+        self.fallbacks.exclude(&forwarding.nodes.asked);
+        let (may_be_elsewhere, forwarded) =
+            (forwarding.outcome() == Outcome::Unknown, forwarding.nodes.waiting.to_vec());
         self.request.change.attempt.is_repeated |= may_be_elsewhere && marks_repetitions(&self.plan);
         self.role =
             Role::Coordinating(Coordination { may_be_elsewhere, forwarded, ..Coordination::new(LocalState::Updating) });

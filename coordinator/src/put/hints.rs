@@ -131,15 +131,15 @@ impl Write {
         if !self.answered {
             // A forwarded write must be answered before its sender turns to another node.
             let is_forwarded = matches!(self.request.origin, Origin::Peer { .. });
-            let patience = self.options.forward_patience() / if is_forwarded { 2 } else { 1 };
-            let at = (self.began + patience).max(now + self.options.fallback_patience());
+            let patience = self.timers.forward_patience() / if is_forwarded { 2 } else { 1 };
+            let at = (self.began + patience).max(now + self.timers.fallback_patience());
             actions.push(Action::WakeAt(at.min(self.request.deadline)));
         }
     }
 
     fn send_hint(&mut self, to: NodeId, target: NodeId, now: Now, actions: &mut Actions) {
         let (key, durability) = (self.request.key.clone(), self.request.change.durability);
-        let deadline = self.request.deadline.max(now + self.options.background());
+        let deadline = self.request.deadline.max(now + self.timers.background());
         let coordination = self.coordination();
         let Some(object) = coordination.updated.as_ref().map(|updated| updated.object.clone()) else { return };
         coordination.waiting += 1;
@@ -160,7 +160,7 @@ impl Write {
         for (to, owner) in self.fallbacks.pass_over(silent, &mut self.plan.quorum) {
             reached("silent nodes passed over by writes");
             self.send_hint(to, owner, now, actions);
-            wake_at = wake_at.min(now + self.options.fallback_patience());
+            wake_at = wake_at.min(now + self.timers.fallback_patience());
         }
         actions.push(Action::WakeAt(wake_at));
     }

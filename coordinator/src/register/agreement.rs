@@ -86,7 +86,7 @@ impl Register {
     }
 
     fn wake_for_late(&self, now: Now, actions: &mut RegisterActions) {
-        actions.push(RegisterAction::WakeAt((now + self.options.hedge_after()).min(self.request.deadline)));
+        actions.push(RegisterAction::WakeAt((now + self.timers.hedge_after()).min(self.request.deadline)));
     }
 
     /// Asks the owners that are chosen, nearest first. The first of all is asked for the object, the others for digests.

@@ -19,6 +19,7 @@ use crate::consistency_level::ConsistencyLevel;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::plan::{Plan, Purpose};
 use crate::quorum::Decision;
+use crate::timers::STEPS_MAX;
 
 /// How often a node asks for a higher round, if other nodes ask at the same time.
 const ROUNDS_MAX: u8 = 5;
@@ -83,6 +84,11 @@ impl Election {
     pub const PATIENCE: Now = Now::from_secs(1);
     /// How long a suspect owner is awaited if another one would promise a higher round.
     pub const LATE_AFTER: Now = Now::from_millis(50);
+
+    /// [`PATIENCE`](Self::PATIENCE), and the time that the ballots travel.
+    pub fn patience(&self) -> Now {
+        Self::PATIENCE + STEPS_MAX * self.plan.farthest()
+    }
 
     /// Begins an election. `above`: the highest round that this node knows of.
     pub fn start(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {

@@ -8,7 +8,6 @@
 
 use rondo_ring::{Epoch, Liveness, NodeId};
 use rondo_storage::versions::Round;
-use smallvec::SmallVec;
 
 use super::{
     ForwardedProposal, Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage,
@@ -16,37 +15,16 @@ use super::{
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome};
+use crate::forwarder::Limits;
 use crate::message::{Refusal, ReplicaError, ReplicaReply};
-use crate::plan::Plan;
 
-/// The nodes that were asked to lead.
-#[derive(Debug)]
+/// What the nodes that were asked to lead have reported.
+#[derive(Debug, Default)]
 pub(super) struct Forwarding {
-    /// Owners that were not asked yet, the next one last.
-    candidates: SmallVec<[NodeId; 7]>,
-    /// Owners that have not replied.
-    waiting: SmallVec<[NodeId; 2]>,
-    asked_last: Option<NodeId>,
-    /// When the next owner is asked.
-    next_ask_at: Now,
     /// The last failure that an owner has reported.
     failure: Option<Failure>,
     /// The newest epoch with which a node has answered that it does not own the key.
     moved_in: Option<Epoch>,
-}
-
-impl Forwarding {
-    /// Whether an owner may still carry out the request.
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    /// Whether the owners that seem to be up have all failed, the last one for lack of votes.
-    fn is_exhausted(&self, plan: &Plan) -> bool {
-        let mut up = plan.read_set.iter().filter(|owner| owner.liveness == Liveness::Up);
-        matches!(self.failure, Some(Failure::Unavailable { .. }))
-            && !up.any(|owner| self.candidates.contains(&owner.node) || self.waiting.contains(&owner.node))
-    }
 }
 
 impl Register {
@@ -59,66 +37,58 @@ impl Register {
             candidates.extend(others.map(|owner| owner.node).filter(|node| *node != self.plan.this));
             candidates.sort_by_key(|node| *node == self.plan.this);
         }
-        candidates.reverse();
-        let (waiting, asked_last, failure, moved_in) = (SmallVec::new(), None, None, None);
-        self.enter(Step::Forwarding(Forwarding {
-            candidates,
-            waiting,
-            asked_last,
-            next_ask_at: now,
-            failure,
-            moved_in,
-        }));
+        self.leaders.begin(candidates);
+        self.enter(Step::Forwarding(Forwarding::default()));
         self.ask_next(now, actions);
     }
 
+    /// Whether the owners that seem to be up have all failed, the last one for lack of votes.
+    fn is_exhausted(&self) -> bool {
+        let mut up = self.plan.read_set.iter().filter(|owner| owner.liveness == Liveness::Up).map(|owner| owner.node);
+        matches!(self.step, Step::Forwarding(Forwarding { failure: Some(Failure::Unavailable { .. }), .. }))
+            && !up.any(|owner| self.leaders.candidates.contains(&owner) || self.leaders.waiting.contains(&owner))
+    }
+
     fn ask_next(&mut self, now: Now, actions: &mut RegisterActions) {
-        if let Step::Forwarding(forwarding) = &self.step
-            && forwarding.is_exhausted(&self.plan)
-            && self.may_retry()
-        {
-            if forwarding.is_waiting() {
+        if self.is_exhausted() && self.may_retry() {
+            if !self.leaders.waiting.is_empty() {
                 self.note_attempt(self.request.reached);
             }
             return self.retry(now, actions);
         }
-        let Step::Forwarding(forwarding) = &mut self.step else { return };
         // What the next owner answers is final. So no other one may begin the write after that.
-        self.rivals.retain(|(_, until)| *until > now);
-        if let Some(until) = self.rivals.iter().map(|(_, until)| *until).max() {
-            forwarding.next_ask_at = until;
-            return actions.push(RegisterAction::WakeAt(until.min(self.request.deadline)));
+        self.leaders.advance(now);
+        if self.leaders.may_begin() && self.request.operation.writes() {
+            return self.wake_for_next(actions);
         }
-        let Some(to) = forwarding.candidates.pop() else { return self.on_no_candidate(now, actions) };
+        let Some(to) = self.leaders.candidates.pop() else { return self.on_no_candidate(now, actions) };
         if to == self.plan.this {
             // An owner that was asked before may carry out the request at the same time.
             return self.lead(actions);
         }
-        let patience = self.options.forward_patience();
-        forwarding.waiting.push(to);
-        forwarding.asked_last = Some(to);
-        if self.request.operation.writes() {
-            self.rivals.push((to, now + patience));
-        }
-        forwarding.next_ask_at = now + patience;
-        let remaining = self.request.deadline.saturating_sub(now);
+        let Limits { remaining_ms, start_within_ms } =
+            self.leaders.ask(to, &self.plan.scope.view, &self.timers, now, self.request.deadline);
         let message = RegisterMessage::Propose(ForwardedProposal {
             key: self.request.key.clone(),
             n: self.request.n,
             operation: self.request.operation.clone(),
             reached: self.attempted_after.unwrap_or(self.request.reached),
             was_attempted: self.attempted_after.is_some(),
-            remaining_ms: u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX),
-            start_within_ms: remaining.min(patience).as_millis() as u32,
+            remaining_ms,
+            start_within_ms,
         });
-        actions.push(RegisterAction::WakeAt((now + patience).min(self.request.deadline)));
+        self.wake_for_next(actions);
         self.send(to, message, actions);
+    }
+
+    fn wake_for_next(&self, actions: &mut RegisterActions) {
+        actions.push(RegisterAction::WakeAt(self.leaders.next_ask_at.min(self.request.deadline)));
     }
 
     /// Waits for the owners that were asked, or fails.
     fn on_no_candidate(&mut self, now: Now, actions: &mut RegisterActions) {
         let Step::Forwarding(forwarding) = &mut self.step else { return };
-        if !forwarding.waiting.is_empty() {
+        if !self.leaders.waiting.is_empty() {
             return actions.push(RegisterAction::WakeAt(self.request.deadline));
         }
         match forwarding.failure.take() {
@@ -132,19 +102,14 @@ impl Register {
     }
 
     pub(super) fn on_forwarding_event(&mut self, event: RegisterEvent, now: Now, actions: &mut RegisterActions) {
-        let Step::Forwarding(forwarding) = &mut self.step else { return };
         let (from, result) = match event {
-            RegisterEvent::Reply { from, result } if forwarding.waiting.contains(&from) => (from, result),
-            RegisterEvent::Wake if now >= forwarding.next_ask_at => {
+            RegisterEvent::Reply { from, result } if self.leaders.take_reply(from, &result) => (from, result),
+            RegisterEvent::Wake if self.leaders.advance(now) => {
                 self.note_attempt(self.request.reached);
                 return self.ask_next(now, actions);
             }
             _ => return,
         };
-        forwarding.waiting.retain(|node| *node != from);
-        if !matches!(result, Err(ReplicaError::Lost | ReplicaError::TimedOut)) {
-            self.rivals.retain(|(node, _)| *node != from);
-        }
         match result {
             Ok(ReplicaReply::Register(RegisterReply::Answered(Ok(answer)))) => {
                 if let RegisterAnswer::Written { write, .. } = &answer {
@@ -174,7 +139,7 @@ impl Register {
     /// begun never counts.
     fn on_failure(&mut self, from: NodeId, failure: Failure, now: Now, actions: &mut RegisterActions) {
         let Step::Forwarding(forwarding) = &mut self.step else { return };
-        let is_last = forwarding.asked_last == Some(from);
+        let is_last = self.leaders.asked.last() == Some(&from);
         match failure {
             Failure::ConditionFailed { .. }
             | Failure::IdempotencyKeyReused
@@ -194,7 +159,7 @@ impl Register {
                 if owners.since > forwarding.moved_in.unwrap_or(self.plan.epoch).max(self.plan.epoch) {
                     let present = owners.read_set.iter().take(self.request.n.get().into()).map(|owner| owner.node);
                     let is_new = |node: &NodeId| *node != self.plan.this && !self.plan.reads_from(*node);
-                    forwarding.candidates.insert_many(0, present.filter(is_new).rev());
+                    self.leaders.candidates.insert_many(0, present.filter(is_new).rev());
                 }
                 forwarding.moved_in = forwarding.moved_in.max(Some(owners.since));
             }

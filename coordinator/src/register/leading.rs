@@ -134,7 +134,7 @@ impl Register {
             _ => {}
         }
         if self.overtaken_votes(now).is_some() {
-            actions.push(RegisterAction::WakeAt((now + self.options.hedge_after()).min(self.request.deadline)));
+            actions.push(RegisterAction::WakeAt((now + self.timers.hedge_after()).min(self.request.deadline)));
         }
     }
 
@@ -204,7 +204,7 @@ impl Register {
             Consultation { witnesses, quorum, round, digest, greatest: None, agree: true, is_late: false };
         self.step = Step::Leading(Leading::Consulting(consultation));
         if self.settles() {
-            actions.push(RegisterAction::WakeAt((now + self.options.hedge_after()).min(self.request.deadline)));
+            actions.push(RegisterAction::WakeAt((now + self.timers.hedge_after()).min(self.request.deadline)));
         }
         self.on_consulted(now, actions);
     }

@@ -45,6 +45,8 @@ pub struct Situation<'a> {
     pub down: BTreeSet<NodeId>,
     /// The members that are suspect or down. They matter only while the catalogue [has edits](Catalogue::has_edits).
     pub silent: BTreeSet<NodeId>,
+    /// The round trip to the farthest member. Zero within a data centre.
+    pub distance: Duration,
     /// Whether this node serves requests. Until then it only learns.
     pub is_serving: bool,
 }

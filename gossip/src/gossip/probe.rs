@@ -62,9 +62,14 @@ impl Gossip {
             || self.accusations.contains_key(&node)
             || self.locally_down.contains(&node) && self.members_up().is_empty();
         if !given_up && !self.probes.contains_key(&node) {
-            let until = self.now() + self.options.probe_timeout() * self.health.patience();
+            let until = self.now() + self.options.probe_timeout() * self.health.patience() + self.travel_time(node);
             self.probes.insert(node, Probe { until, helpers: None });
         }
+    }
+
+    /// The further time that a message to a far member and its answer get: enough to repeat a lost packet.
+    fn travel_time(&self, node: NodeId) -> Duration {
+        2 * self.distances.get(&node).copied().unwrap_or_default()
     }
 
     pub(super) fn expire_probes(&mut self) {
@@ -80,7 +85,10 @@ impl Gossip {
 
     fn ask_helpers(&mut self, node: NodeId) {
         let helpers = self.choose_helpers(node);
-        let until = self.now() + self.options.probe_timeout() * 3 / 2 * self.health.patience();
+        // A helper is no farther from the member than by way of this node.
+        let to_helper = helpers.iter().map(|&helper| self.travel_time(helper)).max().unwrap_or_default();
+        let travel_time = 2 * to_helper + self.travel_time(node);
+        let until = self.now() + self.options.probe_timeout() * 3 / 2 * self.health.patience() + travel_time;
         let asked = helpers.iter().copied().collect();
         self.probes.insert(node, Probe { until, helpers: Some(Helpers { asked, confirmed: Vec::new() }) });
         for &helper in &helpers {
@@ -146,7 +154,7 @@ impl Gossip {
         if !able || self.indirect_probes.len() >= INDIRECT_PROBES_MAX {
             return Message::Declined("this node cannot probe that member".into());
         }
-        self.indirect_probes.insert((node, from), self.now() + self.options.probe_timeout());
+        self.indirect_probes.insert((node, from), self.now() + self.options.probe_timeout() + self.travel_time(node));
         let message = self.exchange(Some(node), &[], Vec::new());
         self.send(node, message);
         Message::Ok

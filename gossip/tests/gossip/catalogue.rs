@@ -101,7 +101,8 @@ impl World {
             let epoch = self.nodes[from].state().known.epoch();
             self.nodes[to].hear(id(from), epoch, self.now);
             let (down, silent) = (BTreeSet::new(), self.cut.clone());
-            let situation = Situation { topology: &self.topology, down, silent, is_serving: true };
+            let situation =
+                Situation { topology: &self.topology, down, silent, distance: Default::default(), is_serving: true };
             for (i, node) in self.nodes.iter_mut().enumerate() {
                 self.packets
                     .extend(node.tick(&situation, self.now).into_iter().map(|(to, asked)| (id(i), to, asked, None)));

@@ -19,6 +19,7 @@ mod memory;
 mod overload;
 mod peers;
 mod process;
+mod regions;
 mod routing;
 mod six;
 mod sizes;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         "memory" => memory::run(&sizes),
         "overload" => overload::run(&sizes),
         "peers" => peers::run(&sizes),
+        "regions" => regions::run(&sizes),
         "routing" => routing::run(&sizes),
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),

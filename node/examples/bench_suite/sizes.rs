@@ -41,6 +41,8 @@ pub(crate) struct Sizes {
     pub(crate) large_memory_mib: u64,
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
     pub(crate) parts: usize,
+    /// `BENCH_ROWS`: the measurements of `regions`, separated by commas. Empty: all.
+    pub(crate) rows: String,
     /// `BENCH_PORT`: the first port. Ports up to 900 above it are used.
     pub(crate) port: u16,
     /// `BENCH_DIR`: parent directory for the data. The default is the build's target directory, which is rarely a file
@@ -67,6 +69,7 @@ impl Sizes {
             large_keys: read("BENCH_LARGE_KEYS", "30000000")?,
             large_memory_mib: read("BENCH_LARGE_MEMORY_MIB", "1024")?,
             parts: read("BENCH_PARTS", "60")?,
+            rows: read("BENCH_ROWS", "")?,
             port: read("BENCH_PORT", "17700")?,
             directory: env::var_os("BENCH_DIR").map(PathBuf::from).or(beside).ok_or("BENCH_DIR is needed")?,
         })

@@ -16,6 +16,8 @@ use tokio::task::JoinSet;
 
 use super::address::AddressBook;
 use super::connection_worker::{self, Channel};
+use super::flights::Flights;
+use super::further_connections::{self, Allowance, CHECK_INTERVAL, PER_QUEUE_MAX};
 use super::identity::Identity;
 use super::options::PeerOptions;
 use super::refusal::{Cause, RefusalLog};
@@ -37,6 +39,7 @@ pub struct Network {
     store: OnceLock<Arc<Store>>,
     /// Tells the workers that nodes were forgotten.
     forgotten: watch::Sender<()>,
+    pub(super) further_connections: Allowance,
 }
 
 impl Network {
@@ -50,7 +53,19 @@ impl Network {
         let (health, refusals) = (Health::new(origin), RefusalLog::default());
         let (resolver, own_ip, store) = (Resolver::new(origin), ArcSwapOption::empty(), OnceLock::new());
         let forgotten = watch::Sender::new(());
-        Arc::new(Self { identity, addresses, resolver, own_ip, options, health, refusals, origin, store, forgotten })
+        Arc::new(Self {
+            identity,
+            addresses,
+            resolver,
+            own_ip,
+            options,
+            health,
+            refusals,
+            origin,
+            store,
+            forgotten,
+            further_connections: Allowance::default(),
+        })
     }
 
     /// Forgets a node that is no member any more: its address, its statistics, and the connections of all workers.
@@ -117,7 +132,12 @@ impl Network {
 
     /// Evidence about a peer; default for one that was never contacted. Costs under a microsecond.
     pub fn evidence(&self, node: NodeId) -> Evidence {
-        self.health.get(node).map(|peer| peer.evidence(&self.options)).unwrap_or_default()
+        self.health.get(node).map(|peer| peer.evidence(&self.options, || self.health.farthest())).unwrap_or_default()
+    }
+
+    /// The measured round trip to a far peer. Zero for a near one, and for one that has never answered.
+    pub fn distance(&self, node: NodeId) -> Duration {
+        self.health.get(node).map(|peer| peer.distance()).unwrap_or_default()
     }
 
     /// Handshakes that either side refused for this cause, since the process started.
@@ -158,6 +178,7 @@ struct PeerChannels {
     stats: Arc<PeerStats>,
     channels: [OnceLock<Arc<Channel>>; TrafficClass::ALL.len()],
     tasks: Mutex<JoinSet<()>>,
+    further: [Mutex<JoinSet<()>>; TrafficClass::ALL.len()],
 }
 
 impl Peers {
@@ -167,6 +188,41 @@ impl Peers {
             Arc::new(Self { network: Arc::clone(network), runtime: Handle::current(), peers: ArcSwap::default() });
         rondo_host::spawn(Self::drop_forgotten(Arc::downgrade(&this), network.forgotten.subscribe()));
         this
+    }
+
+    /// Like [`new`](Self::new), and keeps connections to far peers ready. A request could otherwise wait for several
+    /// handshakes in a row, of up to four round trips each.
+    pub fn for_clients(network: &Arc<Network>) -> Arc<Self> {
+        let this = Self::new(network);
+        let weak = Arc::downgrade(&this);
+        rondo_host::spawn(async move {
+            while weak.upgrade().map(|this| this.connect_to_far_peers()).is_some() {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        });
+        this
+    }
+
+    fn connect_to_far_peers(&self) {
+        for (&node, _) in self.network.health.all().iter().filter(|(_, stats)| !stats.distance().is_zero()) {
+            if self.is_silent(node) || self.network.addresses.get(node).is_none() {
+                continue;
+            }
+            let peer = self.channels_to(node);
+            for class in [TrafficClass::Read, TrafficClass::Write, TrafficClass::Forward] {
+                let channel = peer.channels[class as usize].get_or_init(|| self.open(&peer, class, node));
+                self.add_connection(&peer, channel, 1);
+            }
+        }
+    }
+
+    /// Opens a further connection, unless the channel has `max` of them.
+    fn add_connection(&self, peer: &PeerChannels, channel: &Arc<Channel>, max: usize) {
+        let mut tasks = peer.further[channel.class as usize].lock();
+        while tasks.try_join_next().is_some() {}
+        if tasks.len() < max {
+            tasks.spawn_on(rondo_host::task(further_connections::run(Arc::clone(channel))), &self.runtime);
+        }
     }
 
     async fn drop_forgotten(this: Weak<Self>, mut forgotten: watch::Receiver<()>) {
@@ -201,6 +257,8 @@ impl Peers {
             // The reply runs in a task of its own, not inside this call (P1).
             let channel = Arc::clone(channel);
             self.runtime.spawn(rondo_host::task(async move { channel.queue.fail([reply], ReplicaError::NotSent) }));
+        } else if channel.is_crowded() {
+            self.add_connection(&classes, channel, PER_QUEUE_MAX);
         }
     }
 
@@ -213,7 +271,12 @@ impl Peers {
                 let mut new = BTreeMap::clone(old);
                 new.entry(node).or_insert_with(|| {
                     let stats = self.network.health.entry(node);
-                    Arc::new(PeerChannels { stats, channels: Default::default(), tasks: Mutex::default() })
+                    Arc::new(PeerChannels {
+                        stats,
+                        channels: Default::default(),
+                        tasks: Mutex::default(),
+                        further: Default::default(),
+                    })
                 });
                 new
             });
@@ -225,7 +288,7 @@ impl Peers {
         let options = *network.options.class(class);
         let stats = Arc::clone(&peer.stats);
         let queue = ClassQueue::new(class, options, Arc::clone(&stats));
-        let channel = Arc::new(Channel { network, node, class, stats, queue });
+        let channel = Arc::new(Channel { network, node, class, stats, queue, flights: Flights::default() });
         let mut tasks = peer.tasks.lock();
         for _ in 0..options.connections.max(1) {
             tasks.spawn_on(rondo_host::task(connection_worker::run(Arc::clone(&channel))), &self.runtime);

@@ -12,12 +12,13 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rondo_host::simulated::{self, Link};
 use rondo_ring::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::client::Network;
 use super::error::PeerError;
@@ -53,16 +54,17 @@ struct Http {
 
 impl Connection {
     /// Connects to the socket address that the node has announced, or else to the addresses of its host name, and does
-    /// the handshake. Takes at most `connect_timeout`.
+    /// the handshake. Each step takes at most `step_limit`, so the distance need not be known.
     pub(super) async fn open(
         network: &Network,
         address: &str,
         purpose: Purpose,
         expects: Option<NodeId>,
+        step_limit: Duration,
     ) -> Result<Self, PeerError> {
-        let limit = network.options().connect_timeout;
-        let attempt = Attempt { network, address, purpose, expects, deadline: Instant::now() + limit };
-        let opened = timeout(limit, async {
+        let step_began = Mutex::new(Instant::now());
+        let attempt = Attempt { network, address, purpose, expects, step_limit, step_began };
+        let opened = attempt.while_it_advances(async {
             if let Some(host) = simulated::host() {
                 let link = host.connect(address).await.map_err(|error| attempt.failed(error))?;
                 return attempt.shake_hands(Transport::Simulated(link), None).await;
@@ -71,7 +73,7 @@ impl Connection {
             let Some(socket) = network.resolver().socket(address) else { return named.await };
             first(attempt.connect(&[socket]), named).await
         });
-        let opened = opened.await.unwrap_or(Err(PeerError::HandshakeTimedOut));
+        let opened = opened.await;
         match &opened {
             Ok(connection) => network.note_success(address, connection.node, expects),
             Err(error) => {
@@ -139,15 +141,40 @@ struct Attempt<'a> {
     address: &'a str,
     purpose: Purpose,
     expects: Option<NodeId>,
-    deadline: Instant,
+    step_limit: Duration,
+    step_began: Mutex<Instant>,
 }
 
 impl Attempt<'_> {
+    async fn while_it_advances(
+        &self,
+        opening: impl Future<Output = Result<Connection, PeerError>>,
+    ) -> Result<Connection, PeerError> {
+        let mut opening = pin!(opening);
+        while Instant::now() < self.deadline() {
+            if let Ok(opened) = timeout_at(self.deadline(), &mut opening).await {
+                return opened;
+            }
+        }
+        Err(PeerError::HandshakeTimedOut)
+    }
+
+    fn begin_step(&self) -> Instant {
+        let now = Instant::now();
+        *self.step_began.lock() = now;
+        now
+    }
+
+    fn deadline(&self) -> Instant {
+        *self.step_began.lock() + self.step_limit
+    }
+
     /// Connects to the first of these socket addresses that accepts, begins TLS if this node speaks it, and does the
     /// handshake.
     async fn connect(&self, found: &[SocketAddr]) -> Result<Connection, PeerError> {
         let stream = self.reach(found).await?;
         let Some(tls) = self.network.identity().tls() else { return self.greet(stream, None).await };
+        self.begin_step();
         let error = match tls.connect(stream).await {
             Ok((stream, exporter)) => return self.greet(stream, Some(exporter)).await,
             Err(error) => error,
@@ -165,7 +192,7 @@ impl Attempt<'_> {
     async fn reach(&self, found: &[SocketAddr]) -> Result<TcpStream, PeerError> {
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         for (index, candidate) in found.iter().enumerate() {
-            let share = (self.deadline - Instant::now()) / (found.len() - index) as u32;
+            let share = (self.deadline() - Instant::now()) / (found.len() - index) as u32;
             match timeout_at(Instant::now() + share, TcpStream::connect(candidate)).await {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true).map_err(|error| self.failed(error))?;
@@ -213,7 +240,7 @@ impl Attempt<'_> {
     async fn prove(&self, to: &mut Connection, exporter: Option<Exporter>) -> Result<(NodeId, u8), PeerError> {
         let identity = self.network.identity();
         let hello = Hello::new(identity, self.purpose, self.expects, self.network.nonce());
-        let sent = hello.encode();
+        let (sent, hello_sent) = (hello.encode(), self.begin_step());
         let received = match to.post(ROUTE_HELLO, sent.clone(), MESSAGE_BYTES_MAX).await {
             // In TLS 1.3, the other node refuses a certificate when this one may have sent its first request already.
             Err(PeerError::Lost(error)) => {
@@ -227,10 +254,13 @@ impl Attempt<'_> {
 
         let secrets = identity.secrets();
         let transcript = Transcript { hello: &sent, challenge: &received, exporter };
+        let proof_sent = self.begin_step();
         let theirs = to.post(ROUTE_PROOF, transcript.proofs(&secrets, End::Connecting), MESSAGE_BYTES_MAX).await?;
         if transcript.proved(&secrets, End::Accepting, &theirs).is_none() {
             return Err(Refused { cause: Cause::Secret, node: Some(challenge.node) }.into());
         }
+        let round_trip = proof_sent.elapsed().min(proof_sent - hello_sent);
+        self.network.health().entry(challenge.node).round_trips.note(round_trip);
         Ok((challenge.node, challenge.wire))
     }
 }

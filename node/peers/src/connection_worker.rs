@@ -13,15 +13,16 @@ use super::batch::{self, EncodedBatch, Op, SenderState};
 use super::client::Network;
 use super::connection::Connection;
 use super::error::PeerError;
+use super::flights::{Flight, Flights};
 use super::handshake::Purpose;
-use super::options::{BATCH_OPS_MAX, OP_BYTES_MAX};
+use super::options::{BATCH_OPS_MAX, OP_BYTES_MAX, SLOW_START_TRIPS};
 use super::stats::{InFlightBatch, PeerStats};
 use super::traffic_class::{ClassQueue, TrafficClass};
 use super::{ROUTE_OPS, backoff};
 
 /// How often deadlines are checked while a batch is in flight or a connection is being made.
-const TICK: Duration = Duration::from_millis(10);
-/// How many times `reconnect_patience` an attempt may take if the peer seems alive: three round trips to a distant one.
+pub(super) const TICK: Duration = Duration::from_millis(10);
+/// How many times `reconnect_patience` an attempt may take if the peer seems alive.
 const SLOW_CONNECT_FACTOR: u32 = 3;
 /// Maximum size of an answer in bytes.
 const ANSWER_BYTES_MAX: usize = OP_BYTES_MAX + (8 << 20) + BATCH_OPS_MAX * 64;
@@ -33,10 +34,11 @@ pub(super) struct Channel {
     pub(super) class: TrafficClass,
     pub(super) stats: Arc<PeerStats>,
     pub(super) queue: ClassQueue,
+    pub(super) flights: Flights,
 }
 
 /// A connection that is counted in the queue as long as it exists.
-struct WorkerConnection<'a> {
+pub(super) struct WorkerConnection<'a> {
     connection: Connection,
     /// When the last answer was read; at first, that of the handshake.
     last_answer: Instant,
@@ -46,9 +48,13 @@ struct WorkerConnection<'a> {
 }
 
 impl<'a> WorkerConnection<'a> {
-    fn new(connection: Connection, queue: &'a ClassQueue) -> Self {
+    pub(super) fn new(connection: Connection, queue: &'a ClassQueue) -> Self {
         queue.on_connected();
         Self { connection, last_answer: Instant::now(), used: false, queue }
+    }
+
+    pub(super) fn is_fresh(&self, idle_max: Duration) -> bool {
+        !self.connection.is_closed() && self.last_answer.elapsed() < idle_max
     }
 }
 
@@ -59,7 +65,7 @@ impl Drop for WorkerConnection<'_> {
 }
 
 /// Why a connection is closed.
-enum CloseReason {
+pub(super) enum CloseReason {
     /// The peer had closed it while it was idle.
     Stale,
     /// The connection broke or hangs.
@@ -103,6 +109,12 @@ impl Channel {
     async fn connect(&self) -> Result<Connection, PeerError> {
         let mut opening = pin!(self.open());
         let options = self.network.options();
+        let distance = self.stats.distance();
+        if !distance.is_zero() && self.queue.has_connection() {
+            // An open connection may be idle.
+            self.queue.wake_another();
+        }
+        let patience = options.reconnect_patience + 2 * distance;
         let failed_before = self.queue.is_broken();
         let waiting = InFlightBatch::new(&self.stats, self.class);
         let (mut began, began_at) = (Instant::now(), self.stats.now());
@@ -115,21 +127,22 @@ impl Channel {
             }
             waiting.refresh();
             self.queue.expire(Instant::now());
-            if !failed_before || began.elapsed() < options.reconnect_patience || self.queue.has_connection() {
+            if !failed_before || began.elapsed() < patience || self.queue.has_connection() {
                 continue;
             }
             if is_second || !self.stats.was_alive_since(began_at) {
                 self.queue.refuse_until(began + options.connect_timeout + TICK);
-            } else if began.elapsed() >= options.reconnect_patience * SLOW_CONNECT_FACTOR {
+            } else if began.elapsed() >= patience * SLOW_CONNECT_FACTOR {
                 opening.set(self.open());
                 (began, is_second) = (Instant::now(), true);
             }
         }
     }
 
-    async fn open(&self) -> Result<Connection, PeerError> {
+    pub(super) async fn open(&self) -> Result<Connection, PeerError> {
         let address = self.network.addresses().get(self.node).ok_or(PeerError::NoAddress(self.node))?;
-        Connection::open(&self.network, &address, Purpose::Operations, Some(self.node)).await
+        let step_limit = self.network.options().connect_timeout;
+        Connection::open(&self.network, &address, Purpose::Operations, Some(self.node), step_limit).await
     }
 
     async fn back_off(&self, error: &PeerError) {
@@ -148,18 +161,21 @@ impl Channel {
     }
 
     /// Sends the oldest batch.
-    async fn serve_one(&self, connection: &mut WorkerConnection<'_>) -> Result<(), CloseReason> {
+    pub(super) async fn serve_one(&self, connection: &mut WorkerConnection<'_>) -> Result<(), CloseReason> {
+        self.wait_for_departure().await;
         let Some(batch) = self.queue.take() else { return Ok(()) };
         let sender =
             SenderState { epoch: self.network.identity().epoch(), report: self.network.disk_report_for(self.node) };
-        let wire = connection.connection.wire;
-        let (mut sealed, late) = batch.seal(wire, sender, connection.last_answer, Instant::now());
+        let (wire, now) = (connection.connection.wire, Instant::now());
+        let flight = self.flights.begin(batch.frames_bytes(), now);
+        let (mut sealed, late) = batch.seal(wire, sender, connection.last_answer, now);
         self.queue.fail(late, ReplicaError::NotSent);
         if sealed.ops.is_empty() {
             return Ok(());
         }
-        match self.exchange(&mut connection.connection, &sealed.bytes, &mut sealed.ops).await {
-            Err(PeerError::NotSent) if connection.used => {
+        match self.exchange(&mut connection.connection, &sealed.bytes, &mut sealed.ops, &flight).await {
+            // Behind a later batch, its replies would come out of order (P7).
+            Err(PeerError::NotSent) if connection.used && (flight.is_last() || !self.keeps_order()) => {
                 self.queue.restore(sealed.unseal());
                 Err(CloseReason::Stale)
             }
@@ -170,11 +186,28 @@ impl Channel {
         }
     }
 
-    /// Waits for the answer. Operations whose deadline passes before are answered `TimedOut`.
-    async fn exchange(&self, connection: &mut Connection, body: &Bytes, ops: &mut [Op]) -> Result<Bytes, PeerError> {
+    /// A write sends a second round while the first one is in flight, and tells the replies apart by their order (P7).
+    fn keeps_order(&self) -> bool {
+        self.queue.options().connections == 1
+    }
+
+    /// Waits for the answer, and for its turn. Operations whose deadline passes before are answered `TimedOut`.
+    async fn exchange(
+        &self,
+        connection: &mut Connection,
+        body: &Bytes,
+        ops: &mut [Op],
+        flight: &Flight<'_>,
+    ) -> Result<Bytes, PeerError> {
         let waiting = InFlightBatch::new(&self.stats, self.class);
-        let give_up = Instant::now() + self.queue.options().batch_timeout;
-        let mut answer = pin!(connection.post(ROUTE_OPS, body.clone(), ANSWER_BYTES_MAX));
+        let give_up = Instant::now() + self.queue.options().batch_timeout + self.stats.distance() * SLOW_START_TRIPS;
+        let mut answer = pin!(async {
+            let answer = connection.post(ROUTE_OPS, body.clone(), ANSWER_BYTES_MAX).await?;
+            if self.keeps_order() {
+                flight.turn().await;
+            }
+            Ok(answer)
+        });
         loop {
             let first = ops.iter().filter(|op| op.reply.is_some()).map(|op| op.deadline).min().unwrap_or(give_up);
             tokio::select! {

@@ -7,17 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::NodeId;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::ROUTE_CONTROL;
 use super::client::Network;
 use super::connection::Connection;
 use super::error::PeerError;
 use super::handshake::Purpose;
-use super::options::CONTROL_BYTES_MAX;
+use super::options::{CONTROL_BYTES_MAX, SLOW_START_TRIPS};
 
 /// Maximum number of idle connections per address: as many as a node uses when it copies partitions.
 const IDLE_PER_ADDRESS_MAX: usize = 8;
+/// The same for a far peer, from which a node copies more partitions at a time.
+const IDLE_PER_FAR_ADDRESS_MAX: usize = 40;
 /// Maximum number of addresses with idle connections. Further connections are not kept.
 const ADDRESSES_MAX: usize = 1_024;
 
@@ -35,6 +37,8 @@ impl Control {
 
     /// Sends a message to an address ("host:port"), even if one of the nodes is not in a cluster yet. Returns which
     /// node answered, which may be this one. At most `CONTROL_BYTES_MAX` each way.
+    ///
+    /// `limit` applies to each step of a new connection, and then to the message. For that, it grows with the distance.
     pub async fn call_address(
         &self,
         address: &str,
@@ -72,20 +76,19 @@ impl Control {
         if body.len() > CONTROL_BYTES_MAX {
             return Err(PeerError::TooLarge(CONTROL_BYTES_MAX));
         }
-        let deadline = Instant::now() + limit;
         while let Some(connection) = self.take(address) {
             if expects.is_some_and(|node| node != connection.node) {
                 // The connection leads to another node than expected. Connect again, to see which node is there now.
                 continue;
             }
-            match self.post(address, connection, expects, body.clone(), deadline).await {
+            match self.post(address, connection, expects, body.clone(), limit).await {
                 Err(PeerError::NotSent) => {}
                 answer => return answer,
             }
         }
-        let opening = Connection::open(&self.network, address, Purpose::Control, expects);
-        let connection = timeout_at(deadline, opening).await.unwrap_or(Err(PeerError::HandshakeTimedOut))?;
-        self.post(address, connection, expects, body, deadline).await
+        let step_limit = limit.min(self.network.options().connect_timeout);
+        let connection = Connection::open(&self.network, address, Purpose::Control, expects, step_limit).await?;
+        self.post(address, connection, expects, body, limit).await
     }
 
     async fn post(
@@ -94,10 +97,11 @@ impl Control {
         mut connection: Connection,
         expects: Option<NodeId>,
         body: Bytes,
-        deadline: Instant,
+        limit: Duration,
     ) -> Result<(NodeId, Bytes), PeerError> {
+        let limit = limit + self.network.distance(connection.node) * SLOW_START_TRIPS;
         let posting = connection.post(ROUTE_CONTROL, body, CONTROL_BYTES_MAX);
-        let answer = timeout_at(deadline, posting).await.unwrap_or(Err(PeerError::TimedOut))?;
+        let answer = timeout(limit, posting).await.unwrap_or(Err(PeerError::TimedOut))?;
         let node = connection.node;
         self.network.note_success(address, node, expects);
         self.keep(address, connection);
@@ -124,7 +128,8 @@ impl Control {
             }
         }
         let links = idle.entry(address.into()).or_default();
-        if links.len() < IDLE_PER_ADDRESS_MAX {
+        let is_near = self.network.distance(connection.node).is_zero();
+        if links.len() < if is_near { IDLE_PER_ADDRESS_MAX } else { IDLE_PER_FAR_ADDRESS_MAX } {
             links.push(connection);
         }
     }

@@ -3,7 +3,7 @@
 //! Each worker thread has its own [`Peers`], with a queue and a few connections for each peer and traffic class
 //! ([`TrafficClass`]). A connection has one request in flight. If it is idle, it sends an operation at once. Operations
 //! that arrive while a request is in flight go together in the next one. Under load, a hundred of them cost one request
-//! (group commit for the network).
+//! (group commit for the network). A far peer gets further connections, so that several requests are in flight.
 //!
 //! - **P1** Each operation is answered exactly once, by its deadline. A reply is never called from within `send`.
 //! - **P2** `NotSent` is returned only if the peer cannot have begun the operation.
@@ -13,6 +13,8 @@
 //! - **P5** Every queue is bounded. Operations to a peer that is known not to answer fail without waiting.
 //! - **P6** A node that has an authority speaks TLS, and only with nodes whose certificate the authority has signed. The
 //!   proofs of the secret are bound to the TLS connection.
+//! - **P7** In a class with one connection, replies come in the order in which one worker has sent their operations, also if a
+//!   far peer has further connections. Only errors can come earlier.
 
 mod address;
 mod backoff;
@@ -24,6 +26,8 @@ mod connection;
 mod connection_worker;
 mod control;
 mod error;
+mod flights;
+mod further_connections;
 #[doc(hidden)]
 pub mod fuzzing;
 mod handshake;
@@ -34,6 +38,7 @@ mod options;
 mod refusal;
 mod reply;
 mod resolver;
+mod round_trips;
 mod serve;
 mod session;
 mod simulated;
@@ -51,6 +56,7 @@ pub use latency_window::{Latencies, LatencyWindow, quantile_place};
 pub use options::{ClassOptions, PeerOptions, ServerOptions};
 pub use refusal::{Cause, Refused};
 pub use resolver::Resolver;
+pub use round_trips::RoundTrips;
 pub use serve::{Arrival, PeerHandler, PeerServer};
 pub use simulated::SimulatedSession;
 pub use stats::{ClassCounters, Evidence, Health, PeerStats};

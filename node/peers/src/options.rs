@@ -13,10 +13,13 @@ pub(super) const CONTROL_BYTES_MAX: usize = OP_BYTES_MAX + (3 << 20);
 /// Maximum number of operations in a batch that a server accepts.
 pub(super) const BATCH_OPS_MAX: usize = 4_096;
 
+/// The round trips by which the time limit of a request to a far peer grows. TCP needs that many for 4 MiB after a pause.
+pub(super) const SLOW_START_TRIPS: u32 = 10;
+
 /// Options of one traffic class, from one worker to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassOptions {
-    /// Connections, at least 1. Each has one batch in flight.
+    /// Connections, at least 1. Each has one batch in flight. A far peer gets further ones.
     pub connections: usize,
     /// Maximum number of operations in a batch: 1 to 4,096.
     pub batch_ops_max: usize,
@@ -59,7 +62,7 @@ pub struct PeerOptions {
     pub list: ClassOptions,
     /// Delivery of hints. Batches are small, so that a busy peer's answer comes soon.
     pub hint: ClassOptions,
-    /// Time limit for name lookup, connection and handshake together.
+    /// Time limit for each step of a new connection: name lookup with TCP, TLS, hello and proof.
     pub connect_timeout: Duration,
     /// How long operations wait for a connection after a failed attempt. Then they fail with `NotSent`.
     pub reconnect_patience: Duration,

@@ -13,6 +13,10 @@ use super::TrafficClass;
 use super::latency::Latency;
 use super::latency_window::{Latencies, LatencyWindow};
 use super::options::PeerOptions;
+use super::round_trips::RoundTrips;
+
+/// The round trips that a batch to a far peer may take beyond `suspect_after`. A new connection with TLS takes four.
+const OVERDUE_TRIPS: u32 = 4;
 
 /// Current evidence on whether a peer is alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,6 +87,8 @@ pub struct PeerStats {
     /// When the peer last connected to this node. A connection to it is worth an attempt then, but may still fail.
     last_greeting: AtomicU64,
     classes: [ClassStats; TrafficClass::ALL.len()],
+    /// How far away the peer is.
+    pub round_trips: RoundTrips,
     /// The bytes that all workers have queued, for each traffic class.
     pub(super) queued_bytes: [AtomicU64; TrafficClass::ALL.len()],
 }
@@ -95,6 +101,7 @@ impl PeerStats {
             last_failure: AtomicU64::new(0),
             last_greeting: AtomicU64::new(0),
             classes: std::array::from_fn(|_| ClassStats::default()),
+            round_trips: RoundTrips::default(),
             queued_bytes: Default::default(),
         }
     }
@@ -115,8 +122,13 @@ impl PeerStats {
         }
     }
 
-    /// The current evidence on whether the peer is alive.
-    pub(crate) fn evidence(&self, options: &PeerOptions) -> Evidence {
+    pub(super) fn distance(&self) -> Duration {
+        self.round_trips.distance()
+    }
+
+    /// The current evidence on whether the peer is alive. `farthest` returns the greatest distance of all peers: a near one may
+    /// need far owners for a forwarded write.
+    pub(crate) fn evidence(&self, options: &PeerOptions, farthest: impl Fn() -> Duration) -> Evidence {
         let now = self.now();
         let mut evidence = Evidence {
             last_success: time(self.last_success.load(Relaxed)),
@@ -127,7 +139,9 @@ impl PeerStats {
             let Some(since) = time(self.classes[class as usize].waiting_since.load(Relaxed)) else { continue };
             let age = now.saturating_sub(since);
             evidence.oldest_unanswered = evidence.oldest_unanswered.max(Some(age));
-            evidence.overdue |= age > options.class(class).suspect_after;
+            let distance = || if class == TrafficClass::Forward { farthest() } else { self.distance() };
+            let excess = age.checked_sub(options.class(class).suspect_after);
+            evidence.overdue |= excess.is_some_and(|excess| excess > distance() * OVERDUE_TRIPS);
         }
         evidence
     }
@@ -267,6 +281,10 @@ impl Health {
         self.peers.load().get(&node)?.read_p95()
     }
 
+    pub(super) fn farthest(&self) -> Duration {
+        self.peers.load().values().map(|peer| peer.distance()).max().unwrap_or_default()
+    }
+
     /// All peers, in order of node ids.
     pub fn all(&self) -> Arc<BTreeMap<NodeId, Arc<PeerStats>>> {
         self.peers.load_full()
@@ -304,7 +322,7 @@ mod tests {
         let health = Health::new(Instant::now());
         let peer = health.entry(NodeId(1));
         let options = PeerOptions::default();
-        assert_eq!(peer.evidence(&options).oldest_unanswered, None);
+        assert_eq!(peer.evidence(&options, Duration::default).oldest_unanswered, None);
         let first = InFlightBatch::new(&peer, TrafficClass::Read);
         let second = InFlightBatch { peer: Arc::clone(&peer), class: TrafficClass::Read, since: first.since + 1_000 };
         second.refresh();
@@ -316,7 +334,23 @@ mod tests {
         second.refresh();
         assert_eq!(held(), since);
         drop(second);
-        assert_eq!(peer.evidence(&options).oldest_unanswered, None);
+        assert_eq!(peer.evidence(&options, Duration::default).oldest_unanswered, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_that_needs_a_far_node_is_overdue_later() {
+        let ms = Duration::from_millis;
+        for (class, distance, limit) in
+            [(TrafficClass::Write, 0, 300), (TrafficClass::Write, 300, 1_500), (TrafficClass::Forward, 0, 2_200)]
+        {
+            let peer = Arc::new(PeerStats::new(tokio::time::Instant::now().into_std()));
+            peer.round_trips.note(ms(distance));
+            let _batch = InFlightBatch::new(&peer, class);
+            for (time, is_overdue) in [(limit, false), (1, true)] {
+                tokio::time::advance(ms(time)).await;
+                assert_eq!(peer.evidence(&PeerOptions::default(), || ms(300)).overdue, is_overdue, "{class}");
+            }
+        }
     }
 
     #[test]
@@ -324,12 +358,12 @@ mod tests {
         let options = PeerOptions::default();
         let origin = Instant::now().checked_sub(Duration::from_secs(9)).unwrap();
         let peer = PeerStats::new(origin);
-        assert!(!peer.evidence(&options).suspect());
+        assert!(!peer.evidence(&options, Duration::default).suspect());
         peer.connect_failed(TrafficClass::Write);
-        assert!(peer.evidence(&options).suspect());
+        assert!(peer.evidence(&options, Duration::default).suspect());
         peer.answered(TrafficClass::Read, 1, 10, Duration::from_millis(1));
-        assert!(!peer.evidence(&options).suspect());
+        assert!(!peer.evidence(&options, Duration::default).suspect());
         peer.classes[TrafficClass::Write as usize].waiting_since.store(stamp(Duration::from_secs(8)), Relaxed);
-        assert!(peer.evidence(&options).overdue);
+        assert!(peer.evidence(&options, Duration::default).overdue);
     }
 }

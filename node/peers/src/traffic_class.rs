@@ -185,6 +185,11 @@ impl ClassQueue {
         self.arrivals.notify_one();
     }
 
+    /// The size of the oldest batch.
+    pub(super) fn next_bytes(&self) -> Option<usize> {
+        self.state.lock().batches.front().map(Batch::frames_bytes)
+    }
+
     /// Removes and returns the oldest batch.
     pub(super) fn take(&self) -> Option<Batch> {
         let mut state = self.state.lock();
@@ -236,7 +241,11 @@ impl ClassQueue {
 
     /// Whether any worker has a connection.
     pub(super) fn has_connection(&self) -> bool {
-        self.state.lock().connections > 0
+        self.connections() > 0
+    }
+
+    pub(super) fn connections(&self) -> usize {
+        self.state.lock().connections
     }
 
     /// Whether the last connection or attempt failed.

@@ -14,6 +14,7 @@ use rondo_antientropy::transfer::Progress;
 use rondo_gossip::{Message, MessageError, NodeInfo};
 use rondo_host::spawn_blocking;
 use rondo_peers::{Cause, Control, PeerError};
+use rondo_ring::view::Distances;
 use rondo_ring::{NodeId, Token, Topology};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::runtime::Handle;
@@ -24,7 +25,6 @@ use crate::background::handoff;
 use crate::membership::{Network, OnReply};
 use crate::observe::events::Event;
 use crate::observe::events::inherit::PAGE_EVENTS;
-use crate::observe::overview::RoundTrips;
 use crate::observe::usage::NodeUsage;
 use crate::request::replica::Handler;
 use crate::request::watch::{ChangePage, WatchQuestion};
@@ -51,7 +51,7 @@ const OVERVIEW: u8 = 13;
 const EVENTS: u8 = 14;
 /// Maximum size of an answer about a node's disk. One object may exceed it.
 const ROWS_BYTES_MAX: usize = 512 << 10;
-/// Time limit for a control message, except those below.
+/// Time limit for a control message, except those below. All limits grow with the distance.
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 /// Time limit for an answer about buckets, which the receiver may have to count, and for events.
 const USAGE_LIMIT: Duration = Duration::from_secs(5);
@@ -142,8 +142,6 @@ pub(crate) struct PeerControl {
     pub(crate) port: u16,
     /// Whether other nodes accept this node.
     pub(crate) acceptance: Arc<Mutex<Acceptance>>,
-    /// The times in which the members have answered membership messages.
-    pub(crate) round_trips: Arc<RoundTrips>,
 }
 
 /// Whether other nodes accept this one in their cluster, according to their answers so far.
@@ -193,6 +191,11 @@ impl PeerControl {
             asked.spawn_on(rondo_host::task(ask(self.clone(), node)), &self.runtime);
         }
         asked
+    }
+
+    /// The median of the last round trips to a node, in µs.
+    pub(crate) fn round_trip_us(&self, node: NodeId) -> Option<u32> {
+        self.network.health().get(node)?.round_trips.median()?.as_micros().try_into().ok()
     }
 
     /// Returns what a node remembers of this node's disk, from a token on. `None` if it did not answer.
@@ -247,7 +250,6 @@ impl PeerControl {
 impl Network for PeerControl {
     fn call(&self, address: String, expected: Option<NodeId>, message: Message, reply: OnReply) {
         let (control, network, acceptance) = (self.control.clone(), self.network.clone(), self.acceptance.clone());
-        let round_trips = self.round_trips.clone();
         rondo_host::spawn(async move {
             let body = encode_with_report(&network, expected, &message);
             let (this, addresses) = (network.identity().node(), network.addresses());
@@ -260,8 +262,9 @@ impl Network for PeerControl {
             acceptance.lock().note(this, &address, &answered);
             let answered = answered.inspect_err(|error| tracing::debug!(address, %error, "no answer"));
             let Ok((from, answer)) = answered else { return };
-            if known.is_some() {
-                round_trips.note(from, sent.elapsed());
+            // Other messages may wait for a disk.
+            if let (Message::Exchange(_), Some(peer)) = (&message, known.and_then(|node| network.health().get(node))) {
+                peer.round_trips.note(sent.elapsed());
             }
             let message = decode_answer(&network, from, &answer);
             if let Some(message) = message
@@ -274,6 +277,12 @@ impl Network for PeerControl {
 
     fn is_suspect(&self, node: NodeId) -> bool {
         self.network.evidence(node).suspect()
+    }
+
+    fn distances(&self) -> Distances {
+        let (peers, this) = (self.network.health().all(), self.network.identity().node());
+        let all = peers.iter().map(|(node, peer)| (*node, peer.round_trips.distance()));
+        all.filter(|(node, distance)| !distance.is_zero() && *node != this).collect()
     }
 
     fn addresses(&self, members: &[NodeInfo]) {

@@ -28,6 +28,7 @@ use rondo_gossip::decisions::{RecoverRefused, RequestedChange};
 use rondo_gossip::upgrade::{Status, UpgradeOptions};
 use rondo_gossip::{Bootstrap, Founding, GossipOptions, Message, NodeInfo, Registry};
 use rondo_ring::topology::Recovery;
+use rondo_ring::view::Distances;
 use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -55,6 +56,9 @@ pub(crate) trait Network: Send + Sync + 'static {
 
     /// Whether requests to this node currently fail or stay unanswered.
     fn is_suspect(&self, node: NodeId) -> bool;
+
+    /// The nodes that are far away.
+    fn distances(&self) -> Distances;
 
     /// Sets the addresses of these nodes.
     fn addresses(&self, members: &[NodeInfo]);

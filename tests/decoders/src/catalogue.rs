@@ -33,7 +33,13 @@ fn member(id: NodeId) -> Catalogue {
 
 /// Lets the first voter propose an edit. `answer` gets each of its requests.
 fn propose(prepare: impl FnOnce(&mut Catalogue), mut answer: impl FnMut(NodeId, &Request) -> Answer) {
-    let situation = Situation { topology: view().topology(), down: [].into(), silent: [].into(), is_serving: true };
+    let situation = Situation {
+        topology: view().topology(),
+        down: [].into(),
+        silent: [].into(),
+        distance: Default::default(),
+        is_serving: true,
+    };
     let mut proposer = member(view().topology().voters()[0]);
     prepare(&mut proposer);
     proposer.edit(Box::new(Sample), NOW);

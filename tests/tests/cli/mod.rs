@@ -10,6 +10,7 @@ mod command_line;
 mod completions;
 mod control_characters;
 mod demo;
+mod dev_regions;
 mod diagnosis;
 mod dump;
 mod imports;

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 mod damage;
 mod disk;
 mod disk_full;
+mod distance;
 mod handoff;
 mod kill;
 mod large_siblings;

@@ -43,6 +43,8 @@ pub(crate) struct Cluster {
     pub(crate) topology: Arc<Topology>,
     pub(crate) movers: Vec<Mover>,
     pub(crate) down: BTreeSet<usize>,
+    /// The nodes that are far from all others.
+    pub(crate) far: Vec<usize>,
     /// The number of values in pages that were lost on the way, or whose rows were not merged.
     pub(crate) wasted: u64,
     /// Whether removals wait in `removals`.
@@ -81,6 +83,7 @@ impl Cluster {
             movers: (0..nodes).map(mover).collect(),
             topology,
             down: BTreeSet::new(),
+            far: Vec::new(),
             wasted: 0,
             is_removing_later: false,
             removals: Vec::new(),
@@ -92,7 +95,8 @@ impl Cluster {
 
     fn see_topology(&mut self, at: usize) {
         let liveness = |id| if self.down.contains(&index(id)) { Liveness::Down } else { Liveness::Up };
-        self.world.nodes[at].view = View::new(id(at), self.topology.clone(), liveness);
+        let distances = self.far.iter().map(|far| (id(*far), Duration::from_millis(150))).collect();
+        self.world.nodes[at].view = View::new(id(at), self.topology.clone(), liveness).with_distances(distances);
     }
 
     pub(crate) fn installed(&self, at: usize) -> Epoch {

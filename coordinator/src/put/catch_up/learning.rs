@@ -60,8 +60,7 @@ impl Write {
         reached(if missing.is_some() { "documents read before a write" } else { "reads before a write" });
         self.request.change.attempt.is_final = missing.is_some();
         self.coordination().local = LocalState::CatchingUp;
-        let patience =
-            if self.needs_read() { self.request.deadline } else { now + self.options.forward_patience() / 2 };
+        let patience = if self.needs_read() { self.request.deadline } else { now + self.brief_patience(now) };
         let read = self.quorum_read(missing, patience.min(self.request.deadline), now).before_write();
         actions.push(Action::CatchUp(Box::new(read)));
     }
@@ -77,6 +76,12 @@ impl Write {
             self.coordination().is_incomplete = is_incomplete;
         }
         matches!(read, Ok(_) | Err(Failure::ContextNotReached)) || !self.needs_read()
+    }
+
+    /// How long the write waits for a read that it can do without. That may reach farther than the write, if time is left.
+    fn brief_patience(&self, now: Now) -> Now {
+        let of_read = self.timers.reaching(self.plan.anew(self.votes_to_read()).reach()).forward_patience() / 2;
+        of_read.min(self.begin_until().saturating_sub(now) / 8 * 7).max(self.timers.forward_patience() / 2)
     }
 
     fn needs_read(&self) -> bool {

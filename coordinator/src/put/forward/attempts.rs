@@ -1,14 +1,15 @@
 //! The attempts of a forwarded write: which node is asked next, and what their replies mean for the client.
 
-use rondo_ring::{Epoch, NodeId};
+use rondo_ring::{Epoch, NodeId, View};
 use smallvec::SmallVec;
 
 use super::Probes;
 use crate::answer::{Failure, Outcome, WriteAnswer};
+use crate::forwarder::{Forwarder, Limits};
 use crate::message::{ForwardedWrite, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
-use crate::options::CoordinatorOptions;
 use crate::put::WriteRequest;
 use crate::quorum::Quorum;
+use crate::timers::Timers;
 use crate::{Action, Actions, Now};
 
 /// The maximum number of owners that may have begun one write.
@@ -22,7 +23,8 @@ pub(super) struct ForwardContext<'a> {
     pub(super) quorum: &'a Quorum,
     /// The epoch of the owners that are asked.
     pub(super) epoch: Epoch,
-    pub(super) options: &'a CoordinatorOptions,
+    pub(super) view: &'a View,
+    pub(super) timers: &'a Timers,
     pub(super) exclusive_until: Now,
     /// Whether the owners understand the mark of a repetition.
     pub(super) marks: bool,
@@ -32,15 +34,11 @@ pub(super) struct ForwardContext<'a> {
 /// The nodes that were asked to coordinate the write, and their replies.
 #[derive(Debug)]
 pub(crate) struct Forwarding {
-    /// Nodes that were not asked yet, the nearest last.
-    candidates: SmallVec<[NodeId; 7]>,
+    /// After an owner has finally refused, its `next_ask_at` is when silent owners are given up.
+    pub(super) nodes: Forwarder,
     /// Owners that refused because the request arrived too late, or because they do not know yet that they are owners.
     /// They have not begun the write and may be asked again.
     expired: SmallVec<[NodeId; 7]>,
-    /// Nodes that were asked and have not replied.
-    pub(super) waiting: SmallVec<[NodeId; BEGUN_MAX]>,
-    /// The node that was asked last, until it replies. It may begin the write until `next_ask_at`.
-    may_begin: Option<NodeId>,
     /// The answer of the owner that carried out the write.
     written: Option<WriteAnswer>,
     /// The node whose attempt is not marked as a repetition.
@@ -53,8 +51,6 @@ pub(crate) struct Forwarding {
     final_failure: Option<Failure>,
     /// The last refusal of an owner that has not begun the write.
     last_refusal: Option<Failure>,
-    /// When the next owner is asked. After an owner has finally refused: when silent owners are given up.
-    pub(super) next_ask_at: Now,
     this: NodeId,
     /// The most nodes that may have begun the write.
     begun_max: usize,
@@ -64,65 +60,56 @@ pub(crate) struct Forwarding {
     pub(super) was_slow: bool,
     /// True if all nodes have refused, and the write begins again at `next_ask_at`.
     pub(super) is_pausing: bool,
-    /// All nodes that were asked.
-    pub(super) asked: SmallVec<[NodeId; 2]>,
 }
 
 impl Forwarding {
     /// Creates the state from the nodes that may coordinate the write, in the order in which they are asked: reachable
     /// owners, then fallbacks. Nodes behind `this` are not asked.
-    pub(super) fn new(this: NodeId, mut candidates: SmallVec<[NodeId; 7]>, begun_max: usize) -> Self {
-        candidates.reverse();
+    pub(super) fn new(this: NodeId, candidates: SmallVec<[NodeId; 7]>, begun_max: usize) -> Self {
+        let mut nodes = Forwarder::default();
+        nodes.begin(candidates);
         Self {
             this,
             begun_max,
             is_own_turn: false,
             was_slow: false,
             is_pausing: false,
-            asked: SmallVec::new(),
-            candidates,
+            nodes,
             expired: SmallVec::new(),
-            waiting: SmallVec::new(),
-            may_begin: None,
             written: None,
             unmarked: None,
             unconfirmed: None,
             lost_replies: 0,
             final_failure: None,
             last_refusal: None,
-            next_ask_at: Now::ZERO,
         }
     }
 
     /// Asks these nodes instead of the candidates, except those that were asked before.
-    pub(super) fn replace_candidates(&mut self, mut candidates: SmallVec<[NodeId; 7]>) {
+    pub(super) fn replace_candidates(&mut self, candidates: SmallVec<[NodeId; 7]>) {
         self.expired.retain(|node| candidates.contains(node));
-        candidates.retain(|node| !self.asked.contains(node));
-        candidates.reverse();
-        self.candidates = candidates;
+        self.nodes.replace_candidates(candidates);
     }
 
     /// Asks the next owner or gives up, if the time for that has come. A late wake-up means that this node was stopped
     /// or starved, and a reply may already be here, unread. So it waits a little longer before it asks another owner to
     /// repeat the write.
     pub(super) fn on_wake(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
-        let slack = context.options.forward_patience() / 4;
-        if context.now >= self.next_ask_at + slack {
-            self.next_ask_at = context.now + slack;
+        let slack = context.timers.retry_pause();
+        if context.now >= self.nodes.next_ask_at + slack {
+            self.nodes.wait_until(context.now + slack);
         }
-        if context.now >= self.next_ask_at {
-            self.may_begin = None;
-        }
+        let is_due = self.nodes.advance(context.now);
         if self.written.is_some() {
             return self.answer(context, actions);
         }
-        if context.now >= self.next_ask_at && self.candidates.is_empty() {
-            self.candidates.extend(self.expired.drain(..).rev());
+        if is_due && self.nodes.candidates.is_empty() {
+            self.nodes.candidates.extend(self.expired.drain(..).rev());
         }
-        if context.now >= self.next_ask_at && self.may_ask() {
+        if is_due && self.may_ask() {
             self.ask_next(context, actions);
-        } else if context.now >= self.next_ask_at && (self.is_refused() || self.waiting.is_empty()) {
-            self.lost_replies += self.waiting.drain(..).len();
+        } else if is_due && (self.is_refused() || self.nodes.waiting.is_empty()) {
+            self.lost_replies += self.nodes.waiting.drain(..).len();
             self.give_up(context, actions);
         } else {
             self.schedule_wake(context, actions);
@@ -136,17 +123,16 @@ impl Forwarding {
         context: &ForwardContext<'_>,
         actions: &mut Actions,
     ) {
-        let Some(index) = self.waiting.iter().position(|&node| node == from) else { return };
-        self.waiting.remove(index);
-        let has_replied = matches!(result, Ok(_) | Err(ReplicaError::NotSent));
-        self.may_begin = self.may_begin.filter(|&node| node != from || !has_replied);
+        if !self.nodes.take_reply(from, &result) {
+            return;
+        }
         let is_unmarked = self.unmarked.take_if(|node| *node == from).is_some();
         let has_rival = self.written.is_none() && self.outcome() == Outcome::Unknown;
         match result {
             // The owners would soon forget this attempt, and the other one could then surface as a write of its own (C17).
             Ok(ReplicaReply::Forwarded(Ok(answer))) if is_unmarked && has_rival => {
                 self.unconfirmed = Some(answer);
-                self.candidates.push(from);
+                self.nodes.candidates.push(from);
                 return self.ask_next(context, actions);
             }
             Ok(ReplicaReply::Forwarded(Ok(answer))) => {
@@ -181,20 +167,20 @@ impl Forwarding {
                 | ReplicaReply::Register(_),
             ) => self.lost_replies += 1,
         }
-        if self.may_ask() && self.may_begin.is_none() {
+        if self.may_ask() && !self.nodes.may_begin() {
             self.ask_next(context, actions);
         } else if self.may_ask() {
             self.schedule_wake(context, actions);
-        } else if !self.waiting.is_empty() {
+        } else if !self.nodes.waiting.is_empty() {
             if self.is_refused() {
-                self.next_ask_at = context.now + context.options.forward_patience();
+                self.nodes.wait_until(context.now + context.timers.forward_patience());
                 self.schedule_wake(context, actions);
             }
         } else if self.may_ask_again() {
             // All owners refused because the request came too late, probably after a common stall. It is over soon.
-            self.next_ask_at = context.now + context.options.retry_pause();
-            actions.push(Action::WakeAt(self.next_ask_at.min(context.request.deadline)));
-        } else if self.may_begin.is_some() {
+            self.nodes.wait_until(context.now + context.timers.retry_pause());
+            actions.push(Action::WakeAt(self.nodes.next_ask_at.min(context.request.deadline)));
+        } else if self.nodes.may_begin() {
             self.schedule_wake(context, actions);
         } else {
             self.give_up(context, actions);
@@ -203,8 +189,8 @@ impl Forwarding {
 
     /// Answers the client once no other owner can begin the write.
     fn answer(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
-        if self.may_begin.is_some() {
-            return actions.push(Action::WakeAt(self.next_ask_at.min(context.request.deadline)));
+        if self.nodes.may_begin() {
+            return actions.push(Action::WakeAt(self.nodes.next_ask_at.min(context.request.deadline)));
         }
         actions.extend(self.written.take().map(|answer| Action::AnswerWrite(Ok(answer))));
     }
@@ -223,7 +209,7 @@ impl Forwarding {
                     | Failure::TimedOut { outcome: Outcome::Unknown, .. }
             )
         );
-        if is_unknown || self.unconfirmed.is_some() || self.lost_replies > 0 || !self.waiting.is_empty() {
+        if is_unknown || self.unconfirmed.is_some() || self.lost_replies > 0 || !self.nodes.waiting.is_empty() {
             Outcome::Unknown
         } else {
             Outcome::NotApplied
@@ -269,61 +255,59 @@ impl Forwarding {
 
     fn may_ask(&self) -> bool {
         self.final_failure.is_none()
-            && !self.candidates.is_empty()
-            && self.waiting.len() + self.lost_replies < self.begun_max
+            && !self.nodes.candidates.is_empty()
+            && self.nodes.waiting.len() + self.lost_replies < self.begun_max
     }
 
     /// Returns true if there are owners to ask again after a pause, because the request reached them too late.
     fn may_ask_again(&self) -> bool {
         self.final_failure.is_none()
             && !self.expired.is_empty()
-            && self.waiting.len() + self.lost_replies < self.begun_max
+            && self.nodes.waiting.len() + self.lost_replies < self.begun_max
     }
 
     pub(super) fn ask_next(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
-        if self.candidates.last() == Some(&self.this) {
+        if self.nodes.candidates.last() == Some(&self.this) {
             // A node that found the request late is alive, so it gets a second turn before this node takes its place.
-            let was_asked_once = |node: &NodeId| self.asked.iter().filter(|&asked| asked == node).count() == 1;
-            self.candidates.extend(self.expired.drain(..).rev().filter(was_asked_once));
+            let was_asked_once = |node: &NodeId| self.nodes.asked.iter().filter(|&asked| asked == node).count() == 1;
+            self.nodes.candidates.extend(self.expired.drain(..).rev().filter(was_asked_once));
         }
-        if self.candidates.is_empty() {
+        if self.nodes.candidates.is_empty() {
             return self.give_up(context, actions);
         }
         let Some(to) = self.take_candidate(context) else {
-            self.candidates.extend(self.expired.drain(..).rev());
-            self.next_ask_at = context.now + context.options.retry_pause();
+            self.nodes.candidates.extend(self.expired.drain(..).rev());
+            self.nodes.wait_until(context.now + context.timers.retry_pause());
             return self.schedule_wake(context, actions);
         };
         if to == self.this {
             self.is_own_turn = true;
             return;
         }
-        let is_first = self.waiting.is_empty() && self.lost_replies == 0 && self.unconfirmed.is_none();
+        let is_first = self.nodes.waiting.is_empty() && self.lost_replies == 0 && self.unconfirmed.is_none();
         if is_first && context.marks && !context.request.change.attempt.is_repeated {
             self.unmarked = Some(to);
         }
-        self.may_begin = Some(to);
-        self.asked.push(to);
-        self.waiting.push(to);
-        self.next_ask_at = context.now + context.options.forward_patience();
-        actions.push(Action::Send { to, request: forwarded(context, is_first), deadline: context.request.deadline });
+        let deadline = context.request.deadline;
+        let limits = self.nodes.ask(to, context.view, context.timers, context.now, deadline);
+        actions.push(Action::Send { to, request: forwarded(context, limits, is_first), deadline });
         self.schedule_wake(context, actions);
     }
 
     /// Takes the first candidate that is not silent. A fallback passes silent ones only if the fallbacks alone can reach W.
     fn take_candidate(&mut self, context: &ForwardContext<'_>) -> Option<NodeId> {
-        let index = self.candidates.iter().rposition(|&node| !context.probes.is_silent(node))?;
+        let index = self.nodes.candidates.iter().rposition(|&node| !context.probes.is_silent(node))?;
         let fallbacks = context.fallbacks.iter().filter(|&&node| !context.probes.is_silent(node)).count();
         let can_succeed =
-            !context.fallbacks.contains(&self.candidates[index]) || fallbacks >= context.quorum.required().into();
-        (can_succeed || index + 1 == self.candidates.len()).then(|| self.candidates.remove(index))
+            !context.fallbacks.contains(&self.nodes.candidates[index]) || fallbacks >= context.quorum.required().into();
+        (can_succeed || index + 1 == self.nodes.candidates.len()).then(|| self.nodes.candidates.remove(index))
     }
 
     fn schedule_wake(&self, context: &ForwardContext<'_>, actions: &mut Actions) {
         let deadline = context.request.deadline;
-        let is_over = self.waiting.is_empty();
+        let is_over = self.nodes.waiting.is_empty();
         let has_next_step = self.may_ask() || self.may_ask_again() || self.is_refused() || is_over;
-        actions.push(Action::WakeAt(if has_next_step { self.next_ask_at.min(deadline) } else { deadline }));
+        actions.push(Action::WakeAt(if has_next_step { self.nodes.next_ask_at.min(deadline) } else { deadline }));
     }
 
     /// Answers with a failure, because no node is left to ask or to wait for. After a slow disk it pauses instead.
@@ -332,13 +316,13 @@ impl Forwarding {
             // No other attempt was carried out after all.
             return actions.push(Action::AnswerWrite(Ok(answer)));
         }
-        let again_at = context.now + context.options.retry_pause();
+        let again_at = context.now + context.timers.retry_pause();
         self.is_pausing = self.was_slow
             && self.final_failure.is_none()
             && self.outcome() == Outcome::NotApplied
             && again_at < context.exclusive_until.min(context.request.deadline);
         if self.is_pausing {
-            self.next_ask_at = again_at;
+            self.nodes.wait_until(again_at);
             return actions.push(Action::WakeAt(again_at));
         }
         let unknown = || context.quorum.unavailable(Outcome::Unknown);
@@ -355,9 +339,9 @@ impl Forwarding {
     }
 }
 
-fn forwarded(context: &ForwardContext<'_>, is_first: bool) -> ReplicaRequest {
-    let WriteRequest { key, change, n, w, quorum, deadline, .. } = context.request;
-    let remaining_ms = u32::try_from(deadline.saturating_sub(context.now).as_millis()).unwrap_or(u32::MAX);
+fn forwarded(context: &ForwardContext<'_>, limits: Limits, is_first: bool) -> ReplicaRequest {
+    let WriteRequest { key, change, n, w, quorum, .. } = context.request;
+    let Limits { remaining_ms, start_within_ms } = limits;
     let mut change = change.clone();
     change.attempt.is_repeated |= !is_first && context.marks;
     ReplicaRequest::Forward(Box::new(ForwardedWrite {
@@ -367,7 +351,7 @@ fn forwarded(context: &ForwardContext<'_>, is_first: bool) -> ReplicaRequest {
         w: *w,
         quorum: *quorum,
         remaining_ms,
-        start_within_ms: remaining_ms.min(context.options.forward_patience_ms),
+        start_within_ms,
         is_first,
     }))
 }

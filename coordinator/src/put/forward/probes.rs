@@ -39,7 +39,7 @@ impl Write {
         if self.answered || self.probes.are_sent || self.fallbacks.available().is_empty() || self.is_conditional() {
             return;
         }
-        let due = self.began + self.options.forward_patience() / 2;
+        let due = self.began + self.timers.forward_patience() / 2;
         if now < due {
             if let Some(Action::WakeAt(at)) = actions.last_mut() {
                 *at = due.min(*at);
@@ -49,7 +49,7 @@ impl Write {
         self.probes.are_sent = true;
         let owners = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
         let fallbacks = self.fallbacks.available().iter().rev().take(FOR_SILENCE_MAX).map(|&node| (node, Want::Hinted));
-        let is_unasked = |(node, _): &(NodeId, Want)| *node != self.plan.this && !forwarding.asked.contains(node);
+        let is_unasked = |(node, _): &(NodeId, Want)| *node != self.plan.this && !forwarding.nodes.asked.contains(node);
         for (to, want) in owners.chain(fallbacks).filter(is_unasked) {
             self.probes.silent.push(to);
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };

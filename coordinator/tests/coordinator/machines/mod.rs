@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod distance;
 mod forwards;
 mod latency;
 mod moves;

@@ -14,7 +14,7 @@ fn outvoted() -> ReplicaReply {
     ReplicaReply::Register(RegisterReply::Outvoted(Round(2)))
 }
 
-fn leased_read() -> RegisterRequest {
+pub(super) fn leased_read() -> RegisterRequest {
     RegisterRequest {
         key: key(),
         n: n(),

@@ -19,6 +19,8 @@ const HOPELESS_MAX: Duration = Duration::from_millis(500);
 const SPREADING_MAX: Duration = Duration::from_secs(4);
 /// For the others it waits this long, and twice the time of the decision. The disk of one may hang.
 const STRAGGLERS_MAX: Duration = Duration::from_millis(400);
+/// And this many round trips, in which a far member is told over a new connection.
+const STRAGGLERS_TRIPS: u32 = 6;
 
 /// The result of an edit: the members that have it in force.
 pub type Edited = Result<BTreeSet<NodeId>, EditError>;
@@ -126,7 +128,8 @@ impl Spreading {
         let has_reached_all = members.difference(&self.confirmed).all(|member| situation.silent.contains(member));
         let has_reached_most = 2 * self.confirmed.len() >= members.len() && self.confirmed.contains(&this);
         let (took, waited) = (self.since - self.edits[0].1, now - self.since);
-        has_reached_most && (has_reached_all || waited >= STRAGGLERS_MAX + 2 * took) || waited >= SPREADING_MAX
+        let patience = STRAGGLERS_MAX + 2 * took + STRAGGLERS_TRIPS * situation.distance;
+        has_reached_most && (has_reached_all || waited >= patience) || waited >= SPREADING_MAX
     }
 }
 

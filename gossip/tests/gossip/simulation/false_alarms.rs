@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rondo_ring::Liveness;
 
-use crate::simulation::world::{World, ms, secs};
+use crate::simulation::world::{World, id, ms, secs};
 use crate::simulation::{first_seed, seeds, setting};
 
 /// Simulates `RONDO_GOSSIP_HOURS` hours of virtual time, each with another cluster.
@@ -23,6 +23,18 @@ fn lost_messages_call_no_member_down() {
     }
     println!("{hours} hours, {asked_for_help} indirect probes");
     assert!(asked_for_help > 100 * hours, "vacuous: only {asked_for_help} indirect probes");
+}
+
+#[test]
+fn far_members_have_time_to_answer_and_a_dead_one_is_still_found() {
+    let mut world = World::new(0, 12, 3);
+    world.round_trip = ms(400);
+    let distances = || (0..12).map(|node| (id(node), ms(400))).collect();
+    world.nodes.iter_mut().for_each(|node| node.gossip.set_distances(distances()));
+    world.run(secs(60));
+    assert_eq!(world.asked_for_help, 0);
+    world.kill(0);
+    assert!(world.until(secs(10), |world| world.all_believe(0, Liveness::Down)).is_some());
 }
 
 /// In a large cluster, the turn of a member comes only after seconds.

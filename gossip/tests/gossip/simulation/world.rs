@@ -58,6 +58,8 @@ pub(crate) struct World {
     pub random: Random,
     /// Percentage of requests and replies that are lost.
     pub loss_percent: u64,
+    /// The distance between any two nodes.
+    pub round_trip: Duration,
     /// Pairs of nodes. Messages from the first to the second are lost.
     pub cuts: Vec<(usize, usize)>,
     /// Total encoded size of all messages sent.
@@ -104,6 +106,7 @@ impl World {
             nodes: Vec::new(),
             random: Random::new(seed),
             loss_percent: 0,
+            round_trip: Duration::ZERO,
             cuts: Vec::new(),
             bytes: 0,
             messages: 0,
@@ -234,7 +237,7 @@ impl World {
             return;
         }
         let most = if self.random.below(100) == 0 { LATE_MS } else { DELAY_MS };
-        let delay = ms(1 + self.random.below(most));
+        let delay = ms(1 + self.random.below(most)) + self.round_trip / 2;
         self.push(self.now + delay, to, event);
     }
 

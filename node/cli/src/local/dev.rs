@@ -7,6 +7,7 @@ mod demo;
 mod local;
 mod ports;
 mod process;
+mod regions;
 mod transcript;
 
 use std::fs;
@@ -20,10 +21,11 @@ use self::control::{Asked, ControlSocket, Question, Reply, socket_path};
 use self::local::{LocalCluster, existing_nodes};
 use self::ports::{Ports, node_name};
 use self::process::LocalNode;
+use self::regions::Regions;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
 
-/// Number of nodes of a new cluster.
+/// Number of nodes of a new cluster, in each of its regions.
 const NODES: u8 = 3;
 
 pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
@@ -31,12 +33,16 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
         None => run_cluster(args).await,
         Some(DevCommand::Add(base)) => change::add(base.port).await,
         Some(DevCommand::Remove { name, base }) => change::remove(base.port, name).await,
+        Some(DevCommand::Cut { region, base }) => change::cut(base.port, region).await,
+        Some(DevCommand::Heal(base)) => change::heal(base.port).await,
     }
 }
 
 async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
     let base_port = args.base.port;
-    let ports = node_numbers(args)?.into_iter().map(|number| Ports::of_node(base_port, number));
+    let regions = Regions::start(args)?;
+    let numbers = node_numbers(args, regions.as_ref().map_or(1, Regions::count))?;
+    let ports = numbers.into_iter().map(|number| Ports::of_node(base_port, number));
     let ports = ports.collect::<Result<Vec<_>, _>>()?;
     ports.iter().try_for_each(Ports::check_free)?;
     // Signals are handled before the first node starts.
@@ -44,7 +50,7 @@ async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
     let control = ControlSocket::open(socket_path(base_port))?;
     let directory = Directory::new(args.data_dir.as_deref())?;
     let secret = secret_file(&directory.path())?;
-    let mut cluster = LocalCluster::new(&directory.path(), &secret, base_port, &ports);
+    let mut cluster = LocalCluster::new(&directory.path(), &secret, base_port, &ports, regions)?;
     let result = tokio::select! {
         biased;
         () = stop.asked() => Err(Failure::Failed("interrupted".into())),
@@ -63,8 +69,8 @@ async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
 }
 
 /// The numbers of the nodes to start: those that have data already, or the first ones.
-fn node_numbers(args: &DevArgs) -> Result<Vec<u8>, Failure> {
-    let new = || Ok((1..=args.nodes.unwrap_or(NODES)).collect());
+fn node_numbers(args: &DevArgs, regions: u8) -> Result<Vec<u8>, Failure> {
+    let new = || Ok((1..=args.nodes.unwrap_or(NODES * regions)).collect());
     let Some(directory) = &args.data_dir else { return new() };
     let existing = existing_nodes(directory);
     match args.nodes {
@@ -93,6 +99,9 @@ async fn work(args: &DevArgs, cluster: &mut LocalCluster, directory: &Directory)
     print(&format!("starting {} nodes, data and logs in {}", cluster.nodes.len(), directory.path().display()))?;
     cluster.start().await?;
     print(&cluster.table())?;
+    if let Some(regions) = &cluster.regions {
+        print(&format!("A round trip between two regions takes {} ms.", regions.round_trip.as_millis()))?;
+    }
     if args.demo {
         demo::run(cluster).await?;
     }
@@ -110,7 +119,7 @@ async fn keep_running(cluster: &mut LocalCluster, control: &ControlSocket) -> Re
             (index, status) = cluster.next_end() => print(&cluster.on_end(index, status).await?)?,
             stream = control.accept() => {
                 if let Some(asked) = Asked::read(stream).await {
-                    let reply = answer(cluster, asked.question).await?;
+                    let reply = answer(cluster, &asked.question).await?;
                     asked.reply(&reply).await;
                 }
             }
@@ -118,17 +127,20 @@ async fn keep_running(cluster: &mut LocalCluster, control: &ControlSocket) -> Re
     }
 }
 
-async fn answer(cluster: &mut LocalCluster, question: Question) -> Result<Reply, Failure> {
+async fn answer(cluster: &mut LocalCluster, question: &Question) -> Result<Reply, Failure> {
     let address = |node: &LocalNode| (node.name.clone(), node.endpoint.to_string());
-    if question == Question::Nodes {
-        return Ok(Ok(cluster.nodes.iter().map(address).collect()));
-    }
-    Ok(match cluster.add().await {
-        Ok(node) => {
-            print(&format!("{} has joined the cluster: {}", node.name, node.endpoint))?;
-            Ok(vec![address(node)])
-        }
-        Err(failure) => Err(failure.message().into()),
+    let regions = cluster.regions.as_ref().ok_or("this cluster was started without --regions".to_string());
+    Ok(match question {
+        Question::Nodes => Ok(cluster.nodes.iter().map(address).collect()),
+        Question::Cut(region) => regions.and_then(|regions| regions.cut(region)).map(|()| Vec::new()),
+        Question::Heal => regions.inspect(|regions| regions.relay.heal()).map(|_| Vec::new()),
+        Question::Add => match cluster.add().await {
+            Ok(node) => {
+                print(&format!("{} has joined the cluster: {}", node.name, node.endpoint))?;
+                Ok(vec![address(node)])
+            }
+            Err(failure) => Err(failure.message().into()),
+        },
     })
 }
 
@@ -216,7 +228,10 @@ mod tests {
         let numbers = |nodes| {
             let base = arguments::BasePort { port: 7700 };
             let data_dir = Some(directory.path().into());
-            node_numbers(&DevArgs { command: None, nodes, data_dir, base, demo: false, exit: false })
+            node_numbers(
+                &DevArgs { command: None, nodes, regions: None, delay: None, data_dir, base, demo: false, exit: false },
+                1,
+            )
         };
         assert_eq!(numbers(Some(5)).unwrap(), [1, 2, 3, 4, 5], "nothing is there yet");
         for name in ["n1", "n2", "n4"] {

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod batching;
+mod distance;
 mod failures;
 mod handshake;
 mod hostile;

@@ -1,6 +1,7 @@
 //! Drives anti-entropy: the rounds with other nodes, and the answers to their questions. All threads of a node share
 //! one [`AntiEntropy`]. Its rounds run on the control thread, and their disk reads on blocking threads.
 
+mod metrics;
 mod registers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +14,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_antientropy::answer::{Reply, reply_installed};
 use rondo_antientropy::round::{Action, Event};
-use rondo_antientropy::schedule::PeerSyncStatus as PairStanding;
+use rondo_antientropy::schedule::{PeerSyncStatus as PairStanding, Supply};
 use rondo_antientropy::{Answer, AntiEntropyOptions, Pair, PairState, Question, Refill, Round, RoundOutcome, Schedule};
 use rondo_host::spawn_blocking;
-use rondo_metrics::Metrics;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, ReplicationFactor, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::engine::Durability;
@@ -135,30 +135,6 @@ impl AntiEntropy {
         })
     }
 
-    /// Registers the metrics of anti-entropy.
-    pub(crate) fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
-        type Read = fn(&ExchangeTotals) -> &AtomicU64;
-        let totals: [(&str, &str, Read); 4] = [
-            ("repair_exchanges", "Exchanges of anti-entropy, begun by either side", |t| &t.exchanges),
-            ("repair_keys", "Keys for which anti-entropy brought something new", |t| &t.keys_repaired),
-            ("repair_sent_bytes", "Bytes of anti-entropy messages sent", |t| &t.bytes_sent),
-            ("repair_received_bytes", "Bytes of anti-entropy messages received", |t| &t.bytes_received),
-        ];
-        for (name, help, read) in totals {
-            let exchange = self.clone();
-            metrics.register_total(name, help, move || read(&exchange.totals).load(Ordering::Relaxed));
-        }
-        let exchange = self.clone();
-        let help = "Nodes that share keys with this one and hold different data";
-        metrics.register_gauge("repair_peers_differing", help, None, move || {
-            exchange.schedule.lock().sync_statuses().filter(|(_, status)| !status.in_sync).count() as f64
-        });
-        let exchange = self.clone();
-        let unit = Some(prometheus_client::registry::Unit::Seconds);
-        let help = "Pause between two pages of background work, which protects the latency of client requests";
-        metrics.register_gauge("repair_pause", help, unit, move || exchange.pace.pause().as_secs_f64());
-    }
-
     /// Runs for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         let mut window = Duration::ZERO;
@@ -215,7 +191,14 @@ impl AntiEntropy {
         let others = sharing(view, self.buckets.n_max()).into_iter();
         let peers: Vec<_> = others.map(|id| (id, view.liveness(id) != Liveness::Down)).collect();
         let configuration = self.configuration(view);
-        self.schedule.lock().set_peers(&peers, configuration, now);
+        let mut schedule = self.schedule.lock();
+        schedule.set_peers(&peers, configuration, now);
+        schedule.set_distances(view.distances());
+    }
+
+    /// See [`Schedule::on_rows`].
+    pub(crate) fn on_rows(&self, supply: Supply) {
+        self.schedule.lock().on_rows(supply, self.clock.now());
     }
 
     /// A fingerprint that changes when pairs may share other keys.
@@ -305,6 +288,9 @@ impl AntiEntropy {
                 (round, action)
             };
             (round, action) = self.on_disk(view, peer, step).await;
+            if matches!(action, Action::Merge(_) | Action::Copy(_)) {
+                self.on_rows(Supply::Round(peer));
+            }
             event = match action {
                 Action::Ask(question) => {
                     if question.is_bulk() {
@@ -410,8 +396,14 @@ impl AntiEntropy {
             Reply::Answer(Answer::StableContexts(all)) if mutant("tells nothing") => {
                 Answer::StableContexts(vec![Default::default(); all.len()])
             }
+            Reply::Answer(Answer::Roots { .. }) if self.schedule.lock().puts_off(from, self.clock.now()) => {
+                Answer::Refused
+            }
             Reply::Answer(answer) => answer,
-            Reply::Merge(rows) => merged(self.merge_offered(rows, sender).await.is_some()),
+            Reply::Merge(rows) => {
+                self.on_rows(Supply::Round(from));
+                merged(self.merge_offered(rows, sender).await.is_some())
+            }
             Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
             Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,
             Reply::CompleteRound(peer, partitions) => merged(self.complete_round(peer, partitions).await),

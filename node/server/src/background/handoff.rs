@@ -137,7 +137,8 @@ impl HintDelivery {
     /// key over does not count any more. `None`: it stays here.
     fn address_hint(&self, view: &View, target: NodeId, hint: Hint) -> Option<AddressedHint> {
         let n = view.replication(hint.key.bucket(), self.buckets.get(hint.key.bucket()).first_n());
-        let owners = view.lasting_owners(hint.key.token(), n);
+        let mut owners = view.lasting_owners(hint.key.token(), n);
+        owners.sort_by_key(|owner| view.distance(*owner));
         let is_owner = owners.contains(&target);
         let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
         let to = match view.liveness(target) {
@@ -147,7 +148,7 @@ impl HintDelivery {
             _ => owners.iter().copied().find(|&owner| owner != view.this() && view.liveness(owner) == Liveness::Up)?,
         };
         let (row, planned) = (hint.key.row().clone(), view.topology().epoch());
-        Some(AddressedHint { row, object: hint.object, digest: hint.digest, to, planned })
+        Some(AddressedHint { row, object: hint.object, digest: hint.digest, to, distance: view.distance(to), planned })
     }
 
     fn send(&self, target: NodeId, hint: AddressedHint, replicas: &Peers, events: mpsc::UnboundedSender<HandoffEvent>) {

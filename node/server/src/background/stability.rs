@@ -201,7 +201,8 @@ impl AntiEntropy {
     async fn ask_what_is_settled(&self, key: &Key, context: &CausalContext) -> Option<CausalContext> {
         let view = self.view()?;
         let partition = view.partition_of(key.token());
-        let owners = view.placement_of(partition, self.n_max()).read_set().to_vec();
+        let mut owners = view.placement_of(partition, self.n_max()).read_set().to_vec();
+        owners.sort_by_key(|owner| view.distance(*owner));
         for owner in owners.into_iter().filter(|owner| view.liveness(*owner) == Liveness::Up) {
             let question = Question::StableContexts { partitions: vec![partition], replication: self.replication() };
             let stable = match self.ask(owner, &question).await {

@@ -216,7 +216,8 @@ impl TransferDriver {
         if question.is_bulk() {
             self.anti_entropy.pace.before_copy(*peers_pause).await;
         }
-        let larger = question.enlarged().filter(|_| self.anti_entropy.pace.is_free(*peers_pause));
+        let is_near = self.membership.now().view.as_ref().is_some_and(|view| !view.is_far(peer));
+        let larger = question.enlarged().filter(|_| is_near && self.anti_entropy.pace.is_free(*peers_pause));
         let mut answered = None;
         if let Some(larger) = larger {
             answered = self.anti_entropy.ask(peer, &larger).await.filter(|(answer, _)| *answer != Answer::Refused);

@@ -181,9 +181,9 @@ impl Server {
         network.set_own_ip(bound.1.ip());
         let control = Arc::new(Control::new(&network));
         let port = bound.1.port();
-        let (acceptance, round_trips) = (Arc::default(), Arc::default());
+        let acceptance = Arc::default();
         let runtime = tokio::runtime::Handle::current();
-        let peers = Arc::new(PeerControl { control, runtime, network: network.clone(), port, acceptance, round_trips });
+        let peers = Arc::new(PeerControl { control, runtime, network: network.clone(), port, acceptance });
         let buckets = Arc::new(Buckets::new(Bucket { n: settings.n, ..Bucket::default() }));
         let files = Files::open(directory.clone())?;
         let transfers = TransferTable::new(directory.node(), files.installed()?, store.clone(), clock);
@@ -342,7 +342,7 @@ impl Server {
         move || {
             Arc::new(Driver {
                 local: local.clone(),
-                replicas: Peers::new(&network),
+                replicas: Peers::for_clients(&network),
                 newest_view: newest_view.clone(),
                 clock: shared.clock,
                 options: options.clone(),

@@ -170,7 +170,9 @@ impl Member {
         let has_edits = self.catalogue.as_ref().is_some_and(|catalogue| catalogue.machine.has_edits());
         let members = topology.members().iter().map(|member| member.id).filter(|_| has_edits);
         let silent = members.filter(|&member| self.liveness(member) != Liveness::Up).collect();
-        let mut situation = Situation { topology, down: self.down_members(topology), silent, is_serving: self.serving };
+        let distance = self.gossip.distances().values().copied().max().unwrap_or_default();
+        let mut situation =
+            Situation { topology, down: self.down_members(topology), silent, distance, is_serving: self.serving };
         let Some(catalogue) = &mut self.catalogue else { return };
         // With a disk that fails, this node cannot vote.
         situation.down.extend((self.task.now() < catalogue.writes.paused_until).then_some(self.task.this.id));

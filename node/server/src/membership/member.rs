@@ -131,6 +131,7 @@ impl Member {
             self.gossip.set_socket(self.task.this.peer_socket);
         }
         self.gossip.set_wall_clock(SystemClock.now_us());
+        self.gossip.set_distances(self.task.network.distances());
         self.gossip.tick(now);
         self.ask_for_time(now);
         self.tick_topology();
@@ -229,6 +230,7 @@ impl Member {
         let published = self.task.published.load();
         let unchanged = states == self.states
             && published.view.is_some() == self.serving
+            && published.view.as_ref().is_none_or(|view| view.distances() == gossip.distances())
             && published.may_have_forked == self.chain.may_have_forked()
             && published.out_of_reach.len() == self.out_of_reach().count();
         drop(published);
@@ -262,7 +264,9 @@ impl Member {
             let is_lost = |id| topology.member(id).is_some_and(|member| member.role == Role::Lost);
             let unknown = |id| if is_lost(id) { Liveness::Down } else { Liveness::Suspect };
             let state = |id| self.states.get(&id).copied().unwrap_or_else(|| unknown(id));
-            Arc::new(View::new(self.task.this.id, topology.clone(), state))
+            Arc::new(
+                View::new(self.task.this.id, topology.clone(), state).with_distances(self.gossip.distances().clone()),
+            )
         });
         let mut members = self.gossip.members().infos();
         members.sort_by(|a, b| a.name.cmp(&b.name));

@@ -5,7 +5,6 @@ mod checks;
 mod history;
 mod hot_buckets;
 mod lag;
-mod round_trips;
 mod samples;
 mod summary;
 
@@ -40,7 +39,6 @@ use crate::request::drive::Driver;
 use crate::request::local_store::LocalStore;
 use crate::time::Clock;
 pub(crate) use hot_buckets::BucketTally;
-pub(crate) use round_trips::RoundTrips;
 use samples::{Sample, Samples};
 
 /// Time between two samples.
@@ -127,9 +125,6 @@ impl Reporter {
                 self.history.lock().push(self.parts.store.clock().now_us() / 1_000_000, &sample.requests);
                 self.samples.lock().push(sample);
             }
-            let view = self.view();
-            let is_member = |node| view.as_ref().is_some_and(|view| view.topology().member(node).is_some());
-            self.parts.peers.round_trips.retain(is_member);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
@@ -178,7 +173,7 @@ impl Reporter {
                 Liveness::Suspect => Seen::Suspect,
                 Liveness::Down => Seen::Down,
             },
-            round_trip_us: self.parts.peers.round_trips.median_us(node),
+            round_trip_us: self.parts.peers.round_trip_us(node),
         };
         others(view).map(peer).collect()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rondo_antientropy::schedule::Supply;
 use rondo_coordinator::message::Refusal;
 use rondo_coordinator::register::RegisterMessage;
 use rondo_coordinator::{
@@ -63,6 +64,9 @@ impl PeerHandler for Handler {
         let age = time_queued(&request, arrival.remaining) + arrival.travelled;
         if let ReplicaRequest::Merge { key, .. } = &request {
             self.driver.local.store().peer_disks().note_write(from, key);
+        }
+        if let ReplicaRequest::Deliver { .. } = &request {
+            self.anti_entropy.on_rows(Supply::Hints);
         }
         if let Some(trace) = &arrival.trace {
             let (operation, request_id, (_, key)) =

@@ -1,4 +1,4 @@
-//! `rondo dev add` and `rondo dev remove`: changes of a local cluster that another `rondo dev` runs.
+//! `rondo dev add`, `remove`, `cut` and `heal`: changes of a local cluster that another `rondo dev` runs.
 
 use rondo_api::Member;
 use rondo_client::Endpoint;
@@ -33,6 +33,16 @@ pub(super) async fn remove(base_port: u16, name: &str) -> Result<(), Failure> {
         wait: true,
     };
     members::change(&ChangeCommand::Leave { member: Some(name.into()), options }).await
+}
+
+pub(super) async fn cut(base_port: u16, region: &str) -> Result<(), Failure> {
+    ask(&socket_path(base_port), Question::Cut(region.into())).await?;
+    print(&format!("{region} is cut off"))
+}
+
+pub(super) async fn heal(base_port: u16) -> Result<(), Failure> {
+    ask(&socket_path(base_port), Question::Heal).await?;
+    print("all regions are connected")
 }
 
 fn parse(endpoint: &str) -> Result<Endpoint, Failure> {

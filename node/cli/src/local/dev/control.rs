@@ -1,4 +1,4 @@
-//! How `rondo dev add` and `rondo dev remove` reach the `rondo dev` that runs the nodes: a Unix socket, with one
+//! How `rondo dev add` and its like reach the `rondo dev` that runs the nodes: a Unix socket, with one
 //! question and one reply per connection, each a line of JSON.
 
 use std::fs::{self, Permissions};
@@ -20,12 +20,16 @@ const ASKED_WITHIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A question to the running `rondo dev`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Question {
     /// Add a node. The reply has this node only.
     Add,
     /// Which nodes are there?
     Nodes,
+    /// Cut this region off. The reply is empty.
+    Cut(String),
+    /// End all cuts. The reply is empty.
+    Heal,
 }
 
 /// The names and client addresses of nodes, or the reason for a failure.

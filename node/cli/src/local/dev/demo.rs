@@ -1,6 +1,8 @@
-//! `rondo dev --demo`: kills a node and restarts it. Every request is a real one, and every step is checked.
+//! `rondo dev --demo`: kills a node and restarts it, or cuts the link between regions.
+//! Every request is a real one, and every step is checked.
 
 mod cart;
+mod regions;
 mod repair;
 mod steps;
 
@@ -25,14 +27,14 @@ const NODES_MIN: usize = 3;
 
 /// Runs the demo. An error says which step failed.
 pub(super) async fn run(cluster: &mut LocalCluster) -> Result<(), Failure> {
-    if cluster.nodes.len() < NODES_MIN {
+    if cluster.nodes.len() < NODES_MIN && cluster.regions.is_none() {
         return Err(Failure::Usage(format!("the demo needs at least {NODES_MIN} nodes")));
     }
     let curl = Curl::new(cluster)?;
     let records = packages()?.map(|record| record.map_err(|e| Failure::Failed(e.to_string())));
     let records: Vec<Record> = records.collect::<Result<_, _>>()?;
     let mut demo = Demo { cluster, curl, records, missed: Vec::new() };
-    let result = demo.all().await;
+    let result = if demo.cluster.regions.is_some() { demo.regions().await } else { demo.all().await };
     match result {
         Ok(()) => print("\nAll steps succeeded."),
         Err(Failure::Failed(why)) => Err(Failure::Failed(format!("the demo failed: {why}"))),

@@ -1,6 +1,7 @@
 //! The nodes of a local cluster: those that it began with, those that were added, and those that have left.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::thread::available_parallelism;
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::ports::{NODES_MAX, Ports, node_name};
 use super::process::{LocalNode, Shared};
+use super::regions::Regions;
 use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::table;
@@ -21,21 +23,47 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the other nodes may still take a node for a member after it has left. They know within milliseconds.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
+/// The most owners that a key can have.
+const N_MAX: usize = 7;
+
 /// The nodes of the local cluster.
 #[derive(Debug)]
 pub(super) struct LocalCluster {
     pub(super) nodes: Vec<LocalNode>,
     pub(super) base_port: u16,
+    pub(super) regions: Option<Regions>,
     directory: PathBuf,
     secret: PathBuf,
 }
 
 impl LocalCluster {
-    pub(super) fn new(directory: &Path, secret: &Path, base_port: u16, ports: &[Ports]) -> Self {
-        let mut cluster = Self { nodes: Vec::new(), base_port, directory: directory.into(), secret: secret.into() };
-        let shared = cluster.shared(ports.iter().map(|ports| ports.peer.to_string()).collect());
-        cluster.nodes = ports.iter().map(|ports| LocalNode::new(ports, &shared)).collect();
-        cluster
+    pub(super) fn new(
+        directory: &Path,
+        secret: &Path,
+        base_port: u16,
+        ports: &[Ports],
+        regions: Option<Regions>,
+    ) -> Result<Self, Failure> {
+        let mut cluster =
+            Self { nodes: Vec::new(), base_port, regions, directory: directory.into(), secret: secret.into() };
+        cluster.regions.iter().try_for_each(|regions| regions.save(directory))?;
+        cluster.extend(ports).map(|()| cluster)
+    }
+
+    /// Adds nodes without starting them.
+    fn extend(&mut self, ports: &[Ports]) -> Result<(), Failure> {
+        let front = |ports: &Ports| self.regions.as_mut().map_or(Ok(ports.peer), |it| it.front(ports, &self.directory));
+        let fronts: Vec<SocketAddr> = ports.iter().map(front).collect::<Result<_, _>>()?;
+        let peers = self.nodes.iter().map(|node| &node.peer).chain(&fronts);
+        let shared = self.shared(peers.map(ToString::to_string).collect());
+        for (ports, front) in ports.iter().zip(fronts) {
+            let node = LocalNode::new(ports, &shared);
+            self.nodes.push(match &self.regions {
+                Some(regions) => node.in_region(regions.of(ports.number), front),
+                None => node,
+            });
+        }
+        Ok(())
     }
 
     /// `peers`: the peer addresses of all nodes.
@@ -45,6 +73,7 @@ impl LocalCluster {
             secret: self.secret.clone(),
             seeds: peers.join(","),
             nodes: peers.len(),
+            n: peers.len().min(3 * usize::from(self.regions.as_ref().map_or(1, Regions::count))).min(N_MAX),
             worker_threads: available_parallelism().map_or(1, |cores| cores.get().div_ceil(peers.len())),
         }
     }
@@ -73,9 +102,7 @@ impl LocalCluster {
         let full = || Failure::Failed(format!("a local cluster has at most {NODES_MAX} nodes"));
         let ports = Ports::of_node(self.base_port, number.ok_or_else(full)?)?;
         ports.check_free()?;
-        let peers = self.nodes.iter().map(|node| node.peer).chain([ports.peer]);
-        let shared = self.shared(peers.map(|peer| peer.to_string()).collect());
-        self.nodes.push(LocalNode::new(&ports, &shared));
+        self.extend(&[ports])?;
         let index = self.nodes.len() - 1;
         if let Err(failure) = self.nodes[index].begin().await {
             if self.is_out(index).await {
@@ -147,9 +174,12 @@ impl LocalCluster {
     pub(super) fn table(&self) -> String {
         let row = |node: &LocalNode| {
             let pid = node.pid().map(|pid| pid.to_string()).unwrap_or_default();
-            vec![node.name.clone(), pid, node.endpoint.to_string(), node.directory.display().to_string()]
+            let rest = [pid, node.endpoint.to_string(), node.directory.display().to_string()];
+            [node.name.clone()].into_iter().chain(node.region.clone()).chain(rest).collect::<Vec<_>>()
         };
-        table(&["node", "process", "client address", "data"], &self.nodes.iter().map(row).collect::<Vec<_>>())
+        let mut titles = vec!["node", "region", "process", "client address", "data"];
+        titles.retain(|title| *title != "region" || self.regions.is_some());
+        table(&titles, &self.nodes.iter().map(row).collect::<Vec<_>>())
     }
 }
 
@@ -165,7 +195,7 @@ mod tests {
     #[test]
     fn every_node_has_its_own_ports_and_directory_and_the_same_seeds() {
         let ports = [1, 2, 4].map(|number| Ports::of_node(7700, number).unwrap());
-        let cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700, &ports);
+        let cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700, &ports, None).unwrap();
         let line = cluster.nodes[1].arguments.join(" ");
         let expected = "server --exit-with-parent --name n2 --data-dir /d/n2 --client-addr 127.0.0.1:7710 --peer-addr \
                         127.0.0.1:7711 --seeds 127.0.0.1:7701,127.0.0.1:7711,127.0.0.1:7731 --bootstrap-expect 3 \

@@ -33,14 +33,16 @@ impl Ports {
     /// Binds both ports for a moment. One clear error now is better than a node that exits later.
     pub(super) fn check_free(&self) -> Result<(), Failure> {
         for (addr, what) in [(self.client, "client"), (self.peer, "peer")] {
-            TcpListener::bind(addr).map_err(|e| {
-                let (port, name) = (addr.port(), node_name(self.number));
-                Failure::Failed(format!(
-                    "cannot listen on port {port}, the {what} port of {name}: {e}; --base-port changes all ports"
-                ))
-            })?;
+            TcpListener::bind(addr).map_err(|e| self.taken(addr.port(), what, &e))?;
         }
         Ok(())
+    }
+
+    pub(super) fn taken(&self, port: u16, what: &str, error: &std::io::Error) -> Failure {
+        let name = node_name(self.number);
+        Failure::Failed(format!(
+            "cannot listen on port {port}, the {what} port of {name}: {error}; --base-port changes all ports"
+        ))
     }
 }
 

@@ -24,7 +24,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// Number of log lines that are shown when a node fails.
 const LOG_LINES: usize = 15;
 /// Variables of the user's environment that the nodes do not inherit, because all nodes would get the same value.
-const NOT_INHERITED: [&str; 4] = ["RONDO_CONFIG", "RONDO_ADVERTISE", "RONDO_ADVERTISE_CLIENT", "RONDO_ZONE"];
+const NOT_INHERITED: [&str; 5] =
+    ["RONDO_CONFIG", "RONDO_ADVERTISE", "RONDO_ADVERTISE_CLIENT", "RONDO_ZONE", "RONDO_REGION"];
 /// Names that no page on the internet can have. Containers reach their host under `.internal`.
 const ALLOWED_HOSTS: &str = "localhost,*.localhost,*.localdomain,*.internal,*.test";
 
@@ -39,6 +40,8 @@ pub(super) struct Shared {
     pub(super) seeds: String,
     /// Number of nodes. If there is no cluster yet, they found it together.
     pub(super) nodes: usize,
+    /// Owners of each key: 3 in each region, as far as there are nodes.
+    pub(super) n: usize,
     /// Worker threads of each node. The nodes share the machine's cores.
     pub(super) worker_threads: usize,
 }
@@ -48,12 +51,13 @@ pub(super) struct Shared {
 pub(super) struct LocalNode {
     pub(super) name: String,
     pub(super) endpoint: Endpoint,
+    pub(super) region: Option<String>,
     /// The address for the other nodes.
     pub(super) peer: SocketAddr,
     pub(super) directory: PathBuf,
     log: PathBuf,
     pub(super) arguments: Vec<String>,
-    /// Owners of each key: 3, or the number of nodes if there are fewer. Only the founding of the cluster uses it.
+    /// Owners of each key. Only the founding of the cluster uses it.
     n: usize,
     worker_threads: usize,
     child: Option<Child>,
@@ -76,8 +80,25 @@ impl LocalNode {
         let arguments = ["server", "--exit-with-parent"].map(String::from).into_iter().chain(flags).collect();
         let endpoint = ports.client.to_string().parse().expect("invariant: an address with a port is an endpoint");
         let log = shared.directory.join(format!("{name}.log"));
-        let (n, worker_threads) = (shared.nodes.min(3), shared.worker_threads);
-        Self { name, endpoint, peer: ports.peer, directory: data, log, arguments, n, worker_threads, child: None }
+        let (n, worker_threads) = (shared.n, shared.worker_threads);
+        Self {
+            name,
+            endpoint,
+            region: None,
+            peer: ports.peer,
+            directory: data,
+            log,
+            arguments,
+            n,
+            worker_threads,
+            child: None,
+        }
+    }
+
+    /// Puts the node into a region. The others reach it at `front`.
+    pub(super) fn in_region(mut self, region: &str, front: SocketAddr) -> Self {
+        self.arguments.extend([format!("--region={region}"), format!("--advertise={front}")]);
+        Self { region: Some(region.into()), peer: front, ..self }
     }
 
     /// Creates the data directory. `rondo dev` takes the directories that exist for the nodes of the cluster.

@@ -137,7 +137,7 @@ pub(super) fn to_try(cluster: &LocalCluster) -> String {
     let last = &cluster.nodes[cluster.nodes.len() - 1].endpoint;
     let text = |request: Request| request.header("Content-Type", "text/plain");
     let put = text(Request::object(Method::PUT, "fruit", "apple")).header("Rondo-W", "quorum").body("red");
-    let lines = [
+    let mut lines = vec![
         curl_line(first, &put),
         curl_line(last, &Request::object(Method::GET, "fruit", "apple").header("Rondo-R", "quorum")),
         curl_line(first, &Request::object(Method::DELETE, "fruit", "apple")),
@@ -145,6 +145,11 @@ pub(super) fn to_try(cluster: &LocalCluster) -> String {
         format!("rondo status --endpoint {first}"),
         format!("rondo dev add --base-port {}", cluster.base_port),
     ];
+    if let Some(regions) = &cluster.regions {
+        lines.push(format!("rondo bucket set fruit r=local-quorum w=local-quorum --endpoint {first}"));
+        lines.push(format!("rondo dev cut {} --base-port {}", regions.of(2), cluster.base_port));
+        lines.push(format!("rondo dev heal --base-port {}", cluster.base_port));
+    }
     format!("\nTry these in another terminal (Ctrl-C here stops the nodes):\n  {}", lines.join("\n  "))
 }
 
@@ -171,7 +176,7 @@ mod tests {
     #[test]
     fn what_to_try_works_with_a_single_node() {
         let ports = [Ports::of_node(7700, 1).unwrap()];
-        let cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700, &ports);
+        let cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700, &ports, None).unwrap();
         let text = to_try(&cluster);
         assert!(text.contains("'Rondo-W: quorum'") && text.contains("'Rondo-R: quorum'"), "{text}");
         assert!(!text.contains("Rondo-W: 2") && !text.contains("Rondo-R: 2"), "{text}");

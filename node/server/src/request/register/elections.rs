@@ -94,7 +94,7 @@ impl Driver {
         let (store, view) = (self.local.store(), (self.newest_view)().ok_or(Failure::Busy)?);
         let (mut election, mut actions) = start(group, above.max(store.registers().promised(group)), &view);
         let (events, mut received) = unbounded_channel();
-        let (planned, deadline) = (election.planned(), self.clock.now() + Election::PATIENCE);
+        let (planned, deadline) = (election.planned(), self.clock.now() + election.patience());
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
         loop {
             for action in actions {

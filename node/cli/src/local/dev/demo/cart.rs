@@ -68,10 +68,10 @@ impl Demo<'_> {
     }
 }
 
-fn cart(method: Method) -> Request {
+pub(super) fn cart(method: Method) -> Request {
     Request::object(method, CARTS, "c1")
 }
 
-fn json(request: Request, body: &'static str) -> Request {
+pub(super) fn json(request: Request, body: &'static str) -> Request {
     request.header("Content-Type", "application/json").body(body)
 }

@@ -1,0 +1,92 @@
+//! Further connections to a far peer. With one batch in flight, an operation would wait for a round trip before it takes its own.
+//!
+//! They only save time, so one that cannot be opened says nothing about the peer. The usual connections find that out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::connection_worker::{Channel, CloseReason, TICK, WorkerConnection};
+
+/// Maximum number of further connections of one queue. As many batches leave in a round trip.
+pub(super) const PER_QUEUE_MAX: usize = 8;
+/// Maximum number of further connections of a node: a quarter of what a peer port accepts.
+const PER_NODE_MAX: usize = 1_024;
+/// Maximum number of them that are being opened: an eighth of the handshakes that a peer port allows.
+const OPENING_MAX: usize = 16;
+/// How often a worker looks for far peers without a connection, and an idle connection checks whether it is still of use.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The further connections that a node may still open.
+pub(super) struct Allowance {
+    connections: Semaphore,
+    openings: Semaphore,
+}
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Self { connections: Semaphore::new(PER_NODE_MAX), openings: Semaphore::new(OPENING_MAX) }
+    }
+}
+
+/// Runs one further connection, for as long as it works and is of use.
+pub(super) async fn run(channel: Arc<Channel>) {
+    let allowance = &channel.network.further_connections;
+    if let Ok(_permit) = allowance.connections.try_acquire() {
+        let opening = allowance.openings.acquire().await;
+        let opened = channel.open().await;
+        drop(opening);
+        if let Ok(opened) = opened {
+            channel.stats.connected(channel.class);
+            channel.serve_while_useful(WorkerConnection::new(opened, &channel.queue)).await;
+            return channel.queue.wake_another();
+        }
+    }
+    // The task keeps its place, so that the next operation does not begin the next attempt.
+    sleep(channel.network.options().backoff_max).await;
+}
+
+impl Channel {
+    /// Whether the peer is far, and each connection to it has a batch in flight.
+    pub(super) fn is_crowded(&self) -> bool {
+        !self.stats.distance().is_zero()
+            && self.flights.count() >= self.queue.connections().max(self.queue.options().connections)
+    }
+
+    async fn serve_while_useful(&self, mut connection: WorkerConnection<'_>) {
+        // If the peer closed the connection, a batch could be on its way and get lost.
+        let idle_max = self.network.options().server.idle_timeout * 7 / 8;
+        loop {
+            let has_work = timeout(CHECK_INTERVAL, self.queue.wait()).await.is_ok();
+            if !connection.is_fresh(idle_max) || self.queue.is_broken() || self.stats.distance().is_zero() {
+                return;
+            }
+            match if has_work { self.serve_one(&mut connection).await } else { Ok(()) } {
+                Ok(()) => {}
+                Err(CloseReason::Stale) => return,
+                Err(CloseReason::Broken | CloseReason::Unwanted(_)) => return self.queue.mark_broken(),
+            }
+        }
+    }
+
+    /// Spreads the batches to a far peer over the round trip. Otherwise the first operations of a burst would each take a
+    /// connection, and the others would wait as before. No more bytes are in flight than to a near peer.
+    pub(super) async fn wait_for_departure(&self) {
+        let (gap, options) = (self.stats.distance() / PER_QUEUE_MAX as u32, self.queue.options());
+        while !gap.is_zero()
+            && let Some((newest, bytes)) = self.flights.newest().zip(self.queue.next_bytes())
+        {
+            if Instant::now() < newest + gap {
+                sleep_until(newest + gap).await;
+            } else if self.flights.count() >= options.connections
+                && self.flights.bytes() + bytes > options.connections * options.batch_bytes_max
+            {
+                sleep(TICK).await;
+            } else {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The round trips to a peer, and the distance that follows from them (docs/decisions/0082-distance.md).
+//!
+//! Handshakes and gossip provide the samples. Neither waits for a disk, and both happen in a cluster without clients.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// The number of samples that are kept. The shortest one counts: load delays some answers, and distance delays all.
+const KEPT_MAX: usize = 8;
+/// A peer with a shorter round trip is near, and has no distance.
+const FAR_MIN: Duration = Duration::from_millis(20);
+/// A longer round trip is a fault. It must not stretch the timers without a limit.
+const DISTANCE_MAX: Duration = Duration::from_millis(400);
+
+/// The last round trips to one peer.
+#[derive(Debug, Default)]
+pub struct RoundTrips {
+    kept: Mutex<VecDeque<Duration>>,
+    distance_ms: AtomicU64,
+}
+
+impl RoundTrips {
+    /// Notes the time in which the peer has answered a small message.
+    pub fn note(&self, took: Duration) {
+        let mut kept = self.kept.lock();
+        kept.truncate(KEPT_MAX - 1);
+        kept.push_front(took);
+        let (shortest, before) = (kept.iter().copied().fold(DISTANCE_MAX, Duration::min), self.distance());
+        // Each change makes a new view, so jitter must cause none.
+        if shortest.abs_diff(before) > before / 8 {
+            self.distance_ms.store(if shortest < FAR_MIN { 0 } else { shortest.as_millis() as u64 }, Relaxed);
+        }
+    }
+
+    /// The round trip to a far peer. Zero for a near one, and before the first answer. Costs one load.
+    pub fn distance(&self) -> Duration {
+        Duration::from_millis(self.distance_ms.load(Relaxed))
+    }
+
+    /// The median of the last round trips.
+    pub fn median(&self) -> Option<Duration> {
+        let mut kept = Vec::from(self.kept.lock().clone());
+        kept.sort_unstable();
+        kept.get(kept.len().saturating_sub(1) / 2).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(samples_ms: &[u64]) -> RoundTrips {
+        let trips = RoundTrips::default();
+        samples_ms.iter().for_each(|&ms| trips.note(Duration::from_millis(ms)));
+        trips
+    }
+
+    #[test]
+    fn the_median_is_that_of_the_last_round_trips() {
+        assert_eq!(after(&[1, 1, 1, 1, 1, 3, 900, 2, 4, 5, 6, 7, 2]).median(), Some(Duration::from_millis(4)));
+        assert_eq!(after(&[]).median(), None);
+    }
+
+    #[test]
+    fn a_peer_is_far_only_while_all_of_its_answers_are_late() {
+        let distance = |samples: &[u64]| after(samples).distance().as_millis();
+        assert_eq!((distance(&[]), distance(&[19]), distance(&[150]), distance(&[5_000])), (0, 0, 150, 400));
+        assert_eq!(distance(&[1, 90, 90, 90, 90, 90, 90, 90]), 0);
+        assert_eq!(distance(&[1, 90, 90, 90, 90, 90, 90, 90, 90]), 90);
+        assert_eq!(distance(&[150, 1]), 0);
+        assert_eq!(distance(&[150, 140, 160, 600]), 150, "jitter changes nothing");
+    }
+}

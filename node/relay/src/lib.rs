@@ -1,0 +1,106 @@
+//! Puts a distance between nodes on one machine, without root: for `rondo dev`, benchmarks and tests.
+//!
+//! Each node advertises a port of the [`Relay`] in place of its own. The relay delays, counts and cuts what crosses from one
+//! region to another. A new connection costs a round trip, as in TCP. There is no slow start and no loss, so a real link is worse.
+//!
+//! The handshake tells which node has opened a connection. TLS hides it, so such a connection always counts as one between regions.
+
+mod connection;
+mod site;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{oneshot, watch};
+
+use site::Site;
+
+/// The file descriptors that the process asks for. Each connection takes two.
+const DESCRIPTORS: u64 = 10_240;
+/// Pause after a failed attempt to accept a connection.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The links between regions. They run on a thread of their own, until this is dropped.
+#[derive(Debug)]
+pub struct Relay {
+    links: Arc<Links>,
+    runtime: Handle,
+    _stop: oneshot::Sender<()>,
+}
+
+/// What all connections share.
+#[derive(Debug)]
+struct Links {
+    round_trip: Duration,
+    sites: Mutex<Vec<Site>>,
+    cut_off: watch::Sender<BTreeSet<String>>,
+    bytes: AtomicU64,
+}
+
+impl Relay {
+    /// Starts a relay with this round trip between any two regions.
+    pub fn start(round_trip: Duration) -> io::Result<Self> {
+        provide_descriptors();
+        let (stop, stopped) = oneshot::channel();
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        std::thread::Builder::new().name("relay".into()).spawn(move || runtime.block_on(stopped))?;
+        let cut_off = watch::Sender::new(BTreeSet::new());
+        let links = Links { round_trip, sites: Mutex::default(), cut_off, bytes: AtomicU64::new(0) };
+        Ok(Self { links: Arc::new(links), runtime: handle, _stop: stop })
+    }
+
+    /// Opens a port in front of whichever node runs in this data directory. Returns the address that the node must advertise.
+    /// With port 0, the system chooses one.
+    pub fn front(&self, region: &str, directory: &Path, port: u16) -> io::Result<SocketAddr> {
+        let _context = self.runtime.enter();
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+        listener.set_nonblocking(true)?;
+        let address = listener.local_addr()?;
+        let site = Site { region: region.into(), directory: directory.into() };
+        self.links.sites.lock().push(site.clone());
+        self.runtime.spawn(accept(TcpListener::from_std(listener)?, site, self.links.clone()));
+        Ok(address)
+    }
+
+    /// Cuts a region off from all others. As with lost packets, bytes wait, and neither side gets an error.
+    pub fn cut(&self, region: &str) {
+        self.links.cut_off.send_if_modified(|regions| regions.insert(region.into()));
+    }
+
+    /// Ends all cuts.
+    pub fn heal(&self) {
+        self.links.cut_off.send_modify(BTreeSet::clear);
+    }
+
+    /// The bytes that have crossed between regions so far, in both directions.
+    pub fn bytes(&self) -> u64 {
+        self.links.bytes.load(Relaxed)
+    }
+}
+
+async fn accept(listener: TcpListener, site: Site, links: Arc<Links>) {
+    loop {
+        match listener.accept().await {
+            // An error ends the connection, which both nodes notice.
+            Ok((stream, _)) => drop(tokio::spawn(connection::carry(stream, site.clone(), links.clone()))),
+            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// A sandbox may refuse this. The limit then stays as it was.
+fn provide_descriptors() {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = DESCRIPTORS.min(maximum.unwrap_or(u64::MAX));
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: current.map(|current| current.max(wanted)), maximum });
+}
