@@ -9,5 +9,6 @@ mod lost_member;
 mod members;
 mod moving;
 mod one_cluster;
+mod regions;
 mod resize;
 mod topology;
