@@ -53,6 +53,54 @@ pub struct Page {
     pub next: Option<Bytes>,
     /// What the rows hold, by bucket.
     pub buckets: BTreeMap<String, LiveCount>,
+    /// What the rows add to the partition's Merkle root. It follows the other fields, where earlier releases ignore it.
+    #[serde(skip)]
+    pub digest: Option<u64>,
+}
+
+impl Page {
+    /// Encodes the page with its digest.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(&(self, self.digest))
+    }
+
+    /// Decodes a page. That of an earlier release has no digest.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (page, rest) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Self { digest: decode(rest).flatten(), ..page })
+    }
+}
+
+/// The first cluster version that has surveys.
+pub const SURVEYS_SINCE: u8 = 8;
+
+/// `POST /v1/admin/backup/survey` takes a range of partitions. For each, it returns this, or `None` if no owner has caught up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Surveyed {
+    /// An owner that has every write which a majority had acknowledged before the request.
+    pub source: u128,
+    /// The Merkle root of its rows, which is 0 only without rows. `None` while its tree is built.
+    pub digest: Option<u64>,
+}
+
+/// `POST /v1/admin/backup/finding`: what only a client with access to the backups can know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupFinding {
+    /// `restored`: the data is from another cluster's backup. `foreign`: a backup was refused, because its place is another
+    /// cluster's. `plain`: a backup without encryption was written beside encrypted ones.
+    pub finding: Finding,
+}
+
+/// The kind of a finding about backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+#[allow(missing_docs, reason = "the field that has this type describes the variants")]
+pub enum Finding {
+    Restored,
+    Foreign,
+    Plain,
 }
 
 /// A row of a page.
@@ -199,8 +247,10 @@ mod tests {
     fn a_page_comes_back_as_it_was() {
         let rows = vec![PageRow::Known((1, u64::MAX)), PageRow::New(Bytes::from("key"), Bytes::from("envelope"))];
         let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 2, bytes: 9 })]);
-        let page = Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets };
-        assert_eq!(decode(&encode(&page)), Some(page));
+        let page = Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets, digest: Some(7) };
+        let earlier = Some(Page { digest: None, ..page.clone() });
+        assert_eq!([decode(&page.encode()), Page::decode(&encode(&page))], [earlier.clone(), earlier]);
+        assert_eq!(Page::decode(&page.encode()), Some(page));
         assert_eq!(decode::<Page>(b""), None);
     }
 }

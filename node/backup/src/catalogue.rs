@@ -9,15 +9,14 @@ use futures_util::stream;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::error::Error;
+use crate::ledger::Ledger;
 use crate::manifest::{self, Manifest};
 use crate::name::BackupName;
 use crate::plan::{self, Begun, Plan};
-use crate::target::Target;
+use crate::target::{Listing, Target};
 
 /// Maximum number of manifests that are read at the same time.
 const READS_MAX: usize = 8;
-/// Maximum number of backups that a restore reads for the newest one. After that, a backup has all rows itself.
-const CHAIN_MAX: usize = 31;
 /// A backup that began longer ago is not continued. It would say little about the present.
 const CONTINUED_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 
@@ -44,10 +43,18 @@ impl Catalogue {
     /// Reads the manifests of a target.
     pub async fn read(target: Arc<Target>) -> Result<Self, Error> {
         let listing = target.list().await?;
+        Self::recall(target, listing, &Ledger::default()).await
+    }
+
+    /// Reads the manifests that the ledger lacks.
+    pub(crate) async fn recall(target: Arc<Target>, listing: Listing, ledger: &Ledger) -> Result<Self, Error> {
         let read = stream::iter(listing.backups).map(|name| {
             let target = target.clone();
             async move {
-                let state = state(&target, &name).await?;
+                let state = match ledger.manifest(&name) {
+                    Some(manifest) => State::Complete(Box::new(manifest.clone())),
+                    None => state(&target, &name).await?,
+                };
                 // A store with versions can still list the folder of a backup that was removed.
                 let is_gone = matches!(state, State::Interrupted(None)) && target.files(&name).await?.is_empty();
                 Ok((!is_gone).then_some((name, state)))
@@ -75,13 +82,9 @@ impl Catalogue {
         })
     }
 
-    /// Refuses a target in which a backup of this cluster would be out of place.
-    pub fn check_place(&self, cluster: &str) -> Result<(), Error> {
+    /// Refuses a target that is used for something else than backups.
+    pub(crate) fn check_place(&self) -> Result<(), Error> {
         let refused = |why| Err(Error::Target { target: self.target.to_string(), why });
-        if let Some(other) = self.complete().find(|manifest| manifest.cluster != cluster) {
-            let why = format!("this is the place of another cluster's backups ({}); choose another one", other.cluster);
-            return refused(why);
-        }
         match self.others.first().filter(|_| self.backups.is_empty()) {
             Some(other) => refused(format!("there are other files ({other}), and no backups; choose an empty place")),
             None => Ok(()),
@@ -125,17 +128,15 @@ impl Catalogue {
         chain
     }
 
-    /// Whether a further backup may build on this one.
-    pub fn may_build_on(&self, name: &BackupName) -> bool {
-        self.chain(name).is_ok_and(|chain| chain.len() < CHAIN_MAX)
-    }
-
-    /// The interrupted backup that another run with this plan continues. It must be the last of all backups.
-    pub fn to_continue(&self, wanted: &Plan, now: Timestamp) -> Option<&BackupName> {
+    /// The interrupted backup that another run with this plan continues, and the number of partitions that it began with. It must
+    /// be the last of all backups.
+    pub fn to_continue(&self, wanted: &Plan, now: Timestamp) -> Option<(&BackupName, u16)> {
         let (name, state) = self.backups.last_key_value()?;
         let State::Interrupted(Some(plan)) = state else { return None };
         let is_recent = now.duration_since(name.started()) <= CONTINUED_AGE_MAX;
-        (plan == wanted && is_recent).then_some(name)
+        // Without a base, the number follows the data, which may have grown since.
+        let partitions = if wanted.builds_on.is_some() { wanted.partitions } else { plan.partitions };
+        (*plan == Plan { partitions, ..wanted.clone() } && is_recent).then_some((name, partitions))
     }
 
     /// The backups to remove if the last `keep` complete ones are kept, with those that they build on. Interrupted ones
@@ -275,14 +276,14 @@ mod tests {
         assert!(matches!(all.chain(&name(3)), Err(Error::Damaged { .. })));
         assert!(matches!(all.chain(&name(4)), Err(Error::Missing { .. })));
         let long: Vec<_> = (0..24_usize).map(|hour| (hour, hour.checked_sub(1))).collect();
-        assert!(catalogue(&long, &[]).may_build_on(&name(23)) && !all.may_build_on(&name(2)));
+        assert_eq!(catalogue(&long, &[]).chain(&name(23)).unwrap().len(), 24);
     }
 
     #[test]
     fn only_the_last_backup_is_continued_by_the_same_plan_on_the_same_day() {
         let now = name(9).started();
         let all = catalogue(&[(1, None)], &[2]);
-        assert_eq!(all.to_continue(&plan(), now), Some(&name(2)));
+        assert_eq!(all.to_continue(&Plan { partitions: 32, ..plan() }, now), Some((&name(2), 16)));
         let other = Plan { builds_on: Some(name(1)), ..plan() };
         assert_eq!(all.to_continue(&other, now), None);
         assert_eq!(all.to_continue(&plan(), now + SignedDuration::from_hours(24)), None);
@@ -305,11 +306,9 @@ mod tests {
     }
 
     #[test]
-    fn a_place_belongs_to_one_cluster() {
-        let all = catalogue(&[(1, None)], &[]);
-        assert!(all.check_place("c").is_ok());
-        assert!(all.check_place("d").unwrap_err().to_string().contains("another cluster's backups (c)"));
+    fn a_place_is_for_backups_only() {
+        assert!(catalogue(&[(1, None)], &[]).check_place().is_ok());
         let photos = Catalogue { others: vec!["photos".into()], ..catalogue(&[], &[]) };
-        assert!(photos.check_place("c").unwrap_err().to_string().contains("other files (photos)"));
+        assert!(photos.check_place().unwrap_err().to_string().contains("other files (photos)"));
     }
 }

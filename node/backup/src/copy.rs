@@ -1,19 +1,22 @@
 //! Copies every partition of a cluster, several at a time. The next run with the same options continues an interrupted
 //! backup.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use rondo_api::backup::PageRequest;
+use rondo_api::backup::{Finding, LiveCount, PageRequest, RowId};
 
+use crate::index::Index;
 use crate::pace::Pace;
 use crate::source::{Pages, Source};
+use crate::survey::Survey;
 use crate::{
-    BackupName, BackupReader, BackupWriter, Catalogue, Depth, Error, Manifest, Plan, Recipients, State, Target,
-    Verifier,
+    BackupName, BackupReader, BackupWriter, Catalogue, Depth, Error, Manifest, PartitionWriter, Plan, Recipients,
+    Target, Verifier, base,
 };
 
 /// Maximum number of partitions that are copied at the same time.
@@ -28,8 +31,14 @@ const NAME_PAUSE: Duration = Duration::from_millis(100);
 pub struct CopyOptions {
     /// Id of the cluster, 32 hex digits.
     pub cluster: String,
-    /// The number of partitions.
+    /// The number of its partitions.
     pub partitions: u16,
+    /// Whether its version has surveys. It then cannot go back to a release that lacks the latest format of backups.
+    pub has_surveys: bool,
+    /// About what it holds, if that is known.
+    pub size: Option<LiveCount>,
+    /// Whether the last backup in the target may be of another cluster.
+    pub takes_over: bool,
     /// The backup to build on, if it is fit for that.
     pub since: Option<Since>,
     /// How closely that backup is checked.
@@ -50,27 +59,42 @@ pub enum Since {
 }
 
 /// A running copy, which its workers share.
-struct Copy {
+struct Copy<'a> {
+    verifier: &'a Verifier,
+    survey: Survey,
     writer: BackupWriter,
     /// The backup that this one builds on.
     earlier: Option<BackupReader>,
     /// The partitions that no worker has begun.
     waiting: Mutex<Vec<u16>>,
+    /// The partitions that no earlier run has completed, sorted.
+    missing: Vec<u16>,
+    /// What the earlier backup holds, by bucket, without the partitions that this one has itself.
+    shared: Mutex<BTreeMap<String, LiveCount>>,
     pace: Mutex<Pace>,
 }
 
 /// Makes a backup in the target of the verifier.
 pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyOptions) -> Result<Manifest, S::Error> {
     let mut definitions = source.definitions().await?;
-    let catalogue = Catalogue::read(verifier.target.clone()).await?;
-    catalogue.check_place(&options.cluster)?;
-    let earlier = earlier(source, verifier, &catalogue, &options).await?;
-    let builds_on = earlier.as_ref().map(|earlier| earlier.manifest().name.clone());
-    let CopyOptions { cluster, partitions, encrypt_to: encrypted_to, mib_per_second, .. } = options;
-    let writer =
-        begin(source, &verifier.target, &catalogue, Plan { cluster, partitions, builds_on, encrypted_to }).await?;
+    let catalogue = verifier.catalogue().await?;
+    check_place(source, &verifier.target, &catalogue, &options).await?;
+    let earlier = base::choose(source, verifier, &catalogue, &options).await?;
+    let base = earlier.as_ref().map(BackupReader::manifest);
+    let writer = begin(source, &verifier.target, &catalogue, base, &options).await?;
     source.copied(writer.live());
-    let copy = Copy { earlier, waiting: writer.missing().into(), pace: Pace::new(mib_per_second).into(), writer };
+    let shared = base.iter().flat_map(|base| &base.buckets).map(|(name, bucket)| (name.clone(), bucket.live));
+    let copy = Copy {
+        verifier,
+        // This follows the choice of the name, which promises all earlier writes.
+        survey: Survey::take(source, &options).await?,
+        waiting: Mutex::new((0..writer.partitions()).collect()),
+        missing: writer.missing(),
+        shared: Mutex::new(shared.collect()),
+        pace: Pace::new(options.mib_per_second).into(),
+        earlier,
+        writer,
+    };
     try_join_all((0..PARTITIONS_MAX).map(|reader| copy.work(Pages { source, reader }))).await?;
     // The backup can have rows of buckets that were made meanwhile, and of those that were dropped and reset.
     let latest = source.definitions().await?;
@@ -79,37 +103,39 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     if definitions.tokens.is_none() {
         source.notice("this backup has no access tokens, because the node is of an earlier release");
     }
-    Ok(copy.writer.finish(definitions, Timestamp::now().strftime("%FT%TZ").to_string()).await?)
+    let (mut shared, shares_any) = (copy.shared.into_inner(), !copy.writer.missing().is_empty());
+    // A bucket without live keys may still have rows in a shared partition, and a restore reads only the listed buckets.
+    shared.retain(|_, _| shares_any);
+    let finished = Timestamp::now().strftime("%FT%TZ").to_string();
+    let manifest = copy.writer.finish(definitions, options.has_surveys.then_some(shared), finished).await?;
+    if options.encrypt_to.is_none() && catalogue.complete().any(|other| other.encrypted_to.is_some()) {
+        source.notice("warning: this backup is not encrypted, although others in the same place are");
+        source.found(Finding::Plain);
+    }
+    Ok(manifest)
 }
 
-/// The backup to build on, unless the new one must have all rows itself.
-async fn earlier(
-    source: &impl Source,
-    verifier: &mut Verifier,
+/// A target belongs to the cluster of its last backup. The backups of another one would push that cluster's out.
+async fn check_place<S: Source>(
+    source: &S,
+    target: &Target,
     catalogue: &Catalogue,
     options: &CopyOptions,
-) -> Result<Option<BackupReader>, Error> {
-    let manifest = match &options.since {
-        None => return Ok(None),
-        Some(Since::Latest) => catalogue.latest(),
-        Some(Since::Named(name)) => match catalogue.backups().get(name) {
-            Some(State::Complete(manifest)) => Some(&**manifest),
-            _ => return Err(Error::NoSuchBackup(name.clone())),
-        },
-    };
-    let why = match manifest {
-        None => "there is no earlier backup".to_owned(),
-        Some(Manifest { name, encrypted_to, .. }) if *encrypted_to != options.encrypt_to => {
-            format!("{name} differs in its encryption")
+) -> Result<(), S::Error> {
+    catalogue.check_place()?;
+    let Some(other) = catalogue.latest().filter(|latest| latest.cluster != options.cluster) else { return Ok(()) };
+    let advice = if options.takes_over {
+        let survey = Survey::take(source, options).await?;
+        if other.live().keys == 0 || !(0..options.partitions).all(|partition| survey.is_empty(partition)) {
+            return Ok(());
         }
-        Some(Manifest { name, .. }) => match verifier.damage(catalogue, name, options.depth).await?.first() {
-            Some(damage) => format!("{name} is not whole ({damage})"),
-            None if !catalogue.may_build_on(name) => "many backups build on each other already".to_owned(),
-            None => return Ok(Some(BackupReader::new(verifier.target.clone(), catalogue.chain(name)?))),
-        },
+        "this cluster is empty, so run `rondo restore` before you take it over"
+    } else {
+        "choose another one, or if that cluster is gone for good, run `rondo backup` once with --take-over"
     };
-    source.notice(&format!("{why}, so this backup copies everything"));
-    Ok(None)
+    source.found(Finding::Foreign);
+    let why = format!("this is the place of another cluster's backups ({}); {advice}", other.cluster);
+    Err(Error::Target { target: target.to_string(), why }.into())
 }
 
 /// Continues an interrupted backup, or begins one that has the name of the present second.
@@ -117,13 +143,22 @@ async fn begin(
     source: &impl Source,
     target: &Arc<Target>,
     catalogue: &Catalogue,
-    plan: Plan,
+    base: Option<&Manifest>,
+    options: &CopyOptions,
 ) -> Result<BackupWriter, Error> {
+    let plan = Plan {
+        cluster: options.cluster.clone(),
+        partitions: base.map(|base| base.partitions).or(options.fitting_partitions()).unwrap_or(options.partitions),
+        builds_on: base.map(|base| base.name.clone()),
+        encrypted_to: options.encrypt_to.clone(),
+    };
     let refused = |why| Error::Target { target: target.to_string(), why };
     let run = getrandom::u64().map_err(|error| refused(format!("cannot get random numbers: {error}")))?;
-    if let Some(name) = catalogue.to_continue(&plan, Timestamp::now()) {
+    if let Some((name, partitions)) = catalogue.to_continue(&plan, Timestamp::now())
+        && options.allows_partitions(partitions)
+    {
         source.notice(&format!("continuing the backup {name}"));
-        return BackupWriter::resume(target.clone(), name.clone(), plan, run).await;
+        return BackupWriter::resume(target.clone(), name.clone(), Plan { partitions, ..plan }, run).await;
     }
     loop {
         if let Some(name) = new_name(catalogue, Timestamp::now()).map_err(refused)?
@@ -149,7 +184,7 @@ fn new_name(catalogue: &Catalogue, now: Timestamp) -> Result<Option<BackupName>,
     Err(format!("{why}; correct the clock, or remove that backup if its name is wrong"))
 }
 
-impl Copy {
+impl Copy<'_> {
     async fn work<S: Source>(&self, pages: Pages<'_, S>) -> Result<(), S::Error> {
         loop {
             let Some(partition) = self.waiting.lock().pop() else { return Ok(()) };
@@ -158,22 +193,60 @@ impl Copy {
     }
 
     async fn partition<S: Source>(&self, partition: u16, pages: &Pages<'_, S>) -> Result<(), S::Error> {
+        let is_missing = self.missing.binary_search(&partition).is_ok();
         let known = match &self.earlier {
-            Some(earlier) => earlier.ids(partition).await?,
+            Some(earlier) if is_missing && self.survey.is_unchanged(earlier, partition) => return Ok(()),
+            Some(earlier) => self.unshare(earlier, partition).await?,
             None => Vec::new(),
         };
+        if !is_missing {
+            return Ok(());
+        }
         let mut writer = self.writer.partition(partition).await?;
-        let (mut wanted, mut began) = (Some(PageRequest::default()), Instant::now());
+        let first_of = |within| known.partition_point(|(token, _)| self.survey.partition_of(*token) < within);
+        for within in
+            self.survey.within(partition, self.writer.partitions()).filter(|within| !self.survey.is_empty(*within))
+        {
+            self.rows(within, &known[first_of(within)..first_of(within + 1)], pages, &mut writer).await?;
+        }
+        let began = Instant::now();
+        self.writer.complete(writer).await?;
+        self.rest(0, began).await;
+        Ok(())
+    }
+
+    /// Notes that this backup has a partition itself. Returns the rows that the earlier one has there.
+    async fn unshare(&self, earlier: &BackupReader, partition: u16) -> Result<Vec<RowId>, Error> {
+        let index = earlier.index(partition).await;
+        if index.as_ref().is_err_and(Error::is_damage) {
+            self.verifier.distrust().await;
+        }
+        let (Index { summary, ids }, mut shared) = (index?, self.shared.lock());
+        for (bucket, LiveCount { keys, bytes }) in summary.buckets {
+            let live = shared.entry(bucket).or_default();
+            *live = LiveCount { keys: live.keys.saturating_sub(keys), bytes: live.bytes.saturating_sub(bytes) };
+        }
+        Ok(ids)
+    }
+
+    /// Copies one of the cluster's partitions.
+    async fn rows<S: Source>(
+        &self,
+        partition: u16,
+        known: &[RowId],
+        pages: &Pages<'_, S>,
+        writer: &mut PartitionWriter,
+    ) -> Result<(), S::Error> {
+        let first = PageRequest { source: self.survey.source(partition), ..PageRequest::default() };
+        let (mut wanted, mut began) = (Some(first), Instant::now());
         while let Some(request) = wanted {
-            let (page, size) = pages.get(partition, request, &known).await?;
+            let (page, size) = pages.get(partition, request, known).await?;
             let next = |after| PageRequest { source: Some(page.source), after, ..PageRequest::default() };
             wanted = page.next.clone().map(next);
             page.buckets.values().for_each(|live| pages.source.copied(*live));
             writer.add(page).await?;
             began = self.rest(size, began).await;
         }
-        self.writer.complete(writer).await?;
-        self.rest(0, began).await;
         Ok(())
     }
 

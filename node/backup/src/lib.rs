@@ -5,12 +5,17 @@
 //! that no earlier one has, and an index of all rows. A [`Catalogue`] knows the backups of a target, [`copy`]
 //! makes one from a [`Source`], a [`Verifier`] checks it, and a [`BackupReader`] reads it.
 //!
+//! A backup has partitions of its own: equal ranges of tokens, as many as its data needs. Each covers one or more of the
+//! cluster's. One in which nothing has changed has no files, and shares the index of an earlier backup.
+//!
 //! - **B1** A backup counts only if it has a manifest. The manifest is written last, and removed first.
 //! - **B2** Each byte of a backup is covered by a checksum.
 //! - **B3** The index of a partition lists exactly the rows that the partition had. A backup that builds on another one
 //!   takes from it only the rows that its own index lists. So a deleted key does not come back.
 //! - **B4** A backup is removed only after those that are kept in its place were read and found whole.
+//! - **B5** A backup shares an index only if the digest of the rows that were copied for it is the cluster's present one.
 
+mod base;
 mod catalogue;
 mod copy;
 mod encryption;
@@ -19,6 +24,7 @@ mod file;
 #[doc(hidden)]
 pub mod fuzzing;
 mod index;
+mod ledger;
 mod manifest;
 mod name;
 mod pace;
@@ -27,6 +33,7 @@ mod reader;
 mod rows;
 mod s3;
 mod source;
+mod survey;
 mod target;
 mod verifier;
 mod writer;

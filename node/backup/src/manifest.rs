@@ -14,8 +14,9 @@ use crate::name::BackupName;
 use crate::plan::Part;
 
 /// The latest format that this release knows.
-pub(crate) const FORMAT: u32 = 2;
-/// The format of a backup that is not encrypted. Release 0.1.0 reads it.
+pub(crate) const FORMAT: u32 = 3;
+/// The formats for a cluster that can still go back to an earlier release: with encryption, and without.
+pub(crate) const ENCRYPTED_FORMAT: u32 = 2;
 pub(crate) const PLAIN_FORMAT: u32 = 1;
 /// The name of the file.
 pub(crate) const FILE: &str = "manifest.json";
@@ -37,7 +38,7 @@ pub struct Manifest {
     pub cluster: String,
     /// When the backup was complete, RFC 3339. Its name says when it began.
     pub finished: String,
-    /// The number of partitions.
+    /// The number of its partitions. From format 3 on, it can be less than the cluster's.
     pub partitions: u16,
     /// The backup that has the rows which this one leaves out. `None`: it has all rows itself.
     pub builds_on: Option<BackupName>,
@@ -48,6 +49,9 @@ pub struct Manifest {
     pub buckets: BTreeMap<String, BackupBucket>,
     /// All other files, by name.
     pub files: BTreeMap<String, FileInfo>,
+    /// The digest of the rows in each of its own indexes, by partition (B5).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub digests: BTreeMap<u16, u64>,
 }
 
 /// A bucket in a backup.
@@ -115,25 +119,42 @@ impl Manifest {
         files.map(|(name, info)| (name.as_str(), *info)).find(|(name, _)| is_wanted(name))
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let manifest = serde_json::value::to_raw_value(self).expect("a manifest has string keys and plain values");
-        let sealed = Sealed { checksum: Checksum::of(manifest.get().as_bytes()), manifest };
-        serde_json::to_vec(&sealed).expect("texts are always JSON")
+    /// Whether a partition is as it was in the backup that this one builds on.
+    pub(crate) fn shares(&self, partition: u16) -> bool {
+        self.format >= FORMAT && self.builds_on.is_some() && self.file(partition, Part::Index).is_none()
     }
 
     /// `file` is the file's name in errors.
     pub(crate) fn decode(file: &str, bytes: &[u8]) -> Result<Self, Error> {
         let damaged = |error: serde_json::Error| Error::damaged(file, error.to_string());
-        let Sealed { checksum, manifest } = serde_json::from_slice(bytes).map_err(damaged)?;
-        if Checksum::of(manifest.get().as_bytes()) != checksum {
-            return Err(Error::damaged(file, "its checksum does not match"));
-        }
+        let manifest = unseal(file, bytes)?;
         let Format { format } = serde_json::from_str(manifest.get()).map_err(damaged)?;
         if format > FORMAT {
             return Err(Error::Newer { file: file.into(), found: format, known: FORMAT });
         }
         serde_json::from_str(manifest.get()).map_err(damaged)
     }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        seal(self)
+    }
+}
+
+/// Encodes a value as JSON with a checksum.
+pub(crate) fn seal(value: &impl Serialize) -> Vec<u8> {
+    let manifest = serde_json::value::to_raw_value(value).expect("invariant: all keys are texts or numbers");
+    let sealed = Sealed { checksum: Checksum::of(manifest.get().as_bytes()), manifest };
+    serde_json::to_vec(&sealed).expect("texts are always JSON")
+}
+
+/// Returns the JSON of a sealed value. `file` is the file's name in errors.
+pub(crate) fn unseal(file: &str, bytes: &[u8]) -> Result<Box<RawValue>, Error> {
+    let Sealed { checksum, manifest } =
+        serde_json::from_slice(bytes).map_err(|error| Error::damaged(file, error.to_string()))?;
+    if Checksum::of(manifest.get().as_bytes()) != checksum {
+        return Err(Error::damaged(file, "its checksum does not match"));
+    }
+    Ok(manifest)
 }
 
 #[cfg(test)]
@@ -153,6 +174,7 @@ pub(crate) mod tests {
             builds_on: builds_on.map(|name| name.parse().unwrap()),
             buckets: BTreeMap::from([("b".to_owned(), bucket)]),
             files: BTreeMap::from([(Part::Index.file(0, 1), FileInfo::of(b"x"))]),
+            digests: BTreeMap::from([(0, u64::MAX)]),
         }
     }
 
@@ -183,6 +205,6 @@ pub(crate) mod tests {
     #[test]
     fn a_later_format_is_not_called_damage() {
         let later = Manifest { format: FORMAT + 1, ..manifest("2026-12-22T17-05-00Z", None) };
-        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 3, known: 2, .. })));
+        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 4, known: 3, .. })));
     }
 }

@@ -80,7 +80,21 @@ impl BackupReader {
 
     /// The rows that a partition had, sorted.
     pub async fn ids(&self, partition: u16) -> Result<Vec<RowId>, Error> {
-        let manifest = self.manifest();
+        Ok(self.index(partition).await?.ids)
+    }
+
+    /// The chain from the backup that has the index of a partition. It is never empty.
+    fn chain_of(&self, partition: u16) -> &[Manifest] {
+        &self.chain[self.chain.iter().position(|manifest| !manifest.shares(partition)).unwrap_or(0)..]
+    }
+
+    /// Whether the rows of a partition are known to have this digest (B5).
+    pub(crate) fn has(&self, partition: u16, digest: Option<u64>) -> bool {
+        digest.is_some() && self.chain_of(partition)[0].digests.get(&partition) == digest.as_ref()
+    }
+
+    pub(crate) async fn index(&self, partition: u16) -> Result<Index, Error> {
+        let manifest = &self.chain_of(partition)[0];
         let Some((file, info)) = manifest.file(partition, Part::Index) else {
             let file = self.shown(manifest, manifest::FILE);
             return Err(Error::damaged(file, format!("it names no index of partition {partition}")));
@@ -90,7 +104,7 @@ impl BackupReader {
         if FileInfo::of(&bytes) != info {
             return Err(Error::damaged(file, "its checksum does not match"));
         }
-        Ok(Index::decode(&file, &bytes)?.ids)
+        Index::decode(&file, &bytes)
     }
 
     /// The access tokens. `None` if the backup was made without them.
@@ -165,7 +179,8 @@ impl<'a> Objects<'a> {
         let ids = self.damage.note(self.backup.ids(number).await)?;
         let ids = ids.map(|ids| ids.into_iter().map(|id| (id, false)).collect());
         // Without the index, a row of an earlier backup may be one that was deleted since (B3).
-        let backups = if ids.is_some() { &self.backup.chain[..] } else { &self.backup.chain[..1] };
+        let chain = self.backup.chain_of(number);
+        let backups = if ids.is_some() { chain } else { &chain[..1] };
         Ok(Partition { number, ids, backups, rows: None, has_damaged_rows: false })
     }
 }
@@ -202,7 +217,7 @@ impl Partition<'_> {
     fn lacks_rows(&self, backup: &BackupReader) -> bool {
         match &self.ids {
             Some(ids) => ids.iter().any(|(_, is_taken)| !is_taken),
-            None => self.has_damaged_rows || backup.manifest().builds_on.is_some(),
+            None => self.has_damaged_rows || backup.chain_of(self.number)[0].builds_on.is_some(),
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The cluster that is copied. A backup asks it for pages.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use rondo_api::backup::{Definitions, LiveCount, Page, PageRequest, RowId, decode};
+use rondo_api::backup::{Definitions, Finding, LiveCount, Page, PageRequest, RowId, Surveyed};
 
 use crate::error::Error;
 
@@ -23,11 +25,17 @@ pub trait Source {
         request: PageRequest,
     ) -> impl Future<Output = Result<Bytes, Self::Error>>;
 
+    /// Lets an owner of each of these partitions catch up, and returns the result for each.
+    fn survey(&self, partitions: Range<u16>) -> impl Future<Output = Result<Vec<Option<Surveyed>>, Self::Error>>;
+
     /// Returns the bucket properties and the tokens.
     fn definitions(&self) -> impl Future<Output = Result<Definitions, Self::Error>>;
 
     /// Tells the operator something.
     fn notice(&self, text: &str);
+
+    /// Takes a finding that the cluster should show once this backup has ended.
+    fn found(&self, _finding: Finding) {}
 
     /// Reports further values that the backup has.
     fn copied(&self, _more: LiveCount) {}
@@ -40,7 +48,7 @@ pub(crate) struct Pages<'a, S> {
 }
 
 impl<S: Source> Pages<'_, S> {
-    /// Returns a page, and its size in bytes. `known` are the rows that the earlier backup has, sorted.
+    /// Returns a page, and its size in bytes. `known` are the rows that the earlier backup has in the partition, sorted.
     pub(crate) async fn get(
         &self,
         partition: u16,
@@ -49,7 +57,7 @@ impl<S: Source> Pages<'_, S> {
     ) -> Result<(Page, u64), S::Error> {
         (wanted.known, wanted.known_upto) = part_of(known, &wanted.after);
         let bytes = self.source.page(self.reader, partition, wanted).await?;
-        Ok((decode(&bytes).ok_or(Error::UnknownPage)?, bytes.len() as u64))
+        Ok((Page::decode(&bytes).ok_or(Error::UnknownPage)?, bytes.len() as u64))
     }
 }
 

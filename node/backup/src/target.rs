@@ -13,6 +13,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::task::spawn_blocking;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::Error;
 use crate::file::{FileInfo, FileWriter, Pieces};
@@ -110,6 +111,29 @@ impl Target {
         let files = self.store.list(Some(&Path::from(backup.to_string())));
         let files = files.map_ok(|file| (file.location.filename().unwrap_or_default().to_owned(), file.size));
         files.try_collect().await.map_err(|error| Error::storage(self.shown(&backup.to_string()), error))
+    }
+
+    /// For each backup, a number that changes with the names, sizes and times of its files.
+    pub(crate) async fn stamps(&self, listing: &Listing) -> Result<BTreeMap<BackupName, u64>, Error> {
+        // One listing of S3 covers all backups. Beside other things, it could be endless.
+        let folders = match self.folder.is_none() && listing.others.is_empty() {
+            true => vec![None],
+            false => listing.backups.iter().map(|name| Some(Path::from(name.to_string()))).collect(),
+        };
+        let mut files = stream::iter(folders).flat_map(|folder| self.store.list(folder.as_ref()));
+        let mut stamps = BTreeMap::<BackupName, u64>::new();
+        while let Some(file) = files.try_next().await.map_err(|error| Error::storage(self.location.clone(), error))? {
+            let Some(name) = file.location.parts().next().and_then(|name| name.as_ref().parse().ok()) else { continue };
+            let seen =
+                format!("{} {} {} {}", file.location, file.size, file.last_modified, file.e_tag.unwrap_or_default());
+            *stamps.entry(name).or_default() ^= xxh3_64(seen.as_bytes());
+        }
+        Ok(stamps)
+    }
+
+    /// Removes a file if it can.
+    pub(crate) async fn discard(&self, path: &str) {
+        drop(self.store.delete(&Path::from(path)).await);
     }
 
     /// Reads a file that has at most so many bytes.

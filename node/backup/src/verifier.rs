@@ -8,6 +8,7 @@ use jiff::Timestamp;
 
 use crate::catalogue::{Catalogue, State};
 use crate::error::Error;
+use crate::ledger::{self, Ledger};
 use crate::manifest::{self, Manifest};
 use crate::name::BackupName;
 use crate::reader::Damage;
@@ -21,6 +22,8 @@ const FILES_MAX: usize = 4;
 pub enum Depth {
     /// They exist and have their sizes.
     Sizes,
+    /// They are read, unless an earlier run has found them intact not long ago, and they seem unchanged.
+    Recent,
     /// They are read, and compared with their checksums.
     #[default]
     Content,
@@ -31,6 +34,8 @@ pub struct Verifier {
     pub(crate) target: Arc<Target>,
     /// What is wrong with the files of each backup itself.
     checked: BTreeMap<(BackupName, Depth), Vec<String>>,
+    /// Empty unless [`catalogue`](Self::catalogue) was called.
+    pub(crate) ledger: Ledger,
     files: u64,
     on_progress: Box<dyn FnMut(u64)>,
 }
@@ -47,12 +52,41 @@ pub struct Pruned {
 impl Verifier {
     /// `on_progress` gets the number of files that were read so far.
     pub fn new(target: Arc<Target>, on_progress: impl FnMut(u64) + 'static) -> Self {
-        Self { target, checked: BTreeMap::new(), files: 0, on_progress: Box::new(on_progress) }
+        Self {
+            target,
+            checked: BTreeMap::new(),
+            ledger: Ledger::default(),
+            files: 0,
+            on_progress: Box::new(on_progress),
+        }
     }
 
     /// The number of files that were read so far.
     pub fn files(&self) -> u64 {
         self.files
+    }
+
+    /// Returns the backups that the target has now, with the help of what earlier runs have read.
+    pub async fn catalogue(&mut self) -> Result<Catalogue, Error> {
+        let listing = self.target.list().await?;
+        if self.ledger.is_empty() && !listing.backups.is_empty() {
+            self.ledger = Ledger::read(&self.target).await?;
+        }
+        let stamps = self.target.stamps(&listing).await?;
+        self.ledger.keep_unchanged(&stamps);
+        let catalogue = Catalogue::recall(self.target.clone(), listing, &self.ledger).await?;
+        self.ledger.learn(&catalogue, &stamps);
+        Ok(catalogue)
+    }
+
+    /// Stores what was read, for later runs.
+    pub async fn remember(&self) -> Result<(), Error> {
+        self.target.write(ledger::FILE, manifest::seal(&self.ledger)).await
+    }
+
+    /// Makes the next run read everything, after damage that it may not know of. A reader without the right to write cannot.
+    pub(crate) async fn distrust(&self) {
+        self.target.discard(ledger::FILE).await;
     }
 
     /// A message for each damaged or missing file of a backup, and of those that it builds on.
@@ -68,11 +102,14 @@ impl Verifier {
             if !self.checked.contains_key(&key) {
                 let found = match depth {
                     Depth::Sizes => self.check_sizes(&manifest).await?,
-                    Depth::Content => self.check_content(&manifest).await?,
+                    Depth::Recent | Depth::Content => self.check_content(&manifest, depth).await?,
                 };
                 self.checked.insert(key.clone(), found.files);
             }
             damage.files.extend_from_slice(&self.checked[&key]);
+        }
+        if depth == Depth::Content && !damage.files.is_empty() {
+            self.distrust().await;
         }
         Ok(damage.files)
     }
@@ -85,30 +122,34 @@ impl Verifier {
         Ok(damage)
     }
 
-    async fn check_content(&mut self, Manifest { name, files, .. }: &Manifest) -> Result<Damage, Error> {
-        let (target, mut damage) = (&self.target, Damage::default());
+    async fn check_content(&mut self, Manifest { name, files, .. }: &Manifest, depth: Depth) -> Result<Damage, Error> {
+        let (target, mut damage, now) = (&self.target, Damage::default(), Timestamp::now());
+        let due =
+            Vec::from_iter((0..=files.len()).map(|at| depth == Depth::Content || self.ledger.is_due(name, at, now)));
+        let checks = files.iter().enumerate().filter(|(at, _)| due[*at]);
         let checks =
-            files.iter().map(|(file, info)| async move { target.check(&format!("{name}/{file}"), *info).await });
+            checks.map(|(at, (file, info))| async move { (at, target.check(&format!("{name}/{file}"), *info).await) });
         let mut checks = stream::iter(checks).buffered(FILES_MAX);
-        while let Some(checked) = checks.next().await {
-            damage.note(checked)?;
+        while let Some((at, checked)) = checks.next().await {
+            if damage.note(checked)?.is_some() {
+                self.ledger.note_intact(name, at, now);
+            }
             self.files += 1;
             (self.on_progress)(self.files);
         }
-        let copy = format!("{name}/{}", manifest::COPY);
-        match target.read(&copy, manifest::BYTES_MAX).await {
-            // Release 0.1.0 writes none.
-            Err(Error::Missing { .. }) => {}
-            read => drop(damage.note(read.and_then(|bytes| Manifest::decode(&target.shown(&copy), &bytes)))?),
+        if due[files.len()] {
+            match damage.note(check_manifest(target, name).await)? {
+                Some(()) => self.ledger.note_intact(name, files.len(), now),
+                None => self.ledger.forget(name),
+            }
         }
         Ok(damage)
     }
 
     /// Removes the backups before the last `keep` whole ones, except those that others build on. If there is something to
     /// remove, damage to the newest backup is an error.
-    pub async fn prune(&mut self, mut keep: usize) -> Result<Pruned, Error> {
-        let (catalogue, now) = (Catalogue::read(self.target.clone()).await?, Timestamp::now());
-        let mut warnings = Vec::new();
+    pub async fn prune(&mut self, catalogue: &Catalogue, mut keep: usize) -> Result<Pruned, Error> {
+        let (mut warnings, now) = (Vec::new(), Timestamp::now());
         for (name, state) in catalogue.backups() {
             if let State::Unreadable(error) = state {
                 warnings.push(format!("{name} and what is older are kept, because some of it may be needed: {error}"));
@@ -118,7 +159,7 @@ impl Verifier {
             if newer == keep || catalogue.expendable(keep, now).is_empty() {
                 break;
             }
-            let Some(why) = self.damage(&catalogue, name, Depth::Content).await?.pop() else { continue };
+            let Some(why) = self.damage(catalogue, name, Depth::Recent).await?.pop() else { continue };
             if newer == 0 {
                 return Err(Error::damaged(format!("the backup {name}"), format!("{why}; nothing was removed")));
             }
@@ -129,7 +170,21 @@ impl Verifier {
         // The latest one is removed first, so that none is left that builds on a removed one.
         for name in expendable.iter().rev() {
             self.target.remove(name).await?;
+            self.ledger.forget(name);
         }
         Ok(Pruned { removed: expendable.len(), warnings })
     }
+}
+
+/// Reads both files with a backup's manifest. The catalogue may have taken it from the ledger.
+async fn check_manifest(target: &Target, name: &BackupName) -> Result<(), Error> {
+    for file in [manifest::FILE, manifest::COPY] {
+        let path = format!("{name}/{file}");
+        match target.read(&path, manifest::BYTES_MAX).await {
+            // Release 0.1.0 writes none.
+            Err(Error::Missing { .. }) if file == manifest::COPY => {}
+            read => drop(Manifest::decode(&target.shown(&path), &read?)?),
+        }
+    }
+    Ok(())
 }

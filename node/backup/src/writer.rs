@@ -85,6 +85,10 @@ impl BackupWriter {
         &self.name
     }
 
+    pub(crate) fn partitions(&self) -> u16 {
+        self.begun.plan.partitions
+    }
+
     /// The partitions that are not complete.
     pub fn missing(&self) -> Vec<u16> {
         let done = self.done.lock();
@@ -104,7 +108,8 @@ impl BackupWriter {
         self.check_run().await?;
         let path = self.path(&Part::Rows.file(partition, self.begun.run));
         let (target, encrypted_to) = (self.target.clone(), self.begun.plan.encrypted_to.clone());
-        Ok(PartitionWriter { target, partition, path, encrypted_to, rows: None, index: Index::default() })
+        let index = Index { summary: Summary { digest: Some(0), ..Summary::default() }, ids: Vec::new() };
+        Ok(PartitionWriter { target, partition, path, encrypted_to, rows: None, index })
     }
 
     fn path(&self, file: &str) -> String {
@@ -138,14 +143,21 @@ impl BackupWriter {
         Ok(())
     }
 
-    /// Completes the backup (B1). All partitions must be complete. `finished` is the time, RFC 3339.
-    pub async fn finish(&self, definitions: Definitions, finished: String) -> Result<Manifest, Error> {
-        assert!(self.missing().is_empty(), "invariant: all partitions are complete");
+    /// Completes the backup (B1). `finished` is the time, RFC 3339. `shared` is what the partitions hold that were left out as
+    /// unchanged, by bucket. With `None`, all must be complete, and earlier releases can read the backup.
+    pub async fn finish(
+        &self,
+        definitions: Definitions,
+        shared: Option<BTreeMap<String, LiveCount>>,
+        finished: String,
+    ) -> Result<Manifest, Error> {
+        let may_share = shared.is_some() && self.begun.plan.builds_on.is_some();
+        assert!(may_share || self.missing().is_empty(), "invariant: all partitions are complete");
         self.check_run().await?;
         let Plan { cluster, partitions, builds_on, encrypted_to } = self.begun.plan.clone();
         let bucket = |(name, properties)| (name, BackupBucket { properties, ..BackupBucket::default() });
         let mut buckets: BTreeMap<_, _> = definitions.buckets.into_iter().map(bucket).collect();
-        let mut files = BTreeMap::new();
+        let (mut files, mut digests) = (BTreeMap::new(), BTreeMap::new());
         if let Some(tokens) = definitions.tokens {
             let name = format!("{}{:016x}", manifest::TOKENS, self.begun.run);
             let mut file = self.target.writer(&self.path(&name)).encrypted(encrypted_to.as_ref());
@@ -155,14 +167,22 @@ impl BackupWriter {
         for (&partition, Done { run, summary, index }) in &*self.done.lock() {
             files.insert(Part::Index.file(partition, *run), *index);
             files.extend(summary.rows.map(|rows| (Part::Rows.file(partition, *run), rows)));
+            digests.extend(summary.digest.map(|digest| (partition, digest)));
             for (name, live) in &summary.buckets {
                 buckets.entry(name.clone()).or_default().live.add(*live);
             }
         }
-        let format = if encrypted_to.is_some() { manifest::FORMAT } else { manifest::PLAIN_FORMAT };
+        let format = match (&shared, &encrypted_to) {
+            (Some(_), _) => manifest::FORMAT,
+            (None, Some(_)) => manifest::ENCRYPTED_FORMAT,
+            (None, None) => manifest::PLAIN_FORMAT,
+        };
+        for (name, live) in shared.into_iter().flatten() {
+            buckets.entry(name).or_default().live.add(live);
+        }
         let name = self.name.clone();
         let manifest =
-            Manifest { format, name, cluster, finished, partitions, builds_on, encrypted_to, buckets, files };
+            Manifest { format, name, cluster, finished, partitions, builds_on, encrypted_to, buckets, files, digests };
         self.target.sweep(&self.name);
         if let Some(base) = &manifest.builds_on {
             // Another run with `--keep` may have removed it.
@@ -181,6 +201,7 @@ impl BackupWriter {
 impl PartitionWriter {
     /// Adds the rows of the next page.
     pub async fn add(&mut self, page: Page) -> Result<(), Error> {
+        self.index.summary.digest = self.index.summary.digest.zip(page.digest).map(|(all, more)| all ^ more);
         for (bucket, live) in page.buckets {
             self.index.summary.buckets.entry(bucket).or_default().add(live);
         }

@@ -2,15 +2,17 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_api::backup::{Definitions, Page, PageRequest, PageRow, RowId, encode};
+use rondo_api::backup::{Definitions, LiveCount, Page, PageRequest, PageRow, RowId, Surveyed, encode};
 use rondo_backup::{
-    BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, Plan, Source, Target, Verifier, copy,
+    BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, Plan, Since, Source, Target,
+    Verifier, copy,
 };
 use rondo_storage::Key;
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object, Sibling};
@@ -60,7 +62,7 @@ async fn write(writer: &BackupWriter, partition: u16, rows: &[Row], known: &[Row
 }
 
 async fn finish(writer: BackupWriter) {
-    writer.finish(Definitions::default(), "2026-12-22T23:00:00Z".into()).await.unwrap();
+    writer.finish(Definitions::default(), None, "2026-12-22T23:00:00Z".into()).await.unwrap();
 }
 
 async fn reader(folder: &Path, hour: u8) -> BackupReader {
@@ -136,7 +138,7 @@ async fn a_backup_is_not_complete_without_the_one_that_it_builds_on() {
     let writer = begin(folder.path(), 2, Some(1), 1).await;
     write(&writer, 0, &[], &[]).await;
     write(&writer, 1, &[], &[]).await;
-    let refused = writer.finish(Definitions::default(), "2026-12-22T23:00:00Z".into()).await.unwrap_err();
+    let refused = writer.finish(Definitions::default(), None, "2026-12-22T23:00:00Z".into()).await.unwrap_err();
     assert!(matches!(&refused, Error::Missing { file } if file.contains("T01-")), "{refused}");
 }
 
@@ -186,7 +188,11 @@ async fn only_whole_backups_count_among_those_that_are_kept() {
         write(&writer, 1, &[], &[]).await;
         finish(writer).await;
     }
-    let prune = async |keep| Verifier::new(target(folder.path()), drop).prune(keep).await;
+    let prune = async |keep| {
+        let mut verifier = Verifier::new(target(folder.path()), drop);
+        let catalogue = verifier.catalogue().await.unwrap();
+        verifier.prune(&catalogue, keep).await
+    };
     spoil(folder.path(), 3);
     let pruned = prune(2).await.unwrap();
     assert_eq!((pruned.removed, pruned.warnings.len()), (1, 2));
@@ -217,6 +223,10 @@ impl Source for Failing {
         let (key, envelope) = row(if request.after.is_empty() { "a" } else { "b" }, "1");
         let next = request.after.is_empty().then(|| key.clone());
         Ok(encode(&Page { rows: vec![PageRow::New(key, envelope)], next, ..Page::default() }).into())
+    }
+
+    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, Error> {
+        Ok(vec![None; partitions.len()])
     }
 
     async fn definitions(&self) -> Result<Definitions, Error> {
@@ -267,6 +277,73 @@ async fn two_runs_neither_begin_nor_complete_the_same_backup() {
     finish(second).await;
     // The first run has checked that it is alone before the second one began.
     resume(folder.path(), 1, 1).await;
-    let refused = first.finish(Definitions::default(), "2026-12-22T23:30:00Z".into()).await.unwrap_err();
+    let refused = first.finish(Definitions::default(), None, "2026-12-22T23:30:00Z".into()).await.unwrap_err();
     assert!(refused.to_string().contains("run one at a time"), "{refused}");
+}
+
+/// A cluster of 64 partitions, whose rows can change between a survey and the pages.
+#[derive(Default)]
+struct Changing {
+    surveyed: Vec<Row>,
+    paged: Vec<Row>,
+    asked: RefCell<Vec<u16>>,
+}
+
+fn rows_in(rows: &[Row], partition: u16) -> impl Iterator<Item = &Row> {
+    rows.iter().filter(move |row| id(row).0 >> 58 == u64::from(partition))
+}
+
+fn digest(rows: &[Row], partition: u16) -> u64 {
+    rows_in(rows, partition).map(id).fold(0, |all, (token, digest)| all ^ token.wrapping_mul(digest | 1))
+}
+
+impl Source for Changing {
+    type Error = Error;
+
+    async fn page(&self, _: usize, partition: u16, request: PageRequest) -> Result<Bytes, Error> {
+        self.asked.borrow_mut().push(partition);
+        let sent = |row: Row| {
+            if request.known.contains(&id(&row)) { PageRow::Known(id(&row)) } else { PageRow::New(row.0, row.1) }
+        };
+        let rows = Vec::from_iter(rows_in(&self.paged, partition).cloned().map(sent));
+        let buckets = [("b".into(), LiveCount { keys: rows.len() as u64, bytes: 0 })].into();
+        Ok(Page { rows, buckets, digest: Some(digest(&self.paged, partition)), ..Page::default() }.encode().into())
+    }
+
+    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, Error> {
+        Ok(partitions
+            .map(|partition| Some(Surveyed { source: 1, digest: Some(digest(&self.surveyed, partition)) }))
+            .collect())
+    }
+
+    async fn definitions(&self) -> Result<Definitions, Error> {
+        Ok(Definitions::default())
+    }
+
+    fn notice(&self, _: &str) {}
+}
+
+/// B5. A key that comes after the survey, and is deleted and reaped later, leaves the cluster with the surveyed digest.
+#[tokio::test]
+async fn only_partitions_whose_copied_rows_are_unchanged_are_shared() {
+    let (folder, all) = (tempfile::tempdir().unwrap(), Vec::from_iter((0..900).map(|key| row(&key.to_string(), "1"))));
+    for (surveyed, paged, pages) in
+        [(899, 900, 64), (899, 899, 16), (899, 899, 0), (898, 898, 16), (1, 1, 1), (0, 0, 0)]
+    {
+        let mut source =
+            Changing { surveyed: all[..surveyed].into(), paged: all[..paged].into(), ..Changing::default() };
+        let (size, since) = (Some(LiveCount { keys: 0, bytes: 1 << 20 }), Some(Since::Latest));
+        let options = CopyOptions { partitions: 64, has_surveys: true, size, since, ..CopyOptions::default() };
+        let mut verifier = Verifier::new(target(folder.path()), drop);
+        let manifest = copy(&source, &mut verifier, options).await.unwrap();
+        assert_eq!((manifest.partitions, manifest.live().keys, source.asked.take().len()), (4, paged as u64, pages));
+        let chain = verifier.catalogue().await.unwrap().chain(&manifest.name).unwrap();
+        assert!(chain[1..].iter().all(|base| !base.files.is_empty()), "nothing builds on a backup without changes");
+        let (backup, mut found) = (BackupReader::new(target(folder.path()), chain), Vec::new());
+        for partition in 0..4 {
+            found.extend(read(&backup, partition).await);
+        }
+        source.paged.sort();
+        assert_eq!(found, source.paged);
+    }
 }

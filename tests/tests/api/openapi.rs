@@ -384,6 +384,12 @@ fn backups_are_answered_as_it_says() {
     document.check("POST", PAGE, page("3", binary).expect(200));
     document.check("POST", PAGE, page("60000", binary).expect(400));
     document.check("POST", PAGE, page("3", "text/plain").expect(415));
+    document.check("POST", "/v1/admin/backup/survey", page("survey", binary).expect(200));
+    const FINDING: &str = "/v1/admin/backup/finding";
+    for (finding, status) in [("plain", 200), ("other", 400)] {
+        let report = request("POST", &cluster[0].url(FINDING)).body(json!({"finding": finding}).to_string());
+        document.check("POST", FINDING, report.send().expect(status));
+    }
     const DEFINITIONS: &str = "/v1/admin/backup/definitions";
     const TOKENS: &str = "/v1/admin/tokens";
     for (hash, status) in [("a", 201), ("a", 200), ("b", 409), ("x", 400)] {

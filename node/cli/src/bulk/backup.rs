@@ -16,7 +16,7 @@ use self::arguments::{BackupArgs, BackupCommand};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
-pub(crate) use last::LastBackup;
+pub(crate) use last::{LastBackup, report};
 pub(crate) use source::definitions;
 
 pub(crate) async fn run(args: &BackupArgs) -> Result<(), Failure> {

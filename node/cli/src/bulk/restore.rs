@@ -11,6 +11,8 @@ mod write;
 
 use std::time::Instant;
 
+use rondo_api::backup::Finding;
+
 use self::plan::Plan;
 use self::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
@@ -34,6 +36,9 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         Failure::Failed(format!("{}\nthe restore is incomplete; run it again", failure.message()))
     })?;
     let tokens = plan.tokens.restore(&nodes, &mut problems).await;
+    if plan.is_succession {
+        super::backup::report(&args.target.endpoint, Finding::Restored).await;
+    }
     report::done(
         args,
         &plan,

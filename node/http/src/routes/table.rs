@@ -143,6 +143,10 @@ routes! {
         POST   noteBackup             backup::note,               Backups,                Change, Other,      Free;
     "/v1/admin/backup/definitions"
         GET    getBackupDefinitions   backup::definitions,        Backups,                Page,   Other,      Free;
+    "/v1/admin/backup/finding"
+        POST   reportBackupFinding    backup::report,             Backups,                Change, Other,      Free;
+    "/v1/admin/backup/survey"
+        POST   surveyPartitions       backup::survey,             Backups,                Page,   Other,      Free;
     "/v1/admin/backup/{partition}"
         POST   copyPartition          backup::page,               Backups,                Page,   Other,      Free;
     "/v1/admin/backups"

@@ -5,13 +5,14 @@ mod check;
 mod job;
 mod progress;
 pub(crate) mod source;
+mod survey;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_api::backup::{FinishedBackup, PageRequest, decode, encode};
+use rondo_api::backup::{Finding, FinishedBackup, PageRequest, decode, encode};
 use rondo_api::reports::BackupShare;
 use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
@@ -29,6 +30,7 @@ use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::Membership;
 use crate::observe::events::{EventKind, EventLog};
+use crate::observe::usage::UsageCounter;
 use crate::time::Clock;
 pub use job::BackupJobError;
 use job::JobState;
@@ -97,6 +99,11 @@ pub(crate) enum Question {
     Hints(PartitionId, Option<HintCursor>),
     /// Tells the last complete backup, and asks for it. The answer is an `Option<Noted>`.
     Last(Option<Noted>),
+    /// Asks an owner to catch up in these partitions. The answer is a `Vec<Option<Surveyed>>`. Since cluster version 8.
+    Survey(Vec<PartitionId>),
+    /// Asks for the hints of several partitions. The cursor is in the first one. The answer is an `Option<(usize, HintedRows)>`,
+    /// with the number of partitions that are done. Since cluster version 8.
+    ManyHints(Vec<PartitionId>, Option<HintCursor>),
 }
 
 /// The last complete backup, as every node stores it.
@@ -119,6 +126,8 @@ pub struct Backups {
     asked: Mutex<AskedPartitions>,
     /// The backup that this node writes itself.
     job: Mutex<JobState>,
+    /// What a backup or a restore has told this node since the last backup.
+    finding: Mutex<Option<Finding>>,
 }
 
 /// The components that [`Backups`] needs.
@@ -135,6 +144,8 @@ pub(crate) struct BackupParts {
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     /// Connections to the other nodes.
     pub(crate) peers: Arc<PeerControl>,
+    /// Tells how much there is to copy.
+    pub(crate) usage: Arc<UsageCounter>,
     /// The event history.
     pub(crate) history: EventLog,
     /// The monotonic clock.
@@ -159,7 +170,8 @@ impl Backups {
         let last = Mutex::new(last);
         let pages = Semaphore::new(PAGES_MAX);
         let (asked, job) = (Mutex::default(), Mutex::default());
-        let backups = Arc::new(Self { parts, control: Handle::current(), last, pages, asked, job });
+        let backups =
+            Arc::new(Self { parts, control: Handle::current(), last, pages, asked, job, finding: Mutex::default() });
         let read = backups.clone();
         let help = "When the last complete backup began, since 1970; 0 if there is none";
         let unit = Some(prometheus_client::registry::Unit::Seconds);
@@ -182,18 +194,25 @@ impl Backups {
     }
 
     /// Returns a page from the owner that the request names, or from the first one that can send it.
-    async fn find_page(self: Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
+    async fn find_page(
+        self: Arc<Self>,
+        partition: PartitionId,
+        mut request: PageRequest,
+    ) -> Result<Bytes, BackupError> {
         let view = self.view()?;
         let last = view.partitions().get() - 1;
         if partition.0 > last {
             return Err(BackupError::NoSuchPartition { last });
         }
         self.asked.lock().note(partition, self.parts.clock.now());
+        let sources = self.sources(&view, partition);
+        // The owner may have gone since the survey.
+        request.source = request.source.filter(|source| sources.contains(&NodeId(*source)));
         if let Some(source) = request.source {
             return self.page_of(&view, NodeId(source), partition, request).await;
         }
         let mut failure = None;
-        for source in self.sources(&view, partition) {
+        for source in sources {
             match self.page_of(&view, source, partition, request.clone()).await {
                 Ok(page) => return Ok(page),
                 // The first one knows best.
@@ -239,7 +258,11 @@ impl Backups {
         let answering = self.control.spawn(rondo_host::task(async move {
             match question {
                 Question::Page(partition, request) => encode(&backups.own_page(partition, request).await),
-                Question::Hints(partition, from) => encode(&backups.own_hints(partition, from).await),
+                Question::Hints(partition, from) => {
+                    encode(&backups.own_hints(vec![partition], from).await.map(|(_, page)| page))
+                }
+                Question::ManyHints(partitions, from) => encode(&backups.own_hints(partitions, from).await),
+                Question::Survey(partitions) => encode(&backups.own_survey(partitions).await.unwrap_or_default()),
                 Question::Last(last) => {
                     backups.keep(last).await;
                     encode(&*backups.last.lock())
@@ -261,6 +284,7 @@ impl Backups {
         }
         *self.asked.lock() = AskedPartitions::default();
         self.job.lock().forget_failure();
+        *self.finding.lock() = None;
         let FinishedBackup { name, target, keys, .. } = &noted.backup;
         let detail = format!("{name} with {keys} keys in {target}");
         self.parts.history.note(EventKind::Backup, "", &detail, &noted.by);

@@ -115,6 +115,9 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             }
             backup::Question::Hints(..) => _ = recode::<Option<backup::source::HintedRows>>(answer),
             backup::Question::Last(_) => _ = recode::<Option<Noted>>(answer),
+            later @ (backup::Question::Survey(_) | backup::Question::ManyHints(..)) => {
+                panic!("no release asks {later:?}")
+            }
         },
         OVERVIEW => match recode(question) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),

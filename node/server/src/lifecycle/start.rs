@@ -232,6 +232,7 @@ impl Server {
             peers: peers.clone(),
             history: history.clone(),
             clock,
+            usage: usage.clone(),
             target: settings.backup_target.clone(),
             encrypt_to: settings.backup_encrypt_to.clone(),
             access: access.clone(),

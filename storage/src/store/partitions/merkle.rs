@@ -309,6 +309,11 @@ fn hash(row: &[u8], digest: Option<u64>) -> u64 {
 }
 
 impl Merkle<'_> {
+    /// What a row whose object has this digest adds to its tree.
+    pub fn hash_of_row(row: &[u8], digest: u64) -> u64 {
+        hash(row, Some(digest))
+    }
+
     /// The root of a partition's Merkle tree. `None` until the tree is built, or if its scan failed. Equal roots mean
     /// equal rows, except with a probability of 2⁻⁶⁴.
     pub fn root(&self, partition: PartitionId) -> Option<u64> {

@@ -43,6 +43,12 @@ fn encrypted_backups_are_continued_checked_and_pruned_without_the_private_key() 
     spoil(&rows_file(&last_folder(&folder)));
     rondo(["backup", "verify", folder.to_str().unwrap()]).run().expect(1).says(&["is damaged"]);
     with(&keys[0]).expect(1).says(&["is damaged"]);
+    let is_named = || cluster[0].get("/v1/cluster").text().contains("the last backup is not encrypted");
+    assert!(!is_named());
+    backup(&cluster, &folder, &[]).expect(0).says(&["warning: this backup is not encrypted"]);
+    assert!(is_named());
+    increment();
+    assert!(!is_named());
     let mistaken = backup(&cluster, &folder, &["--encrypt-to", keys[0].to_string().expose_secret()]).expect(2);
     assert!(!mistaken.stderr.contains("AGE-SECRET"), "{mistaken:?}");
 }

@@ -4,11 +4,13 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod any_state;
+mod cost;
 mod damage;
 mod encryption;
 mod plans;
 mod s3;
 mod s3_settings;
+mod succession;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -239,7 +241,7 @@ fn an_interrupted_backup_does_not_look_whole_and_is_continued() {
     });
     slow.kill();
     let partitions = complete(&interrupted);
-    assert!(partitions < 256);
+    assert!(partitions < 32);
     assert_eq!(listed(&folder)[0]["state"], "interrupted");
     restore(&cluster, &folder, &[]).expect(5).says(&["no complete backup"]);
     let name = interrupted.file_name().unwrap().to_str().unwrap();
@@ -298,7 +300,7 @@ fn damage_and_wrong_folders_are_named() {
 fn a_full_disk_says_what_to_do_and_the_next_run_goes_on() {
     let cluster = Cluster::start(1);
     let folder = cluster.directory().join("backups");
-    fill(&cluster[0], "b", 500, 1_000);
+    fill(&cluster[0], "b", 500, 5_000);
     let disk = Disk::with_plan("enospc 20 * write */#.#.#");
     let endpoints = cluster.endpoints();
     let run = rondo(args(&["backup", folder.to_str().unwrap()], &endpoints));
@@ -313,7 +315,7 @@ fn a_full_disk_says_what_to_do_and_the_next_run_goes_on() {
 fn a_backup_under_load_survives_the_death_of_a_node_and_has_every_acknowledged_value() {
     let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
     let folder = cluster.directory().join("backups");
-    fill(&cluster[0], "still", 300, 10_000);
+    fill(&cluster[0], "still", 300, 15_000);
     let addresses = cluster.nodes().iter().map(Node::client_addr).collect::<Vec<_>>();
     let earlier = Load::start(&addresses, "earlier", 4);
     earlier.wait_for(2_000);

@@ -1,7 +1,9 @@
 //! Backups in SeaweedFS, an S3 server.
 
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rondo_tests::{Child, Cluster, Output, Run, command, eventually, holds, own_ip, request, rondo};
@@ -103,6 +105,54 @@ fn backups_in_an_s3_bucket_are_like_those_in_a_folder() {
     assert_eq!(listed.matches("\"whole\"").count(), 1, "{listed}");
     run(&["backup", "ls", "s3://backups/elsewhere"]).expect(5).says(&["there are no backups"]);
     s3.run(&["backup", "ls", place], "wrong").expect(1).says(&[place]);
+}
+
+/// Passes connections on to a server. Returns its address, and all bytes that pass, in either direction.
+fn tap(server: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+    let (listener, passed) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Vec<u8>>>::default());
+    let result = (listener.local_addr().unwrap(), passed.clone());
+    let pass = move |from: &TcpStream, to: &TcpStream| {
+        let (mut from, mut to, passed) = (from.try_clone().unwrap(), to.try_clone().unwrap(), passed.clone());
+        to.set_nodelay(true).unwrap();
+        std::thread::spawn(move || {
+            let mut buffer = vec![0; 1 << 16];
+            while let Ok(count @ 1..) = from.read(&mut buffer) {
+                passed.lock().unwrap().extend_from_slice(&buffer[..count]);
+                to.write_all(&buffer[..count])?;
+            }
+            to.shutdown(Shutdown::Write)
+        });
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(server).unwrap();
+            pass(&client, &server);
+            pass(&server, &client);
+        }
+    });
+    result
+}
+
+#[test]
+#[cfg_attr(not(has = "weed"), ignore = "needs SeaweedFS")]
+fn a_run_without_changes_moves_little_however_many_came_before() {
+    let (s3, cluster) = (S3::start(), Cluster::builder(1).env("RONDO_PARTITIONS", 1_024).start());
+    fill(&cluster[0], "b", 2_000, 10_000);
+    let (address, passed) = tap(s3.address);
+    let scheduled = || {
+        let run = rondo(args(&["backup", "s3://backups/p", "--since", "latest", "--keep", "3"], &cluster.endpoints()));
+        let run = run.env("AWS_ENDPOINT_URL", format!("http://{address}")).env("AWS_ACCESS_KEY_ID", KEYS.0);
+        run.env("AWS_SECRET_ACCESS_KEY", KEYS.1).run().expect(0);
+        std::mem::take(&mut *passed.lock().unwrap())
+    };
+    for changes in 0..6 {
+        fill(&cluster[0], "changes", changes, 1);
+        scheduled();
+        let idle = scheduled();
+        let requests = String::from_utf8_lossy(&idle).matches(" HTTP/1.1\r\n").count();
+        eprintln!("after {changes} increments: {} bytes in {requests} requests", idle.len());
+        assert!(idle.len() <= 20_000_000 / 20 && requests <= 40);
+    }
 }
 
 fn keys_of_one_partition(cluster: &Cluster, count: usize) -> Vec<String> {

@@ -29,6 +29,9 @@ pub(crate) struct BackupArgs {
     /// Afterwards remove all but the last COUNT whole backups, and those that they build on
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) keep: Option<u16>,
+    /// Go on in the place of a lost cluster, after its restore. Needed once: that cluster's backups are then refused here
+    #[arg(long)]
+    pub(crate) take_over: bool,
     /// Copy at most this many MiB per second [default: half of what is possible]. Nodes also slow the backup down while
     /// clients have to wait
     #[arg(long, value_name = "MIB", value_parser = crate::terminal::typed::mebibytes)]

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rondo_api::Cluster;
-use rondo_backup::{CopyOptions, Manifest, Pruned, Target, Verifier, copy};
+use rondo_api::backup::SURVEYS_SINCE;
+use rondo_backup::{CopyOptions, Depth, Error, Manifest, Pruned, Target, Verifier, copy};
 use serde_json::json;
 
 use super::arguments::BackupArgs;
 use super::source::Nodes;
 use super::{last, verifier};
+use crate::catalogue::buckets::Buckets;
 use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
@@ -20,42 +22,77 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
     let encrypt_to = (!args.encrypt_to.is_empty()).then(|| args.encrypt_to.join(",").parse()).transpose();
     let encrypt_to = encrypt_to.map_err(|why| Failure::Usage(format!("--encrypt-to: {why}")))?;
     let cluster: Cluster = fetch(endpoints, "/v1/cluster").await?.json()?;
+    let buckets = Buckets::read(endpoints).await?;
     let options = CopyOptions {
         cluster: cluster.cluster_id,
         partitions: u16::try_from(cluster.partitions.total).unwrap_or(u16::MAX),
+        has_surveys: cluster.upgrade.is_some_and(|upgrade| upgrade.cluster_version >= SURVEYS_SINCE),
+        size: (!buckets.incomplete).then(|| buckets.live()),
+        takes_over: args.take_over,
         since: args.since.clone(),
-        depth: args.check.depth(),
+        depth: args.check.depth().min(Depth::Recent),
         encrypt_to,
         mib_per_second: args.rate,
     };
     let mut verifier = verifier(Arc::new(Target::create(folder)?));
-    let manifest = copy(&Nodes::new(endpoints).await?, &mut verifier, options).await?;
-    let removed = remove_old(verifier, args.keep).await?;
-    let place = place(folder);
+    let nodes = Nodes::new(endpoints, buckets.live().keys)?;
+    let copied = copy(&nodes, &mut verifier, options).await;
+    let (finding, place) = (nodes.into_finding(), place(folder));
+    let concluded = async { conclude(args, verifier, copied?, &place).await }.await;
+    // This follows the note of the backup, which ends earlier findings.
+    if let Some(finding) = finding {
+        last::report(endpoints, finding).await;
+    }
+    let (manifest, removed) = concluded?;
+    show(args, &manifest, &place, removed, began.elapsed())
+}
+
+/// Tells the cluster of the new backup, unless that proves damaged. Returns it, and the number of removed ones.
+async fn conclude(
+    args: &BackupArgs,
+    verifier: Verifier,
+    manifest: Manifest,
+    place: &str,
+) -> Result<(Manifest, usize), Failure> {
+    let removed = match check_and_prune(args, verifier, &manifest).await {
+        Err(error) if !error.is_damage() => {
+            say(&format!(
+                "not all backups are checked, and not all old backups are removed; the next backup tries it again: {error}"
+            ));
+            0
+        }
+        removed => removed?,
+    };
     // The backup is complete, whatever the cluster knows of it.
-    if let Err(failure) = last::note(endpoints, &manifest, place.clone()).await {
+    if let Err(failure) = last::note(&args.target.endpoint, &manifest, place.into()).await {
         say(&format!(
             "the cluster did not note the backup, so `rondo status` shows an earlier one: {}",
             failure.message()
         ));
     }
-    show(args, &manifest, &place, removed, began.elapsed())
+    Ok((manifest, removed))
 }
 
-/// Removes the backups that `--keep` does not keep, and returns their number. Fails if the new backup proves damaged.
-async fn remove_old(mut verifier: Verifier, keep: Option<u16>) -> Result<usize, Failure> {
-    let Some(keep) = keep else { return Ok(0) };
-    match verifier.prune(keep.into()).await {
-        Ok(Pruned { removed, warnings }) => {
-            warnings.iter().for_each(|warning| say(warning));
-            Ok(removed)
-        }
-        Err(error) if error.is_damage() => Err(error.into()),
-        Err(error) => {
-            say(&format!("not all old backups are removed; the next backup tries it again: {error}"));
-            Ok(0)
-        }
+/// Reads the new files back, which spares the next increment that. Returns the number of backups that `--keep` has removed.
+async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manifest) -> Result<usize, Error> {
+    let reads_back = args.since.is_some() && args.check.depth() > Depth::Sizes;
+    if !reads_back && args.keep.is_none() {
+        return Ok(0);
     }
+    let catalogue = verifier.catalogue().await?;
+    if reads_back && let Some(what) = verifier.damage(&catalogue, &new.name, Depth::Recent).await?.pop() {
+        return Err(Error::Damaged { file: format!("the backup {}", new.name), what });
+    }
+    let pruned = match args.keep {
+        Some(keep) => verifier.prune(&catalogue, keep.into()).await,
+        None => Ok(Pruned::default()),
+    };
+    if let Err(error) = verifier.remember().await {
+        say(&format!("the next backup has to read again what this one has checked: {error}"));
+    }
+    let Pruned { removed, warnings } = pruned?;
+    warnings.iter().for_each(|warning| say(warning));
+    Ok(removed)
 }
 
 /// The folder as other machines and later shells know it.

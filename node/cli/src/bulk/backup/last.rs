@@ -1,7 +1,7 @@
 //! The last complete backup, which the cluster notes and `rondo status` shows.
 
 use jiff::Timestamp;
-use rondo_api::backup::FinishedBackup;
+use rondo_api::backup::{BackupFinding, Finding, FinishedBackup};
 use rondo_backup::Manifest;
 use rondo_client::Endpoint;
 use serde_json::json;
@@ -40,6 +40,11 @@ impl LastBackup {
 /// Tells the cluster of a complete backup.
 pub(super) async fn note(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
     Ok(call(endpoints, admin("backup", &json!(manifest.note(target))), PATIENCE).await?.successful().map(drop)?)
+}
+
+/// Lets `rondo status` show a finding. The command has printed it too, so it may fail, as it does with an earlier release.
+pub(crate) async fn report(endpoints: &[Endpoint], finding: Finding) {
+    drop(call(endpoints, admin("backup/finding", &json!(BackupFinding { finding })), PATIENCE).await);
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! The cluster as the source of a backup, over HTTP.
 
+use std::cell::Cell;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
-use rondo_api::backup::{Definitions, LiveCount, PAGE_TYPE, PageRequest, encode};
+use rondo_api::backup::{Definitions, Finding, LiveCount, PAGE_TYPE, PageRequest, Surveyed, decode, encode};
 use rondo_backup::Source;
 use rondo_client::{Attempts, Client, Endpoint, Error, Request};
 
@@ -26,13 +28,39 @@ pub(super) struct Nodes<'a> {
     endpoints: &'a [Endpoint],
     client: Client,
     shown: Mutex<(LiveCount, Progress)>,
+    finding: Cell<Option<Finding>>,
 }
 
 impl<'a> Nodes<'a> {
-    pub(super) async fn new(endpoints: &'a [Endpoint]) -> Result<Self, Failure> {
-        let progress = Progress::new(Some(Buckets::read(endpoints).await?.live().keys), "keys");
-        let client = for_streams(endpoints)?.retrying_for(RETRY_FOR);
-        Ok(Self { endpoints, client, shown: Mutex::new((LiveCount::default(), progress)) })
+    /// `keys`: about how many the cluster has.
+    pub(super) fn new(endpoints: &'a [Endpoint], keys: u64) -> Result<Self, Failure> {
+        let shown = Mutex::new((LiveCount::default(), Progress::new(Some(keys), "keys")));
+        Ok(Self { endpoints, client: for_streams(endpoints)?.retrying_for(RETRY_FOR), shown, finding: Cell::default() })
+    }
+
+    /// Ends the display of the progress.
+    pub(super) fn into_finding(self) -> Option<Finding> {
+        self.finding.get()
+    }
+
+    /// Sends a request until a node answers. `next` returns the body and the time limit of each attempt.
+    async fn ask(
+        &self,
+        reader: usize,
+        path: &str,
+        mut next: impl FnMut() -> (Vec<u8>, Duration),
+    ) -> Result<Bytes, Failure> {
+        let request = Request::new(Method::POST, format!("/v1/admin/backup/{path}")).only_reading();
+        let request = request.header("Content-Type", PAGE_TYPE);
+        let mut attempts = Attempts::new(&self.client.via(reader), &request);
+        loop {
+            let (body, patience) = next();
+            attempts.set_attempt_timeout(patience);
+            match attempts.attempt(&request.clone().body(body)).await {
+                Ok(answer) => return Ok(answer.successful()?.body),
+                Err(error) => attempts.failed(error).await.map_err(incomplete)?,
+            }
+        }
     }
 }
 
@@ -55,17 +83,17 @@ impl Source for Nodes<'_> {
     type Error = Failure;
 
     async fn page(&self, reader: usize, partition: u16, mut wanted: PageRequest) -> Result<Bytes, Failure> {
-        let request = Request::new(Method::POST, format!("/v1/admin/backup/{partition}")).only_reading();
-        let request = request.header("Content-Type", PAGE_TYPE);
-        let mut attempts = Attempts::new(&self.client.via(reader), &request);
-        loop {
-            attempts.set_attempt_timeout(if wanted.source.is_none() { FIRST_PATIENCE } else { PATIENCE });
-            match attempts.attempt(&request.clone().body(encode(&wanted))).await {
-                Ok(answer) => return Ok(answer.successful()?.body),
-                Err(error) => attempts.failed(error).await.map_err(incomplete)?,
-            }
-            wanted.source = None;
-        }
+        let next = || (encode(&wanted), if wanted.source.take().is_none() { FIRST_PATIENCE } else { PATIENCE });
+        self.ask(reader, &partition.to_string(), next).await
+    }
+
+    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, Failure> {
+        let answer = self.ask(0, "survey", || (encode(&partitions), FIRST_PATIENCE)).await?;
+        Ok(decode(&answer).ok_or(rondo_backup::Error::UnknownPage)?)
+    }
+
+    fn found(&self, finding: Finding) {
+        self.finding.set(Some(finding));
     }
 
     async fn definitions(&self) -> Result<Definitions, Failure> {

@@ -26,6 +26,8 @@ pub(super) struct Plan {
     pub(super) buckets: BTreeMap<String, BucketPlan>,
     pub(super) tokens: Tokens,
     pub(super) damage: Damage,
+    /// Whether all of another cluster's backup is restored, as after the loss of that cluster.
+    pub(super) is_succession: bool,
 }
 
 #[derive(Debug, Default)]
@@ -88,8 +90,13 @@ impl Plan {
         // This fails before the backup is read if no node is reachable.
         let planner = Planner::new(args, nodes).await?;
         let mut plan = Self::survey(args, selection).await?;
+        plan.is_succession = args.bucket.is_none()
+            && selection.has_whole_buckets()
+            && planner.cluster_id != selection.backup.manifest().cluster;
         if args.tokens {
             plan.tokens = Tokens::plan(&selection.backup, &args.target.endpoint, &mut plan.damage).await?;
+        } else if plan.is_succession {
+            plan.tokens = Tokens::left_out(&selection.backup, &args.target.endpoint).await;
         }
         if plan.damage != Damage::default() && !args.skip_damaged {
             return Err(refuse(&[&plan.damage.files[..], &plan.losses()].concat()));
@@ -136,7 +143,7 @@ impl Plan {
         if damage.partitions.is_empty() || !selection.has_whole_buckets() {
             buckets.values_mut().for_each(|bucket| bucket.content.lost = 0);
         }
-        Ok(Self { backup: manifest.name.clone(), buckets, tokens: Tokens::default(), damage })
+        Ok(Self { backup: manifest.name.clone(), buckets, tokens: Tokens::default(), damage, is_succession: false })
     }
 
     /// The number of keys to restore.

@@ -37,7 +37,16 @@ pub(super) fn warnings(plan: &Plan) -> impl Iterator<Item = String> {
         .taken
         .iter()
         .map(|name| format!("token {name} is left out: the cluster has another one with this name or text"));
-    plan.damage.files.iter().cloned().chain(buckets).chain(tokens)
+    let left_out = (!plan.tokens.left_out.is_empty()).then(|| {
+        format!(
+            "these access tokens are left out without --tokens, so their clients get a 401: {}",
+            plan.tokens.left_out.join(", ")
+        )
+    });
+    let place = plan.is_succession.then(|| {
+        "the backup is of another cluster; for backups to go on in the same place, run `rondo backup` once with --take-over".into()
+    });
+    plan.damage.files.iter().cloned().chain(buckets).chain(tokens).chain(left_out).chain(place)
 }
 
 pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {

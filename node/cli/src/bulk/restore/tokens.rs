@@ -16,6 +16,8 @@ pub(super) struct Tokens {
     pub(super) new: Vec<SavedToken>,
     /// The names of those whose name or text belongs to another token in the cluster.
     pub(super) taken: Vec<String>,
+    /// The names of those that the cluster lacks, if the restore is without tokens.
+    pub(super) left_out: Vec<String>,
     /// Whether their file is damaged.
     pub(super) are_lost: bool,
 }
@@ -35,7 +37,15 @@ impl Tokens {
         let is_taken =
             |token: &SavedToken| present.iter().any(|other| other.name == token.name || other.hash == token.hash);
         let (taken, new): (Vec<_>, _) = saved.into_iter().filter(|token| !present.contains(token)).partition(is_taken);
-        Ok(Self { new, taken: taken.into_iter().map(|token| token.name).collect(), are_lost: false })
+        Ok(Self { new, taken: taken.into_iter().map(|token| token.name).collect(), ..Self::default() })
+    }
+
+    /// Only names the tokens. Nobody has asked for them, so nothing about them stops the restore.
+    pub(super) async fn left_out(backup: &BackupReader, endpoints: &[Endpoint]) -> Self {
+        let mut saved = backup.tokens().await.ok().flatten().unwrap_or_default();
+        let present = definitions(endpoints).await.ok().and_then(|all| all.tokens).unwrap_or_default();
+        saved.retain(|token| present.iter().all(|other| other.hash != token.hash));
+        Self { left_out: saved.into_iter().map(|token| token.name).collect(), ..Self::default() }
     }
 
     /// Returns the number of tokens that are back, and adds a problem for each other one.

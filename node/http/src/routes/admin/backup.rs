@@ -3,7 +3,7 @@
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use rondo_api::backup::{FinishedBackup, LastBackup, PAGE_TYPE, PageRequest};
+use rondo_api::backup::{BackupFinding, FinishedBackup, LastBackup, PAGE_TYPE, PageRequest, decode, encode};
 use rondo_ring::PartitionId;
 use rondo_server::BackupError;
 use serde::Deserialize;
@@ -88,6 +88,29 @@ pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) ->
     let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, detail))?;
     let page = state.service().backups().page(partition, wanted).await.map_err(|error| refused(&error))?;
     Ok(with_type(PAGE_TYPE, page))
+}
+
+/// `POST /v1/admin/backup/survey`: owners catch up in a range of partitions.
+pub(crate) async fn survey(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    state.view()?;
+    check_type(&parts.headers)?;
+    let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
+    let partitions = decode(&body::collect_small(incoming, limits).await?);
+    let partitions =
+        partitions.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a range of partitions"))?;
+    let survey = state.service().backups().survey(partitions).await.map_err(|error| refused(&error))?;
+    Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&survey))))
+}
+
+/// `POST /v1/admin/backup/finding`
+pub(crate) async fn report(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    state.view()?;
+    let allowed = r#"{"finding":"restored", "foreign" or "plain"}"#;
+    let Command { body, .. } = Command::<BackupFinding>::read(state, parts, incoming, allowed).await?;
+    state.service().backups().report(body.finding);
+    Ok(json(&body))
 }
 
 fn partition(text: &str) -> Result<PartitionId, Problem> {

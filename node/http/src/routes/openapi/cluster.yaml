@@ -39,6 +39,24 @@ operations:
     requestBody: {required: true, json: $FinishedBackup}
     responses: {200: {description: The last complete backup., json: $LastBackup}}
     errors: [MediaType, NotReady, TimedOut]
+  reportBackupFinding:
+    tags: [Backups]
+    summary: Lets the status show what `rondo backup` or `rondo restore` has found
+    description: The node keeps the finding until the next backup is noted, or until it restarts.
+    parameters: [$RondoBy]
+    requestBody: {required: true, json: $BackupFinding}
+    responses: {200: {description: The finding., json: $BackupFinding}}
+    errors: [MediaType, NotReady, TimedOut]
+  surveyPartitions:
+    tags: [Backups]
+    summary: Lets owners catch up in a range of partitions, for `rondo backup`
+    description: Body and response have a binary format that may change with each release.
+    requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
+    responses:
+      200:
+        description: An owner of each partition, and the digest of its rows.
+        content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
+    errors: [MediaType, NotReady, TimedOut]
   copyPartition:
     tags: [Backups]
     summary: The next rows of a partition, for `rondo backup`

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_api::backup::Finding;
 use rondo_api::{Advice, Check};
 
 use super::{Backups, JobState};
@@ -19,7 +20,29 @@ impl Backups {
         let has_failed = matches!(*self.job.lock(), JobState::Failed(_));
         let failed =
             || Check::Backup.advice(format!("the last backup by {this} failed"), "Its log says why: rondo log");
-        has_failed.then(failed).into_iter().chain(self.missing())
+        has_failed.then(failed).into_iter().chain(self.reported()).chain(self.missing())
+    }
+
+    /// Shows a finding until the next backup is noted, or this node restarts. Each run of a schedule reports it again.
+    pub fn report(&self, finding: Finding) {
+        *self.finding.lock() = Some(finding);
+    }
+
+    fn reported(&self) -> Option<Advice> {
+        let take_over = "If the other cluster is gone for good, run rondo backup DIR --take-over once. Otherwise choose another place";
+        let finding = (*self.finding.lock())?;
+        let (problem, remedy) = match finding {
+            Finding::Restored if self.parts.age_max.is_zero() || self.last.lock().is_some() => return None,
+            Finding::Restored => {
+                ("the data is from another cluster's backup, and this cluster has none yet", take_over)
+            }
+            Finding::Foreign => ("a backup was refused, because its place belongs to another cluster", take_over),
+            Finding::Plain => (
+                "the last backup is not encrypted, although others in the same place are",
+                "Make one with --encrypt-to or backup_encrypt_to, and delete the plain one",
+            ),
+        };
+        Some(Check::Backup.advice(problem, remedy))
     }
 
     fn missing(&self) -> Option<Advice> {

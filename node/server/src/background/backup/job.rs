@@ -1,10 +1,12 @@
 //! A backup that a node writes itself, to the target in its settings. A client cannot name another one: that would let it
 //! write anywhere with the rights of the node.
 
+use std::cell::Cell;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_api::backup::{BackupList, Definitions, ListedBackup, PageRequest};
+use rondo_api::backup::{BackupList, Definitions, Finding, ListedBackup, LiveCount, PageRequest, Surveyed};
 use rondo_backup::{BackupBucket, BackupName, Catalogue, CopyOptions, Source, State, Target, Verifier, copy};
 use rondo_coordinator::Bucket;
 use rondo_host::spawn_blocking;
@@ -12,6 +14,7 @@ use rondo_ring::PartitionId;
 use serde_json::{Map, Value};
 
 use super::progress::AskedPartitions;
+use super::survey::has_surveys;
 use super::{BackupError, Backups, Noted};
 use crate::lifecycle::panics::{Panicked, contained_call};
 
@@ -99,15 +102,27 @@ impl Backups {
         let options = CopyOptions {
             cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),
             partitions: self.view()?.partitions().get(),
+            has_surveys: has_surveys(&*self.view()?),
+            size: self.size().await,
             encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
             ..CopyOptions::default()
         };
         let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
-        let manifest = copy(&ThisNode(self), &mut verifier, options).await?;
+        let source = ThisNode(self, Cell::default());
+        let manifest = copy(&source, &mut verifier, options).await?;
         self.keep(Some(Noted { backup: manifest.note(target.into()), by })).await;
+        source.1.get().into_iter().for_each(|finding| self.report(finding));
         // The backup is complete, even if this node stops before the others know it.
         drop(self.control.spawn(rondo_host::task(self.clone().exchange_last())).await);
         Ok(())
+    }
+
+    /// About what the cluster holds.
+    async fn size(&self) -> Option<LiveCount> {
+        let (usage, mut all) = (self.parts.usage.clone(), LiveCount::default());
+        let counted = self.control.spawn(rondo_host::task(async move { usage.of_cluster().await })).await.ok()??;
+        counted.buckets.values().for_each(|bucket| all.add(LiveCount { keys: bucket.keys, bytes: bucket.bytes }));
+        (!counted.is_incomplete).then_some(all)
     }
 
     /// What a backup has beside the rows.
@@ -134,8 +149,8 @@ impl Backups {
     }
 }
 
-/// The cluster, as this node reaches it.
-struct ThisNode<'a>(&'a Arc<Backups>);
+/// The cluster, as this node reaches it, and what the backup has found.
+struct ThisNode<'a>(&'a Arc<Backups>, Cell<Option<Finding>>);
 
 impl Source for ThisNode<'_> {
     type Error = BackupJobError;
@@ -154,6 +169,14 @@ impl Source for ThisNode<'_> {
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+
+    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, BackupJobError> {
+        Ok(self.0.survey(partitions).await?)
+    }
+
+    fn found(&self, finding: Finding) {
+        self.1.set(Some(finding));
     }
 
     async fn definitions(&self) -> Result<Definitions, BackupJobError> {

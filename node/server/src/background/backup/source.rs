@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::RoundOutcome;
-use rondo_api::backup::{LiveCount, Page, PageRequest, PageRow, encode};
+use rondo_api::backup::{LiveCount, Page, PageRequest, PageRow};
 use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{PartitionSyncStatus, Store, StoreError};
+use rondo_storage::store::{Merkle, PartitionSyncStatus, Store, StoreError};
 use rondo_storage::versions::Object;
 use serde::{Deserialize, Serialize};
 
@@ -45,54 +45,79 @@ impl Backups {
             return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));
         };
         if request.source.is_none() {
-            self.catch_up(&view, partition).await?;
+            self.check_whole(&view, partition)?;
+            self.check_owners(&view, partition, &self.catch_up(&view, &[partition]).await?[&partition])?;
         }
         self.parts.anti_entropy.pace.before_page(Duration::ZERO).await;
         let (store, buckets, planned) = (self.parts.store.clone(), self.parts.buckets.clone(), view.clone());
         let reading = spawn_blocking(move || {
             let page = read(&store, &buckets, &planned, partition, &request)?;
-            Ok::<_, StoreError>(encode(&Page { source: planned.this().0, ..page }))
+            Ok::<_, StoreError>(Page { source: planned.this().0, ..page }.encode())
         });
         let page = reading.await.expect("invariant: the read does not panic and is not cancelled");
         // Check this last, so that rows that were lost or removed meanwhile are not missed.
-        if !self.is_whole(partition)? {
-            return Err(interrupted(&view, partition, view.this(), "does not have all of its rows at the moment"));
-        }
+        self.check_whole(&view, partition)?;
         let unreadable = |error| interrupted(&view, partition, view.this(), &format!("cannot read its rows: {error}"));
         page.map(Bytes::from).map_err(unreadable)
     }
 
-    /// Whether this node owns the rows of every bucket in the partition, and its reads count.
-    fn is_whole(&self, partition: PartitionId) -> Result<bool, BackupError> {
-        let view = self.view()?;
-        let owners = view.placement_of(partition, self.parts.buckets.n_min()).read_set();
-        let is_trusted = self.parts.store.recovery().untrusted().binary_search(&partition).is_err();
-        Ok(is_trusted && owners.contains(&view.this()))
+    /// Those of the partitions in which this node owns the rows of every bucket, and its reads count.
+    pub(super) fn whole(&self, partitions: &[PartitionId]) -> Vec<PartitionId> {
+        let Ok(view) = self.view() else { return Vec::new() };
+        let (n_min, untrusted) = (self.parts.buckets.n_min(), self.parts.store.recovery().untrusted());
+        let is_whole = |partition: &PartitionId| {
+            partition.0 < view.partitions().get()
+                && untrusted.binary_search(partition).is_err()
+                && view.placement_of(*partition, n_min).read_set().contains(&view.this())
+        };
+        partitions.iter().copied().filter(is_whole).collect()
     }
 
-    async fn catch_up(&self, view: &View, partition: PartitionId) -> Result<(), BackupError> {
-        if !self.is_whole(partition)? {
-            return Err(interrupted(view, partition, view.this(), "does not have all of its rows at the moment"));
+    fn check_whole(&self, view: &View, partition: PartitionId) -> Result<(), BackupError> {
+        match self.whole(&[partition]).is_empty() {
+            true => Err(interrupted(view, partition, view.this(), "does not have all of its rows at the moment")),
+            false => Ok(()),
         }
+    }
+
+    /// Runs one round with each other owner. Returns for each partition the owners whose writes this node has then.
+    pub(super) async fn catch_up(
+        &self,
+        view: &View,
+        partitions: &[PartitionId],
+    ) -> Result<BTreeMap<PartitionId, Vec<NodeId>>, BackupError> {
         // A hint that is delivered in the meantime is among the rows of an owner, which are fetched later.
-        self.take_hints(view, partition).await?;
-        let mut complete = vec![view.this()];
-        for &owner in view.placement_of(partition, self.parts.buckets.n_max()).read_set() {
-            if owner == view.this() || view.liveness(owner) == Liveness::Down {
-                continue;
-            }
-            let round = self.parts.anti_entropy.round_about(owner, vec![partition]).await;
+        for node in others(view).into_iter().chain([view.this()]) {
+            self.take_hints(view, node, partitions).await?;
+        }
+        let mut complete = BTreeMap::from_iter(partitions.iter().map(|&partition| (partition, vec![view.this()])));
+        let n_max = self.parts.buckets.n_max();
+        for owner in others(view) {
+            let is_shared = |partition: &PartitionId| view.placement_of(*partition, n_max).read_set().contains(&owner);
+            let shared = Vec::from_iter(partitions.iter().copied().filter(is_shared));
             // An owner that may have lost acknowledged writes says nothing about them.
-            let has_all = |round: &RoundOutcome| round.succeeded && round.sync_status == PartitionSyncStatus::Complete;
-            if round.as_ref().is_some_and(has_all) {
-                complete.push(owner);
+            let has_all = |round: RoundOutcome| round.succeeded && round.sync_status == PartitionSyncStatus::Complete;
+            if !shared.is_empty()
+                && self.parts.anti_entropy.round_about(owner, shared.clone()).await.is_some_and(has_all)
+            {
+                shared.into_iter().for_each(|partition| complete.entry(partition).or_default().push(owner));
             }
         }
+        Ok(complete)
+    }
+
+    /// Fails unless these owners have every write that a majority has acknowledged, in buckets of any N.
+    pub(super) fn check_owners(
+        &self,
+        view: &View,
+        partition: PartitionId,
+        complete: &[NodeId],
+    ) -> Result<(), BackupError> {
         let lacking = self.parts.buckets.in_force().into_iter().find(|&n| {
             let owners = view.placement_of(partition, n).read_set();
             owners.iter().filter(|owner| complete.contains(owner)).count() < needed(owners.len())
         });
-        lacking.map_or(Ok(()), |n| Err(self.too_few(view, partition, n, &complete)))
+        lacking.map_or(Ok(()), |n| Err(self.too_few(view, partition, n, complete)))
     }
 
     pub(super) fn too_few(
@@ -112,41 +137,54 @@ impl Backups {
         }
     }
 
-    /// Merges the hints that any member keeps for the partition's owners. In a sloppy quorum, a hint can be the only
+    /// Merges the hints that a member keeps for the owners of these partitions. In a sloppy quorum, a hint can be the only
     /// copy of an acknowledged write that is left.
-    async fn take_hints(&self, view: &View, partition: PartitionId) -> Result<(), BackupError> {
-        for node in others(view).into_iter().chain([view.this()]) {
-            let mut from = None;
-            loop {
-                let page = match node == view.this() {
-                    true => self.own_hints(partition, from).await,
-                    false => self.ask(node, &Question::Hints(partition, from), PAGE_LIMIT).await.flatten(),
-                };
-                let Some(HintedRows { rows, next }) = page else {
-                    if self.view()?.liveness(node) == Liveness::Down {
-                        break;
-                    }
-                    return Err(interrupted(view, partition, node, "does not tell which hints it keeps"));
-                };
-                if !rows.is_empty()
-                    && merge::merge_rows(&self.parts.store, rows, Sender::Any, Durability::Fsync).await.is_none()
-                {
-                    return Err(interrupted(view, partition, view.this(), "cannot store the hints of other nodes"));
-                }
-                from = next;
-                if from.is_none() {
+    async fn take_hints(&self, view: &View, node: NodeId, mut partitions: &[PartitionId]) -> Result<(), BackupError> {
+        let mut from = None;
+        while let Some(&partition) = partitions.first() {
+            let Some((done, HintedRows { rows, next })) = self.hints_of(view, node, partitions, from).await else {
+                if self.view()?.liveness(node) == Liveness::Down {
                     break;
                 }
+                return Err(interrupted(view, partition, node, "does not tell which hints it keeps"));
+            };
+            if !rows.is_empty()
+                && merge::merge_rows(&self.parts.store, rows, Sender::Any, Durability::Fsync).await.is_none()
+            {
+                return Err(interrupted(view, partition, view.this(), "cannot store the hints of other nodes"));
             }
+            (partitions, from) = (partitions.get(done..).unwrap_or_default(), next);
         }
         Ok(())
     }
 
-    /// Returns a page of the hints that this node keeps for keys of a partition. `None` if they cannot be read.
-    pub(super) async fn own_hints(&self, partition: PartitionId, from: Option<HintCursor>) -> Option<HintedRows> {
-        let tokens = self.view().ok()?.partitions().tokens(partition);
-        let store = self.parts.store.clone();
-        spawn_blocking(move || hints(&store, tokens, from).ok()).await.ok().flatten()
+    async fn hints_of(
+        &self,
+        view: &View,
+        node: NodeId,
+        partitions: &[PartitionId],
+        from: Option<HintCursor>,
+    ) -> Option<(usize, HintedRows)> {
+        match *partitions {
+            _ if node == view.this() => self.own_hints(partitions.to_vec(), from).await,
+            // Every release knows this question.
+            [only] => {
+                let page = self.ask::<Option<HintedRows>>(node, &Question::Hints(only, from), PAGE_LIMIT).await??;
+                Some((page.next.is_none().into(), page))
+            }
+            _ => self.ask(node, &Question::ManyHints(partitions.to_vec(), from), PAGE_LIMIT).await?,
+        }
+    }
+
+    /// Returns a page of the hints that this node keeps, as [`many_hints`] does. `None` if they cannot be read.
+    pub(super) async fn own_hints(
+        &self,
+        partitions: Vec<PartitionId>,
+        from: Option<HintCursor>,
+    ) -> Option<(usize, HintedRows)> {
+        let (count, store) = (self.view().ok()?.partitions(), self.parts.store.clone());
+        let ranges = Vec::from_iter(partitions.into_iter().map(|partition| count.tokens(partition)));
+        spawn_blocking(move || many_hints(&store, &ranges, from).ok()).await.ok().flatten()
     }
 }
 
@@ -180,7 +218,7 @@ fn read(
         next => next,
     };
     let (mut usage, now_us) = (BTreeMap::<String, BucketUsage>::new(), store.clock().now_us());
-    let mut rows = Vec::with_capacity(scan.rows.len());
+    let (mut rows, mut digest) = (Vec::with_capacity(scan.rows.len()), 0);
     for (row, envelope) in scan.rows {
         // The scan has checked the envelope, and the store checks row keys before it writes them.
         let (Ok(key), Ok(object)) = (Key::from_row(row.clone()), Object::decode_verified(&envelope)) else {
@@ -192,13 +230,15 @@ fn read(
             None => usage.entry(key.bucket().into()).or_default().add_object(&object, now_us, conflict),
         }
         let id = (key.token().0, Object::digest(&envelope).unwrap_or_default());
+        digest ^= Merkle::hash_of_row(&row, id.1);
         rows.push(match request.known.binary_search(&id) {
             Ok(_) => PageRow::Known(id),
             Err(_) => PageRow::New(row, envelope),
         });
     }
     let live = |BucketUsage { keys, bytes, .. }| LiveCount { keys, bytes };
-    Ok(Page { source: 0, rows, next, buckets: usage.into_iter().map(|(name, usage)| (name, live(usage))).collect() })
+    let buckets = usage.into_iter().map(|(name, usage)| (name, live(usage))).collect();
+    Ok(Page { source: 0, rows, next, buckets, digest: Some(digest) })
 }
 
 /// The token at the beginning of a row key.
@@ -210,6 +250,23 @@ fn token_of(row: &[u8]) -> Token {
 /// key's token is ASCII.
 fn behind(token: Token) -> Bytes {
     [&token.0.to_be_bytes()[..], &[u8::MAX]].concat().into()
+}
+
+/// Returns the number of ranges that are done, and a page of their hints. Its cursor is in the next range.
+fn many_hints(
+    store: &Store,
+    ranges: &[(Token, Token)],
+    from: Option<HintCursor>,
+) -> Result<(usize, HintedRows), StoreError> {
+    let (mut done, mut bytes, mut page) = (0, 0, HintedRows { rows: Vec::new(), next: from });
+    while done < ranges.len() && bytes < BYTES_MAX && page.rows.len() < ROWS_MAX {
+        let HintedRows { rows, next } = hints(store, ranges[done], page.next)?;
+        bytes += rows.iter().map(|(row, envelope)| row.len() + envelope.len()).sum::<usize>();
+        done += usize::from(next.is_none());
+        page.rows.extend(rows);
+        page.next = next;
+    }
+    Ok((done, page))
 }
 
 fn hints(store: &Store, (first, last): (Token, Token), from: Option<HintCursor>) -> Result<HintedRows, StoreError> {

@@ -88,6 +88,8 @@ fn the_pages_have_each_row_once_and_send_only_what_is_new() {
     let second: Vec<_> = (0..Q).flat_map(|partition| pages(&store, partition, &known, 9)).collect();
     assert!(second.len() > 100, "a page ends where the known rows end");
     assert_eq!(ids(&second).len(), 1_001);
+    let roots = (0..Q).fold(0, |all, partition| all ^ store.merkle().root(PartitionId(partition)).unwrap());
+    assert_eq!(second.iter().fold(0, |all, page| all ^ page.digest.unwrap()), roots, "B5");
     let is_new = |row: &&PageRow| matches!(row, PageRow::New(..));
     assert_eq!(second.iter().flat_map(|page| &page.rows).filter(is_new).count(), 2);
 }
@@ -142,6 +144,13 @@ fn all_hints_of_a_partition_are_found_page_by_page() {
         }
     }
     assert_eq!(found.len(), 2 * count);
+    let (mut ranges, mut from) = (&[0, 1].map(|partition| q.tokens(PartitionId(partition)))[..], None);
+    while !ranges.is_empty() {
+        let (done, page) = many_hints(&store, ranges, from).unwrap();
+        assert!(page.rows.len() < 2 * ROWS_MAX && page.rows.iter().all(|(row, _)| found.remove(row)));
+        (ranges, from) = (&ranges[done..], page.next);
+    }
+    assert!(found.is_empty(), "one question covers both partitions");
 }
 
 #[test]

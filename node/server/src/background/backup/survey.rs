@@ -1,0 +1,80 @@
+//! A survey lets owners catch up in many partitions at once. So a backup waits for other nodes a few times, not for each
+//! partition, and it learns which ones are empty or unchanged.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use rondo_api::backup::{SURVEYS_SINCE, Surveyed};
+use rondo_host::spawn_blocking;
+use rondo_ring::{NodeId, PartitionId, View};
+use rondo_storage::store::Store;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::{BackupError, Backups, FIRST_PAGE_LIMIT, Question};
+
+pub(super) fn has_surveys(view: &View) -> bool {
+    view.cluster_version().0 >= SURVEYS_SINCE
+}
+
+impl Backups {
+    /// Returns a result for each partition. Where there is none, a request for a page tries all owners, and says what is wrong.
+    pub async fn survey(self: &Arc<Self>, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, BackupError> {
+        let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(partitions)));
+        // Without a result, this node is stopping.
+        survey.await.map_err(|_| BackupError::NotServing)?
+    }
+
+    async fn collect_survey(self: Arc<Self>, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, BackupError> {
+        let (view, mut shares) = (self.view()?, BTreeMap::<NodeId, Vec<PartitionId>>::new());
+        if partitions.end > view.partitions().get() {
+            return Err(BackupError::NoSuchPartition { last: view.partitions().get() - 1 });
+        }
+        let partitions = partitions.map(PartitionId);
+        for partition in partitions.clone().filter(|_| has_surveys(&view)) {
+            if let Some(&source) = self.sources(&view, partition).first() {
+                shares.entry(source).or_default().push(partition);
+            }
+        }
+        let mut asked = JoinSet::new();
+        for (source, share) in shares {
+            let backups = self.clone();
+            asked.spawn(rondo_host::task(async move {
+                let found = backups.survey_by(source, share.clone()).await;
+                share.into_iter().zip(found.unwrap_or_default())
+            }));
+        }
+        let found: BTreeMap<_, _> = asked.join_all().await.into_iter().flatten().collect();
+        Ok(partitions.map(|partition| *found.get(&partition)?).collect())
+    }
+
+    async fn survey_by(&self, source: NodeId, partitions: Vec<PartitionId>) -> Option<Vec<Option<Surveyed>>> {
+        match source == self.view().ok()?.this() {
+            true => self.own_survey(partitions).await,
+            false => self.ask(source, &Question::Survey(partitions), FIRST_PAGE_LIMIT).await,
+        }
+    }
+
+    /// Catches up in these partitions, and returns a result for each.
+    pub(super) async fn own_survey(&self, partitions: Vec<PartitionId>) -> Option<Vec<Option<Surveyed>>> {
+        let (view, _permit) = (self.view().ok()?, self.pages.try_acquire().ok()?);
+        let whole = self.whole(&partitions);
+        let mut complete = timeout(FIRST_PAGE_LIMIT, self.catch_up(&view, &whole)).await.ok()?.ok()?;
+        complete.retain(|partition, owners| self.check_owners(&view, *partition, owners).is_ok());
+        let (store, source) = (self.parts.store.clone(), view.this().0);
+        let surveyed = move |partition| (partition, Surveyed { source, digest: digest(&store, &view, partition) });
+        let mut found = spawn_blocking(move || BTreeMap::from_iter(complete.into_keys().map(surveyed))).await.ok()?;
+        // Check this last, so that rows that were lost or removed meanwhile are not missed.
+        let whole = self.whole(&whole);
+        found.retain(|partition, _| whole.binary_search(partition).is_ok());
+        Some(partitions.iter().map(|partition| found.remove(partition)).collect())
+    }
+}
+
+/// A backup asks for no page of a partition with the digest 0. So that needs the word of the engine too.
+fn digest(store: &Store, view: &View, partition: PartitionId) -> Option<u64> {
+    let is_empty =
+        || store.scan_tokens(view.partitions().tokens(partition), None, 1, 1).is_ok_and(|scan| scan.last.is_none());
+    store.merkle().root(partition).filter(|root| *root != 0 || is_empty())
+}
