@@ -41,11 +41,9 @@ echo "$folder/$tree.tar.gz"
 command -v dpkg-shlibdeps >/dev/null || { echo "no Debian package: dpkg-dev is not installed" >&2; exit 0; }
 mkdir -p deb/DEBIAN deb/etc/rondo
 mv "$tree" deb/usr
-mv deb/usr/share/rondo/rondo.toml deb/etc/rondo
 mv deb/usr/share/zsh/site-functions deb/usr/share/zsh/vendor-completions
 cat "$here/rondo.service" >deb/usr/lib/systemd/system/rondo.service
 install -m 755 "$here"/debian/* deb/DEBIAN
-echo /etc/rondo/rondo.toml >deb/DEBIAN/conffiles
 (cd deb && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
 # dpkg-shlibdeps works only in the sources of a package.
 put debian/control </dev/null

@@ -10,7 +10,11 @@ use rondo_tests::{binary, command, heavy, workspace};
 const SCRIPT: &str = r#"
 "$1" "$2" .
 mkdir archive && tar -xzf rondo-*.tar.gz -C archive --strip-components=1
-dpkg-deb --extract rondo_*.deb debian
+install_into() {
+    mkdir -p $1/var/lib/dpkg
+    dpkg --root="$PWD/$1" --log=/dev/null --force-depends,script-chrootless,not-root,bad-path --install $2 </dev/null
+}
+install_into debian rondo_*.deb
 for tree in archive debian/usr; do
     cmp "$2" $tree/bin/rondo
     ls $tree/share/man/man1/rondo-server.1.gz $tree/share/bash-completion/completions/rondo $tree/share/zsh/*/_rondo
@@ -20,6 +24,16 @@ for tree in archive debian/usr; do
 done
 cmp archive/share/rondo/rondo.toml debian/etc/rondo/rondo.toml
 cat settings debian/etc/rondo/rondo.toml > rondo.toml
+# Release 0.2.0 has another template, as a conffile. The upgrade asks nothing, and keeps the operator's file.
+mkdir -p -m 755 old/DEBIAN old/etc/rondo
+dpkg-deb --field rondo_*.deb | sed 's/^Version:.*/Version: 0.2.0/' > old/DEBIAN/control
+echo /etc/rondo/rondo.toml > old/DEBIAN/conffiles
+echo '# old' > old/etc/rondo/rondo.toml
+dpkg-deb --build old old.deb
+install_into upgraded old.deb
+cp rondo.toml upgraded/etc/rondo
+install_into upgraded rondo_*.deb
+cmp rondo.toml upgraded/etc/rondo/rondo.toml
 debian/usr/bin/rondo config show --config rondo.toml
 "#;
 
