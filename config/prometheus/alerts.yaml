@@ -19,11 +19,12 @@ groups:
           description: "The other nodes do not reach a member. With three owners, every request still works, and writes for it are kept as hints."
           runbook: docs/alerts.md#rondonodedown
       - alert: RondoNoMetrics
-        expr: absent(rondo_ready)
+        # A cluster that was seen within a day, or none at all.
+        expr: '(group by (namespace, job) (last_over_time(rondo_ready[1d])) unless on (namespace, job) rondo_ready) or absent_over_time(rondo_ready[1d])'
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Prometheus reads metrics of no node at all"
+          summary: "Prometheus reads metrics of no node of a cluster"
           description: "All nodes are down, or Prometheus cannot reach them. All other alerts are silent then."
           runbook: docs/alerts.md#rondonometrics
       - alert: RondoNotReady
@@ -131,8 +132,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The StatefulSet has fewer pods than the cluster has members"
-          description: "Run `kubectl scale -n {{ $labels.namespace }} statefulset/NAME --replicas=COUNT`. `rondo status` has the name and the count."
+          summary: "The StatefulSet has fewer pods than the cluster has members, or they lack a right"
+          description: "Run `kubectl scale -n {{ $labels.namespace }} statefulset/NAME --replicas=COUNT`. `rondo status` has the name and the count, or the right that is missing."
           runbook: docs/alerts.md#rondopodsmissing
       - alert: RondoTooFewMembers
         expr: 'min by (namespace, job) (rondo_check_failing{check="owners"}) == 1'
@@ -187,8 +188,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "No backup has succeeded, or the last one has failed"
-          description: "The cluster has no complete backup, or a node could not write the last one."
+          summary: "No backup has succeeded, or the last one has failed or is not encrypted"
+          description: "The cluster has no complete backup, the last one could not be written, or it is a plain one beside encrypted ones."
           runbook: docs/alerts.md#rondobackupfails
       - alert: RondoClockWrong
         expr: 'rondo_check_failing{check="clock"} == 1'

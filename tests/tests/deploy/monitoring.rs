@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod two_clusters;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
@@ -166,8 +168,10 @@ fn every_query_works(prometheus: &Prometheus) {
     let known: BTreeSet<&str> = known.as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();
     let dashboard: Value = serde_json::from_slice(&fs::read(workspace().join(DASHBOARD)).unwrap()).unwrap();
     let targets = dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array());
-    let mut queries: Vec<String> =
-        targets.flatten().map(|target| target["expr"].as_str().unwrap().replace("$job", "rondo")).collect();
+    let mut queries: Vec<String> = targets
+        .flatten()
+        .map(|target| target["expr"].as_str().unwrap().replace("$job", "rondo").replace("$namespace", ""))
+        .collect();
     assert!(queries.len() > 20);
     let rules = prometheus.ask("rules").unwrap();
     let rules = rules["groups"][0]["rules"].as_array().unwrap();
