@@ -55,11 +55,19 @@ pub(crate) struct Follower {
     authorities: Option<PathBuf>,
     /// The namespace and the StatefulSet, as they were last read.
     last: Mutex<Option<(String, StatefulSet)>>,
+    /// The right that the last round of requests lacked.
+    refusal: Mutex<Option<KubernetesError>>,
 }
 
 impl Follower {
     pub(crate) fn start(pod: Pod, server: &Server, authorities: Option<PathBuf>) -> Arc<Self> {
-        let this = Arc::new(Self { pod, service: server.service(), authorities, last: Mutex::default() });
+        let this = Arc::new(Self {
+            pod,
+            service: server.service(),
+            authorities,
+            last: Mutex::default(),
+            refusal: Mutex::default(),
+        });
         let checking = Arc::downgrade(&this);
         server.add_check(move || checking.upgrade()?.check());
         tokio::spawn(this.clone().run());
@@ -81,6 +89,7 @@ impl Follower {
                 tracing::warn!(%error, "this node cannot follow its StatefulSet");
             }
             was_failing = followed.is_err();
+            *self.refusal.lock() = followed.err().filter(|error| matches!(error, KubernetesError::Forbidden { .. }));
             sleep(INTERVAL).await;
         }
     }
@@ -107,6 +116,13 @@ impl Follower {
     }
 
     fn check(&self) -> Option<Advice> {
+        self.stranded().or_else(|| {
+            let problem = format!("Kubernetes refuses a request: {}", self.refusal.lock().as_ref()?);
+            Some(Check::Pods.advice(problem, "Grant that right, or repeat the helm command that has failed"))
+        })
+    }
+
+    fn stranded(&self) -> Option<Advice> {
         let (namespace, _) = self.last.lock().clone()?;
         let (problem, remedy) = self.scaling()?.stranded(&namespace, &self.pod.set)?;
         Some(Check::Pods.advice(problem, remedy))

@@ -20,7 +20,7 @@ autoscaling:
   scaleUpAfterSeconds: 60
   scaleDownAfterSeconds: 600
 
-# Properties of buckets, set after each installation and upgrade. Example: {locks: {mode: linearizable}, sessions: {ttl: 3600}}
+# Properties of buckets, set after each installation, upgrade and rollback. Example: {locks: {mode: linearizable}, sessions: {ttl: 3600}}
 buckets: {}
 # Access tokens. Example: {app: {scopes: [read, write], buckets: ["app-*"]}}. The text of this one is the key "token" of the
 # secret with the release's full name and "-token-app", or of its existingSecret. To end a token, set `revoked: true`.
@@ -28,7 +28,7 @@ tokens: {}
 
 image:
   repository: rondo
-  # The default is the chart's appVersion.
+  # The default is the chart's appVersion. In a file, quote a tag such as 1.10 or 007, which YAML reads as another number.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -103,6 +103,7 @@ podDisruptionBudget:
 networkPolicy:
   enabled: true
   # Who may use the client port. The default is every pod of the Kubernetes cluster, such as an ingress or Prometheus.
+  # With a service of the type LoadBalancer or NodePort, the default admits every address. Add an ipBlock to limit that.
   clients:
     - namespaceSelector: {}
 
@@ -112,6 +113,9 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+# Replaces fields in the securityContext of all pods. By default, runAsUser, runAsGroup and fsGroup are 65532, and OpenShift
+# assigns its own. Choose the user before you install: a node refuses the volume of another one.
+podSecurityContext: {}
 podAnnotations: {}
 podLabels: {}
 # For all objects and pods.

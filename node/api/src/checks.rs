@@ -23,7 +23,7 @@ checks! {
     Quorum = "quorum", "critical";
     /// A member is down, or does not answer.
     Member = "member", "warning";
-    /// The StatefulSet has no pods for members that have data.
+    /// The StatefulSet has no pods for members that have data, or a pod lacks a right.
     Pods = "pods", "warning";
     /// An N is above the number of members.
     Owners = "owners", "warning";
@@ -49,7 +49,7 @@ checks! {
     Memory = "memory", "warning";
     /// Traces or lines of the log do not reach their reader.
     Export = "export", "warning";
-    /// No backup has succeeded yet, or the last attempt has failed.
+    /// No backup has succeeded yet, the last attempt has failed, or it lacked its encryption.
     Backup = "backup", "warning";
     /// The last backup is too old.
     BackupAge = "backup_age", "warning";

@@ -139,6 +139,9 @@ pub(super) enum Command {
     /// Change the cluster's secret while the nodes run
     #[command(subcommand)]
     Secret(SecretCommand),
+    /// In a pod: prepare the objects with this name for a change by Helm
+    #[command(hide = true)]
+    HelmHook { name: String },
     /// Show what each node holds of a key, side by side
     Inspect(InspectArgs),
     /// Show the last lines of a node's log, or let it log more

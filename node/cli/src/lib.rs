@@ -21,7 +21,7 @@ use bulk::{backup, dump, load, restore};
 use catalogue::{apply, bucket, token};
 use clap::{CommandFactory, FromArgMatches};
 use keys::{add, batch, ls, object, watch};
-use local::{cert, config, dev, fork, secret, serve};
+use local::{cert, config, dev, fork, helm_hook, secret, serve};
 use measure::{bench, check};
 use operate::{cluster, diag, events, hints, inspect, log, members, repair, staleness, top, transfers};
 use rondo_config::Settings;
@@ -60,6 +60,7 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
         Command::Token(command) => on_one_thread(token::run(&command)),
         Command::Cert(args) => cert::run(&args),
         Command::Secret(command) => secret::run(&command),
+        Command::HelmHook { name } => on_one_thread(helm_hook::run(&name)),
         Command::Completions { shell } => completions::run(shell),
         Command::Inspect(args) => on_one_thread(inspect::run(&args)),
         Command::Log(args) => on_one_thread(log::run(&args)),

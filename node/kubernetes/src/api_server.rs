@@ -106,15 +106,13 @@ impl ApiServer {
         }
     }
 
-    /// Gives an object these fields, unless it has them. An object that is missing, or that the pod may not read, is not
-    /// meant for it.
+    /// Gives an object these fields, unless it has them or is missing.
     pub async fn ensure(&self, kind: Kind, name: &str, fields: &Value) -> Result<(), KubernetesError> {
-        match self.get(kind, name).await {
-            Ok(Some(object)) if !has(&object, fields) => {
+        match self.get(kind, name).await? {
+            Some(object) if !has(&object, fields) => {
                 self.call(Method::PATCH, kind, name, fields.to_string().into()).await.map(drop)
             }
-            Ok(_) | Err(KubernetesError::Forbidden { .. }) => Ok(()),
-            Err(error) => Err(error),
+            _ => Ok(()),
         }
     }
 

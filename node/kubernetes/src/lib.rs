@@ -6,12 +6,14 @@
 
 mod api_server;
 mod error;
+mod helm;
 mod pod;
 mod scaling;
 mod stateful_set;
 
 pub use api_server::{ApiServer, Kind};
 pub use error::KubernetesError;
+pub use helm::prepare_release;
 pub use pod::Pod;
 pub use scaling::{Member, Scaling, Step};
 pub use stateful_set::{ScaleDown, StatefulSet, StayReason};

@@ -36,6 +36,16 @@ pub struct StatefulSet {
 #[serde(rename_all = "camelCase")]
 struct Metadata {
     deletion_timestamp: Option<String>,
+    #[serde(default)]
+    managed_fields: Vec<Manager>,
+}
+
+/// Who has set some fields, and through what.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Manager {
+    manager: String,
+    subresource: String,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -54,12 +64,20 @@ struct Ordinals {
 
 impl StatefulSet {
     pub(super) const DELETED: Self = Self {
-        metadata: Metadata { deletion_timestamp: Some(String::new()) },
+        metadata: Metadata { deletion_timestamp: Some(String::new()), managed_fields: Vec::new() },
         spec: Spec { replicas: 0, ordinals: Ordinals { start: 0 } },
     };
 
     pub(super) fn replicas(&self) -> u32 {
         self.spec.replicas
+    }
+
+    /// Whether an autoscaler has set the number of replicas.
+    pub fn is_autoscaled(&self) -> bool {
+        self.metadata
+            .managed_fields
+            .iter()
+            .any(|by| by.manager == "kube-controller-manager" && by.subresource == "scale")
     }
 
     /// The number of replicas with which the set includes this ordinal.

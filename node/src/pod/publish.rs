@@ -16,6 +16,11 @@ pub(super) fn state_name(pod: &Pod) -> String {
     format!("{}-state", pod.set)
 }
 
+/// An object that the pod may not even read is not meant for it. The API server refuses that also if there is none.
+fn optional(result: Result<(), KubernetesError>) -> Result<(), KubernetesError> {
+    if matches!(result, Err(KubernetesError::Forbidden { verb: "get", .. })) { Ok(()) } else { result }
+}
+
 impl Follower {
     /// `moved`: when this node last saw partitions move.
     pub(super) async fn publish(&self, moved: Option<Instant>) -> Result<(), KubernetesError> {
@@ -26,21 +31,20 @@ impl Follower {
         {
             return Ok(());
         }
-        api.ensure(Kind::ConfigMap, &state_name(&self.pod), &self.state(cluster, &scaling)).await?;
+        optional(api.ensure(Kind::ConfigMap, &state_name(&self.pod), &self.state(cluster, &scaling)).await)?;
         if let Some(certificates) = self.authorities().await {
-            api.ensure(Kind::ConfigMap, &format!("{set}-ca"), &json!({"data": {"ca.crt": certificates}})).await?;
+            optional(
+                api.ensure(Kind::ConfigMap, &format!("{set}-ca"), &json!({"data": {"ca.crt": certificates}})).await,
+            )?;
         }
         let has_moved = moved.is_some_and(|moved| moved.elapsed() < MEASURED_FOR);
         // A move that waits for a member may never end, and the others then need help most.
         let can_grow = !has_moved || scaling.members.iter().any(|member| member.is_down);
         let [up, down] = [can_grow, !has_moved && scaling.can_shrink()]
             .map(|can| json!({"selectPolicy": if can { "Max" } else { "Disabled" }}));
-        api.ensure(
-            Kind::HorizontalPodAutoscaler,
-            set,
-            &json!({"spec": {"behavior": {"scaleUp": up, "scaleDown": down}}}),
-        )
-        .await
+        let policies = json!({"spec": {"behavior": {"scaleUp": up, "scaleDown": down}}});
+        let held = api.ensure(Kind::HorizontalPodAutoscaler, set, &policies).await;
+        if scaling.set.is_autoscaled() { held } else { optional(held) }
     }
 
     fn state(&self, cluster: u128, scaling: &Scaling) -> Value {

@@ -59,3 +59,36 @@ fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
     let framed = "---\nbuckets:\n  a: &short {ttl: 5}\n  2026: *short\n---\n";
     assert_eq!(apply(framed).expect(0).text(), "bucket 2026: changed\nbucket a: changed\n");
 }
+
+#[test]
+fn the_way_back_undoes_properties_and_rights_and_revives_no_token() {
+    let cluster = Cluster::start(1);
+    let file = |name: &str| cluster.directory().join(name).display().to_string();
+    let run = |arguments: &[&str]| rondo(arguments).env("RONDO_ENDPOINT", cluster.endpoints()).run();
+    let earlier = "buckets: {a: {ttl: 9, limits: {value_bytes: 7}}}
+tokens: {app: {token_file: p, buckets: [a]}, leaked: {token_file: q}, renewed: {token_file: r}}";
+    let later = "buckets: {a: {ttl: 1, w: all, limits: {requests_per_second: 5}}, b: {mode: linearizable, lease_reads: true, ttl: 1}}
+tokens: {app: {token_file: p}, leaked: {revoked: true}, renewed: {token_file: s}}";
+    for (name, text) in
+        [("earlier", earlier), ("later", later), ("typo", "buckets: {a: {tll: 1}, '?': {ttl: 1}}"), ("none", "{}")]
+    {
+        fs::write(file(name), text).unwrap();
+    }
+    ["p", "q", "r", "s"].iter().for_each(|name| fs::write(file(name), name.repeat(32)).unwrap());
+    let bucket = |name: &str| cluster[0].get(&format!("/v1/buckets/{name}")).json();
+    run(&["apply", &file("earlier")]).expect(0);
+    let before = bucket("a");
+    run(&["token", "revoke", "renewed"]).expect(0);
+    run(&["apply", &file("later")]).expect(0);
+
+    let undo = |earlier, later| run(&["apply", &file(earlier), "--undo", &file(later)]).expect(0);
+    undo("earlier", "later").says(&["leaked is left out", "renewed stays as it is", "b keeps its mode"]);
+    undo("earlier", "typo");
+    undo("none", "none");
+    assert_eq!(bucket("a"), before);
+    assert!(
+        bucket("b")["mode"] == "linearizable" && bucket("b")["ttl"].is_null() && bucket("b")["lease_reads"] != true
+    );
+    let read = |text: &str| cluster[0].object("GET", "other", "k").token(&text.repeat(32)).send().status;
+    assert_eq!(["p", "q", "r", "s"].map(read), [403, 401, 401, 404]);
+}

@@ -320,3 +320,27 @@ fn labels_and_the_choice_of_machines_reach_the_backup_job() {
     let refused = output("helm", &["template", "rondo", CHART, "--set", r"commonLabels.app\.kubernetes\.io/name=x"]);
     assert!(refused.unwrap_err().contains("belongs to the chart"));
 }
+
+#[test]
+#[cfg_attr(not(has = "helm"), ignore = "needs helm")]
+fn every_pod_has_the_digits_of_its_tag_and_the_user_that_the_platform_wants() {
+    let text = |more: &[&str]| {
+        output("helm", &[&["template", "rondo", CHART, "--set", "buckets.b.ttl=1"], more].concat()).unwrap()
+    };
+    // A number in JSON is a float, as it is in a file and after `--reuse-values`.
+    let own = text(&["--set-json", "image.tag=20261229,podSecurityContext.runAsUser=1000660000"]);
+    assert_eq!(
+        ["image: ", "image: rondo:20261229\n", r#""runAsUser":1000660000"#].map(|part| own.matches(part).count()),
+        [5; 3]
+    );
+    assert!(!text(&["--api-versions", "security.openshift.io/v1"]).contains("65532"));
+}
+
+#[test]
+#[cfg_attr(not(has = "helm"), ignore = "needs helm")]
+fn the_clients_of_a_load_balancer_pass_the_policy_unless_it_names_others() {
+    let rule = |values| rendered("rondo", &[values])["NetworkPolicy rondo"]["spec"]["ingress"][2].clone();
+    assert_eq!(rule("service.type=LoadBalancer"), serde_json::json!({"from": [], "ports": [{"port": "client"}]}));
+    let limited = rule("service.type=LoadBalancer,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8");
+    assert_eq!(limited["from"][0]["ipBlock"]["cidr"], "10.0.0.0/8");
+}

@@ -4,6 +4,7 @@
 
 mod autoscaling;
 mod slips;
+mod way_back;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -177,23 +178,8 @@ fn manual_the_commands_of_the_page_run_and_no_client_notices() {
     });
     kubernetes.under_load("drain", || drop(kubernetes.section("Draining a machine")));
     rotate(&kubernetes);
-    restore(&kubernetes);
     turn_tls_off_and_on(&kubernetes);
     lose_a_zone(&kubernetes);
-}
-
-/// Loses all volumes after a backup, and restores it into a new cluster.
-#[track_caller]
-fn restore(kubernetes: &Kubernetes) {
-    let keys = || kubernetes.shell("kubectl exec -n rondo rondo-0 -- rondo ls drain");
-    let before = keys();
-    assert!(before.lines().count() > SOME / 4, "{before}");
-    kubernetes.section("Copies on your own machine");
-    kubernetes.shell("helm uninstall rondo -n rondo --wait && kubectl delete pvc -n rondo --all");
-    kubernetes.section("Installing");
-    assert_eq!(keys(), "");
-    kubernetes.section("Restoring");
-    assert_eq!(keys(), before);
 }
 
 #[track_caller]

@@ -27,7 +27,40 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{- end }}
 
 {{- define "rondo.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | include "rondo.value" }}
+{{- end }}
+
+{{/* The securityContext of a pod. Takes a list: the root, and the fields that only this pod has. OpenShift assigns the ids itself. */}}
+{{- define "rondo.security" -}}
+{{- $root := first . }}
+{{- $context := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "seccompProfile" (dict "type" "RuntimeDefault") | merge (last .) }}
+{{- if $root.Capabilities.APIVersions.Has "security.openshift.io/v1" }}{{ $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}{{ end }}
+{{- range $field, $value := $root.Values.podSecurityContext }}{{ $_ := set $context $field $value }}{{ end }}
+{{- toJson $context }}
+{{- end }}
+
+{{/* Not empty if Helm sees a cluster. In `helm template` it does not, and `kubectl apply` would run every hook at once. */}}
+{{- define "rondo.isLive" -}}
+{{ if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if the release gets the hooks for the way back. Images before 0.3.0 lack their commands. */}}
+{{- define "rondo.canGoBack" -}}
+{{ if not (regexMatch `:v?0\.[12]\.[^:/]*$` (include "rondo.image" .)) }}{{ include "rondo.isLive" . }}{{ end }}
+{{- end }}
+
+{{/* Not empty if this upgrade passes the field `replicas` from Helm to the autoscaler, or back. That needs server-side apply. */}}
+{{- define "rondo.handsOver" -}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
+{{- $isLeftOut := dig "metadata" "annotations" "rondo/replicas" "" $set }}
+{{- $isApplied := false }}
+{{- $isScaled := false }}
+{{- range dig "metadata" "managedFields" list $set }}
+{{- if and (hasPrefix "helm" (toString .manager)) (eq .operation "Apply") }}{{ $isApplied = true }}{{ end }}
+{{- if and (eq (toString .manager) "kube-controller-manager") (eq (toString .subresource) "scale") }}{{ $isScaled = true }}{{ end }}
+{{- end }}
+{{- $changes := (.Values.autoscaling).enabled | default false | ternary (not $isLeftOut) (or $isLeftOut $isScaled) }}
+{{- if and $changes $isApplied .Release.IsUpgrade (not (hasPrefix "v3." .Capabilities.HelmVersion.Version)) }}{{ include "rondo.canGoBack" . }}{{ end }}
 {{- end }}
 
 {{- define "rondo.secret" -}}
@@ -71,13 +104,13 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{- $fewest }}
 {{- end }}
 
-{{/* The field `replicas`. With an autoscaler it is empty. But a set that had the field keeps it, with its present value:
-Kubernetes takes a field that is removed for 1. */}}
+{{/* The field `replicas`. With an autoscaler it is empty, so that no rollback brings back an old number. Kubernetes takes a field that
+its owner removes for 1. So unless a hook takes it from Helm, a set that had the field keeps it, with its present value. */}}
 {{- define "rondo.replicas" -}}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
 {{- if not (.Values.autoscaling).enabled }}{{ .Values.replicaCount }}
 {{- else if not $set }}{{ (include "rondo.state" . | fromJson).members | default "" }}
-{{- else if not (dig "metadata" "annotations" "rondo/replicas" "" $set) }}{{ $set.spec.replicas }}
+{{- else if not (or (dig "metadata" "annotations" "rondo/replicas" "" $set) (include "rondo.handsOver" .)) }}{{ $set.spec.replicas }}
 {{- end }}
 {{- end }}
 

@@ -29,43 +29,72 @@ spec:
     rules: [{action: FailJob, onExitCodes: {operator: In, values: [1, 2, 6]}}]
   template:
     metadata: {{- include "rondo.jobPod" (list .root "job") | nindent 6 }}
-    spec:
-      restartPolicy: Never
-      enableServiceLinks: false
-      automountServiceAccountToken: {{ hasKey . "account" }}
-      {{- with .account }}
-      serviceAccountName: {{ . }}
+    spec: {{- include "rondo.commandPod" . | nindent 6 }}
+{{- end }}
+
+{{/* The same with an account that exists only while it runs. The map has the account's rules in place of its name. */}}
+{{- define "rondo.jobWithRights" -}}
+{{- $account := printf "%s-%s" (include "rondo.name" .root) .name }}
+{{- $annotations := dict "helm.sh/hook" .hook "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $metadata := dict "name" $account "labels" (include "rondo.labels" .root | fromYaml) "annotations" $annotations | toYaml | nindent 2 -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- $metadata }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- $metadata }}
+rules: {{ toJson .rules }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{- $metadata }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $account }}}
+subjects: [{kind: ServiceAccount, name: {{ $account }}}]
+---
+{{ include "rondo.job" (set . "account" $account) }}
+{{- end }}
+
+{{/* The spec of a pod that runs one command. Takes the map of "rondo.job". */}}
+{{- define "rondo.commandPod" -}}
+{{- $values := .root.Values }}
+{{- $name := include "rondo.name" .root -}}
+restartPolicy: Never
+enableServiceLinks: false
+automountServiceAccountToken: {{ hasKey . "account" }}
+{{- with .account }}
+serviceAccountName: {{ . }}
+{{- end }}
+{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
+{{- with index $values $field }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+securityContext: {{ include "rondo.security" (list .root (dict "fsGroup" 65532)) }}
+containers:
+  - name: rondo
+    image: {{ include "rondo.image" .root }}
+    imagePullPolicy: {{ $values.image.pullPolicy }}
+    args: {{ toJson .args }}
+    resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {cpu: 500m, memory: 256Mi}}
+    securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+{{- if not .account }}
+    env:
+      - {name: RONDO_ENDPOINT, value: "{{ $values.tls.enabled | ternary "https" "http" }}://{{ $name }}:7700"}
+      - {name: RONDO_TOKEN_FILE, value: /etc/rondo/admin-token}
+      {{- if $values.tls.enabled }}
+      - {name: RONDO_CA_FILE, value: /etc/rondo/ca.crt}
       {{- end }}
-      {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
-      {{- with index $values $field }}
-      {{ $field }}: {{ toJson . }}
-      {{- end }}
-      {{- end }}
-      securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
-      containers:
-        - name: rondo
-          image: {{ include "rondo.image" .root }}
-          imagePullPolicy: {{ $values.image.pullPolicy }}
-          args: {{ toJson .args }}
-          resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {cpu: 500m, memory: 256Mi}}
-          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-      {{- if not .account }}
-          env:
-            - {name: RONDO_ENDPOINT, value: "{{ $values.tls.enabled | ternary "https" "http" }}://{{ $name }}:7700"}
-            - {name: RONDO_TOKEN_FILE, value: /etc/rondo/admin-token}
-            {{- if $values.tls.enabled }}
-            - {name: RONDO_CA_FILE, value: /etc/rondo/ca.crt}
-            {{- end }}
-          volumeMounts: [{name: files, mountPath: /etc/rondo, readOnly: true}]
-      volumes:
-        - name: files
-          projected:
-            defaultMode: 288
-            sources:
-              - secret: {name: {{ include "rondo.secret" .root }}, items: [{key: admin-token, path: admin-token}]}
-              {{- if $values.tls.enabled }}
-              - secret: {name: {{ include "rondo.tlsSecret" .root }}, items: [{key: ca.crt, path: ca.crt}]}
-              {{- end }}
-              {{- with .sources }}{{ toYaml . | nindent 14 }}{{ end }}
-      {{- end }}
+    volumeMounts: [{name: files, mountPath: /etc/rondo, readOnly: true}]
+volumes:
+  - name: files
+    projected:
+      defaultMode: 288
+      sources:
+        - secret: {name: {{ include "rondo.secret" .root }}, items: [{key: admin-token, path: admin-token}]}
+        {{- if $values.tls.enabled }}
+        - secret: {name: {{ include "rondo.tlsSecret" .root }}, items: [{key: ca.crt, path: ca.crt}]}
+        {{- end }}
+        {{- with .sources }}{{ toYaml . | nindent 8 }}{{ end }}
+{{- end }}
 {{- end }}

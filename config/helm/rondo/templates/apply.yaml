@@ -1,4 +1,5 @@
-{{- if or .Values.buckets .Values.tokens }}
+{{- $canGoBack := include "rondo.canGoBack" . }}
+{{- if or .Values.buckets .Values.tokens $canGoBack }}
 {{- $name := include "rondo.name" . }}
 {{- $sources := list (dict "configMap" (dict "name" (printf "%s-apply" $name))) }}
 {{- $tokens := dict }}
@@ -17,6 +18,17 @@ metadata:
   labels: {{- include "rondo.labels" . | nindent 4 }}
 data:
   apply.json: {{ dict "buckets" (.Values.buckets | default dict) "tokens" $tokens | toJson | quote }}
+{{- $args := list "apply" "/etc/rondo/apply.json" }}
+{{- if or .Values.buckets .Values.tokens }}
+{{- $hook := $canGoBack | empty | ternary "post-install,post-upgrade,post-rollback" "post-install,post-upgrade" }}
 ---
-{{ include "rondo.job" (dict "root" . "name" "apply" "hook" "post-install,post-upgrade" "sources" $sources "args" (list "apply" "/etc/rondo/apply.json")) }}
+{{ include "rondo.job" (dict "root" . "name" "apply" "hook" $hook "sources" $sources "args" $args) }}
+{{- end }}
+{{- if $canGoBack }}
+{{- /* The secret of a token that was revoked since may be gone. */}}
+{{- range rest $sources }}{{ $_ := set .secret "optional" true }}{{ end }}
+{{- $undone := dict "configMap" (dict "name" (print $name "-state") "items" (list (dict "key" "undone.json" "path" "undone.json"))) }}
+---
+{{ include "rondo.job" (dict "root" . "name" "undo" "hook" "post-rollback" "sources" (append $sources $undone) "args" (concat $args (list "--undo" "/etc/rondo/undone.json"))) }}
+{{- end }}
 {{- end }}

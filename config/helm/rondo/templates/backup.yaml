@@ -43,15 +43,8 @@ spec:
           {{ $field }}: {{ toJson . }}
           {{- end }}
           {{- end }}
-          securityContext:
-            runAsNonRoot: true
-            runAsUser: 65532
-            runAsGroup: 65532
-            {{- if .Values.tls.enabled }}
-            # The group that can read the certificate.
-            fsGroup: 65532
-            {{- end }}
-            seccompProfile: {type: RuntimeDefault}
+          # fsGroup can read the certificate.
+          securityContext: {{ include "rondo.security" (list . (.Values.tls.enabled | ternary (dict "fsGroup" 65532) dict)) }}
           containers:
             - name: rondo
               image: {{ include "rondo.image" . }}

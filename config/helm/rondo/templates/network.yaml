@@ -26,7 +26,9 @@ spec:
       ports:
         - {port: client}
     {{- with .Values.networkPolicy.clients }}
-    - from: {{- toYaml . | nindent 8 }}
+    {{- /* The clients of a load balancer or a node port are no pods. An empty list admits every address. */}}
+    {{- $isOpen := and (ne $.Values.service.type "ClusterIP") (deepEqual . (list (dict "namespaceSelector" dict))) }}
+    - from: {{- $isOpen | ternary list . | toYaml | nindent 8 }}
       ports:
         - {port: client}
     {{- end }}

@@ -15,25 +15,7 @@
 {{- if not (lookup "v1" "Secret" $.Release.Namespace $secret) }}{{ $args = concat $args $flags }}{{ end }}
 {{- end }}
 {{- if $args }}
-{{- $account := printf "%s-secrets" $name }}
-{{- $hook := "pre-install,pre-upgrade" }}
-{{- $annotations := dict "helm.sh/hook" $hook "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- $metadata := dict "name" $account "labels" (include "rondo.labels" . | fromYaml) "annotations" $annotations | toYaml | nindent 2 }}
-apiVersion: v1
-kind: ServiceAccount
-metadata: {{- $metadata }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata: {{- $metadata }}
-# The job can neither read nor change a secret.
-rules: [{apiGroups: [""], resources: [secrets], verbs: [create]}]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata: {{- $metadata }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $account }}}
-subjects: [{kind: ServiceAccount, name: {{ $account }}}]
----
-{{ include "rondo.job" (dict "root" . "name" "secrets" "hook" $hook "account" $account "args" (concat (list "secret" "kubernetes") $args)) }}
+{{- /* The job can neither read nor change a secret. */}}
+{{- $rules := list (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create")) }}
+{{ include "rondo.jobWithRights" (dict "root" . "name" "secrets" "hook" "pre-install,pre-upgrade" "rules" $rules "args" (concat (list "secret" "kubernetes") $args)) }}
 {{- end }}

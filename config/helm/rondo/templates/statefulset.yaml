@@ -52,14 +52,8 @@ spec:
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        # The group that can read the volume and the secrets.
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      # fsGroup can read the volume and the secrets.
+      securityContext: {{ include "rondo.security" (list . (dict "fsGroup" 65532 "fsGroupChangePolicy" "OnRootMismatch")) }}
       topologySpreadConstraints:
         {{- if .Values.topologySpreadConstraints }}
         {{- toYaml .Values.topologySpreadConstraints | nindent 8 }}
@@ -191,4 +185,4 @@ spec:
         {{- with .Values.persistence.storageClass }}
         storageClassName: {{ . }}
         {{- end }}
-        resources: {requests: {storage: {{ .Values.persistence.size }}}}
+        resources: {requests: {storage: {{ include "rondo.value" .Values.persistence.size }}}}

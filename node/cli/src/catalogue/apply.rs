@@ -1,5 +1,7 @@
 //! `rondo apply`: buckets and access tokens as a file declares them. What the file does not name stays as it is.
 
+mod undo;
+
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::Read;
@@ -29,6 +31,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct ApplyArgs {
     /// YAML or JSON with the maps `buckets` and `tokens`, or - for stdin
     file: PathBuf,
+    /// Go back from this later file: properties that only it names get their defaults, and no token is created
+    #[arg(long, value_name = "LATER")]
+    undo: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
@@ -71,13 +76,27 @@ enum Goal {
     Revoked,
 }
 
-pub(crate) async fn run(ApplyArgs { file, target }: &ApplyArgs) -> Result<(), Failure> {
-    let goals = read(file).map_err(|error| Failure::Failed(format!("{}: {error}", file.display())))?;
+pub(crate) async fn run(ApplyArgs { file, undo, target }: &ApplyArgs) -> Result<(), Failure> {
+    let mut declared = read(file)?;
+    match undo {
+        Some(later) => undo::plan(&mut declared, read(later)?, file, &target.endpoint).await?,
+        None if declared.buckets.is_empty() && declared.tokens.is_empty() => {
+            return Err(invalid(file, "it declares no bucket and no token"));
+        }
+        None => {}
+    }
+    let goals = goals(declared, file)?;
     let mut results = Vec::new();
     for (name, goal) in goals {
         let kind = if matches!(goal, Goal::Bucket(_)) { "bucket" } else { "token" };
-        let changed =
-            goal.apply(&name, target).await.inspect_err(|_| say(&format!("rondo: stopped at {kind} {name}")))?;
+        let changed = match goal.apply(&name, target).await {
+            // The earlier text was revoked, or has gone to another token.
+            Err(Failure::Conflict(why)) if undo.is_some() && kind == "token" => {
+                say(&format!("token {name} stays as it is: {why}"));
+                false
+            }
+            applied => applied.inspect_err(|_| say(&format!("rondo: stopped at {kind} {name}")))?,
+        };
         match target.output {
             Output::Json => results.push(json!({"kind": kind, "name": name, "changed": changed})),
             Output::Table => {
@@ -92,15 +111,22 @@ pub(crate) async fn run(ApplyArgs { file, target }: &ApplyArgs) -> Result<(), Fa
     }
 }
 
-/// Reads the file, and those that it names, before anything changes.
-fn read(file: &Path) -> Result<Vec<(String, Goal)>, Box<dyn Error>> {
-    let Declared { buckets, tokens } = parse(&text(file)?)?;
+fn invalid(file: &Path, why: impl std::fmt::Display) -> Failure {
+    Failure::Failed(format!("{}: {why}", file.display()))
+}
+
+fn read(file: &Path) -> Result<Declared, Failure> {
+    text(file).and_then(|text| parse(&text)).map_err(|why| invalid(file, why))
+}
+
+/// Reads the files of all tokens before anything changes.
+fn goals(Declared { buckets, tokens }: Declared, file: &Path) -> Result<Vec<(String, Goal)>, Failure> {
     let mut goals: Vec<_> = buckets.into_iter().map(|(name, properties)| (name, Goal::Bucket(properties))).collect();
     for (name, token) in tokens {
-        let goal = token.goal(&name, file).map_err(|why| format!("tokens.{name}: {why}"))?;
+        let goal = token.goal(&name, file).map_err(|why| invalid(file, format!("tokens.{name}: {why}")))?;
         goals.push((name, goal));
     }
-    if goals.is_empty() { Err("it declares no bucket and no token".into()) } else { Ok(goals) }
+    Ok(goals)
 }
 
 fn text(file: &Path) -> Result<String, Box<dyn Error>> {

@@ -167,3 +167,19 @@ async fn a_set_founds_one_cluster_even_if_no_member_runs() {
         });
     });
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_autoscaler_that_the_nodes_may_not_hold_is_a_finding() {
+    let server = ApiServer::with_replicas(1).await;
+    tokio::task::block_in_place(|| {
+        let cluster = pods(&server, 1);
+        for (manager, is_named) in [("kube-controller-manager", true), ("kubectl", false)] {
+            let managers = json!([{"manager": manager, "subresource": "scale"}]);
+            server.change(|cluster| cluster.set.as_mut().unwrap()["metadata"]["managedFields"] = managers);
+            eventually(CHANGED, "the advice to change", || {
+                let status = cluster[0].get("/v1/cluster").text();
+                holds(status.contains("`get` for the HorizontalPodAutoscaler rondo") == is_named, || status)
+            });
+        }
+    });
+}

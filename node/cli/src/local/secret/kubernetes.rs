@@ -27,9 +27,7 @@ pub(crate) struct Secrets {
 
 impl Secrets {
     pub(super) async fn make(&self) -> Result<(), Failure> {
-        let api = ApiServer::from_variables(|name| std::env::var(name).ok());
-        let api = api
-            .ok_or_else(|| Failure::Failed("this is no pod: KUBERNETES_SERVICE_HOST or its port is not set".into()))?;
+        let api = crate::local::helm_hook::api_server()?;
         if let Some(name) = &self.cluster {
             create(&api, name, "Opaque", json!({"secret": random_text()?, "admin-token": random_text()?})).await?;
         }

@@ -1,0 +1,10 @@
+{{- /* A job frees the field `replicas` of its owners, and notes the declarations that a rollback undoes. A rollback runs the hooks of
+the revision that it goes to, so every revision has this one. */}}
+{{- if include "rondo.canGoBack" . }}
+{{- $name := include "rondo.name" . }}
+{{- $hook := include "rondo.handsOver" . | empty | ternary "pre-rollback" "pre-upgrade,pre-rollback" }}
+{{- $verbs := list "get" "patch" }}
+{{- $set := dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list $name) "verbs" $verbs }}
+{{- $maps := dict "apiGroups" (list "") "resources" (list "configmaps") "resourceNames" (list (print $name "-apply") (print $name "-state")) "verbs" $verbs }}
+{{ include "rondo.jobWithRights" (dict "root" . "name" "prepare" "hook" $hook "rules" (list $set $maps) "args" (list "helm-hook" $name)) }}
+{{- end }}
