@@ -231,6 +231,14 @@ groups:
           summary: "The last backup is {{ $value | humanizeDuration }} old"
           description: "There are backups, but no complete one within `backup_age_hours`."
           runbook: docs/alerts.md#rondobackupold
+      - alert: RondoRegionLags
+        expr: max by (namespace, job, region) (rondo_region_lag_seconds) > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes have waited for the region {{ $labels.region }} for {{ $value | humanizeDuration }}"
+          description: "The region is out of reach, or its link is too slow. It lacks these writes if their own region is lost."
+          runbook: docs/alerts.md#rondoregionlags
       - alert: RondoVersionsDiffer
         expr: count by (namespace, job) (count by (namespace, job, version) (rondo_build_info)) > 1
         for: 1d

@@ -111,8 +111,11 @@ impl Follower {
             is_leaving: member.role == Role::Leaving,
             is_down: view.liveness(member.id) == Liveness::Down,
         };
-        let members = view.topology().members().iter().filter(|member| member.role != Role::Lost).map(member).collect();
-        Some(Scaling { set, members, owners: view.topology().n().get().into() })
+        // No member of another region can take a place of this one.
+        let counts =
+            |member: &&TopologyMember| member.role != Role::Lost && view.region(member.id) == view.region(view.this());
+        let members = view.topology().members().iter().filter(counts).map(member).collect();
+        Some(Scaling { set, members, owners: view.topology().members_needed(view.this()) })
     }
 
     fn check(&self) -> Option<Advice> {

@@ -6,6 +6,13 @@ replicaCount: 3
 # you scale, and so does the number of owners of each key. With `helm template`, set it yourself.
 founders:
 
+# For one cluster in several data centres, with a release in each (docs/kubernetes.md#regions): the region of these nodes.
+region: ""
+# Peer addresses (host:port) of another release. With any, this one founds no cluster, and needs the other's secrets.
+join: []
+# The DNS domain of this Kubernetes cluster, if nodes in another one must resolve the names of these pods.
+clusterDomain: ""
+
 # Lets a HorizontalPodAutoscaler choose the number of nodes, in place of replicaCount.
 autoscaling:
   enabled: false
@@ -106,6 +113,8 @@ networkPolicy:
   # With a service of the type LoadBalancer or NodePort, the default admits every address. Add an ipBlock to limit that.
   clients:
     - namespaceSelector: {}
+  # Who else may use the peer port: the nodes of other regions.
+  peers: []
 
 # The default spreads the pods over machines and zones.
 topologySpreadConstraints: []

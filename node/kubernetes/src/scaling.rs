@@ -34,9 +34,9 @@ pub enum Step {
 pub struct Scaling {
     /// The StatefulSet.
     pub set: StatefulSet,
-    /// The members.
+    /// The members of this set's region.
     pub members: Vec<Member>,
-    /// The greatest N of all buckets.
+    /// The greatest N of all buckets, or the places of the region.
     pub owners: usize,
 }
 

@@ -344,3 +344,23 @@ fn the_clients_of_a_load_balancer_pass_the_policy_unless_it_names_others() {
     let limited = rule("service.type=LoadBalancer,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8");
     assert_eq!(limited["from"][0]["ipBlock"]["cidr"], "10.0.0.0/8");
 }
+
+#[test]
+#[cfg_attr(not(has = "helm"), ignore = "needs helm")]
+fn a_further_region_joins_and_scales_by_itself() {
+    let joins =
+        "region=us,join={eu.example:7701},clusterDomain=us.example,networkPolicy.peers[0].ipBlock.cidr=10.1.0.0/16";
+    assert!(output("helm", &["template", "rondo", CHART, "--set", joins]).unwrap_err().contains("existingSecret"));
+    let all =
+        rendered("rondo", &[joins, "existingSecret=eu,tls.existingSecret=eu-tls,autoscaling.enabled=true,config.n=6"]);
+    let pod = Pod::of(&serde_yaml_ng::to_value(&all["StatefulSet rondo"]).unwrap(), 0, "shop", &[]);
+    let own = "rondo-0.rondo-headless.shop.svc.us.example:7701";
+    assert_eq!(
+        ["RONDO_REGION", "RONDO_BOOTSTRAP_EXPECT", "RONDO_ADVERTISE"].map(|name| pod.variable(name)),
+        [Some("us"), None, Some(own)]
+    );
+    assert!(pod.variable("RONDO_SEEDS").unwrap().starts_with(&format!("eu.example:7701,{own}")));
+    assert_eq!(all["HorizontalPodAutoscaler rondo"]["spec"]["minReplicas"], 3);
+    assert_eq!(all["PodDisruptionBudget rondo"]["spec"]["maxUnavailable"], 1);
+    assert_eq!(all["NetworkPolicy rondo"]["spec"]["ingress"][3]["ports"][0]["port"], "peer");
+}

@@ -182,6 +182,24 @@ fn manual_the_commands_of_the_page_run_and_no_client_notices() {
     lose_a_zone(&kubernetes);
 }
 
+#[test]
+#[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
+fn manual_a_second_region_joins_and_keeps_a_member_for_each_place() {
+    let kubernetes = Kubernetes::start();
+    kubernetes.set("replicaCount=3");
+    kubernetes.shell("kubectl rollout status -n rondo statefulset/rondo");
+    kubernetes.under_load("regions", || {
+        kubernetes.section("Regions");
+        kubernetes.members(6);
+        kubernetes.shows(
+            "kubectl get configmap -n rondo rondo-us-state -o jsonpath='{.data.owners} of {.data.members}'",
+            "3 of 3",
+        );
+        kubernetes.shell("kubectl scale -n rondo statefulset/rondo-us --replicas=2");
+        kubernetes.shows("kubectl exec -n rondo rondo-0 -- rondo status", "statefulset/rondo-us --replicas=3");
+    });
+}
+
 #[track_caller]
 fn turn_tls_off_and_on(kubernetes: &Kubernetes) {
     let upgrade = "helm upgrade rondo config/helm/rondo -n rondo --reuse-values --set";

@@ -130,7 +130,7 @@ fn the_rules_are_valid_and_fire_when_they_should() {
 #[test]
 #[ignore = "needs Prometheus and promtool: make monitoring"]
 fn the_right_alerts_fire_while_nodes_are_killed_and_no_other() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::builder(3).env("RONDO_REGION", "eu").start();
     let addresses: Vec<_> = cluster.nodes()[..2].iter().map(|node| node.client_addr()).collect();
     let load = Load::start(&addresses, "fruit", 2);
     request("POST", &cluster[0].url("/v1/batch")).body(r#"{"op":"get","bucket":"b","key":"k"}"#).send().expect(200);

@@ -75,12 +75,18 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{ (.Values.serviceAccount).name | default (include "rondo.name" .) }}
 {{- end }}
 
+{{/* The end of the pods' DNS names. */}}
+{{- define "rondo.domain" -}}
+svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
+{{- end }}
+
 {{/* Comma-separated names for the certificate. */}}
 {{- define "rondo.dnsNames" -}}
 {{- $name := include "rondo.name" . }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
 {{- $pods := printf "*.%s-headless.%s.svc" $name .Release.Namespace }}
 {{- $names := list "localhost" $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service) $pods }}
+{{- with .Values.clusterDomain }}{{ $names = concat $names (list (printf "%s.svc.%s" $service .) (printf "%s.%s" $pods .)) | uniq }}{{ end }}
 {{- concat $names (.Values.tls.names | default list) | join "," }}
 {{- end }}
 
@@ -94,12 +100,15 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{ (.Values.autoscaling).enabled | default false | ternary ((.Values.autoscaling).minReplicas | default 3) .Values.replicaCount }}
 {{- end }}
 
-{{/* The same, but an autoscaler keeps a pod for each owner of a key. */}}
+{{/* The same, but an autoscaler keeps a pod for each owner of a key. Only the nodes know how many of those a region has. */}}
 {{- define "rondo.fewest" -}}
 {{- $fewest := include "rondo.wanted" . | int }}
 {{- if (.Values.autoscaling).enabled }}
-{{- $fewest = max $fewest (include "rondo.n" .) (include "rondo.state" . | fromJson).owners }}
+{{- $fewest = max $fewest (include "rondo.state" . | fromJson).owners }}
+{{- if not .Values.region }}
+{{- $fewest = max $fewest (include "rondo.n" .) }}
 {{- range .Values.buckets }}{{ $fewest = max $fewest (.).n }}{{ end }}
+{{- end }}
 {{- end }}
 {{- $fewest }}
 {{- end }}
@@ -135,12 +144,12 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 {{ (include "rondo.state" . | fromJson).n | default .Values.config.n | default (min (int (include "rondo.founders" .)) 3) }}
 {{- end }}
 
-{{/* Comma-separated peer addresses of the founders. */}}
+{{/* Comma-separated peer addresses of the founders, after those of the release that this one joins. */}}
 {{- define "rondo.seeds" -}}
 {{- $name := include "rondo.name" . }}
-{{- $seeds := list }}
+{{- $seeds := .Values.join | default list }}
 {{- range $number := until (int (include "rondo.founders" .)) }}
-{{- $seeds = append $seeds (printf "%s-%d.%s-headless.$(POD_NAMESPACE).svc:7701" $name $number $name) }}
+{{- $seeds = append $seeds (printf "%s-%d.%s-headless.$(POD_NAMESPACE).%s:7701" $name $number $name (include "rondo.domain" $)) }}
 {{- end }}
 {{- join "," $seeds }}
 {{- end }}
@@ -165,7 +174,7 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 
 {{/* Refuses settings that the chart sets itself, and values with which the pods would not work together. */}}
 {{- define "rondo.check" -}}
-{{- $own := dict "name" "" "zone" "" "seeds" "founders" "bootstrap_expect" "founders" "advertise" "" "advertise_client" ""
+{{- $own := dict "name" "" "zone" "" "region" "region" "seeds" "founders" "bootstrap_expect" "founders" "advertise" "" "advertise_client" ""
   "cluster_secret_file" "existingSecret" "admin_token_file" "existingSecret" "data_dir" "persistence" "client_addr" "service"
   "peer_addr" "" "insecure" "tls" "tls_cert_file" "tls" "tls_key_file" "tls" "tls_ca_file" "tls" }}
 {{- range $key, $instead := $own }}
@@ -174,6 +183,10 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 {{- end }}
 {{- end }}
 {{- $running := include "rondo.running" . | fromJson }}
+{{- $hasAuthority := or (not .Values.tls.enabled) .Values.tls.existingSecret .Values.tls.certManager.enabled }}
+{{- if and .Release.IsInstall .Values.join (not (and .Values.existingSecret $hasAuthority)) }}
+{{- fail "join: it needs the other release's secret and authority, in existingSecret and in tls.existingSecret or tls.certManager" }}
+{{- end }}
 {{- $optional := eq (toString .Values.config.peer_tls_optional) "true" }}
 {{- if and $optional (not .Values.tls.enabled) }}
 {{- fail "config.peer_tls_optional: it needs tls.enabled=true; set both to false to turn TLS off" }}

@@ -32,4 +32,9 @@ spec:
       ports:
         - {port: client}
     {{- end }}
+    {{- with .Values.networkPolicy.peers }}
+    - from: {{- toYaml . | nindent 8 }}
+      ports:
+        - {port: peer}
+    {{- end }}
 {{- end }}

@@ -90,20 +90,26 @@ spec:
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             # Names that do not change. A pod that restarts has a new address, and tells it to the other nodes.
             - name: RONDO_ADVERTISE
-              value: $(RONDO_NAME).{{ $name }}-headless.$(POD_NAMESPACE).svc:7701
+              value: $(RONDO_NAME).{{ $name }}-headless.$(POD_NAMESPACE).{{ include "rondo.domain" . }}:7701
             - name: RONDO_ADVERTISE_CLIENT
-              value: $(RONDO_NAME).{{ $name }}-headless.$(POD_NAMESPACE).svc:7700
+              value: $(RONDO_NAME).{{ $name }}-headless.$(POD_NAMESPACE).{{ include "rondo.domain" . }}:7700
             - name: RONDO_SEEDS
-              value: {{ include "rondo.seeds" . }}
+              value: {{ include "rondo.seeds" . | quote }}
+            {{- with .Values.region }}
+            - name: RONDO_REGION
+              value: {{ quote . }}
+            {{- end }}
+            {{- if not .Values.join }}
             - name: RONDO_BOOTSTRAP_EXPECT
               value: {{ include "rondo.founders" . | quote }}
+            {{- end }}
             - name: RONDO_CLUSTER_SECRET_FILE
               value: /etc/rondo/secret
             - name: RONDO_ADMIN_TOKEN_FILE
               value: /etc/rondo/admin-token
             - name: RONDO_INSECURE
               value: {{ or (not .Values.tls.enabled) (eq (toString .Values.config.peer_tls_optional) "true") | quote }}
-            {{- if and (not .Values.config.n) (lt (int (include "rondo.n" .)) 3) }}
+            {{- if and (not .Values.config.n) (not .Values.join) (lt (int (include "rondo.n" .)) 3) }}
             - name: RONDO_N
               value: {{ include "rondo.n" . | quote }}
             {{- end }}
