@@ -142,14 +142,23 @@ fn a_500_of_one_node_is_survived() {
     assert_eq!((output.unwrap().key, seen.len()), ("k".into(), 2));
 }
 
+/// Each write comes from a new client. So it belongs to no series, and pushes an older request out of its key's memory.
+fn crowd<T, F: Future<Output = Result<T, rondo_client::Error>>>(
+    node: &Node,
+    writes: i32,
+    write: impl Fn(&Client) -> F,
+) {
+    for _ in 0..writes / 10 {
+        ok(try_join_all((0..10).map(|_| write(&only(&[&node.url("")])))));
+    }
+}
+
 #[test]
 fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
     let (cluster, db) = shared();
     for (bucket, others) in [("counters", 130), ("documents", 270)] {
         let add = |client: &Client| client.add(bucket, "hot", 1).field("/n");
-        let through_one = only(&[&cluster[1].url("")]);
-        let crowd =
-            || (0..others / 10).for_each(|_| drop(ok(try_join_all((0..10).map(|_| add(&through_one).into_future())))));
+        let crowd = || crowd(&cluster[1], others, |client| add(client).into_future());
         let (result, _) = with_proxy(losing(&cluster[1], crowd), |url| {
             wait(add(&only(&[url, &cluster[1].url("")]).retrying_for(Duration::ZERO).with_attempt_timeout(SOON)))
         });
@@ -162,7 +171,7 @@ fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
 fn a_put_that_a_busy_key_has_forgotten_is_not_repeated() {
     let (cluster, db) = shared();
     for bucket in ["lost", "counters", "documents"] {
-        let crowd = || drop(ok(db.batch((0..130).map(|_| db.put(bucket, "crowded", "2")))));
+        let crowd = || crowd(&cluster[1], 130, |client| client.put(bucket, "crowded", "2").into_future());
         let put = |url: &str| {
             wait(
                 only(&[url, &cluster[0].url("")])

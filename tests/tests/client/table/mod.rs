@@ -157,7 +157,7 @@ impl<'a> Cell<'a> {
         let row = self.row;
         self.has_passed = (0..TRIES_MAX).any(|earlier| {
             if earlier > 0 {
-                println!("once more: {}", self.transcript());
+                eprintln!("once more: {}", self.transcript());
                 self.on_each_key(Row::Put, healthy);
             }
             let lines = match row {
