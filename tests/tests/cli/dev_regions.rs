@@ -33,7 +33,7 @@ fn the_demo_ends_with_one_cart_and_the_user_cuts_the_link_again() {
     object("PUT", 0).header("Content-Type", "application/json").body(r#"{"a":1}"#).send().expect(204);
     object("GET", 2).send().expect(200);
     object("GET", 1).send().expect(404);
-    assert!(object("GET", 1).header("Rondo-R", "each-quorum").header("Rondo-Timeout", "1s").send().status >= 503);
+    assert!(object("GET", 1).header("Rondo-R", "quorum").header("Rondo-Timeout", "1s").send().status >= 503);
     rondo(["dev", "heal", "--base-port", &port]).run().expect(0);
     eventually(SOON, "the write to arrive", || holds(object("GET", 1).send().status == 200, String::new));
 
