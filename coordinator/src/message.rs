@@ -153,6 +153,8 @@ pub struct ForwardedWrite {
     pub start_within_ms: u32,
     /// True if no owner that was asked before can have begun the write.
     pub is_first: bool,
+    /// True if the write waits for no other site, and so must not wait behind one that does. It does not travel.
+    pub is_local: bool,
 }
 
 /// A replica's reply.

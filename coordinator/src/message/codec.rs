@@ -322,7 +322,7 @@ fn take_forward(input: &mut Bytes) -> Result<ForwardedWrite, WireError> {
     let change = take_content(input, flags, second, siblings_max)?;
     let quorum = if flags & SLOPPY != 0 { QuorumKind::Sloppy } else { QuorumKind::Strict };
     let is_first = flags & FIRST != 0;
-    Ok(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first })
+    Ok(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local: false })
 }
 
 fn put_change(out: &mut Vec<u8>, change: &Change) {

@@ -8,7 +8,7 @@ use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_simulation::mutant;
 use rondo_storage::versions::Metadata;
 
-use super::Write;
+use super::{Write, WriteRequest};
 use crate::Now;
 use crate::bucket::{Conditions, QuorumKind};
 use crate::consistency_level::ConsistencyLevel;
@@ -31,6 +31,16 @@ impl Locality {
     }
 }
 
+impl WriteRequest {
+    /// Whether the write asks only the client's site. A new lifetime conflicts with no other, so it needs no common judge.
+    pub(super) fn stays_in_site(&self) -> bool {
+        let may_stay = self.change.condition.is_none()
+            || self.change.renews() && !mutant("renews at the common judge")
+            || self.locality.conditions == Conditions::Regional;
+        self.w == ConsistencyLevel::LocalQuorum && may_stay
+    }
+}
+
 impl Write {
     /// Whether W is a strict majority, of all owners or of those in the client's site.
     pub(crate) fn needs_majority(&self) -> bool {
@@ -46,18 +56,10 @@ impl Write {
         self.request.w == ConsistencyLevel::LocalQuorum && !self.needs_most_owners()
     }
 
-    /// Whether the write asks only the client's site. A new lifetime conflicts with no other, so it needs no common judge.
-    fn stays_in_site(&self) -> bool {
-        let may_stay = !self.is_conditional()
-            || self.request.change.renews() && !mutant("renews at the common judge")
-            || self.request.locality.conditions == Conditions::Regional;
-        self.request.w == ConsistencyLevel::LocalQuorum && may_stay
-    }
-
     /// Whether an owner may coordinate the write. One in another site could only pass it back, unless fallbacks count.
     pub(crate) fn may_coordinate(&self, owner: NodeId) -> bool {
         let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.is_conditional();
-        takes_any || !self.stays_in_site() || self.plan.quorum.counts(owner)
+        takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(owner)
     }
 
     /// The other owners that may do so, without those that are down.
@@ -73,7 +75,7 @@ impl Write {
 
     /// The votes of a read before the write. They meet every earlier write with the same W from the same site.
     pub(crate) fn votes_to_read(&self) -> Purpose {
-        if self.stays_in_site() && !self.asks_for_room() {
+        if self.request.stays_in_site() && !self.asks_for_room() {
             Purpose::Read(ConsistencyLevel::LocalQuorum)
         } else if self.request.w.is_regional() {
             Purpose::ReadBothMajorities
@@ -84,7 +86,7 @@ impl Write {
 
     /// Tells the store how far that read has reached.
     pub(crate) fn note_reach_of_read(&mut self) {
-        self.request.change.attempt.is_local = self.is_local() && self.stays_in_site() && !self.asks_for_room();
+        self.request.change.attempt.is_local = self.is_local() && self.request.stays_in_site() && !self.asks_for_room();
     }
 
     /// Marks a plain overwrite. One that only its site has to take also gets the mark of that site (V8).

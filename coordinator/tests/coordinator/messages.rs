@@ -212,7 +212,8 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
         forward.prop_map(|(key, change, n, w, (sloppy, is_first), remaining_ms, start_within_ms)| {
             let n = ReplicationFactor::new(n).unwrap();
             let quorum = if sloppy { QuorumKind::Sloppy } else { QuorumKind::Strict };
-            let write = ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first };
+            let write =
+                ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local: false };
             ReplicaRequest::Forward(Box::new(write))
         }),
     ]

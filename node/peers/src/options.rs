@@ -92,7 +92,7 @@ impl PeerOptions {
         match class {
             TrafficClass::Read => &self.read,
             TrafficClass::Write => &self.write,
-            TrafficClass::Forward => &self.forward,
+            TrafficClass::Forward | TrafficClass::LocalForward => &self.forward,
             TrafficClass::Background => &self.background,
             TrafficClass::List => &self.list,
             TrafficClass::Hint => &self.hint,

@@ -139,7 +139,8 @@ impl PeerStats {
             let Some(since) = time(self.classes[class as usize].waiting_since.load(Relaxed)) else { continue };
             let age = now.saturating_sub(since);
             evidence.oldest_unanswered = evidence.oldest_unanswered.max(Some(age));
-            let distance = || if class == TrafficClass::Forward { farthest() } else { self.distance() };
+            let is_forward = matches!(class, TrafficClass::Forward | TrafficClass::LocalForward);
+            let distance = || if is_forward { farthest() } else { self.distance() };
             let excess = age.checked_sub(options.class(class).suspect_after);
             evidence.overdue |= excess.is_some_and(|excess| excess > distance() * OVERDUE_TRIPS);
         }

@@ -32,11 +32,14 @@ pub enum TrafficClass {
     List = 4,
     /// Hints for a peer that is back after an absence. Separate for the same reason as repair.
     Hint = 5,
+    /// Forwarded writes that wait for no other site. The others can take a long round trip, or their whole time in a cut.
+    LocalForward = 6,
 }
 
 impl TrafficClass {
     /// All classes, in order.
-    pub const ALL: [Self; 6] = [Self::Read, Self::Write, Self::Forward, Self::Background, Self::List, Self::Hint];
+    pub const ALL: [Self; 7] =
+        [Self::Read, Self::Write, Self::Forward, Self::Background, Self::List, Self::Hint, Self::LocalForward];
 
     /// The class of an operation.
     pub fn of(request: &ReplicaRequest) -> Self {
@@ -44,6 +47,7 @@ impl TrafficClass {
             ReplicaRequest::Read { .. } => Self::Read,
             // A hint replaces the write to an absent owner, so it is as urgent as a write.
             ReplicaRequest::Merge { .. } | ReplicaRequest::Hint { .. } => Self::Write,
+            ReplicaRequest::Forward(write) if write.is_local => Self::LocalForward,
             ReplicaRequest::Forward(_) => Self::Forward,
             ReplicaRequest::List(_) => Self::List,
             ReplicaRequest::Deliver { .. } => Self::Hint,
@@ -66,6 +70,7 @@ impl TrafficClass {
             Self::Background => "background",
             Self::List => "list",
             Self::Hint => "hint",
+            Self::LocalForward => "local_forward",
         }
     }
 }

@@ -32,7 +32,17 @@ fn forwarded(key: Key) -> ForwardedWrite {
     change.context = Some(sample_objects()[0].context.clone());
     change.ttl = Ttl::new(60).ok().map(Lifetime::from);
     let (w, quorum) = (ConsistencyLevel::Quorum, QuorumKind::Strict);
-    ForwardedWrite { key, change, n: n(), w, quorum, remaining_ms: 5_000, start_within_ms: 400, is_first: true }
+    ForwardedWrite {
+        key,
+        change,
+        n: n(),
+        w,
+        quorum,
+        remaining_ms: 5_000,
+        start_within_ms: 400,
+        is_first: true,
+        is_local: false,
+    }
 }
 
 fn json_patch(like: &Change) -> Operation {

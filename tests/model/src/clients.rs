@@ -202,6 +202,7 @@ impl Clients {
         let is_long = !self.is_stopped && self.random.chance(if is_lost { 200 } else { habits.long_pauses });
         let reply = response.map(|it| self.codec.reply(history, request, it)).unwrap_or_default();
         open.may_be_running |= reply.answer == Answer::Unknown;
+        let was_served = !matches!(reply.answer, Answer::NotApplied | Answer::Unknown);
         let reply = if is_lost { Reply::default() } else { reply };
         open.may_be_applied |= reply.answer == Answer::Unknown && history.calls[open.call].is_given_up();
         let has_failed = matches!(reply.answer, Answer::NotApplied | Answer::Unknown) && !reply.is_forgotten;
@@ -210,6 +211,7 @@ impl Clients {
         } else {
             self.end(open, reply, now);
         }
+        self.histories[open.key].calls[open.call].is_first_answer_lost |= is_lost && was_served;
         let most = if is_long { self.workload.pause_max } else { 2 * self.workload.think };
         self.random.duration(Duration::from_millis(1), most)
     }

@@ -196,6 +196,8 @@ pub struct Call {
     pub line: Option<usize>,
     /// The nodes that were asked, in order.
     pub nodes: Vec<usize>,
+    /// Whether the first one has served it, and the client has lost that answer on purpose.
+    pub is_first_answer_lost: bool,
     /// For a read of a cluster that has healed and come to rest: the number of its [survey](crate::Clients::survey).
     pub survey: Option<usize>,
 }

@@ -353,5 +353,6 @@ fn forwarded(context: &ForwardContext<'_>, limits: Limits, is_first: bool) -> Re
         remaining_ms,
         start_within_ms,
         is_first,
+        is_local: context.request.stays_in_site(),
     }))
 }

@@ -80,11 +80,11 @@ fn only_a_global_condition_leaves_the_region() {
     let regions @ Regions { eu, us, .. } = &Regions::new();
     let coordinator = |condition, conditions, down| {
         let change = |it: &mut WriteRequest| (it.change.condition, it.locality.conditions) = (condition, conditions);
-        forwards(&start(&regions.view(us[3], down), change).1).pop().map(|(to, _)| to)
+        forwards(&start(&regions.view(us[3], down), change).1).pop().map(|(to, write)| (to, write.is_local))
     };
-    assert_eq!(coordinator(Some(Condition::Absent), Conditions::Global, &[]), Some(eu[0]));
-    assert_eq!(coordinator(Some(Condition::Absent), Conditions::Regional, &[]), Some(us[0]));
-    assert_eq!(coordinator(None, Conditions::Global, &us[..1]), Some(us[1]));
+    assert_eq!(coordinator(Some(Condition::Absent), Conditions::Global, &[]), Some((eu[0], false)));
+    assert_eq!(coordinator(Some(Condition::Absent), Conditions::Regional, &[]), Some((us[0], true)));
+    assert_eq!(coordinator(None, Conditions::Global, &us[..1]), Some((us[1], true)));
     assert_eq!(coordinator(None, Conditions::Global, &us[..3]), None);
 }
 

@@ -94,7 +94,7 @@ fn traced(request: &ReplicaRequest, trace: Option<&Trace>, reply: ReplyTo) -> Re
     let name = match TrafficClass::of(request) {
         TrafficClass::Read => "replica read",
         TrafficClass::Write => "replica write",
-        TrafficClass::Forward => "forwarded write",
+        TrafficClass::Forward | TrafficClass::LocalForward => "forwarded write",
         TrafficClass::List => "replica list",
         TrafficClass::Background | TrafficClass::Hint => "repair",
     };
@@ -262,6 +262,7 @@ mod tests {
             remaining_ms: 5_000,
             start_within_ms: 400,
             is_first: true,
+            is_local: false,
         };
         let request = ReplicaRequest::Forward(Box::new(write.clone()));
         let age = |remaining_ms| time_queued(&request, Duration::from_millis(remaining_ms));

@@ -23,9 +23,11 @@ impl World {
         let Some(geography) = self.setup.geography.filter(|_| is_calm) else { return };
         for (index, call) in history.calls.iter().enumerate().filter(|(_, call)| is_local(history, call, geography)) {
             self.history.count("local calls judged");
-            // A client with a key loses some first answers on purpose, and pauses.
-            let is_served = !matches!(call.answer, Answer::NotApplied | Answer::Unknown)
-                && call.nodes.len() <= 1 + usize::from(call.request.has_key);
+            // A client with a key loses some first answers on purpose, and pauses. It repeats a request that fails.
+            let is_served = match call.nodes.len() {
+                1 => call.answer != Answer::Unknown,
+                attempts => attempts == 2 && call.is_first_answer_lost,
+            };
             let is_slow = geography.change.is_none() && call.nodes.len() == 1 && call.ended > call.began + LOCAL_MAX;
             let has_conflict = geography.change.is_none() && shows_rival_overwrites(history, call);
             for (promise, is_broken) in [(NAME, !is_served || is_slow), (overwrites::NAME, has_conflict)] {

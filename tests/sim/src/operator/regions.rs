@@ -84,9 +84,10 @@ impl World {
         let lasts = self.random.duration(Duration::ZERO, 2 * PAUSE);
         self.run_for(lasts).await;
         for &node in &lost {
-            self.crash(node, CrashLoss::Power);
+            self.after(Duration::ZERO, move |world| world.crash(node, CrashLoss::Power));
             self.nodes[node].presence = Presence::Gone;
         }
+        self.run_for(Duration::ZERO).await;
         self.rejoin();
         self.lost_region = Some((region, self.now));
         if region == 0 {
