@@ -13,7 +13,8 @@ pub(super) fn registers(sizes: &Sizes) -> Result<Vec<Row>> {
     let write = |key| timed(|| lab.ask(0, &format!("PUT /v1/kv/locks/{key}"), "", "1"));
     let keys = in_parallel(3, 18, |key| [key; 3].map(write));
     let failed = share(keys.iter().flatten().map(|(status, _)| *status != 204));
-    let trips = median(keys.iter().map(|[.., (_, trips)]| *trips));
+    // The slowest key has a far leader. Its first write includes the election.
+    let trips = keys.iter().map(|[_, (_, second), (_, third)]| second.min(*third)).fold(0.0, f64::max);
     let races = in_parallel(10, 150, |key| {
         let statuses = in_parallel(3, 3, |region| lab.ask(2 * region, &format!("PUT /v1/kv/users/{key}"), IF_NEW, "1"));
         statuses.iter().filter(|status| **status == 204).count() != 1
