@@ -52,7 +52,7 @@ pub(super) fn add(sizes: &Sizes) -> Result<Vec<Row>> {
     store(&lab, "home", home_keys, 100)?;
     let (before, began) = (lab.relay.bytes(), Instant::now());
     lab.add(&["us"; 3])?;
-    lab.rondo("regions eu=3 us=3 --yes --wait")?;
+    lab.rondo("regions eu=3 us=3 --wait")?;
     lab.set_bucket("data", r#"{"n":6}"#)?;
     until_stored_on(&lab, 5, keys)?;
     let cost = (lab.relay.bytes() - before) as f64 / (keys * LARGE_BYTES) as f64;
