@@ -62,9 +62,13 @@ fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
 
 #[test]
 fn the_way_back_undoes_properties_and_rights_and_revives_no_token() {
-    let cluster = Cluster::start(1);
-    let file = |name: &str| cluster.directory().join(name).display().to_string();
-    let run = |arguments: &[&str]| rondo(arguments).env("RONDO_ENDPOINT", cluster.endpoints()).run();
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str| folder.path().join(name).display().to_string();
+    rondo(["config", "secret", &file("secret")]).run().expect(0);
+    let secret = ("RONDO_CLUSTER_SECRET_FILE", file("secret"));
+    let cluster = Cluster::builder(1).env("RONDO_REQUIRE_TOKENS", true).env(secret.0, &secret.1).start();
+    let run =
+        |arguments: &[&str]| rondo(arguments).env("RONDO_ENDPOINT", cluster.endpoints()).env(secret.0, &secret.1).run();
     let earlier = "buckets: {a: {ttl: 9, limits: {value_bytes: 7}}}
 tokens: {app: {token_file: p, buckets: [a]}, leaked: {token_file: q}, renewed: {token_file: r}}";
     let later = "buckets: {a: {ttl: 1, w: all, limits: {requests_per_second: 5}}, b: {mode: linearizable, lease_reads: true, ttl: 1}}
@@ -75,7 +79,9 @@ tokens: {app: {token_file: p}, leaked: {revoked: true}, renewed: {token_file: s}
         fs::write(file(name), text).unwrap();
     }
     ["p", "q", "r", "s"].iter().for_each(|name| fs::write(file(name), name.repeat(32)).unwrap());
-    let bucket = |name: &str| cluster[0].get(&format!("/v1/buckets/{name}")).json();
+    let bucket = |name: &str| -> serde_json::Value {
+        serde_json::from_str(&run(&["bucket", "get", name, "--output", "json"]).expect(0).text()).unwrap()
+    };
     run(&["apply", &file("earlier")]).expect(0);
     let before = bucket("a");
     run(&["token", "revoke", "renewed"]).expect(0);

@@ -36,6 +36,8 @@ fn a_token_for_backups_does_nothing_else_and_tokens_come_back_on_request() {
     }
     assert_eq!(read(&app).expect(200).text(), "v");
     read(&former).problem(401);
+    run(&new, &admin, &["backup", &folder, "--take-over"]).expect(0);
+    run(&new, &cron, &["backup", &folder, "--since", "latest", "--keep", "48"]).expect(0);
     let first =
         |on: &Guarded, token| ask(&on.cluster[0], "GET", "/v1/tokens", token).expect(200).json()["tokens"][0].take();
     assert_eq!(first(&new, &admin), first(&lost, &former));

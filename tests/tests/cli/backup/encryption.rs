@@ -25,8 +25,9 @@ fn encrypted_backups_are_continued_checked_and_pruned_without_the_private_key() 
     increment();
     let all = listed(&folder);
     assert!(all.len() == 2 && all[1]["builds_on"] == all[0]["name"] && all[1]["state"] == "whole", "{all:?}");
-    for file in fs::read_dir(&folder).unwrap().flat_map(|backup| fs::read_dir(backup.unwrap().path()).unwrap()) {
-        let bytes = fs::read(file.unwrap().path()).unwrap();
+    let files = all.iter().flat_map(|backup| fs::read_dir(folder.join(backup["name"].as_str().unwrap())).unwrap());
+    for file in files.map(|file| file.unwrap().path()).chain([folder.join(".ledger")]) {
+        let bytes = fs::read(file).unwrap();
         assert!(!bytes.windows(7).any(|text| text == b"private" || text == b"xxxxxxx"));
     }
 

@@ -1,16 +1,16 @@
 //! The day after a cluster was lost.
 
-use rondo_tests::{request, rondo};
+use rondo_tests::rondo;
 
-use super::{args, backup, listed, put, restore, single, small};
+use super::{args, backup, listed, put, restore, single, small, value};
 
 #[test]
-fn applications_and_the_schedule_go_on_after_a_restore() {
-    let ((lost, folder), new) = (single(), small(1).start());
+fn the_status_and_the_restore_lead_to_a_schedule_that_goes_on() {
+    let ((lost, folder), new) = (single(), small(1).env("RONDO_N", 1).start());
     let scheduled = |cluster| backup(cluster, &folder, &["--since", "latest", "--keep", "48"]);
     let status = || rondo(args(&["status"], &new.endpoints())).run().expect(0).text();
     put(&lost, "carts/ann", "tea");
-    let token = rondo(args(&["token", "create", "app"], &lost.endpoints())).run().expect(0).text();
+    rondo(args(&["token", "create", "app"], &lost.endpoints())).run().expect(0);
     scheduled(&lost).expect(0);
 
     scheduled(&new).expect(1).says(&["another cluster's backups", "--take-over"]);
@@ -18,10 +18,9 @@ fn applications_and_the_schedule_go_on_after_a_restore() {
     backup(&new, &folder, &["--take-over"]).expect(1).says(&["this cluster is empty"]);
     restore(&new, &folder, &[]).expect(0).says(&["without --tokens", "401: app", "--take-over"]);
     assert!(status().contains("this cluster has none yet"), "{}", status());
-    restore(&new, &folder, &["--tokens"]).expect(0);
     backup(&new, &folder, &["--since", "latest", "--take-over"]).expect(0).says(&["copies everything"]);
 
-    assert_eq!(request("GET", &new[0].url("/v1/kv/carts/ann")).token(token.trim()).send().expect(200).text(), "tea");
+    assert_eq!(value(&new, "carts/ann").unwrap(), "tea");
     scheduled(&new).expect(0);
     assert!(!status().contains("--take-over"), "{}", status());
     scheduled(&lost).expect(1).says(&["another cluster's backups"]);
