@@ -49,7 +49,7 @@ pub(super) fn add(sizes: &Sizes) -> Result<Vec<Row>> {
     lab.add(&["eu"; 3])?;
     lab.set_bucket("data", LOCAL)?;
     store(&lab, "data", keys, LARGE_BYTES)?;
-    store(&lab, "home", home_keys, 100)?;
+    store(&lab, "stays", home_keys, 100)?;
     let (before, began) = (lab.relay.bytes(), Instant::now());
     lab.add(&["us"; 3])?;
     lab.rondo("regions eu=3 us=3 --wait")?;
@@ -58,7 +58,7 @@ pub(super) fn add(sizes: &Sizes) -> Result<Vec<Row>> {
     let cost = (lab.relay.bytes() - before) as f64 / (keys * LARGE_BYTES) as f64;
     let added = format!("{cost:.1}, in {} s", began.elapsed().as_secs());
     lab.relay.cut("us");
-    let failed = in_parallel(6, home_keys, |key| lab.ask(key % 3, &format!("GET /v1/kv/home/{key}"), "", "") != 200);
+    let failed = in_parallel(6, home_keys, |key| lab.ask(key % 3, &format!("GET /v1/kv/stays/{key}"), "", "") != 200);
     Ok(vec![
         ("link bytes per byte: adding a region, 30 MB", added, "≤ 3.5, in 120 s"),
         ("home keys unavailable in a cut, N=3", share(failed), "0"),
