@@ -469,7 +469,7 @@ fn changes_of_the_members_are_answered_as_it_says() {
         document.check("POST", "/v1/admin/regions", sent.send().expect(status));
     }
     for path in ["/v1/cluster", "/v1/partitions"] {
-        document.get(&named, path, path, 200);
+        document.check("GET", path, named[0].get(path).expect(200));
     }
     every_success_was_seen(&document, "Members");
 }
