@@ -68,11 +68,13 @@ impl Verifier {
 
     /// Returns the backups that the target has now, with the help of what earlier runs have read.
     pub async fn catalogue(&mut self) -> Result<Catalogue, Error> {
-        let listing = self.target.list().await?;
+        let mut listing = self.target.list().await?;
         if self.ledger.is_empty() && !listing.backups.is_empty() {
             self.ledger = Ledger::read(&self.target).await?;
         }
         let stamps = self.target.stamps(&listing).await?;
+        // Some stores go on listing the folders of removed backups, each of which would cost requests.
+        listing.backups.retain(|name| stamps.contains_key(name));
         self.ledger.keep_unchanged(&stamps);
         let catalogue = Catalogue::recall(self.target.clone(), listing, &self.ledger).await?;
         self.ledger.learn(&catalogue, &stamps);
