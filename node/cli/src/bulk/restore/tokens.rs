@@ -40,7 +40,7 @@ impl Tokens {
         Ok(Self { new, taken: taken.into_iter().map(|token| token.name).collect(), ..Self::default() })
     }
 
-    /// Only names the tokens. Nobody has asked for them, so nothing about them stops the restore.
+    /// Only names the tokens. The operator has not asked for them, so nothing about them stops the restore.
     pub(super) async fn left_out(backup: &BackupReader, endpoints: &[Endpoint]) -> Self {
         let mut saved = backup.tokens().await.ok().flatten().unwrap_or_default();
         let present = definitions(endpoints).await.ok().and_then(|all| all.tokens).unwrap_or_default();
