@@ -186,7 +186,9 @@ impl Guide {
 fn the_guide_adds_cuts_loses_regains_and_gives_up_a_region() {
     let page = std::fs::read_to_string(workspace().join("docs/regions.md")).unwrap();
     let blocks = page.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0.into()).collect();
-    let cluster = Cluster::builder(3).apart(&["eu"; 3], Duration::from_millis(40)).start();
+    // Every worker has connections of its own, and one relay carries them all.
+    let cluster =
+        Cluster::builder(3).env("RONDO_WORKER_THREADS", 1).apart(&["eu"; 3], Duration::from_millis(40)).start();
     let mut guide = Guide { cluster, blocks, keys: Vec::new() };
 
     guide.keys = guide.under_load(EU, "carts", Guide::add_a_region);
