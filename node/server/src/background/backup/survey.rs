@@ -63,18 +63,33 @@ impl Backups {
         let mut complete = timeout(FIRST_PAGE_LIMIT, self.catch_up(&view, &whole)).await.ok()?.ok()?;
         complete.retain(|partition, owners| self.check_owners(&view, *partition, owners).is_ok());
         let (store, source) = (self.parts.store.clone(), view.this().0);
-        let surveyed = move |partition| (partition, Surveyed { source, digest: digest(&store, &view, partition) });
-        let mut found = spawn_blocking(move || BTreeMap::from_iter(complete.into_keys().map(surveyed))).await.ok()?;
+        let mut found = spawn_blocking(move || digests(&store, &view, complete.into_keys())).await.ok()?;
         // Check this last, so that rows that were lost or removed meanwhile are not missed.
         let whole = self.whole(&whole);
         found.retain(|partition, _| whole.binary_search(partition).is_ok());
-        Some(partitions.iter().map(|partition| found.remove(partition)).collect())
+        Some(
+            partitions
+                .iter()
+                .map(|partition| found.remove(partition).map(|digest| Surveyed { source, digest }))
+                .collect(),
+        )
     }
 }
 
-/// A backup asks for no page of a partition with the digest 0. So that needs the word of the engine too.
-fn digest(store: &Store, view: &View, partition: PartitionId) -> Option<u64> {
-    let is_empty =
-        || store.scan_tokens(view.partitions().tokens(partition), None, 1, 1).is_ok_and(|scan| scan.last.is_none());
-    store.merkle().root(partition).filter(|root| *root != 0 || is_empty())
+/// The Merkle roots of ascending partitions. A backup asks for no page where that is 0, so the engine must confirm it.
+fn digests(
+    store: &Store,
+    view: &View,
+    partitions: impl Iterator<Item = PartitionId>,
+) -> BTreeMap<PartitionId, Option<u64>> {
+    let root = |partition: PartitionId| (partition, store.merkle().root(partition));
+    let mut roots: Vec<(PartitionId, Option<u64>)> = partitions.map(root).collect();
+    // One scan covers neighbours that are empty.
+    for empty in roots.chunk_by_mut(|a, b| a.0.0 + 1 == b.0.0 && a.1 == b.1).filter(|run| run[0].1 == Some(0)) {
+        let [(first, _), (_, last)] = [0, empty.len() - 1].map(|at| view.partitions().tokens(empty[at].0));
+        if !store.scan_tokens((first, last), None, 1, 1).is_ok_and(|scan| scan.last.is_none()) {
+            empty.iter_mut().for_each(|(_, root)| *root = None);
+        }
+    }
+    roots.into_iter().collect()
 }
