@@ -282,3 +282,21 @@ fn a_put_after_an_expiry_does_not_store_the_total_of_an_absent_owner_again() {
     let save = put(json!({"a": "new", "n": 100})).having(&owners.token(0));
     assert_eq!(owners.try_write(2, &save), Err(DocumentError::ContextTooOld));
 }
+
+#[test]
+fn a_save_brings_back_no_member_of_what_has_survived_a_delete() {
+    for survivor in [add("n", 5), patch(json!({"n": 5}))] {
+        let mut owners = Owners::after(&put(json!({"a": 1})));
+        let old = owners.token(0);
+        owners.write(0, &survivor);
+        owners.write(0, &request(Action::Delete).having(&old));
+        assert_eq!(owners.healed(), json!({"n": 5}));
+        let save = put(json!({"n": 5, "m": 1})).having(&owners.token(0));
+        owners.write(0, &patch(json!({"n": null})));
+        assert_eq!(owners.try_write(0, &save), Err(DocumentError::ContextTooOld));
+        assert_eq!(owners.json(0), json!({}));
+        owners.write(1, &request(Action::Delete));
+        owners.write(1, &save);
+        assert_eq!(owners.json(1), json!({"n": 5, "m": 1}));
+    }
+}

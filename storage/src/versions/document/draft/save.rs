@@ -100,6 +100,9 @@ impl<'a> Draft<'a> {
             // They may only have yet to arrive, and then the rest would undo concurrent writes.
             return self.refuse().map(|()| Vec::new());
         }
+        if objects.iter().any(|path| !is_razed(path) && self.may_have_been_emptied(path, unchanged)) {
+            self.refuse()?;
+        }
         objects.iter().take(1).for_each(|_| reached("restored objects"));
         Ok(if mutant("restores no objects") { Vec::new() } else { objects })
     }
@@ -119,6 +122,16 @@ impl<'a> Draft<'a> {
     fn has_lost_object(&self, path: &[u8]) -> bool {
         let left = self.shown_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
         self.footing.is_exact && !self.is_behind && left.count() < self.sight.object_entries(path)
+    }
+
+    /// Whether others may have removed only members of the object, which must not return. What survives the removal of an
+    /// object has no entry of its own, whose loss would tell that from a further removal.
+    fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&Node<'_>]) -> bool {
+        let exists = |path: &[u8]| self.fields_within(path).next().is_some();
+        self.sight.is_complete()
+            && self.sight.object_entries(object) == 0
+            && exists(object)
+            && unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !exists(leaf.path))
     }
 
     /// Whether an unchanged value is written again. If all members may have been replaced one by one, their successors stay.
