@@ -50,7 +50,7 @@ impl Kubernetes {
 
 #[test]
 #[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
-fn manual_every_change_can_be_undone() {
+fn manual_a_new_chart_features_and_declarations_can_be_undone() {
     let kubernetes = Kubernetes::start();
     kubernetes.define("monitoring.coreos.com", "ServiceMonitor");
     kubernetes.define("monitoring.coreos.com", "PrometheusRule");
@@ -70,6 +70,14 @@ fn manual_every_change_can_be_undone() {
     });
     kubernetes.under_load("features", || features(&kubernetes));
     kubernetes.under_load("declarations", || declarations(&kubernetes));
+}
+
+#[test]
+#[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
+fn manual_the_autoscaler_and_new_pods_can_be_undone() {
+    let kubernetes = Kubernetes::start();
+    kubernetes.set("config.partitions=16,image.pullPolicy=Never");
+    kubernetes.shell(ROLLED_OUT);
     kubernetes.under_load("autoscaler", || autoscaler(&kubernetes));
     kubernetes.under_load("pods", || {
         kubernetes.set("image.tag=0.3.1,podLabels.team=blue,config.log.level=warn,podSecurityContext.runAsGroup=0");
@@ -120,23 +128,20 @@ fn autoscaler(kubernetes: &Kubernetes) {
     // The real autoscaler follows its minimum without any metrics.
     kubernetes.set("autoscaling.minReplicas=4");
     kubernetes.members(4);
+    // The autoscaler owns the number now, and it differs from that of the values.
+    kubernetes.set("autoscaling.enabled=false");
+    kubernetes.pods_are("3 of 0.3.0");
+    kubernetes.members(3);
     kubernetes.roll_back();
-    kubernetes.pods_are("4 of 0.3.0");
-    kubernetes.shell(&format!("{RONDO} transfers --wait"));
-    kubernetes.set("autoscaling.minReplicas=5");
-    kubernetes.members(5);
-    kubernetes.set("autoscaling.enabled=false,replicaCount=4");
-    kubernetes.pods_are("4 of 0.3.0");
     kubernetes.members(4);
 
-    kubernetes.set("autoscaling.enabled=true,autoscaling.minReplicas=3,replicaCount=3");
-    // With an image that is missing, the job for the declarations cannot start either.
-    kubernetes.shell("! helm upgrade rondo config/helm/rondo -n rondo --reuse-values --set image.tag=20261229,image.pullPolicy=Never --timeout 10s");
+    kubernetes.set("autoscaling.minReplicas=3,image.tag=20261229");
     kubernetes.shows("kubectl get pod -n rondo rondo-3", "ErrImageNeverPull");
-    kubernetes.section("Going back");
+    // That revision has turned the autoscaler on, at three pods.
+    kubernetes.shell(&format!("helm rollback rondo 2 -n rondo && {ROLLED_OUT}"));
     kubernetes.pods_are("4 of 0.3.0");
 
-    kubernetes.set("autoscaling.enabled=false");
+    kubernetes.shell("helm rollback rondo 1 -n rondo");
     kubernetes.members(3);
     for is_on in [true, false] {
         kubernetes.roll_back();
