@@ -128,6 +128,7 @@ fn autoscaler(kubernetes: &Kubernetes) {
     // The real autoscaler follows its minimum without any metrics.
     kubernetes.set("autoscaling.minReplicas=4");
     kubernetes.members(4);
+    kubernetes.shell(&format!("{RONDO} transfers --wait"));
     // The autoscaler owns the number now, and it differs from that of the values.
     kubernetes.set("autoscaling.enabled=false");
     kubernetes.pods_are("3 of 0.3.0");

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::progress::Progress;
 use crate::connection::client::fetch;
+use crate::connection::credentials::token;
 use crate::terminal::failure::Failure;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -74,7 +75,8 @@ pub(crate) async fn observe(endpoints: &[Endpoint]) -> Result<Observation, Failu
 /// The client addresses of the members that stay. They are reached like this endpoint.
 fn addresses(cluster: &Cluster, one: &Endpoint) -> impl Iterator<Item = Endpoint> {
     let staying = cluster.members.iter().filter(|member| !["down", "leaving"].contains(&&*member.state));
-    staying.filter_map(|member| one.beside(&member.client_addr))
+    // The token of a node's secret goes to its own machine only. The other members would answer with a 401.
+    staying.filter_map(|member| one.beside(&member.client_addr)).filter(|other| token(other) == token(one))
 }
 
 struct Waiting<'a> {
