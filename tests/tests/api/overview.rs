@@ -135,7 +135,7 @@ fn a_drained_member_sends_its_clients_away_and_still_serves() {
 
 #[test]
 fn the_plan_of_a_drain_knows_other_drained_members_and_what_buckets_need() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::builder(3).zones(&["a", "b", "c"]).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let lost_without_n3 = || {
         let plan = post(&cluster[0], "/v1/admin/drain?plan=true", &json!({"node": "n3"})).expect(200).json();

@@ -37,8 +37,8 @@ fn crates_depend_on_each_other_as_drawn() {
 #[test]
 fn the_coordinators_machines_stand_above_its_messages_and_plans() {
     // The names with capitals are defined in `lib.rs`.
-    let order = "Now options wire trace consistency_level traffic_limits bucket quorum owners answer message plan \
-                 timers forwarder list register Action Actions Event get put";
+    let order = "Now options wire trace consistency_level traffic_limits bucket sites quorum owners answer message \
+                 plan timers forwarder list register Action Actions Event get put";
     is_layered("coordinator/src/", order);
 }
 

@@ -116,9 +116,9 @@ mutants! {
     takes_over_no_revocation: "takes over no revocation", split_registries 0, catalogue::NAME;
     follows_the_earlier_clock: "follows the earlier clock", starting_clocks 0, contract::NAME;
     amends_no_catalogue: "amends no catalogue", forked_catalogue 4, catalogue::NAME;
-    counts_in_the_site_of_the_judge: "counts in the site of the judge", far_zones 0, contract::NAME;
+    counts_in_the_site_of_the_judge: "counts in the site of the judge", far_zones 2, contract::NAME;
     renews_at_the_common_judge: "renews at the common judge", far_zones 0, locality::NAME;
-    marks_no_local_overwrite: "marks no local overwrite", far_zones 0, overwrites::NAME;
+    marks_no_local_overwrite: "marks no local overwrite", far_zones 2, overwrites::NAME;
     counts_generations: "counts generations", forks 0, ledger::NAME;
     gives_up_forgotten_members: "gives up forgotten members", forks 2, ledger::NAME;
     awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
