@@ -76,7 +76,7 @@ impl Builder {
     #[must_use]
     pub fn apart(mut self, sites: &[&str], round_trip: Duration) -> Self {
         self.sites = sites.iter().map(ToString::to_string).collect();
-        self.relay = Some(Relay::start(round_trip).expect("a relay can be started"));
+        self.relay = Some(Relay::new(round_trip));
         self
     }
 

@@ -19,8 +19,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
-use tokio::runtime::{Builder, Handle};
-use tokio::sync::{oneshot, watch};
+use tokio::runtime::Builder;
+use tokio::sync::watch;
 
 use site::Site;
 
@@ -29,12 +29,11 @@ const DESCRIPTORS: u64 = 10_240;
 /// Pause after a failed attempt to accept a connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The links between regions. They run on a thread of their own, until this is dropped.
+/// The links between regions. They end when this is dropped.
 #[derive(Debug)]
 pub struct Relay {
     links: Arc<Links>,
-    runtime: Handle,
-    _stop: oneshot::Sender<()>,
+    stop: watch::Sender<()>,
 }
 
 /// What all connections share.
@@ -47,28 +46,27 @@ struct Links {
 }
 
 impl Relay {
-    /// Starts a relay with this round trip between any two regions.
-    pub fn start(round_trip: Duration) -> io::Result<Self> {
+    /// Creates a relay with this round trip between any two regions.
+    pub fn new(round_trip: Duration) -> Self {
         provide_descriptors();
-        let (stop, stopped) = oneshot::channel();
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
-        std::thread::Builder::new().name("relay".into()).spawn(move || runtime.block_on(stopped))?;
         let cut_off = watch::Sender::new(BTreeSet::new());
         let links = Links { round_trip, sites: Mutex::default(), cut_off, bytes: AtomicU64::new(0) };
-        Ok(Self { links: Arc::new(links), runtime: handle, _stop: stop })
+        Self { links: Arc::new(links), stop: watch::Sender::new(()) }
     }
 
     /// Opens a port in front of whichever node runs in this data directory. Returns the address that the node must advertise.
     /// With port 0, the system chooses one.
     pub fn front(&self, region: &str, directory: &Path, port: u16) -> io::Result<SocketAddr> {
-        let _context = self.runtime.enter();
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let site = Site { region: region.into(), directory: directory.into() };
         self.links.sites.lock().push(site.clone());
-        self.runtime.spawn(accept(TcpListener::from_std(listener)?, site, self.links.clone()));
+        let (links, mut stopped) = (self.links.clone(), self.stop.subscribe());
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        runtime.spawn(accept(listener, site, links));
+        // On a busy machine, one thread for all ports would get too little time, and healthy nodes would seem down.
+        std::thread::Builder::new().name("relay".into()).spawn(move || runtime.block_on(stopped.changed()))?;
         Ok(address)
     }
 
@@ -88,7 +86,8 @@ impl Relay {
     }
 }
 
-async fn accept(listener: TcpListener, site: Site, links: Arc<Links>) {
+async fn accept(listener: std::net::TcpListener, site: Site, links: Arc<Links>) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener)?;
     loop {
         match listener.accept().await {
             // An error ends the connection, which both nodes notice.

@@ -36,7 +36,7 @@ impl Lab {
     pub(super) fn new(sizes: &Sizes, round_trip: Duration, n: u8) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("rondo-bench-").tempdir_in(&sizes.directory)?;
         let settings = vec![("RONDO_WORKER_THREADS", "1".into()), ("RONDO_N", n.to_string())];
-        Ok(Self { nodes: Vec::new(), relay: Relay::start(round_trip)?, settings, port: sizes.port, directory })
+        Ok(Self { nodes: Vec::new(), relay: Relay::new(round_trip), settings, port: sizes.port, directory })
     }
 
     /// Three nodes in `eu`, then three in `us`, with N=6.

@@ -21,7 +21,7 @@ async fn apart(
     let (one, mut two, directory) = (node_with(1, change), Node::member(2), tempfile::tempdir().unwrap());
     let addresses = format!(r#"{{"peer_addr":"{}"}}"#, two.listen().await);
     std::fs::write(directory.path().join("addresses.json"), addresses).unwrap();
-    let relay = Relay::start(round_trip).unwrap();
+    let relay = Relay::new(round_trip);
     one.knows(two.id(), relay.front("far", directory.path(), 0).unwrap());
     Control::new(&one.network).call_node(two.id(), Bytes::new(), FAR).await.unwrap();
     let peers = Peers::new(&one.network);

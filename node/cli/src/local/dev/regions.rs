@@ -68,8 +68,7 @@ impl Regions {
             return Err(Failure::Usage(format!("--nodes {nodes}: each of the regions {names} needs a node")));
         }
         let round_trip = args.delay.unwrap_or(DELAY);
-        let relay = Relay::start(round_trip).map_err(|e| Failure::Failed(format!("cannot start the relay: {e}")))?;
-        Ok(Some(Self { names, round_trip, relay, fronts: BTreeSet::new() }))
+        Ok(Some(Self { names, round_trip, relay: Relay::new(round_trip), fronts: BTreeSet::new() }))
     }
 
     pub(super) fn count(&self) -> u8 {
