@@ -186,7 +186,7 @@ fn manual_the_commands_of_the_page_run_and_no_client_notices() {
 #[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
 fn manual_a_second_region_joins_and_keeps_a_member_for_each_place() {
     let kubernetes = Kubernetes::start();
-    kubernetes.set("replicaCount=3");
+    kubernetes.set("config.partitions=16");
     kubernetes.shell("kubectl rollout status -n rondo statefulset/rondo");
     kubernetes.under_load("regions", || {
         kubernetes.section("Regions");
