@@ -45,11 +45,11 @@ fn in_words(losses: &RecoveryLosses) -> String {
     let names = losses.buckets.iter().map(|name| if name == "*" { "all without properties" } else { name });
     let buckets = match Vec::from_iter(names).join(", ") {
         names if names.is_empty() => names,
-        names => format!("buckets that may lose such writes: {names}\n"),
+        names => format!("buckets that may lose keys or writes: {names}\n"),
     };
     format!(
         "lost for good: {}\ncontinuing:    {}\n\
-         {without_survivor} of {total} partitions have no copy left: their data is lost\n\
+         {without_survivor} of {total} partitions have no copy left of at least one bucket: those keys are lost\n\
          {without_quorum} of {total} partitions have lost most of their copies, or W of them: writes that only the \
          lost members acknowledged are lost\n\
          {buckets}\
@@ -72,6 +72,6 @@ mod tests {
         assert_eq!(lines[..2], ["lost for good: n1, n2", "continuing:    n3"]);
         assert!(lines[2].starts_with("3 of 256 partitions have no copy left"), "{text}");
         assert!(lines[3].starts_with("200 of 256 partitions have lost most"), "{text}");
-        assert_eq!(lines[4], "buckets that may lose such writes: all without properties, carts");
+        assert_eq!(lines[4], "buckets that may lose keys or writes: all without properties, carts");
     }
 }
