@@ -10,10 +10,11 @@ pub(super) fn registers(sizes: &Sizes) -> Result<Vec<Row>> {
     let mut lab = Lab::new(sizes, ROUND_TRIP, 3)?;
     lab.add(&["asia", "asia", "eu", "eu", "us", "us"])?;
     lab.set_bucket("locks", r#"{"mode":"linearizable"}"#)?;
-    let write = |key| timed(|| lab.ask(0, &format!("PUT /v1/kv/locks/{key}"), "", "1"));
+    // The leaders are in the first region, so the client is in the second.
+    let write = |key| timed(|| lab.ask(2, &format!("PUT /v1/kv/locks/{key}"), "", "1"));
     let keys = in_parallel(3, 18, |key| [key; 3].map(write));
     let failed = share(keys.iter().flatten().map(|(status, _)| *status != 204));
-    // The slowest key has a far leader. Its first write includes the election.
+    // The first write of a key includes the election.
     let trips = keys.iter().map(|[_, (_, second), (_, third)]| second.min(*third)).fold(0.0, f64::max);
     let races = in_parallel(10, 150, |key| {
         let statuses = in_parallel(3, 3, |region| lab.ask(2 * region, &format!("PUT /v1/kv/users/{key}"), IF_NEW, "1"));
