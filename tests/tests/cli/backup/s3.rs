@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rondo_tests::{Child, Cluster, Output, Run, command, eventually, holds, own_ip, request, rondo};
@@ -26,6 +26,9 @@ struct S3 {
 
 impl S3 {
     fn start() -> Self {
+        // A port looks free until its server has made its sockets. Two servers with the same sockets would mix their parts.
+        static STARTING: Mutex<()> = Mutex::new(());
+        let _turn = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         let folder = tempfile::tempdir().unwrap();
         let ip = own_ip();
         let ports = (10_000..20_000).step_by(SERVICES.len()).cycle().skip(std::process::id() as usize % 2_500);
