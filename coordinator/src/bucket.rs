@@ -77,6 +77,8 @@ pub struct Bucket {
     pub lease_reads: bool,
     /// Limits on the traffic of the bucket.
     pub limits: TrafficLimits,
+    /// How long a watch can go on after an id without a gap. In JSON a number of seconds, or null.
+    pub keep_changes: Option<Ttl>,
     /// What only nodes set. Clients do not see it.
     #[serde(skip)]
     pub state: BucketState,
@@ -120,6 +122,7 @@ impl Default for Bucket {
             max_siblings: 100,
             lease_reads: false,
             limits: TrafficLimits::default(),
+            keep_changes: None,
             state: BucketState::default(),
         }
     }
@@ -140,6 +143,8 @@ impl Serialize for Bucket {
             lease_reads: Option<bool>,
             #[serde(skip_serializing_if = "Option::is_none")]
             limits: Option<TrafficLimits>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            keep_changes: Option<Ttl>,
         }
         #[derive(Serialize)]
         struct Eventual {
@@ -158,7 +163,8 @@ impl Serialize for Bucket {
         let eventual = (mode == Mode::Eventual).then_some(eventual);
         let lease_reads = self.is_linearizable().then_some(self.lease_reads);
         let limits = Some(self.limits).filter(TrafficLimits::are_set);
-        Shown { n, eventual, mode, durability, ttl, lease_reads, limits }.serialize(serializer)
+        let keep_changes = self.keep_changes;
+        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, keep_changes }.serialize(serializer)
     }
 }
 
@@ -174,9 +180,16 @@ pub struct FieldError {
     pub allowed: String,
 }
 
+impl FieldError {
+    /// The refusal of this value.
+    pub fn new(field: &str, value: &Value, allowed: impl Into<String>) -> Self {
+        Self { field: field.into(), value: value.to_string().chars().take(100).collect(), allowed: allowed.into() }
+    }
+}
+
 impl Bucket {
     /// All fields, in the order in which they are shown.
-    pub const FIELDS: [&str; 13] = [
+    pub const FIELDS: [&str; 14] = [
         "n",
         "r",
         "w",
@@ -190,6 +203,7 @@ impl Bucket {
         "max_siblings",
         "lease_reads",
         "limits",
+        "keep_changes",
     ];
     /// The fields that a linearizable bucket does not have: a majority decides, and there are no siblings.
     const EVENTUAL_FIELDS: [&str; 7] = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
@@ -208,7 +222,7 @@ impl Bucket {
         let mut errors: Vec<FieldError> = Vec::new();
         for (field, value) in fields {
             if let Err(allowed) = bucket.set(field, value) {
-                errors.push(FieldError { field: field.clone(), value: shown(value), allowed });
+                errors.push(FieldError::new(field, value, allowed));
             }
         }
         for (field, level, usage) in [("r", bucket.r, LevelUse::Read), ("w", bucket.w, LevelUse::Write)] {
@@ -223,21 +237,23 @@ impl Bucket {
                 errors.push(FieldError { field: "n".into(), value: bucket.n.get().to_string(), allowed });
             }
             if fields.contains_key("durability") && bucket.durability != Durability::Fsync {
-                let (field, value) = ("durability".into(), shown(&fields["durability"]));
-                errors.push(FieldError { field, value, allowed: "\"fsync\" in a linearizable bucket".into() });
+                errors.push(FieldError::new("durability", &fields["durability"], "\"fsync\" in a linearizable bucket"));
             }
             for field in Self::EVENTUAL_FIELDS.iter().filter(|field| fields.contains_key(**field)) {
                 let allowed = format!(
                     "{field} in eventual buckets; a linearizable one has n, mode, durability, ttl, \
-                     lease_reads and limits"
+                     lease_reads, limits and keep_changes"
                 );
-                errors.push(FieldError { field: (*field).into(), value: shown(&fields[*field]), allowed });
+                errors.push(FieldError::new(field, &fields[*field], allowed));
             }
-            let Self { n, mode, ttl, lease_reads, limits, state, .. } = bucket;
-            bucket = Self { n, mode, ttl, lease_reads, limits, state, ..Self::default() };
+            let Self { n, mode, ttl, lease_reads, limits, keep_changes, state, .. } = bucket;
+            bucket = Self { n, mode, ttl, lease_reads, limits, keep_changes, state, ..Self::default() };
         } else if fields.get("lease_reads").is_some_and(|value| boolean(value) != Some(false)) {
-            let (field, value) = ("lease_reads".into(), shown(&fields["lease_reads"]));
-            errors.push(FieldError { field, value, allowed: "true or false in a linearizable bucket".into() });
+            errors.push(FieldError::new(
+                "lease_reads",
+                &fields["lease_reads"],
+                "true or false in a linearizable bucket",
+            ));
         } else {
             bucket.lease_reads = false;
         }
@@ -298,10 +314,11 @@ impl Bucket {
             "durability" => {
                 self.durability = keyword(value, &[("fsync", Durability::Fsync), ("interval", Durability::Interval)])?;
             }
-            "ttl" => self.ttl = lifetime(value)?,
+            "ttl" => self.ttl = lifetime(value, "no expiry")?,
             "max_siblings" => self.max_siblings = number(value, 1, Self::SIBLINGS_MAX)?,
             "lease_reads" => self.lease_reads = boolean(value).ok_or("true, false")?,
             "limits" => self.limits = self.limits.changed(value)?,
+            "keep_changes" => self.keep_changes = lifetime(value, "none")?,
             unknown => return Err(no_such_field(unknown)),
         }
         Ok(())
@@ -334,13 +351,14 @@ fn level(value: &Value, usage: LevelUse) -> Result<ConsistencyLevel, String> {
     Ok(level)
 }
 
-fn lifetime(value: &Value) -> Result<Option<Ttl>, String> {
+/// `null`: what that value means, for the error.
+fn lifetime(value: &Value, null: &str) -> Result<Option<Ttl>, String> {
     let ttl = match value {
         Value::Null => return Ok(None),
         Value::String(text) => text.parse(),
         number => integer(number).ok_or(TtlError).and_then(Ttl::new),
     };
-    ttl.map(Some).map_err(|allowed| format!("{allowed}; null for no expiry"))
+    ttl.map(Some).map_err(|allowed| format!("{allowed}; null for {null}"))
 }
 
 fn keyword<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {
@@ -357,10 +375,6 @@ fn no_such_field(field: &str) -> String {
     let near = Bucket::FIELDS.iter().min_by_key(distance).filter(is_near);
     let meant = near.map(|known| format!("did you mean {known:?}? ")).unwrap_or_default();
     format!("{meant}The fields are {}", Bucket::FIELDS.join(", "))
-}
-
-fn shown(value: &Value) -> String {
-    value.to_string().chars().take(100).collect()
 }
 
 /// Serialization of `Durability` as a word in a bucket's JSON.

@@ -16,10 +16,9 @@ use crate::store_support::{
 
 fn rule(generation: u32, registers: u8) -> BucketRule {
     BucketRule {
-        holds_documents: false,
         generation: Generation(generation),
         registers: ReplicationFactor::new(registers).ok(),
-        is_fenced: false,
+        ..BucketRule::default()
     }
 }
 

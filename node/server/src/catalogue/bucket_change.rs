@@ -41,7 +41,7 @@ impl Service {
         let view = self.view().ok_or(BucketError::NotServing)?;
         let (defaults, resized) = (self.buckets().defaults(), view.topology().resized(name));
         if view.cluster_version() < ClusterVersion::REGIONS {
-            check_conditions(&self.bucket(name), fields.as_ref())?;
+            check_known_to_all(&self.bucket(name), fields.as_ref())?;
         }
         let change = Arc::new(Change { name: name.into(), fields, defaults, resized });
         let changing =
@@ -51,14 +51,21 @@ impl Service {
     }
 }
 
-/// Refuses `conditions=regional`, because an earlier release could not read the bucket's entry.
-fn check_conditions(current: &Bucket, fields: Option<&Map<String, Value>>) -> Result<(), BucketError> {
-    let wanted = fields.and_then(|fields| current.changed(fields).ok());
-    if wanted.is_none_or(|wanted| wanted.conditions == Conditions::Global) {
+/// Refuses the properties that members of an earlier release would ignore.
+fn check_known_to_all(current: &Bucket, fields: Option<&Map<String, Value>>) -> Result<(), BucketError> {
+    let Some((fields, wanted)) = fields.and_then(|fields| Some((fields, current.changed(fields).ok()?))) else {
         return Ok(());
-    }
-    let (value, allowed) = (r#""regional""#.into(), "global, until the upgrade of the cluster is finished".into());
-    Err(BucketError::Refused(vec![FieldError { field: "conditions".into(), value, allowed }]))
+    };
+    let later = [
+        ("conditions", wanted.conditions != Conditions::Global, "global"),
+        ("keep_changes", wanted.keep_changes.is_some(), "null"),
+    ];
+    let refused = later.into_iter().filter(|(_, is_set, _)| *is_set).map(|(field, _, default)| {
+        let allowed = format!("{default}, until the upgrade of the cluster is finished");
+        FieldError::new(field, fields.get(field).unwrap_or(&Value::Null), allowed)
+    });
+    let errors = Vec::from_iter(refused);
+    if errors.is_empty() { Ok(()) } else { Err(BucketError::Refused(errors)) }
 }
 
 struct Changing {

@@ -253,6 +253,7 @@ fn rules_of(set: &BucketMap) -> HashMap<String, BucketRule> {
             registers: bucket.is_linearizable().then_some(bucket.n),
             holds_documents: bucket.holds_documents(),
             is_fenced: fence.is_some(),
+            keep_changes: bucket.keep_changes,
         };
         (rule != BucketRule::default()).then(|| (name.to_string(), rule))
     });

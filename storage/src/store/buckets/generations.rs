@@ -15,7 +15,7 @@ use crate::Key;
 use crate::engine::Durability;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use crate::store::{Buckets, Inner, IoMode, StoreError};
+use crate::store::{Buckets, Inner, IoMode, StoreError, Ttl};
 use crate::versions::{ActorId, Generation, Object};
 
 /// What the store knows of a bucket. The default is an eventual bucket that was never anything else.
@@ -29,6 +29,8 @@ pub struct BucketRule {
     pub holds_documents: bool,
     /// Whether requests may not write, because a node is finding out whether the bucket is empty.
     pub is_fenced: bool,
+    /// How long its changes are kept for watches.
+    pub keep_changes: Option<Ttl>,
 }
 
 /// The rules of all buckets.
