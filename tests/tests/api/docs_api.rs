@@ -7,6 +7,8 @@ use std::process::Command;
 
 use rondo_tests::{Cluster, workspace};
 
+use crate::tidy::manual::pages;
+
 /// Returns the ```` ```sh ```` blocks with a curl line, in order.
 fn examples(text: &str) -> Vec<String> {
     let mut blocks = Vec::new();
@@ -28,10 +30,13 @@ const NOTING: &str = r#"set -eu
 curl() { command curl --no-progress-meter --max-time 20 -w '%{stderr}status %{http_code}\n' "$@"; }
 "#;
 
+fn read(document: &str) -> String {
+    fs::read_to_string(workspace().join(document)).unwrap()
+}
+
 /// Runs a document's examples against a cluster. Returns the statuses in order.
 fn run(document: &str, cluster: &Cluster) -> Vec<u16> {
-    let text = fs::read_to_string(workspace().join(document)).unwrap();
-    let blocks = examples(&text);
+    let blocks = examples(&read(document));
     assert!(!blocks.is_empty(), "{document} has no examples");
     let mut script = blocks.concat();
     for (index, node) in cluster.nodes().iter().enumerate() {
@@ -63,8 +68,11 @@ fn count(statuses: &[u16], status: u16) -> usize {
 fn the_examples_work_as_they_stand() {
     let cluster = Cluster::start(3);
     cluster.settled(&[0, 1, 2], "healthy");
-    let api = run("docs/api.md", &cluster);
-    // Only the errors that the page shows: a bad `w`, an unknown parameter, a missing key, a conflict (once in full and
+    // Later pages read what the page of objects has written.
+    let subjects = pages().into_iter().filter(|page| page.contains("/api"));
+    let with_examples = subjects.filter(|page| !examples(&read(page)).is_empty());
+    let api: Vec<u16> = with_examples.flat_map(|page| run(&page, &cluster)).collect();
+    // Only the errors that the pages show: a bad `w`, an unknown parameter, a missing key, a conflict (once in full and
     // once for its context), and a key that is created twice.
     assert_eq!((count(&api, 400), count(&api, 404), count(&api, 409)), (2, 1, 2), "{api:?}");
     assert_eq!(count(&api, 412), 1, "{api:?}");
@@ -83,14 +91,12 @@ fn the_examples_work_as_they_stand() {
 /// them.
 #[test]
 fn a_condition_does_not_vanish_with_its_variable() {
-    let pages = fs::read_dir(workspace().join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let pages = pages.filter(|path| path.is_file()).chain([workspace().join("README.md")]);
     let mut found = 0;
-    for page in pages {
-        let text = fs::read_to_string(&page).unwrap();
+    for page in pages().into_iter().chain(["README.md".into()]) {
+        let text = read(&page);
         for (_, value) in text.lines().filter_map(|line| line.split_once("Match: ")) {
             if value.trim_start_matches(['\\', '"']).starts_with('$') {
-                assert!(value.starts_with(r#"\"$"#), "{}: {value}", page.display());
+                assert!(value.starts_with(r#"\"$"#), "{page}: {value}");
                 found += 1;
             }
         }
@@ -108,7 +114,7 @@ fn every_metric_of_the_tuning_page_is_there() {
     let cluster = Cluster::start(2);
     cluster[0].object("PUT", "fruit", "apple").body("green").send().expect(204);
     let page = cluster[0].get("/metrics").expect(200).text();
-    let text = fs::read_to_string(workspace().join("docs/tuning.md")).unwrap();
+    let text = read("docs/tuning.md");
     let names: Vec<&str> = metrics_named(&text).into_iter().filter(|name| !name.contains("::")).collect();
     assert!(names.len() > 20, "{names:?}");
     for name in names {

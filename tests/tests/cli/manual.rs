@@ -10,15 +10,17 @@ use std::time::Duration;
 use rondo_tests::{Child, Cluster, binary, command, eventually, holds, rondo, workspace};
 use rustix::process::Signal;
 
+use crate::tidy::manual::pages;
+
 const SOON: Duration = Duration::from_secs(120);
 
-fn page(name: &str) -> String {
-    fs::read_to_string(workspace().join("docs").join(name)).unwrap()
+fn page(path: &str) -> String {
+    fs::read_to_string(workspace().join(path)).unwrap()
 }
 
 #[test]
 fn the_list_of_metrics_is_complete() {
-    let page = page("metrics.md");
+    let page = page("docs/metrics.md");
     let names = page.lines().filter_map(|line| line.strip_prefix("- `")?.split(['`', '{']).next());
     let listed: BTreeSet<&str> = names.filter(|&name| name != "rondo_certificate_expiry_timestamp_seconds").collect();
     let cluster = Cluster::start(2);
@@ -35,7 +37,7 @@ fn the_list_of_metrics_is_complete() {
 /// Cron's own `PATH` is `/usr/bin:/bin`, and it does not read the user's profile.
 #[test]
 fn each_crontab_finds_the_program_and_the_cluster() {
-    let pages = [page("backup.md"), page("recipes.md")];
+    let pages = [page("docs/backup.md"), page("docs/recipes.md")];
     let blocks = pages.iter().flat_map(|page| page.split("\n\n"));
     let crontabs: Vec<_> = blocks.filter(|block| block.contains(" * * * ")).collect();
     assert_eq!(crontabs.len(), 3);
@@ -73,20 +75,19 @@ fn commands_and_flags_are_those_of_the_binary() {
         let of_command = lines.filter(|(_, rest)| rest.split(['"', ';']).next() == Some(command));
         of_command.into_iter().any(|(_, rest)| rest.contains(&format!(" -l {} ", &flag[2..])))
     };
-    let pages = fs::read_dir(workspace().join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let (mut checked, mut unknown) = (0, Vec::new());
-    for path in pages.filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
-        let text = fs::read_to_string(&path).unwrap().replace("\\\n", " ");
+    for path in pages() {
+        let text = page(&path).replace("\\\n", " ");
         // `rondo guard` is hidden, because only `rondo lock` starts it.
         for (command, flags) in calls(&text).filter(|&(command, _)| command != "guard") {
             checked += flags.len();
             let wrong = flags.into_iter().chain(["--help"]).filter(|flag| !has(command, flag));
-            unknown.extend(wrong.map(|flag| format!("{}: rondo {command} {flag}", path.display())));
+            unknown.extend(wrong.map(|flag| format!("{path}: rondo {command} {flag}")));
         }
     }
     assert!(unknown.is_empty() && checked > 100, "{checked} flags; unknown:\n{}", unknown.join("\n"));
 
-    let (reference, help) = (page("cli.md"), rondo(["--help"]).run().expect(0).text());
+    let (reference, help) = (page("docs/cli.md"), rondo(["--help"]).run().expect(0).text());
     let commands = help.split_once("Commands:\n").unwrap().1.lines().take_while(|line| !line.is_empty());
     for command in commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
         let is_named =
@@ -111,7 +112,7 @@ fn the_tutorial_works_as_it_stands() {
     });
     let n3 = shown.lines().find_map(|line| line.strip_prefix("n3 ")?.split_whitespace().next()).unwrap();
 
-    let page = page("tutorial.md");
+    let page = page("docs/tutorial.md");
     let script: String = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let script = script.replace(":7700/", &format!(":{base}/")).replace(":7710/", &format!(":{}/", base + 10));
     let script = script.replace("dev add", &format!("dev add --base-port {base}"));

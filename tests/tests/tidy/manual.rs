@@ -6,6 +6,12 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     targets.filter(|target| !target.contains("://"))
 }
 
+/// Returns the paths of all pages in the repository, in the order of the book.
+pub(crate) fn pages() -> Vec<String> {
+    let summary = std::fs::read_to_string(rondo_tests::workspace().join("docs/SUMMARY.md")).unwrap();
+    links(&summary).map(|page| format!("docs/{page}")).collect()
+}
+
 /// mdBook leaves out a page that the summary does not list. `page` is its path below `docs`.
 pub(crate) fn unlisted(page: &str, summary: &str) -> Vec<String> {
     let is_listed = page == "SUMMARY.md" || links(summary).any(|target| target == page);

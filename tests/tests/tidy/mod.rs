@@ -7,7 +7,7 @@ mod arrows;
 mod code;
 mod documents;
 mod files;
-mod manual;
+pub(crate) mod manual;
 
 use files::{Files, Kind};
 
