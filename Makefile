@@ -3,7 +3,7 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: mutants io-sample book package portable macos
+.PHONY: mutants io-sample book settings package portable macos
 
 # The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node --bin rondo && \
@@ -33,6 +33,10 @@ doc:
 book: ## builds the manual in target/book, and checks its links (needs mdbook and lychee)
 	mdbook build docs
 	lychee --offline --include-fragments --no-progress --exclude-path 404.html 'target/book/**/*.html'
+
+settings: ## copies config/rondo.toml into the manual
+	{ sed '/^```toml$$/q' docs/settings.md; cat config/rondo.toml; echo '```'; } >docs/settings.md.new
+	mv docs/settings.md.new docs/settings.md
 
 package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
 	$(if $(BINARY),,cargo build --profile dist --locked -p rondo-node --bin rondo)

@@ -91,11 +91,26 @@ fn decisions_are_complete() {
 fn the_documents_form_a_book() {
     let all = Files::of_repository();
     is_tidy(&each(Kind::Document, |path, text| match path.strip_prefix("docs/") {
+        Some(page) if manual::is_signpost(page, text, all.text("docs/book.toml")) => Vec::new(),
         Some(page) => [manual::unlisted(page, all.text("docs/SUMMARY.md")), manual::links_outside(page, text)].concat(),
         None => Vec::new(),
     }));
     let records: Vec<_> = all.of(Kind::Document).filter_map(|(path, _)| path.strip_prefix("docs/decisions/")).collect();
     is_tidy(&each(Kind::AnyText, |_, text| manual::missing_decisions(text, &records)));
+}
+
+#[test]
+fn the_manual_shows_the_file_of_settings() {
+    let all = Files::of_repository();
+    let block = format!("```toml\n{}```\n", all.text("config/rondo.toml"));
+    assert!(all.text("docs/settings.md").ends_with(&block), "config/rondo.toml has changed: run `make settings`");
+}
+
+#[test]
+fn the_table_of_rules_is_complete() {
+    let all = Files::of_repository();
+    let architecture = all.text("ARCHITECTURE.md");
+    is_tidy(&each(Kind::Rust, |path, text| manual::unlisted_rules(path, text, architecture)));
 }
 
 #[test]
