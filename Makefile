@@ -3,7 +3,7 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: mutants io-sample book settings package portable macos
+.PHONY: bench-indexes mutants io-sample book settings package portable macos
 
 # The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node --bin rondo && \
@@ -107,6 +107,9 @@ bench-folders: ## pages of folders and ranges among a million keys, against a bu
 bench-listing: ## lists a million keys through one node: time and memory (BENCH_OBJECTS)
 	$(BENCH_SUITE) listing
 
+bench-indexes: ## queries among a million keys against 100,000, a build, and PUTs with an index (BENCH_OBJECTS)
+	$(BENCH_SUITE) indexes
+
 bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS, BENCH_BACKUP_NODES)
 	$(BENCH_SUITE) backup
 
@@ -208,7 +211,7 @@ anti-entropy: ## measures the cost of repairs among a million keys of 1 KiB (RON
 	RONDO_REAP_SECONDS=60 RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} $(LONG_TEST) faults::anti_entropy::the_cost
 
 load-all: ## loads 20,000 real records into three nodes and kills one half-way (RONDO_DATA=file.jsonl.gz)
-	$(LONG_TEST) --ignored cli::load::
+	$(LONG_TEST) --ignored cli::load:: api::indexes::
 
 schemathesis: ## searches for responses that differ from /openapi.json (SEED=7 EXAMPLES=50; needs python3)
 	tests/schemathesis/run.sh

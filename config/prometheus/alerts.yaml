@@ -239,6 +239,14 @@ groups:
           summary: "Writes have waited for the region {{ $labels.region }} for {{ $value | humanizeDuration }}"
           description: "The region is out of reach, or its link is too slow. It lacks these writes if their own region is lost."
           runbook: docs/alerts.md#rondoregionlags
+      - alert: RondoIndexUnfinished
+        expr: rondo_check_failing{check="index"} == 1
+        for: 6h
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.instance }} has been building an index for six hours"
+          description: "Queries of that index use the other owners, and fail if too few of them have finished."
+          runbook: docs/alerts.md#rondoindexunfinished
       - alert: RondoVersionsDiffer
         expr: count by (namespace, job) (count by (namespace, job, version) (rondo_build_info)) > 1
         for: 1d

@@ -142,6 +142,8 @@ pub enum Failure {
     NotANumber,
     /// The JSON cannot be changed as the request says. Nothing was written.
     Document(DocumentError),
+    /// Too few owners have finished the index that a listing searches (503). The slowest one has built this percentage.
+    IndexBuilding(u8),
     /// This node's disk is nearly full (507). Nothing was written.
     LowDisk,
     /// Too many requests are in flight (429). Nothing was begun.

@@ -3,6 +3,8 @@
 //! The enums here contain only the values that this release implements. Any other value is refused with an error that
 //! names it, so a bucket never promises what it does not do.
 
+mod indexes;
+
 use rondo_ring::ReplicationFactor;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{BlindPut, Ttl, TtlError};
@@ -12,6 +14,7 @@ use serde_json::{Map, Value};
 
 use crate::consistency_level::{ConsistencyLevel, LevelUse};
 use crate::traffic_limits::{TrafficLimits, integer};
+pub use indexes::Indexes;
 
 /// The nodes that may count towards R and W.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +82,8 @@ pub struct Bucket {
     pub limits: TrafficLimits,
     /// How long a watch can go on after an id without a gap. In JSON a number of seconds, or null.
     pub keep_changes: Option<Ttl>,
+    /// The indexes of JSON fields.
+    pub indexes: Indexes,
     /// What only nodes set. Clients do not see it.
     #[serde(skip)]
     pub state: BucketState,
@@ -123,6 +128,7 @@ impl Default for Bucket {
             lease_reads: false,
             limits: TrafficLimits::default(),
             keep_changes: None,
+            indexes: Indexes::new(),
             state: BucketState::default(),
         }
     }
@@ -131,7 +137,7 @@ impl Default for Bucket {
 impl Serialize for Bucket {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
-        struct Shown {
+        struct Shown<'a> {
             n: ReplicationFactor,
             #[serde(flatten)]
             eventual: Option<Eventual>,
@@ -145,6 +151,8 @@ impl Serialize for Bucket {
             limits: Option<TrafficLimits>,
             #[serde(skip_serializing_if = "Option::is_none")]
             keep_changes: Option<Ttl>,
+            #[serde(skip_serializing_if = "Indexes::is_empty")]
+            indexes: &'a Indexes,
         }
         #[derive(Serialize)]
         struct Eventual {
@@ -163,8 +171,8 @@ impl Serialize for Bucket {
         let eventual = (mode == Mode::Eventual).then_some(eventual);
         let lease_reads = self.is_linearizable().then_some(self.lease_reads);
         let limits = Some(self.limits).filter(TrafficLimits::are_set);
-        let keep_changes = self.keep_changes;
-        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, keep_changes }.serialize(serializer)
+        let (keep_changes, indexes) = (self.keep_changes, &self.indexes);
+        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, keep_changes, indexes }.serialize(serializer)
     }
 }
 
@@ -189,7 +197,7 @@ impl FieldError {
 
 impl Bucket {
     /// All fields, in the order in which they are shown.
-    pub const FIELDS: [&str; 14] = [
+    pub const FIELDS: [&str; 15] = [
         "n",
         "r",
         "w",
@@ -204,6 +212,7 @@ impl Bucket {
         "lease_reads",
         "limits",
         "keep_changes",
+        "indexes",
     ];
     /// The fields that a linearizable bucket does not have: a majority decides, and there are no siblings.
     const EVENTUAL_FIELDS: [&str; 7] = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
@@ -242,12 +251,12 @@ impl Bucket {
             for field in Self::EVENTUAL_FIELDS.iter().filter(|field| fields.contains_key(**field)) {
                 let allowed = format!(
                     "{field} in eventual buckets; a linearizable one has n, mode, durability, ttl, \
-                     lease_reads, limits and keep_changes"
+                     lease_reads, limits, keep_changes and indexes"
                 );
                 errors.push(FieldError::new(field, &fields[*field], allowed));
             }
-            let Self { n, mode, ttl, lease_reads, limits, keep_changes, state, .. } = bucket;
-            bucket = Self { n, mode, ttl, lease_reads, limits, keep_changes, state, ..Self::default() };
+            let Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, state, .. } = bucket;
+            bucket = Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, state, ..Self::default() };
         } else if fields.get("lease_reads").is_some_and(|value| boolean(value) != Some(false)) {
             errors.push(FieldError::new(
                 "lease_reads",
@@ -319,6 +328,7 @@ impl Bucket {
             "lease_reads" => self.lease_reads = boolean(value).ok_or("true, false")?,
             "limits" => self.limits = self.limits.changed(value)?,
             "keep_changes" => self.keep_changes = lifetime(value, "none")?,
+            "indexes" => self.indexes = indexes::parse(value)?,
             unknown => return Err(no_such_field(unknown)),
         }
         Ok(())

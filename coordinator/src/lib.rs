@@ -66,7 +66,7 @@ mod visibility;
 pub mod wire;
 
 pub use answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
-pub use bucket::{Bucket, BucketState, Conditions, FieldError, Mode, QuorumKind};
+pub use bucket::{Bucket, BucketState, Conditions, FieldError, Indexes, Mode, QuorumKind};
 pub use consistency_level::{ConsistencyLevel, ConsistencyLevelError, LevelUse};
 pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;

@@ -15,6 +15,9 @@
 //! A folder is shown if one of its keys is. So a replica sends only the first key of a folder that has a value there. If
 //! that key turns out to be deleted, the replica is asked for the following ones.
 //!
+//! A search of an index is the same listing over positions in that index instead of keys. An owner that reports nothing at a
+//! position may hold the key with another value, so it is asked in the same way (docs/decisions/0091-indexes.md).
+//!
 //! A replica refuses a page if one of its partitions has other owners than the listing knows. The listing then continues
 //! with the owners of the newest topology, after the last key that is decided (C15).
 
@@ -26,8 +29,7 @@ mod stream;
 use std::sync::Arc;
 
 use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
-use rondo_storage::store::{ListPage, ListRange, Selection};
-use rondo_storage::versions::Object;
+use rondo_storage::store::{IndexState, ListPage, ListRange, Selection};
 use smallvec::SmallVec;
 
 use crate::Now;
@@ -39,7 +41,7 @@ use crate::timers::Timers;
 use cover::{Cover, GroupId, NodeGroups};
 use position::Position;
 pub use request::{ListAnswer, ListItem, ListRequest};
-use stream::{PendingPage, ReplicaStream, token};
+use stream::{PendingPage, ReplicaStream};
 
 /// The maximum number of rows requested from a replica at once.
 const ROWS_MAX: usize = 2_048;
@@ -113,6 +115,8 @@ pub struct List {
     /// Whether more have been found than fit into the answer.
     is_full: bool,
     keys: usize,
+    /// The lowest percentage that an owner has built of the index, if one has not finished.
+    built: Option<u8>,
     answered: bool,
 }
 
@@ -132,6 +136,7 @@ impl List {
             found: ListAnswer::default(),
             is_full: false,
             keys: 0,
+            built: None,
             answered: false,
             options: options.clone(),
             view: view.clone(),
@@ -172,6 +177,11 @@ impl List {
     fn on_page(&mut self, index: usize, page: Option<Box<ListPage>>) {
         let Some(stream) = self.streams.get_mut(index).filter(|stream| stream.pending.is_some()) else { return };
         let rows = page.as_ref().map_or(0, |page| page.rows.len());
+        match page.as_ref().and_then(|page| page.index) {
+            Some(IndexState::Building(percent)) => self.built = Some(self.built.map_or(percent, |it| it.min(percent))),
+            Some(IndexState::Ready { has_skipped }) => self.found.has_skipped |= has_skipped,
+            None => {}
+        }
         match page.and_then(|page| stream.on_page(*page, &self.request.bucket, &self.request.selection)) {
             None => {
                 stream.fail();
@@ -230,7 +240,8 @@ impl List {
             return;
         }
         if let Some(group) = self.cover.lost() {
-            return self.answer(Err(self.unavailable(group)), actions);
+            let failure = self.built.map_or_else(|| self.unavailable(group), Failure::IndexBuilding);
+            return self.answer(Err(failure), actions);
         }
         let asked = self.cover.ask_as_needed();
         self.open(asked);
@@ -269,28 +280,25 @@ impl List {
                 safe = self.decidable();
                 continue;
             }
-            let mut merged: Option<Object> = None;
-            for held in self.streams.iter_mut().filter_map(|stream| stream.pop(&key)) {
-                match &mut merged {
-                    None => merged = Some(held),
-                    Some(object) if *object == held => {}
-                    Some(object) => object.merge(held),
-                }
-            }
-            let item = merged.and_then(|object| self.request.item(&key, &object));
-            let through = item.map_or(key, |item| self.add(item));
+            let held = self.streams.iter_mut().filter_map(|stream| stream.pop(&key)).collect();
+            let majority = usize::from(self.request.n.get()).min(self.view.topology().members().len()) / 2 + 1;
+            let through = match self.request.judge(&key, held, majority) {
+                Some((item, is_unsettled)) => self.add(key, item, is_unsettled),
+                None => key,
+            };
             self.pass(Position::after(through, order));
         }
     }
 
     /// Adds a key to the answer, or its folder, if there is room. Returns the last key that is decided by this.
-    fn add(&mut self, item: ListItem) -> String {
+    fn add(&mut self, position: String, item: ListItem, is_unsettled: bool) -> String {
         self.is_full = self.found.entries() >= self.request.limit;
         if self.is_full {
-            return item.key;
+            return position;
         }
+        self.found.unsettled.extend(is_unsettled.then(|| (self.found.items.len(), position.clone())));
         let folder = self.request.selection.folder_of(&item.key);
-        let through = folder.map_or_else(|| item.key.clone(), |folder| self.request.selection.last_in(folder));
+        let through = folder.map_or(position, |folder| self.request.selection.last_in(folder));
         match folder {
             Some(folder) => self.found.folders.push(folder.to_owned()),
             None => self.found.items.push(item),
@@ -310,8 +318,11 @@ impl List {
     /// Finds the replicas that may have deleted this key, the next one to decide, and notes what they must be asked.
     /// Returns whether there are any. They do not vote until they have answered.
     fn note_unclear(&mut self, key: &str) -> bool {
-        let (bucket, now_us) = (&self.request.bucket, self.request.now_us);
-        let may_have = |stream: &ReplicaStream, key: &str| stream.may_have_deleted(key, token(bucket, key));
+        let ListRequest { bucket, selection, now_us, .. } = &self.request;
+        // In a search every row counts: one owner may have the field of a document, and another its renewal.
+        let now_us = Some(*now_us).filter(|_| selection.search.is_none());
+        let may_have =
+            |stream: &ReplicaStream, key: &str| stream.may_have_deleted(key, selection.token_of(bucket, key));
         let is_live = self.streams.iter().any(|stream| stream.live_keys(now_us).next() == Some(key));
         if !is_live || !self.streams.iter().any(|stream| may_have(stream, key)) {
             return false;

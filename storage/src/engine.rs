@@ -42,7 +42,8 @@ const SCAN_BYTES_MAX: usize = 4 << 20;
 pub enum Keyspace {
     /// Row key (token ‖ bucket ‖ 0 ‖ key) → object envelope.
     Objects = 0,
-    /// bucket ‖ 0 ‖ key → empty value, for ordered listings. Only keys that have a value are here.
+    /// bucket ‖ 0 ‖ key → empty value, for ordered listings. Only keys that have a value are here. The entries of
+    /// indexes come before all buckets.
     Names = 1,
     /// Hints: writes kept for unreachable owners.
     Hints = 2,

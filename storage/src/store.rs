@@ -32,10 +32,12 @@ mod condition;
 mod directory;
 mod error;
 mod hints;
+mod indexes;
 mod list;
 mod merge;
 mod options;
 mod partitions;
+mod parts;
 mod reclaim;
 mod recovery;
 mod register;
@@ -66,11 +68,13 @@ pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, jud
 pub use directory::{DataDirectory, FORMAT, SEEDS_FILE};
 pub use error::{DirectoryError, StoreError};
 pub use hints::{Hint, HintCount, HintPage, KeyHints};
-pub use list::{ListPage, ListRange, Listed, Selection};
+pub use indexes::IndexId;
+pub use list::{IndexState, ListPage, ListRange, Listed, Selection};
 pub use options::StoreOptions;
 pub use partitions::fence::Fence;
 pub use partitions::removal::{BucketFilter, PartitionRemoval};
 pub use partitions::stable::{StableContext, StableMoment};
+pub use parts::{Buckets, DiskRecords, Hints, Indexes, Merkle, Partitions, Recovery, Registers, Stability};
 pub use recovery::disk_report::{DiskProgress, DiskReport};
 pub use recovery::peer_disks::DiskRecord;
 pub use recovery::quarantine::PartitionSyncStatus;
@@ -150,6 +154,7 @@ struct Inner {
     sync_progress: sync_progress::SyncProgress,
     in_flight: InFlightWrites,
     buckets: arc_swap::ArcSwap<BucketRules>,
+    indexes: indexes::LocalIndexes,
     /// See [`Store::set_agreed_time`].
     agreed_us: AtomicU64,
     /// Whether rows may have the formats of cluster version 8.
@@ -176,6 +181,7 @@ pub struct Store {
     inner: Arc<Inner>,
     passes: Mutex<rebuild::Passes>,
     sweep: Sweep,
+    upkeep: Mutex<indexes::Upkeep>,
 }
 
 impl Store {
@@ -210,7 +216,10 @@ impl Store {
         let (peer_disks, value_cache) =
             (peer_disks::PeerDisks::open(&*engine)?, value_cache::ValueCache::new(options.recent_bytes));
         let hints = hints::HintAccount::open(&*engine, options.hint_bytes.unwrap_or(guard.share_bytes()));
-        Ok(Self::new(engine, clock, actor, peer_disks, WriteLimits { guard, hints }, value_cache, Some(lifecycle)))
+        let store =
+            Self::new(engine, clock, actor, peer_disks, WriteLimits { guard, hints }, value_cache, Some(lifecycle));
+        store.inner.indexes.load(&*store.inner.engine)?;
+        Ok(store)
     }
 
     /// Creates a store over an engine without a data directory. It serves at once, and its reads count. For simulations
@@ -243,6 +252,7 @@ impl Store {
         let hints = hints::HintAccount::open(&*engine, guard.share_bytes());
         let actor = starts.instance().expect("the history contains this start");
         let store = Self::new(engine, clock, actor, peer_disks, WriteLimits { guard, hints }, value_cache, None);
+        store.inner.indexes.load(&*store.inner.engine).unwrap_or_default();
         store.inner.peer_disks.begin(starts);
         let trees = Trees::new(partitions, store.inner.is_empty());
         store.inner.serve(actor, trees).expect("invariant: a store without a directory writes no files");
@@ -278,6 +288,7 @@ impl Store {
             sync_progress: sync_progress::SyncProgress::new(),
             in_flight: InFlightWrites::default(),
             buckets: arc_swap::ArcSwap::default(),
+            indexes: indexes::LocalIndexes::default(),
             // A store without a directory has no members to agree with.
             agreed_us: AtomicU64::new(if lifecycle.is_some() { 0 } else { u64::MAX }),
             has_exact_writes: AtomicBool::new(false),
@@ -292,7 +303,8 @@ impl Store {
             observer: OnceLock::new(),
         };
         let sweep = Sweep::default();
-        Self { inner: Arc::new(inner), passes: Mutex::new(rebuild::Passes::new(sweep.clone())), sweep }
+        let passes = Mutex::new(rebuild::Passes::new(sweep.clone()));
+        Self { inner: Arc::new(inner), passes, sweep, upkeep: Mutex::default() }
     }
 
     /// Carries out the verdict on this start, durably, and begins to serve. A second call does nothing.
@@ -402,93 +414,5 @@ impl Store {
     /// The number of batches that wait for the engine's writer. Work that is not urgent should wait while it is high.
     pub fn backlog(&self) -> usize {
         self.inner.engine.backlog()
-    }
-}
-
-/// The writes that this node keeps for owners that it could not reach.
-pub struct Hints<'a> {
-    account: &'a hints::HintAccount,
-    inner: &'a Arc<Inner>,
-}
-
-/// The keys of linearizable buckets, with their promises, leaders and leases (S8).
-pub struct Registers<'a> {
-    leases: &'a rounds::Leases,
-    latest: &'a rounds::LatestVersions,
-    inner: &'a Arc<Inner>,
-}
-
-/// What every owner of a partition has seen, which lets dead rows go (S7).
-pub struct Stability<'a> {
-    inner: &'a Arc<Inner>,
-}
-
-/// What this node remembers of other nodes' disks, and tells them of its own.
-pub struct DiskRecords<'a> {
-    disks: &'a peer_disks::PeerDisks,
-    inner: &'a Arc<Inner>,
-}
-
-/// The Merkle trees, which replicas compare.
-pub struct Merkle<'a> {
-    trees: Option<&'a Trees>,
-}
-
-/// Which partitions may lack writes, and the work that finds and mends damage.
-pub struct Recovery<'a> {
-    store: &'a Store,
-    inner: &'a Arc<Inner>,
-}
-
-/// The fences of the partitions, and the removal of those that have moved (S5, S6).
-pub struct Partitions<'a> {
-    inner: &'a Arc<Inner>,
-}
-
-/// The buckets on this disk: their names, rules and late writes (S10).
-pub struct Buckets<'a> {
-    sweep: &'a Sweep,
-    inner: &'a Arc<Inner>,
-}
-
-impl Store {
-    /// See [`Hints`].
-    pub fn hints(&self) -> Hints<'_> {
-        Hints { account: &self.inner.hints, inner: &self.inner }
-    }
-
-    /// See [`Registers`].
-    pub fn registers(&self) -> Registers<'_> {
-        Registers { leases: &self.inner.leases, latest: &self.inner.latest_versions, inner: &self.inner }
-    }
-
-    /// See [`Stability`].
-    pub fn stability(&self) -> Stability<'_> {
-        Stability { inner: &self.inner }
-    }
-
-    /// See [`DiskRecords`].
-    pub fn peer_disks(&self) -> DiskRecords<'_> {
-        DiskRecords { disks: &self.inner.peer_disks, inner: &self.inner }
-    }
-
-    /// See [`Merkle`].
-    pub fn merkle(&self) -> Merkle<'_> {
-        Merkle { trees: self.inner.serving.get().map(|serving| &serving.trees) }
-    }
-
-    /// See [`Recovery`].
-    pub fn recovery(&self) -> Recovery<'_> {
-        Recovery { store: self, inner: &self.inner }
-    }
-
-    /// See [`Partitions`].
-    pub fn partitions(&self) -> Partitions<'_> {
-        Partitions { inner: &self.inner }
-    }
-
-    /// See [`Buckets`].
-    pub fn buckets(&self) -> Buckets<'_> {
-        Buckets { sweep: &self.sweep, inner: &self.inner }
     }
 }

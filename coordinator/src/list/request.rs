@@ -1,6 +1,7 @@
 //! What a client asks of a listing, and what it gets.
 
 use rondo_ring::ReplicationFactor;
+use rondo_simulation::mutant;
 use rondo_storage::store::Selection;
 use rondo_storage::versions::{Conflict, ETag, Object, Sibling};
 use smallvec::SmallVec;
@@ -44,6 +45,11 @@ pub struct ListAnswer {
     pub next: Option<String>,
     /// Whether an owner has reported a value. Another owner may have had its tombstone.
     pub has_met_values: bool,
+    /// In a search: whether an owner has reported that some key exceeds a limit of the index.
+    pub has_skipped: bool,
+    /// In a search: the items that are registers on which the owners differ, each with its position. A version that no majority
+    /// has may never be decided, so the caller must read these keys and judge them [again](ListRequest::item).
+    pub unsettled: Vec<(usize, String)>,
 }
 
 /// A key with a value, as a listing shows it.
@@ -62,12 +68,45 @@ pub struct ListItem {
 }
 
 impl ListRequest {
-    /// Returns what the client is shown of a key. `None` if it is deleted or has expired (C5), or has too few versions.
-    pub(super) fn item(&self, key: &str, object: &Object) -> Option<ListItem> {
+    /// Judges a key on what the owners hold of it (X2). Also returns whether it is [unsettled](ListAnswer::unsettled), because
+    /// fewer than `majority` hold its last version.
+    pub(super) fn judge(
+        &self,
+        position: &str,
+        held: SmallVec<[Object; 3]>,
+        majority: usize,
+    ) -> Option<(ListItem, bool)> {
+        let is_search = self.selection.search.is_some();
+        if is_search && mutant("believes the entries of an index") {
+            return Some((held.into_iter().find_map(|row| self.item(position, row))?, false));
+        }
+        let registers =
+            Some(&held).filter(|held| is_search && held.iter().any(|row| row.register().is_some())).cloned();
+        let merged = held.into_iter().reduce(|mut merged, row| {
+            if merged != row {
+                merged.merge(row);
+            }
+            merged
+        })?;
+        let last = merged.register().map(|version| version.dot);
+        let has_last = |row: &&Object| row.register().map(|version| version.dot) == last;
+        match registers.filter(|all| all.iter().filter(has_last).count() < majority) {
+            Some(all) => Some((all.into_iter().find_map(|row| self.item(position, row))?, true)),
+            None => Some((self.item(position, merged)?, false)),
+        }
+    }
+
+    /// Returns what the client is shown of the key at a position. `row` has the form that replicas send. `None` if the key is
+    /// deleted or has expired (C5), has too few versions, or is no hit here.
+    pub fn item(&self, position: &str, row: Object) -> Option<ListItem> {
+        let object = match &self.selection.search {
+            Some(search) => search.judge(row, Some(position), self.selection.order, (self.now_us, self.conflict))?,
+            None => row,
+        };
         let live: SmallVec<[&Sibling; 4]> = object.shown(self.now_us, self.conflict).collect();
         let etag = ETag::of(live.iter().map(|sibling| sibling.name()))?;
         let item = ListItem {
-            key: key.to_owned(),
+            key: self.selection.key_of(position).to_owned(),
             etag,
             siblings: live.len(),
             bytes: live.iter().map(|sibling| sibling.summarized_bytes()).sum(),

@@ -105,9 +105,10 @@ impl ReplicaStream {
         self.rows.binary_search_by(|(row, _)| self.order.compare(row.as_str(), key))
     }
 
-    /// The next keys that have a value here at this time (µs since 1970).
-    pub(super) fn live_keys(&self, now_us: u64) -> impl Iterator<Item = &str> {
-        self.rows.iter().filter(move |(_, object)| object.live(now_us).next().is_some()).map(|(key, _)| key.as_str())
+    /// The next keys that have a value here at this time (µs since 1970). Without a time, all.
+    pub(super) fn live_keys(&self, now_us: Option<u64>) -> impl Iterator<Item = &str> {
+        let is_live = move |object: &Object| now_us.is_none_or(|now_us| object.live(now_us).next().is_some());
+        self.rows.iter().filter(move |(_, object)| is_live(object)).map(|(key, _)| key.as_str())
     }
 
     /// Discards the stream. The replica's votes no longer count.
@@ -122,8 +123,9 @@ impl ReplicaStream {
     /// page is invalid: its keys must be in order, have the prefix, and be after the requested position.
     pub(super) fn on_page(&mut self, mut page: ListPage, bucket: &str, selection: &Selection) -> Option<PartitionSet> {
         let PendingPage { after, keys: asked, .. } = self.pending.take()?;
+        let token = |key: &str| selection.token_of(bucket, key);
         if !asked.is_empty() {
-            return self.on_clarified(page, asked, bucket);
+            return self.on_clarified(page, asked, token);
         }
         let through = page.through.take().map_or(Position::End, |key| Position::after(key, self.order));
         let are_valid = |keys: Vec<&str>| {
@@ -144,11 +146,19 @@ impl ReplicaStream {
         page.rows.retain(|row| !selection.ends_before(&row.key));
         let has_ended = through.key().is_some_and(|key| selection.ends_before(key));
         self.reported = if has_ended { Position::End } else { through };
-        Some(self.take_rows(page, bucket))
+        Some(self.take_rows(page, token))
     }
 
     /// Takes the rows of the unclear keys.
-    fn on_clarified(&mut self, mut page: ListPage, asked: Vec<String>, bucket: &str) -> Option<PartitionSet> {
+    fn on_clarified(
+        &mut self,
+        mut page: ListPage,
+        mut asked: Vec<String>,
+        token: impl Fn(&str) -> Token,
+    ) -> Option<PartitionSet> {
+        if let Some(through) = &page.through {
+            asked.truncate(asked.iter().position(|key| key == through)? + 1);
+        }
         if !page.rows.iter().all(|row| asked.contains(&row.key)) || page.untrusted.of() != self.partitions.of() {
             return None;
         }
@@ -156,22 +166,22 @@ impl ReplicaStream {
         // The stream may have gone back into a hole meanwhile.
         page.rows.retain(|row| self.reported.covers(&row.key));
         self.clarified.extend(asked.into_iter().filter(|key| self.reported.covers(key)));
-        Some(self.take_rows(page, bucket))
+        Some(self.take_rows(page, token))
     }
 
     /// Adds rows in their order. Returns the partitions on which the replica does not vote.
-    fn take_rows(&mut self, page: ListPage, bucket: &str) -> PartitionSet {
+    fn take_rows(&mut self, page: ListPage, token: impl Fn(&str) -> Token) -> PartitionSet {
         let mut lost = page.untrusted;
         for Listed { key, summary } in page.rows {
             match (summary, self.place_of(&key)) {
                 (Some(summary), Err(place)) => self.rows.insert(place, (key, summary)),
                 (Some(_), Ok(_)) => {}
-                (None, _) => lost.insert(self.partitions.of().partition_of(token(bucket, &key))),
+                (None, _) => lost.insert(self.partitions.of().partition_of(token(&key))),
             }
         }
         lost.iter().for_each(|partition| self.partitions.remove(partition));
         let partitions = &self.partitions;
-        self.rows.retain(|(key, _)| partitions.covers(token(bucket, key)));
+        self.rows.retain(|(key, _)| partitions.covers(token(key)));
         lost
     }
 
@@ -205,8 +215,4 @@ impl ReplicaStream {
             self.clarified.clear();
         }
     }
-}
-
-pub(super) fn token(bucket: &str, key: &str) -> Token {
-    Token::of(bucket.as_bytes(), key.as_bytes())
 }

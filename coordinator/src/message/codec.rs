@@ -94,7 +94,7 @@ impl ReplicaRequest {
                 Ok(Self::Read { key: take_key(input)?, want })
             }
             3 => Ok(Self::Forward(Box::new(take_forward(input)?))),
-            kind @ (list::PLAIN_QUERY | list::SELECTING_QUERY) => {
+            kind @ (list::PLAIN_QUERY | list::SELECTING_QUERY | list::SEARCHING_QUERY) => {
                 Ok(Self::List(Box::new(list::take_query(kind, input)?)))
             }
             5 => {
@@ -184,7 +184,7 @@ impl ReplicaReply {
             7 => return Ok(Self::Forwarded(Ok(take_answer(input)?))),
             8 => return Ok(Self::Forwarded(Err(take_failure(input)?))),
             9 => return Ok(Self::Refused(take_refusal(input)?)),
-            kind @ (list::PLAIN_PAGE | list::SKIPPING_PAGE) => {
+            kind @ (list::PLAIN_PAGE | list::SKIPPING_PAGE | list::SEARCHED_PAGE) => {
                 return Ok(Self::Listed(Box::new(list::take_page(kind, input)?)));
             }
             11 => {

@@ -19,9 +19,10 @@ use rondo_ring::{
     Topology, TopologyMember, View,
 };
 use rondo_storage::engine::Order;
-use rondo_storage::store::{ListPage, Listed, Selection};
+use rondo_storage::store::{ListPage, Listed, Selection, Store};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Sibling};
 
+mod searches;
 mod selections;
 
 const DEADLINE: Now = Duration::from_secs(5);
@@ -47,6 +48,8 @@ fn write(object: &mut Object, context: &CausalContext, dot: u64, value: Option<u
 struct World {
     replicas: BTreeMap<NodeId, BTreeMap<String, Object>>,
     merged: BTreeMap<String, Object>,
+    /// Real stores, which take the place of `replicas`.
+    stores: BTreeMap<NodeId, Store>,
     damaged: BTreeSet<(NodeId, String)>,
     distrusted: BTreeSet<(NodeId, PartitionId)>,
     /// A node that returns no page.
@@ -107,6 +110,9 @@ impl World {
             return None;
         }
         let range = &query.range;
+        if let Some(store) = self.stores.get(&node) {
+            return Some(store.list(range, rondo_ring::Epoch::ANY, rows_max, 200 * rows_max).unwrap().into());
+        }
         let partition = |key: &str| range.partitions.of().partition_of(Token::of(BUCKET.as_bytes(), key.as_bytes()));
         let mut untrusted = PartitionSet::empty(range.partitions.of());
         let mine = self.distrusted.iter().filter(|(distrusting, _)| *distrusting == node);
@@ -124,7 +130,7 @@ impl World {
         };
         let mut keys: Vec<&String> = held.keys().filter(is_listed).collect();
         keys.sort_by(|one, other| selection.order.compare(one, other));
-        let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new() };
+        let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None };
         let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let (mut skipped, mut looked_at) = (None, 0);
         for key in keys {
@@ -410,6 +416,7 @@ fn a_replica_that_makes_no_sense_is_not_believed() {
     let row = |key: &str| Listed { key: key.into(), summary: Some(Object::default()) };
     let of = view.partitions();
     let page = |keys: &[&str], through: Option<&str>, q: PartitionCount| ListPage {
+        index: None,
         rows: keys.iter().map(|key| row(key)).collect(),
         through: through.map(str::to_owned),
         untrusted: PartitionSet::empty(q),

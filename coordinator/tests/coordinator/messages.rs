@@ -116,7 +116,7 @@ fn query() -> impl Strategy<Value = ListQuery> {
     let keys = proptest::collection::vec("\\PC{1,9}", 0..3);
     let order = prop_oneof![Just(Order::Ascending), Just(Order::Descending)];
     let selection = ("\\PC{0,9}", "\\PC{0,2}", order, proptest::option::of("\\PC{1,9}"))
-        .prop_map(|(prefix, delimiter, order, end)| Selection { prefix, delimiter, order, end })
+        .prop_map(|(prefix, delimiter, order, end)| Selection { prefix, delimiter, order, end, search: None })
         .boxed();
     ("[a-z]{1,9}", selection, proptest::option::of("\\PC{1,30}"), partitions(), keys, any::<u32>()).prop_map(
         |(bucket, selection, after, partitions, keys, rows_max)| ListQuery {
@@ -137,7 +137,7 @@ fn summary() -> impl Strategy<Value = Object> {
 fn page() -> impl Strategy<Value = ListPage> {
     let row = ("\\PC{1,30}", proptest::option::of(summary())).prop_map(|(key, summary)| Listed { key, summary });
     (vec(row, 0..5), proptest::option::of("\\PC{1,30}"), partitions(), vec("\\PC{1,9}", 0..2))
-        .prop_map(|(rows, through, untrusted, skips)| ListPage { skips, rows, through, untrusted })
+        .prop_map(|(rows, through, untrusted, skips)| ListPage { skips, rows, through, untrusted, index: None })
 }
 
 fn factor() -> impl Strategy<Value = ReplicationFactor> {

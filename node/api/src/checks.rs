@@ -53,6 +53,8 @@ checks! {
     Backup = "backup", "warning";
     /// The last backup is too old.
     BackupAge = "backup_age", "warning";
+    /// A node is building an index.
+    Index = "index", "info";
     /// The nodes run different releases.
     Releases = "releases", "info";
 }

@@ -41,4 +41,8 @@ pub struct Page<'a> {
     /// The id from which a watch goes on. Only with `watch=true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watch_id: Option<String>,
+    /// On the first page of a query: how many keys exceed a limit of the index, counted up to 100. Absent if none does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "usize")]
+    pub skipped: Option<usize>,
 }

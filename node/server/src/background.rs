@@ -3,6 +3,7 @@
 pub(crate) mod anti_entropy;
 pub(crate) mod backup;
 pub(crate) mod handoff;
+pub(crate) mod indexes;
 pub(crate) mod maintenance;
 pub(crate) mod merge;
 pub(crate) mod pace;

@@ -3,13 +3,15 @@
 mod names;
 mod selection;
 
-use rondo_ring::{Epoch, PartitionId, PartitionSet, Token};
+use rondo_ring::{Epoch, PartitionId, PartitionSet};
+use rondo_simulation::{mutant, reached};
 
-use super::{Inner, StoreError, Stored};
+use super::{IndexId, Inner, StoreError, Stored};
 use crate::Key;
+use crate::index::Search;
 use crate::key::check_bucket;
 use crate::versions::Object;
-use names::{Names, Step};
+use names::{Step, Walk};
 pub use selection::Selection;
 
 /// The maximum number of names examined for one page, including those of other partitions.
@@ -37,7 +39,7 @@ pub struct ListRange {
 pub struct Listed {
     /// The key.
     pub key: String,
-    /// The summary of the object ([`Object::summary`]). `None` if the object is damaged here, which is not a vote.
+    /// The summary of the object ([`Object::summary`], or [`Search::reduce`]). `None` if the object is damaged here, which is not a vote.
     pub summary: Option<Object>,
 }
 
@@ -46,7 +48,8 @@ pub struct Listed {
 pub struct ListPage {
     /// The keys of the requested partitions, except those in `untrusted`.
     pub rows: Vec<Listed>,
-    /// The last key that the page covers, which need not be in `rows`. `None` if the page covers the range to its end.
+    /// The last key that the page covers, which need not be in `rows`. `None` if the page covers the range to its end, or all
+    /// requested keys.
     pub through: Option<String>,
     /// The requested partitions in which this disk may lack writes, also because they have moved on since the listing
     /// was planned. The page does not cover them.
@@ -54,6 +57,18 @@ pub struct ListPage {
     /// The keys after which the page leaves out the rest of their folder, in order. Each has a value here, so the folder
     /// exists unless another replica has deleted the key.
     pub skips: Vec<String>,
+    /// The state of the index, for a search.
+    pub index: Option<IndexState>,
+}
+
+/// What a replica says of the index that a search goes through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IndexState {
+    /// It is complete. `has_skipped`: whether some key exceeds a limit. Only the first page tells.
+    #[allow(missing_docs, reason = "described above")]
+    Ready { has_skipped: bool },
+    /// This percentage of it is built. The page covers no partition.
+    Building(u8),
 }
 
 impl Inner {
@@ -67,33 +82,76 @@ impl Inner {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        let names = Names::new(&*self.engine, range);
-        if range.keys.is_empty() && names.may_lack_some() {
-            return Err(StoreError::Damaged);
-        }
-        let before = self.uncounted(&range.partitions, planned);
-        let mut page = ListPage { rows: Vec::new(), through: None, untrusted: before, skips: Vec::new() };
-        if !range.keys.is_empty() {
-            page.rows = range.keys.iter().filter_map(|key| self.listed(range, key)).collect();
-        } else if check_bucket(&range.bucket).is_ok() {
-            self.fill(&mut page, range, names, rows_max, bytes_max)?;
+        let untrusted = self.uncounted(&range.partitions, planned);
+        let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None };
+        match &range.selection.search {
+            _ if !range.keys.is_empty() => self.fill_requested(&mut page, range, bytes_max),
+            _ if check_bucket(&range.bucket).is_err() => {}
+            Some(search) => self.fill_hits(&mut page, range, search, rows_max, bytes_max)?,
+            None => self.fill(&mut page, range, rows_max, bytes_max)?,
         }
         // A partition that was distrusted or moved meanwhile may have lost rows before they were read.
         self.uncounted(&range.partitions, planned).iter().for_each(|partition| page.untrusted.insert(partition));
         let ListPage { rows, untrusted, .. } = &mut page;
-        rows.retain(|row| !untrusted.covers(token_of(range, &row.key)));
+        rows.retain(|row| !untrusted.covers(range.selection.token_of(&range.bucket, &row.key)));
         Ok(page)
+    }
+
+    /// The answer to a search can end early, because its documents are whole.
+    fn fill_requested(&self, page: &mut ListPage, range: &ListRange, bytes_max: usize) {
+        let mut bytes = 0;
+        for (row, size) in range.keys.iter().filter_map(|key| self.listed(range, key)) {
+            bytes += size;
+            page.through = (bytes >= bytes_max && range.selection.search.is_some()).then(|| row.key.clone());
+            page.rows.push(row);
+            if page.through.is_some() {
+                break;
+            }
+        }
+    }
+
+    /// Only an index that is complete before and after the page was read has a vote (X5).
+    fn fill_hits(
+        &self,
+        page: &mut ListPage,
+        range: &ListRange,
+        search: &Search,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<(), StoreError> {
+        let id = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() };
+        let before = self.indexes.check(&id);
+        if before.is_ok() || mutant("searches an unfinished index") {
+            self.fill(page, range, rows_max, bytes_max)?;
+            page.index =
+                Some(IndexState::Ready { has_skipped: range.after.is_none() && self.has_skipped(range, search)? });
+        }
+        if (before.is_err() || self.indexes.check(&id) != before) && !mutant("searches an unfinished index") {
+            reached("searches of an unfinished index");
+            page.untrusted = range.partitions.clone();
+            page.index = Some(IndexState::Building(before.err().unwrap_or(0)));
+        }
+        Ok(())
+    }
+
+    fn has_skipped(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
+        let selection =
+            Selection { search: Some(Search::skipped(search.fields.clone()).into()), ..Selection::default() };
+        let first = Walk::new(&*self.engine, &ListRange { selection, ..range.clone() }).next();
+        Ok(first.map_err(|error| self.damaged_or(error))? != Step::End)
     }
 
     fn fill(
         &self,
         page: &mut ListPage,
         range: &ListRange,
-        mut names: Names<'_>,
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<(), StoreError> {
-        let (selection, now_us) = (&range.selection, self.clock.now_us());
+        let (selection, now_us, mut names) = (&range.selection, self.clock.now_us(), Walk::new(&*self.engine, range));
+        if names.may_lack_some() {
+            return Err(StoreError::Damaged);
+        }
         // A page begins inside a folder if its first keys were deleted elsewhere. So may be the next ones: all are listed.
         let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let (mut looked_at, mut bytes) = (0, 0);
@@ -104,10 +162,10 @@ impl Inner {
                 Step::End => break None,
             };
             looked_at += 1;
-            let row = self.listed(range, &key);
+            let (row, size) = self.listed(range, &key).unzip();
             let summary = row.as_ref().and_then(|row| row.summary.as_ref());
             let is_live = summary.is_some_and(|object| object.live(now_us).next().is_some());
-            bytes += row.as_ref().map_or(0, |_| key.len() + SUMMARY_BYTES * summary.map_or(1, |it| it.siblings.len()));
+            bytes += size.unwrap_or(0);
             page.rows.extend(row);
             if page.rows.len() >= rows_max || bytes >= bytes_max || looked_at >= NAMES_MAX {
                 break Some(key);
@@ -121,17 +179,34 @@ impl Inner {
         Ok(())
     }
 
-    /// The key with its summary. `None` if its partition was not requested or the object does not exist.
-    fn listed(&self, range: &ListRange, key: &str) -> Option<Listed> {
-        if !range.partitions.covers(token_of(range, key)) {
+    /// The row at a position, and about its size in a page. `None` if its partition was not requested or the object does not
+    /// exist, and for an entry of an index that nominates no version.
+    fn listed(&self, range: &ListRange, position: &str) -> Option<(Listed, usize)> {
+        let (selection, key) = (&range.selection, position.to_owned());
+        if !range.partitions.covers(selection.token_of(&range.bucket, position)) {
             return None;
         }
-        let object = match self.read_uncached(&Key::new(&range.bucket, key).ok()?) {
+        let found = match self.read_uncached(&Key::new(&range.bucket, selection.key_of(position)).ok()?) {
             Stored::Missing => return None,
-            Stored::Found(envelope) => Object::decode(&envelope).ok(),
+            Stored::Found(envelope) => Object::decode(&envelope).ok().zip(Some(envelope.len())),
             Stored::Unknown(_) => None,
         };
-        Some(Listed { key: key.to_owned(), summary: object.map(Object::summary) })
+        let Some((object, stored)) = found else {
+            return Some((Listed { key, summary: None }, position.len() + SUMMARY_BYTES));
+        };
+        let (summary, further) = match &selection.search {
+            None => (object.summary(), 0),
+            Some(search) if range.keys.is_empty() && !search.nominates(&object, position, selection.order) => {
+                return None;
+            }
+            Some(search) => {
+                let reduced = search.reduce(object, selection.order);
+                let further = if reduced.is_document() { stored } else { reduced.values_bytes() };
+                (reduced, further)
+            }
+        };
+        let size = position.len() + SUMMARY_BYTES * summary.siblings.len() + further;
+        Some((Listed { key, summary: Some(summary) }, size))
     }
 
     /// The partitions among these whose reads do not count, or that have moved on since the listing was planned.
@@ -144,8 +219,4 @@ impl Inner {
         partitions.iter().filter(|partition| !counts(partition)).for_each(|partition| uncounted.insert(partition));
         uncounted
     }
-}
-
-fn token_of(range: &ListRange, key: &str) -> Token {
-    Token::of(range.bucket.as_bytes(), key.as_bytes())
 }

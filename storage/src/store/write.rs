@@ -17,6 +17,7 @@ use smallvec::{SmallVec, smallvec};
 use super::buckets::generations::{Gate, Writer};
 use super::directory::disk_space::AllowedWrites;
 use super::hints::{HintRow, QueuedHint, StoredHints};
+use super::indexes::Indexing;
 use super::partitions::merkle::ReplacedRow;
 use super::recovery::read_eligibility::UntrustedPartitions;
 use super::recovery::troubled_keys;
@@ -46,6 +47,8 @@ pub(super) struct KeyAccess<'a> {
     pub(super) entered: EnteredWrite<'a>,
     /// The rule of the key's bucket, read after that (S10).
     pub(super) gate: Gate,
+    /// Set if the bucket has indexes. They are looked up after the write is in flight, so a new build waits for it.
+    indexing: Option<Indexing>,
 }
 
 /// The stored state that a write builds on.
@@ -291,7 +294,8 @@ impl Inner {
             IoMode::Blocking => self.stripes.lock(key),
         };
         let entered = self.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
-        Ok(KeyAccess { stripe, session: self.session(), entered, gate: self.gate(key.bucket()) })
+        let (gate, indexing) = (self.gate(key.bucket()), self.indexes.begin_write(key.bucket()));
+        Ok(KeyAccess { stripe, session: self.session(), entered, gate, indexing })
     }
 
     /// Reads the stored state: the last queued write, or else the published row. The queue is checked first, since a
@@ -317,10 +321,9 @@ impl Inner {
                 },
             },
         };
-        match decode(&envelope) {
-            Ok(object) => Ok(StoredState::Found { envelope, object, queued_write, is_outdated: false }),
-            Err(_) => self.unreadable(mode),
-        }
+        let Ok(object) = decode(&envelope) else { return self.unreadable(mode) };
+        access.indexing.iter().for_each(|indexing| indexing.builds_on(&envelope));
+        Ok(StoredState::Found { envelope, object, queued_write, is_outdated: false })
     }
 
     /// Counts a damaged row. The write will have to record the loss on disk.
@@ -341,7 +344,7 @@ impl Inner {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
-        let KeyAccess { stripe, session, entered, .. } = access;
+        let KeyAccess { stripe, session, entered, indexing, .. } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
         let is_large = object.len() > size::LARGE_ROW_BYTES;
         if is_large && !self.has_exact_writes.load(Ordering::Relaxed) {
@@ -359,8 +362,12 @@ impl Inner {
             self.sync_progress.begin(interval)
         }
         let sync_point = (!interval).then(|| self.sync_progress.sync_point());
+        let entries = indexing.map(|indexing| indexing.changes(key, &object, index.before.is_some()));
         let value = (!object.is_empty()).then_some(object);
         let mut batch: Batch = smallvec![Write { keyspace: Keyspace::Objects, key: row.clone(), value }];
+        if let Some(entries) = entries {
+            batch.extend(entries);
+        }
         index.write(&row, &mut batch);
         batch.extend(is_large.then(|| troubled_keys::mark(&row, after)));
         let hints = self.push_hints(&stripe, session, hints, durability, &mut batch);

@@ -184,6 +184,22 @@ impl Object {
         shown::number_at(&self.entries().to_vec(), path).ok().flatten()
     }
 
+    /// Every value that a document stores at the field with these names, shown or not, and the sum of a counter there.
+    pub(crate) fn stored_at(&self, names: &[String]) -> Vec<Cow<'_, [u8]>> {
+        let Ok(path) = Path::new(names) else { return Vec::new() };
+        let on_the_way = self.as_document().entries.iter().filter(|entry| path.0.starts_with(entry.path));
+        let mut values = Vec::from_iter(on_the_way.clone().filter(|entry| entry.kind.is_value()).filter_map(|entry| {
+            // An array is one value, and the field may be inside it.
+            select(entry.data, &names[path::steps(entry.path).count()..]).ok()?.map(Cow::Borrowed)
+        }));
+        if on_the_way.clone().any(|entry| entry.kind == Kind::Tally) {
+            values.extend(self.number_at(&path).map(|sum| sum.to_string().into_bytes().into()));
+        }
+        values.sort_unstable();
+        values.dedup();
+        values
+    }
+
     /// Makes the object this document. Without entries it is an empty object.
     pub(super) fn set_document(&mut self, document: Document) {
         let life = Life::of(document.entries.iter());

@@ -287,7 +287,12 @@ impl Object {
 
     /// The size of all values together, in bytes.
     pub fn values_bytes(&self) -> usize {
-        self.all().filter_map(|s| s.value.as_ref()).map(Bytes::len).sum()
+        self.values().map(Bytes::len).sum()
+    }
+
+    /// The values of all versions, also of those that readers do not get.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Bytes> {
+        self.all().filter_map(|s| s.value.as_ref())
     }
 
     /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. A
@@ -394,13 +399,18 @@ impl Object {
     /// metadata that only readers of the value need is removed. Listings use it. The summary of a merge equals the
     /// merge of the summaries.
     #[must_use]
-    pub fn summary(mut self) -> Self {
+    pub fn summary(self) -> Self {
+        self.summary_with(|_| Vec::new())
+    }
+
+    /// A [summary](Self::summary) in which a note on each plain value follows its length.
+    pub(crate) fn summary_with(mut self, note: impl Fn(&[u8]) -> Vec<u8>) -> Self {
         if self.is_document() {
             self.summarize_document();
             return self;
         }
         self.rejoin_twins();
-        self.siblings.iter_mut().for_each(Sibling::summarize);
+        self.siblings.iter_mut().for_each(|version| version.summarize(&note));
         self.set_twins_apart();
         self
     }

@@ -91,17 +91,21 @@ impl Sibling {
         (1..=now_us).contains(&self.metadata.expires_us)
     }
 
-    /// The length of the value in a [summary](super::Object::summary). 0 for a tombstone or if this is not a summary.
+    /// The length of the value in a [summary](super::Object::summary). 0 for a tombstone.
     pub fn summarized_bytes(&self) -> u64 {
-        let length = self.value.as_ref().and_then(|value| value.as_ref().try_into().ok());
-        length.map_or(0, u32::from_le_bytes).into()
+        self.value.as_ref().and_then(|value| value.first_chunk().copied()).map_or(0, u32::from_le_bytes).into()
     }
 
-    pub(super) fn summarize(&mut self) {
+    /// What follows that length.
+    pub(crate) fn summarized_note(&self) -> &[u8] {
+        self.value.as_ref().and_then(|value| value.get(size_of::<u32>()..)).unwrap_or_default()
+    }
+
+    pub(super) fn summarize(&mut self, note: impl Fn(&[u8]) -> Vec<u8>) {
         // The length fits in 32 bits, since the engine does not take values of 4 GiB.
-        let length = self.value.as_ref().map(|value| Bytes::copy_from_slice(&(value.len() as u32).to_le_bytes()));
+        let summary = self.value.as_ref().map(|value| [&(value.len() as u32).to_le_bytes()[..], &note(value)].concat());
         self.drop_value();
-        self.value = length;
+        self.value = summary.map(Bytes::from);
     }
 
     /// Whether this is the same version, with a later lifetime, or else with the value that the other one has dropped.

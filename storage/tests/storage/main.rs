@@ -24,6 +24,7 @@ mod store_expiry;
 mod store_fences;
 mod store_generations;
 mod store_hints;
+mod store_indexes;
 mod store_instances;
 mod store_last_writer;
 mod store_leases;

@@ -133,7 +133,7 @@ fn a_page_among_a_million_keys_reads_about_as_many_rows_as_it_returns() {
         (Order::Descending, "", None, None, "99/9999", 200),
     ] {
         let selection =
-            Selection { order, delimiter: delimiter.into(), end: end.map(str::to_owned), prefix: "".into() };
+            Selection { order, delimiter: delimiter.into(), end: end.map(str::to_owned), ..Selection::default() };
         let range = ListRange { selection, ..range("fruit", "", after, 0..8) };
         engine.rows_read.store(0, Ordering::SeqCst);
         let page = store.list(&range, ANY, 200, 1 << 20).unwrap();

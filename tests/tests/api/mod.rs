@@ -17,6 +17,7 @@ mod hostile;
 mod hosts;
 mod http2;
 mod idle_connections;
+mod indexes;
 mod lifetimes;
 mod listing;
 mod modes;

@@ -33,7 +33,7 @@ fn manual_the_whole_data_set_comes_back_from_documents() {
     load_as_documents(&whole_data_set(), 20_000);
 }
 
-fn whole_data_set() -> PathBuf {
+pub(crate) fn whole_data_set() -> PathBuf {
     let named = std::env::var_os("RONDO_DATA").map(PathBuf::from);
     let beside = workspace().join("../shared/data/debian-packages.jsonl.gz");
     let path = named.unwrap_or(beside);

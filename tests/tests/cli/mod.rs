@@ -14,7 +14,7 @@ mod dev_regions;
 mod diagnosis;
 mod dump;
 mod imports;
-mod load;
+pub(crate) mod load;
 mod lock;
 mod manual;
 mod recipes;

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use rondo_ring::{PartitionCount, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Order;
-use rondo_storage::store::{ListPage, ListRange, Listed, Selection};
+use rondo_storage::index::{IndexFields, Search};
+use rondo_storage::store::{IndexState, ListPage, ListRange, Listed, Selection};
 use rondo_storage::versions::Object;
 
 use crate::message::ListQuery;
@@ -18,20 +19,33 @@ pub(super) const SELECTING_QUERY: u8 = 8;
 /// The kinds of a page that leaves nothing out, and of one with skips, which answers only a query with a delimiter.
 pub(super) const PLAIN_PAGE: u8 = 10;
 pub(super) const SKIPPING_PAGE: u8 = 14;
+/// The kinds of a query that searches an index, and of its page. They need cluster version 8.
+pub(super) const SEARCHING_QUERY: u8 = 9;
+pub(super) const SEARCHED_PAGE: u8 = 32;
+/// In such a page, stand for a ready index without and with skipped keys. A lower number is a percentage.
+const READY: u8 = 100;
+const READY_WITH_SKIPPED: u8 = 101;
 /// The maximum number of rows in a page that is accepted.
 const ROWS_MAX: usize = 64 << 10;
 
 pub(super) fn query_bytes(query: &ListQuery) -> usize {
-    let ListRange { bucket, selection: Selection { prefix, delimiter, end, .. }, after, partitions, keys } =
+    let ListRange { bucket, selection: Selection { prefix, delimiter, end, search, .. }, after, partitions, keys } =
         &query.range;
     let texts = [bucket, prefix, delimiter].into_iter().chain(end).chain(after).chain(keys);
-    8 * partitions.words().len() + texts.map(|text| text.len() + size_of::<u32>()).sum::<usize>()
+    let search = search.as_ref().map_or(0, |search| {
+        let ranges = search.ranges.iter().map(|(from, to)| from.len() + to.len());
+        search.fields.pointers().map(str::len).chain(search.stems.iter().map(String::len)).chain(ranges).sum()
+    });
+    search + 8 * partitions.words().len() + texts.map(|text| text.len() + size_of::<u32>()).sum::<usize>()
 }
 
 /// Writes the kind and the query.
 pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
     let ListRange { bucket, selection, after, partitions, keys } = &query.range;
-    out.push(if selection.is_plain() { PLAIN_QUERY } else { SELECTING_QUERY });
+    match &selection.search {
+        Some(search) => put_search(out, search),
+        None => out.push(if selection.is_plain() { PLAIN_QUERY } else { SELECTING_QUERY }),
+    }
     put_bytes(out, bucket.as_bytes());
     put_bytes(out, selection.prefix.as_bytes());
     put_optional(out, after.as_deref());
@@ -46,15 +60,20 @@ pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
 }
 
 pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireError> {
+    let search = (kind == SEARCHING_QUERY).then(|| take_search(input).map(Box::new)).transpose()?;
     let mut range = ListRange {
         bucket: take_text(input, "bucket", Key::BUCKET_BYTES_MAX)?,
-        selection: Selection { prefix: take_text(input, "prefix", Key::KEY_BYTES_MAX)?, ..Selection::default() },
+        selection: Selection {
+            prefix: take_text(input, "prefix", Key::KEY_BYTES_MAX)?,
+            search,
+            ..Selection::default()
+        },
         after: take_optional(input)?,
         partitions: take_set(input)?,
         keys: take_keys(input, ListQuery::KEYS_MAX)?,
     };
     let rows_max = take_u32(input)?;
-    if kind == SELECTING_QUERY {
+    if kind != PLAIN_QUERY {
         range.selection.delimiter = take_text(input, "delimiter", Key::KEY_BYTES_MAX)?;
         range.selection.order = match take_u8(input)? {
             0 => Order::Ascending,
@@ -64,6 +83,26 @@ pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireE
         range.selection.end = take_optional(input)?;
     }
     Ok(ListQuery { range, rows_max })
+}
+
+fn put_search(out: &mut Vec<u8>, Search { fields, stems, terms, ranges }: &Search) {
+    out.extend_from_slice(&[SEARCHING_QUERY, *terms]);
+    put_keys(out, &Vec::from(fields.clone()));
+    put_keys(out, stems);
+    put_len(out, ranges.len());
+    ranges.iter().flat_map(|(from, to)| [from, to]).for_each(|end| put_bytes(out, end));
+}
+
+fn take_search(input: &mut Bytes) -> Result<Search, WireError> {
+    let terms = take_u8(input)?;
+    let fields = IndexFields::try_from(take_keys(input, IndexFields::MAX)?).map_err(|_| WireError::Value("index"))?;
+    let (stems, len) = (take_keys(input, Search::PARTS_MAX)?, take_len(input)?);
+    if len > Search::PARTS_MAX {
+        return Err(WireError::TooLong { what: "list of ranges", len, max: Search::PARTS_MAX });
+    }
+    let mut end = || take_bytes(input, "range", Search::POSITION_BYTES_MAX).map(Vec::from);
+    let ranges = (0..len).map(|_| Ok((end()?, end()?))).collect::<Result<_, WireError>>()?;
+    Ok(Search { fields, stems, terms, ranges })
 }
 
 fn put_keys(out: &mut Vec<u8>, keys: &[String]) {
@@ -76,12 +115,19 @@ fn take_keys(input: &mut Bytes, max: usize) -> Result<Vec<String>, WireError> {
     if len > max {
         return Err(WireError::TooLong { what: "list of keys", len, max });
     }
-    (0..len).map(|_| take_text(input, "key", Key::KEY_BYTES_MAX)).collect()
+    (0..len).map(|_| take_text(input, "key", Search::POSITION_BYTES_MAX)).collect()
 }
 
 /// Writes the kind and the page.
 pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
-    if page.skips.is_empty() {
+    if let Some(index) = page.index {
+        let state = match index {
+            IndexState::Building(percent) => percent.min(READY - 1),
+            IndexState::Ready { has_skipped: false } => READY,
+            IndexState::Ready { has_skipped: true } => READY_WITH_SKIPPED,
+        };
+        out.extend_from_slice(&[SEARCHED_PAGE, state]);
+    } else if page.skips.is_empty() {
         out.push(PLAIN_PAGE);
     } else {
         out.push(SKIPPING_PAGE);
@@ -103,6 +149,12 @@ pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
 }
 
 pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireError> {
+    let index = match (kind == SEARCHED_PAGE).then(|| take_u8(input)).transpose()? {
+        None => None,
+        Some(percent @ ..READY) => Some(IndexState::Building(percent)),
+        Some(state @ (READY | READY_WITH_SKIPPED)) => Some(IndexState::Ready { has_skipped: state != READY }),
+        Some(_) => return Err(WireError::Value("state of an index")),
+    };
     let skips = if kind == SKIPPING_PAGE { take_keys(input, ROWS_MAX)? } else { Vec::new() };
     let (through, untrusted) = (take_optional(input)?, take_set(input)?);
     let len = take_len(input)?;
@@ -111,7 +163,7 @@ pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireErr
     }
     let mut rows = Vec::with_capacity(len.min(input.len()));
     for _ in 0..len {
-        let key = take_text(input, "key", Key::KEY_BYTES_MAX)?;
+        let key = take_text(input, "key", Search::POSITION_BYTES_MAX)?;
         let summary = match take_u8(input)? {
             0 => None,
             1 => Some(Object::decode(&take_bytes(input, "outline", OBJECT_BYTES_MAX)?)?),
@@ -119,7 +171,7 @@ pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireErr
         };
         rows.push(Listed { key, summary });
     }
-    Ok(ListPage { rows, through, untrusted, skips })
+    Ok(ListPage { rows, through, untrusted, skips, index })
 }
 
 fn take_text(input: &mut Bytes, what: &'static str, max: usize) -> Result<String, WireError> {
@@ -133,7 +185,7 @@ fn put_optional(out: &mut Vec<u8>, key: Option<&str>) {
 }
 
 fn take_optional(input: &mut Bytes) -> Result<Option<String>, WireError> {
-    take_text(input, "key", Key::KEY_BYTES_MAX).map(|key| (!key.is_empty()).then_some(key))
+    take_text(input, "key", Search::POSITION_BYTES_MAX).map(|key| (!key.is_empty()).then_some(key))
 }
 
 /// Writes Q, a flag, and the bits unless the set is empty.

@@ -243,7 +243,7 @@ impl Forwarding {
                 self.final_failure = Some(failure);
             }
             // This is never the answer to a write, so it is unknown what the node did.
-            Failure::ContextNotReached | Failure::NotANumber => self.lost_replies += 1,
+            Failure::ContextNotReached | Failure::NotANumber | Failure::IndexBuilding(_) => self.lost_replies += 1,
         }
     }
 

@@ -28,7 +28,7 @@ fn names(world: &World, view: &Arc<View>, dice: &mut Random, mut request: ListRe
 }
 
 fn expected(world: &World, request: &ListRequest) -> Vec<String> {
-    let Selection { prefix, delimiter, order, end } = &request.selection;
+    let Selection { prefix, delimiter, order, end, .. } = &request.selection;
     let (low, high) = if *order == Order::Ascending { (&request.after, end) } else { (end, &request.after) };
     let is_between = |key| low.as_ref().is_none_or(|low| key > *low) && high.as_ref().is_none_or(|high| key < *high);
     let name = |key: String| match key[prefix.len()..].split_once(delimiter.as_str()) {
@@ -62,6 +62,7 @@ fn every_selection_gives_what_the_model_holds() {
             let (after, end) = (bound(), bound());
             let is_reversed = version >= ClusterVersion::SELECTIONS && dice.index(2) == 0;
             let selection = Selection {
+                search: None,
                 prefix: ["", "", "b"][dice.index(3)].into(),
                 delimiter: ["", "a", "b", "7", "é", "a1"][dice.index(6)].into(),
                 order: if is_reversed { Order::Descending } else { Order::Ascending },

@@ -5,6 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rondo_storage::Key;
 use rondo_storage::engine::Order;
+use rondo_storage::index::Search;
 use rondo_storage::store::Selection;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,7 +18,7 @@ const AFTER_FOLDER: u8 = 1;
 const HAS_WATCH_ID: u8 = 2;
 const SUM_BYTES: usize = 8;
 /// Longest cursor, in characters.
-const CHARS_MAX: usize = (2 + size_of::<u64>() + Key::KEY_BYTES_MAX + SUM_BYTES) * 4 / 3 + 4;
+const CHARS_MAX: usize = (2 + size_of::<u64>() + Search::POSITION_BYTES_MAX + SUM_BYTES) * 4 / 3 + 4;
 
 /// Where a listing continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ impl Cursor {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Returns `None` if the text is no cursor for this bucket, prefix, delimiter and order. The checksum detects cursors
+    /// Returns `None` if the text is no cursor for this bucket, prefix, delimiter, search and order. The checksum detects cursors
     /// that are cut off or belong to another listing. It does not prevent forgery, which is harmless: a client may start
     /// anywhere in the prefix.
     pub(crate) fn open(bucket: &str, selection: &Selection, text: &str) -> Option<Self> {
@@ -57,7 +58,8 @@ impl Cursor {
         };
         let name = std::str::from_utf8(name).ok().filter(|name| name.starts_with(&selection.prefix))?;
         let after = if flags & AFTER_FOLDER == 0 { name.to_owned() } else { selection.last_in(name) };
-        let is_valid = Key::new(bucket, name).is_ok() && sum(bucket, selection, content).to_le_bytes() == *claimed;
+        let is_valid = Key::new(bucket, selection.key_of(name)).is_ok()
+            && sum(bucket, selection, content).to_le_bytes() == *claimed;
         is_valid.then_some(Self { after, watch_id })
     }
 }
@@ -69,7 +71,10 @@ fn is_plain(selection: &Selection) -> bool {
 
 fn sum(bucket: &str, selection: &Selection, content: &[u8]) -> u64 {
     // A bucket has no 0 byte and a text no 0xff byte, so no other listing and content give the same bytes.
-    let listing = [bucket.as_bytes(), &[0], selection.prefix.as_bytes(), &[0xff]].concat();
+    let mut listing = [bucket.as_bytes(), &[0], selection.prefix.as_bytes(), &[0xff]].concat();
+    if let Some(Search { fields, stems, ranges, .. }) = selection.search.as_deref() {
+        serde_json::to_writer(&mut listing, &(fields, stems, ranges)).expect("writing to a vector cannot fail");
+    }
     let is_reversed = u8::from(selection.order == Order::Descending);
     xxh3_64(&match content {
         [PLAIN, key @ ..] => [&listing, key].concat(),

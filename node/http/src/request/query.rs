@@ -22,6 +22,8 @@ impl SupportedParams {
 }
 
 const MAY_BE_EMPTY: [&str; 4] = ["prefix", "cursor", "after", "delimiter"];
+/// Comes once for each field of an index. An empty one is the empty text.
+const REPEATED: &str = "eq";
 
 /// The parameters of a request, checked and decoded.
 #[derive(Debug, Default)]
@@ -43,11 +45,11 @@ impl<'a> Query<'a> {
             if is_flag && !value.is_empty() && rondo_text::boolean(&value).is_none() {
                 return Err(Problem::parameter(&name, &value, "the name alone, true or false"));
             }
-            if !is_flag && value.is_empty() && !MAY_BE_EMPTY.contains(&&*name) {
+            if !is_flag && value.is_empty() && name != REPEATED && !MAY_BE_EMPTY.contains(&&*name) {
                 let detail = format!("{name} is empty");
                 return Err(Problem::new(Kind::BadParameter, detail).naming(&name, "").allowing("a value"));
             }
-            if pairs.has(&name) {
+            if pairs.has(&name) && name != REPEATED {
                 let detail = format!("{name} is repeated");
                 return Err(Problem::new(Kind::BadParameter, detail).naming(&name, &value).allowing("one value"));
             }
@@ -63,6 +65,11 @@ impl<'a> Query<'a> {
             known == name && !(value.is_empty() && MAY_BE_EMPTY.contains(&name))
         };
         self.0.iter().find(is_there).map(|(_, value)| &**value)
+    }
+
+    /// The values of a parameter that may be repeated, in order.
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| &**value)
     }
 
     /// Whether a parameter was sent, with or without a value.

@@ -59,6 +59,7 @@ fn check_known_to_all(current: &Bucket, fields: Option<&Map<String, Value>>) -> 
     let later = [
         ("conditions", wanted.conditions != Conditions::Global, "global"),
         ("keep_changes", wanted.keep_changes.is_some(), "null"),
+        ("indexes", !wanted.indexes.is_empty(), "null"),
     ];
     let refused = later.into_iter().filter(|(_, is_set, _)| *is_set).map(|(field, _, default)| {
         let allowed = format!("{default}, until the upgrade of the cluster is finished");

@@ -9,9 +9,10 @@ use rondo_coordinator::{Bucket, BucketState, TrafficLimits};
 use rondo_gossip::Entry;
 use rondo_gossip::catalogue::Entries;
 use rondo_ring::{Replication, ReplicationFactor, Topology};
-use rondo_storage::store::{BucketRule, BucketRules, Store};
+use rondo_storage::store::{BucketRule, BucketRules, IndexId, Store};
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::catalogue::access;
@@ -29,6 +30,8 @@ pub struct Buckets {
     topology: ArcSwapOption<Topology>,
     /// See [`replication`](Self::replication).
     replication: AtomicU64,
+    /// Wakes the worker that builds indexes.
+    indexes_changed: Notify,
 }
 
 type BucketMap = HashMap<Arc<str>, Arc<Bucket>>;
@@ -46,6 +49,7 @@ impl Buckets {
             limited: ArcSwap::default(),
             topology: ArcSwapOption::empty(),
             replication: AtomicU64::default(),
+            indexes_changed: Notify::new(),
         };
         buckets.note_replication();
         buckets
@@ -123,6 +127,11 @@ impl Buckets {
     pub(crate) fn fences(&self) -> BTreeSet<(String, u64)> {
         let unusual = self.unusual.load();
         unusual.iter().filter_map(|(name, bucket)| bucket.state.fence.map(|fence| (name.to_string(), fence))).collect()
+    }
+
+    /// Waits until the store may have other indexes to build or remove. Only one task may call this.
+    pub(crate) async fn indexes_changed(&self) {
+        self.indexes_changed.notified().await;
     }
 
     /// The values of N that linearizable buckets have.
@@ -224,6 +233,11 @@ impl Buckets {
         store.registers().follow_leases(leased.map(|bucket| bucket.n));
         self.follow_limits(&set);
         store.buckets().follow(BucketRules { by_bucket: rules_of(&set), are_decided });
+        // A node that has yet to fetch the catalogue must not drop its indexes.
+        if are_decided {
+            store.indexes().follow(indexes_of(&set));
+            self.indexes_changed.notify_one();
+        }
         self.unusual.store(Arc::new(unusual));
         self.set.store(Arc::new(set));
     }
@@ -258,6 +272,11 @@ fn rules_of(set: &BucketMap) -> HashMap<String, BucketRule> {
         (rule != BucketRule::default()).then(|| (name.to_string(), rule))
     });
     special.collect()
+}
+
+fn indexes_of(set: &BucketMap) -> BTreeSet<IndexId> {
+    let all = set.iter().flat_map(|(name, bucket)| bucket.indexes.values().map(move |fields| (name, fields)));
+    all.map(|(name, fields)| IndexId { bucket: name.to_string(), fields: fields.clone() }).collect()
 }
 
 /// Parses the entry of a bucket. `None` if this release cannot read it. Properties of a later release are left out, so that

@@ -20,11 +20,11 @@ use tokio::sync::watch;
 use crate::background::anti_entropy::{AntiEntropy, ClientLatencies, ExchangeParts};
 use crate::background::backup::{BackupParts, Backups};
 use crate::background::handoff::{self, HintDelivery};
-use crate::background::maintenance;
 use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
 use crate::background::transfers::{TransferDriver, TransferTable};
 use crate::background::workers::Workers;
+use crate::background::{indexes, maintenance};
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
 use crate::catalogue::{bucket_change, late_writes};
@@ -376,6 +376,8 @@ impl Server {
         workers.spawn("anti-entropy", |worker| anti_entropy.clone().run(worker));
         workers.spawn("reaping", |worker| self.shared.stability.clone().run(worker));
         workers.spawn("scrub", |worker| self.shared.scrubber.clone().run(worker));
+        workers
+            .spawn("indexes", |worker| indexes::run(store.clone(), buckets.clone(), anti_entropy.pace.clone(), worker));
         workers.spawn("samples", |worker| self.shared.reporter.clone().run(worker));
         workers.spawn("last-backup", |worker| self.shared.backups.clone().learn_missed(worker));
         workers.spawn("fences", |worker| bucket_change::lift_abandoned_fences(self.shared.clone(), worker));

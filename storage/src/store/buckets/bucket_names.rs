@@ -4,12 +4,15 @@ use crate::Key;
 use crate::engine::{EngineError, Keyspace, Rows};
 use crate::store::{Buckets, StoreError};
 
+/// The rows below this byte are no names, but entries of indexes and the like.
+const BUCKETS_BEGIN: u8 = b' ';
+
 impl Buckets<'_> {
     /// Returns the names of up to `count_max` buckets after `after`, in byte order. They have keys with a value on this
     /// disk. The cost is one seek for each bucket, not for each key. Keys that were deleted lately take time as well.
     /// Waits for the disk.
     pub fn names(&self, after: Option<&str>, count_max: usize) -> Result<Vec<String>, StoreError> {
-        let mut from = after.map_or_else(Vec::new, |bucket| end_of(bucket.as_bytes()));
+        let mut from = after.map_or_else(|| vec![BUCKETS_BEGIN], |bucket| end_of(bucket.as_bytes()));
         let mut names = Vec::new();
         while names.len() < count_max {
             let first = self.scan(&from, None, 1)?;

@@ -65,6 +65,10 @@ impl Gate {
         self.rule.generation
     }
 
+    pub(in crate::store) fn holds_documents(self) -> bool {
+        self.rule.holds_documents
+    }
+
     /// Refuses a write that was meant for another mode or generation. `sent`: that of an object from another node.
     pub(in crate::store) fn check(self, writer: Writer, sent: Option<Generation>) -> Result<(), StoreError> {
         let BucketRule { generation, registers, is_fenced, .. } = self.rule;

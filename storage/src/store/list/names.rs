@@ -1,32 +1,95 @@
-//! A walk through the index of names, in either order, that can leave a folder without reading the rest of it.
+//! A walk through the index of names, in either order, that can leave a folder without reading the rest of it. A search walks
+//! through several ranges of an index at once.
 
 use bytes::Bytes;
 
 use super::ListRange;
 use crate::engine::{Damage, Engine, EngineError, Keyspace, Order};
+use crate::store::IndexId;
 
 /// The number of names in the first scan of the engine, and in the first one after a jump.
 const NAMES_AT_FIRST: usize = 4;
 /// Each further scan has this many times more, up to `NAMES_AT_ONCE`.
 const GROWTH: usize = 4;
 const NAMES_AT_ONCE: usize = 1_024;
-/// The maximum number of names examined by one walk, including those of deleted keys. They take little time, since their
+/// The maximum number of names examined in one range, including those of deleted keys. They take little time, since their
 /// objects are not read.
 const EXAMINED_MAX: usize = 256 << 10;
 
 /// The next thing that a walk meets.
+#[derive(PartialEq, Eq)]
 pub(super) enum Step {
-    /// A key with a value.
+    /// A key with a value, or a position in an index.
     Key(String),
     /// The walk has examined as many names as it may. It has covered all up to this key.
     Stopped(String),
     End,
 }
 
-/// The names of a range.
-pub(super) struct Names<'a> {
+/// The names of all ranges of a listing, merged.
+pub(super) struct Walk<'a> {
+    order: Order,
+    /// Each range, with its next step if that was read already.
+    parts: Vec<(Names<'a>, Option<Step>)>,
+}
+
+impl<'a> Walk<'a> {
+    pub(super) fn new(engine: &'a dyn Engine, range: &ListRange) -> Self {
+        let (selection, mut parts) = (&range.selection, Vec::new());
+        let mut add = |head: Vec<u8>, from: &[u8], to: &[u8]| {
+            let mut names = Names::new(engine, selection.order, head, from, to);
+            range.after.iter().for_each(|after| names.narrow(selection.order, &names.name(after)));
+            selection.end.iter().for_each(|end| names.narrow(selection.order.reversed(), &names.name(end)));
+            parts.push((names, None));
+        };
+        if let Some(search) = &selection.search {
+            let head = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() }.head();
+            for stem in &search.stems {
+                search.ranges.iter().for_each(|(from, to)| add([&head, stem.as_bytes()].concat(), from, to));
+            }
+        } else {
+            // UTF-8 never contains the byte 0xff, so this end is above every key with the prefix.
+            let prefix = selection.prefix.as_bytes();
+            add([range.bucket.as_bytes(), &[0]].concat(), prefix, &[prefix, &[0xff]].concat());
+        }
+        Self { order: selection.order, parts }
+    }
+
+    /// Returns true if names in the ranges may be lost.
+    pub(super) fn may_lack_some(&self) -> bool {
+        self.parts.iter().any(|(names, _)| names.may_lack_some())
+    }
+
+    pub(super) fn next(&mut self) -> Result<Step, EngineError> {
+        for (names, next) in self.parts.iter_mut().filter(|(_, next)| next.is_none()) {
+            *next = Some(names.next()?);
+        }
+        let waiting = self.parts.iter().enumerate().filter_map(|(place, (_, next))| match next.as_ref()? {
+            Step::Key(key) => Some((key, false, place)),
+            Step::Stopped(key) => Some((key, true, place)),
+            Step::End => None,
+        });
+        let first = waiting.min_by(|one, other| self.order.compare(one.0, other.0).then(one.1.cmp(&other.1)));
+        let Some(step) = first.map(|(.., place)| place).and_then(|place| self.parts[place].1.take()) else {
+            return Ok(Step::End);
+        };
+        // An array can put a key at the same position under two stems.
+        self.parts.iter_mut().for_each(|(_, next)| drop(next.take_if(|next| *next == step)));
+        Ok(step)
+    }
+
+    /// Goes on after this key. Only a listing with one range has folders, so no step is waiting.
+    pub(super) fn jump(&mut self, after: &str) {
+        self.parts.iter_mut().for_each(|(names, _)| names.jump(after));
+    }
+}
+
+/// The names of one range.
+struct Names<'a> {
     engine: &'a dyn Engine,
-    range: &'a ListRange,
+    order: Order,
+    /// What precedes the key in each name.
+    head: Vec<u8>,
     /// The names that no scan has reached yet. `to` is exclusive.
     from: Vec<u8>,
     to: Vec<u8>,
@@ -38,20 +101,22 @@ pub(super) struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    pub(super) fn new(engine: &'a dyn Engine, range: &'a ListRange) -> Self {
-        let from = name(range, &range.selection.prefix);
-        // UTF-8 never contains the byte 0xff, so this end is above every key with the prefix.
-        let to = [&from[..], &[0xff]].concat();
-        let (scanned, at_once) = (Vec::new(), NAMES_AT_FIRST);
-        let mut names = Self { engine, range, from, to, scanned, stopped_at: None, at_once, examined: 0 };
-        let order = range.selection.order;
-        range.after.iter().for_each(|after| names.narrow(order, &name(range, after)));
-        range.selection.end.iter().for_each(|end| names.narrow(order.reversed(), &name(range, end)));
-        names
+    fn new(engine: &'a dyn Engine, order: Order, head: Vec<u8>, from: &[u8], to: &[u8]) -> Self {
+        let [from, to] = [from, to].map(|end| [&head, end].concat());
+        Self {
+            engine,
+            order,
+            head,
+            from,
+            to,
+            scanned: Vec::new(),
+            stopped_at: None,
+            at_once: NAMES_AT_FIRST,
+            examined: 0,
+        }
     }
 
-    /// Returns true if names in the range may be lost.
-    pub(super) fn may_lack_some(&self) -> bool {
+    fn may_lack_some(&self) -> bool {
         let overlaps = |damage: &Damage| {
             damage.keyspace == Keyspace::Names
                 && *damage.first < *self.to
@@ -60,7 +125,7 @@ impl<'a> Names<'a> {
         self.engine.damage().iter().any(overlaps)
     }
 
-    pub(super) fn next(&mut self) -> Result<Step, EngineError> {
+    fn next(&mut self) -> Result<Step, EngineError> {
         loop {
             while let Some(name) = self.scanned.pop() {
                 if let Some(key) = self.key_of(&name) {
@@ -77,9 +142,8 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Goes on after this key.
-    pub(super) fn jump(&mut self, after: &str) {
-        let (order, after) = (self.range.selection.order, name(self.range, after));
+    fn jump(&mut self, after: &str) {
+        let (order, after) = (self.order, self.name(after));
         let is_passed = |name: &mut Bytes| order.compare(&name[..], &after).is_le();
         while self.scanned.pop_if(is_passed).is_some() {}
         self.stopped_at.take_if(is_passed);
@@ -90,7 +154,7 @@ impl<'a> Names<'a> {
     }
 
     fn scan(&mut self) -> Result<(), EngineError> {
-        let (order, examined_max) = (self.range.selection.order, EXAMINED_MAX.saturating_sub(self.examined));
+        let (order, examined_max) = (self.order, EXAMINED_MAX.saturating_sub(self.examined));
         let part = self.engine.scan_part(Keyspace::Names, &self.from, &self.to, order, self.at_once, examined_max)?;
         match part.stopped_at.as_ref().or(part.rows.last().map(|(last, _)| last)) {
             Some(last) => self.narrow(order, last),
@@ -112,10 +176,10 @@ impl<'a> Names<'a> {
     }
 
     fn key_of(&self, name: &[u8]) -> Option<String> {
-        std::str::from_utf8(&name[self.range.bucket.len() + 1..]).ok().map(str::to_owned)
+        std::str::from_utf8(name.get(self.head.len()..)?).ok().map(str::to_owned)
     }
-}
 
-fn name(range: &ListRange, key: &str) -> Vec<u8> {
-    [range.bucket.as_bytes(), &[0], key.as_bytes()].concat()
+    fn name(&self, key: &str) -> Vec<u8> {
+        [&self.head, key.as_bytes()].concat()
+    }
 }

@@ -1,7 +1,10 @@
 //! Which keys of a bucket a listing has, in which order, and which of them form folders.
 
+use rondo_ring::Token;
+
 use crate::Key;
 use crate::engine::Order;
+use crate::index::Search;
 
 /// The keys of a listing. The default is all keys, in byte order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,6 +17,9 @@ pub struct Selection {
     pub order: Order,
     /// The listing ends before it reaches this key.
     pub end: Option<String>,
+    /// The listing goes through an index instead of the names. All that it says of keys then holds for positions in that
+    /// index. Needs cluster version 8, and has no prefix, delimiter or end.
+    pub search: Option<Box<Search>>,
 }
 
 impl Selection {
@@ -24,7 +30,17 @@ impl Selection {
 
     /// Whether only the prefix selects. Nodes below cluster version 7 know nothing else.
     pub fn is_plain(&self) -> bool {
-        self.delimiter.is_empty() && self.order == Order::Ascending && self.end.is_none()
+        self.delimiter.is_empty() && self.order == Order::Ascending && self.end.is_none() && self.search.is_none()
+    }
+
+    /// The key at a position.
+    pub fn key_of<'a>(&self, position: &'a str) -> &'a str {
+        self.search.as_ref().map_or(position, |search| search.key_of(position))
+    }
+
+    /// The token of the key at a position.
+    pub fn token_of(&self, bucket: &str, position: &str) -> Token {
+        Token::of(bucket.as_bytes(), self.key_of(position).as_bytes())
     }
 
     /// Whether the listing ends before this key.

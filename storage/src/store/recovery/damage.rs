@@ -3,6 +3,7 @@
 //!
 //! - `Objects`: this node's reads of the affected partitions do not count until they have been refilled.
 //! - `Names`: nothing is lost. `name_index.rs` writes the names again from the objects, then gives the damage up.
+//!   Damage of either kind can leave an index of fields incomplete, so it is given up only once those are marked for a new build.
 //! - `Hints`: a damaged hint can never be delivered. Anti-entropy brings its writes to the target.
 //! - `Meta`: the last reports about other nodes' disks, and the promises to leaders, are written again. If the last
 //!   barrier row is lost, the next start rebuilds its Merkle trees. The other records are not essential.
@@ -28,7 +29,7 @@ impl Inner {
             self.stripes.pass();
             lost.iter().for_each(|&partition| serving.trees.forget(partition));
         }
-        for damage in found.iter().filter(|damage| damage.keyspace != Keyspace::Names) {
+        for damage in found.iter().filter(|it| it.keyspace != Keyspace::Names && self.indexes.can_lose(it)) {
             self.counters.note_damage();
             match damage.keyspace {
                 Keyspace::Hints => {

@@ -22,7 +22,7 @@ impl Job for NameIndexRepair {
     const PAUSE_SECONDS_MAX: u64 = backoff::SECONDS_MAX;
 
     fn take_due(&mut self, store: &Inner) -> Option<Damage> {
-        store.engine.damage().into_iter().find(|damage| damage.keyspace == Keyspace::Names)
+        store.engine.damage().into_iter().find(|it| it.keyspace == Keyspace::Names && store.indexes.can_lose(it))
     }
 
     fn page(&mut self, store: &Arc<Inner>, damage: &Damage, cursor: &mut Cursor) -> Result<(), StoreError> {

@@ -20,6 +20,7 @@ pub(crate) fn draw(random: &mut Random, key: &Key, r: u8) -> ListRecord {
     let mut sometimes = || random.index(4) == 0;
     let (bucket, key) = (key.bucket().into(), key.key());
     let selection = Selection {
+        search: None,
         prefix: String::new(),
         delimiter: match (sometimes(), sometimes()) {
             (true, _) => key.chars().take(1).collect(),

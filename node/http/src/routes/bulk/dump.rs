@@ -11,6 +11,8 @@ use rondo_coordinator::{ListItem, Trace};
 use rondo_lines::dump_line;
 use rondo_server::panics::contained;
 use rondo_storage::Key;
+use rondo_storage::index::Search;
+use rondo_storage::store::Selection;
 use rondo_storage::versions::Object;
 use tokio::task::JoinHandle;
 
@@ -34,7 +36,7 @@ pub(crate) const BYTES_MAX: u64 = 8 << 20;
 /// Lines are sent once they have this many bytes, or when the next one is not ready.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A key that is being read. Its line is empty if it has no value any more.
+/// A key that is being read. Its line is empty if it has no value any more, or none that a query finds.
 struct RunningRead {
     bytes: u64,
     line: JoinHandle<Result<Vec<u8>, Problem>>,
@@ -63,12 +65,14 @@ pub(crate) async fn send(
     pieces: &BodySender,
 ) -> Result<(usize, Vec<u8>), Stopped> {
     let mut lines = Lines { pieces, running: VecDeque::new(), bytes: 0, out: Vec::new(), count: 0 };
+    let selection = Arc::new(listing.selection().clone());
     for ListItem { key, bytes, .. } in items {
         while lines.running.len() >= CONCURRENT_MAX || lines.bytes > 0 && lines.bytes + bytes > BYTES_MAX {
             lines.next().await?;
         }
         let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
-        let reading = line_of(state.clone(), listing.client.clone(), key, listing.options, listing.trace.clone());
+        let (client, trace, selection) = (listing.client.clone(), listing.trace.clone(), selection.clone());
+        let reading = line_of(state.clone(), client, key, listing.options, trace, selection);
         let line = tokio::spawn(async { contained("a dump", reading).await? });
         lines.bytes += bytes;
         lines.running.push_back(RunningRead { bytes: *bytes, line });
@@ -109,9 +113,16 @@ async fn line_of(
     key: Key,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
+    selection: Arc<Selection>,
 ) -> Result<Vec<u8>, Problem> {
     let object = read(&state, &client, &key, options, trace).await?;
     let (bucket, now_us) = (state.service().bucket(key.bucket()), state.service().wall_us());
+    // The key may have been written since the query found it.
+    let (order, moment) = (selection.order, (now_us, bucket.conflict));
+    let is_hit = |search: &Search| search.judge(search.reduce(object.clone(), order), None, order, moment).is_some();
+    if !selection.search.as_deref().is_none_or(is_hit) {
+        return Ok(Vec::new());
+    }
     Ok(dump_line(&key, &object, bucket.conflict, bucket.blind_put, now_us))
 }
 

@@ -1,6 +1,8 @@
 //! `GET /v1/kv/{bucket}`: the keys of a bucket, as a page or as a stream of all.
 
+mod hits;
 mod scope;
+mod search;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +14,7 @@ use http_body_util::{Either, Full};
 use rondo_api::listing::{Item, Page};
 use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
 use rondo_server::Subscription;
+use rondo_storage::store::Selection;
 use serde::Serialize;
 
 use crate::admission::{Class, Permit, Reason};
@@ -33,10 +36,27 @@ use scope::Scope;
 pub(crate) use scope::check_upgraded;
 
 const PARAMS: SupportedParams = SupportedParams {
-    values: &["prefix", "delimiter", "limit", "cursor", "after", "end", "r", "quorum", "timeout"],
-    flags: &["reverse", "siblings", "values", "watch"],
+    values: &[
+        "prefix",
+        "delimiter",
+        "limit",
+        "cursor",
+        "after",
+        "end",
+        "r",
+        "quorum",
+        "timeout",
+        "index",
+        "eq",
+        "gt",
+        "gte",
+        "lt",
+        "lte",
+    ],
+    flags: &["reverse", "siblings", "values", "watch", "typed", "skipped"],
 };
 const WATCH_ID: HeaderName = HeaderName::from_static("rondo-watch-id");
+const SKIPPED: HeaderName = HeaderName::from_static("rondo-skipped");
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 10_000;
 /// Number of keys that a stream reads and holds at a time.
@@ -91,7 +111,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let headers = RondoHeaders::read(&parts.headers)?.of_listing()?;
     state.admit_to(&bucket)?;
     let asked = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
-    let as_lines = accepts_lines(&parts.headers);
+    let is_query = query.has("index");
+    let as_lines = accepts_lines(&parts.headers) || is_query && asked.with_values;
     if asked.with_values && !as_lines {
         let detail = "values=true returns a stream; send Accept: application/x-ndjson";
         return Err(Problem::new(Kind::BadParameter, detail).naming("values", "true").allowing(NDJSON));
@@ -104,9 +125,10 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket).await?) } else { None };
     let watch_id = asked.scope.watch_id.or(watched.as_ref().map(|watched| watched.id));
     asked.scope.watch_id = watch_id;
-    let first = asked.first_page(state, as_lines, timing).await?;
+    let first = asked.first_hits(state, as_lines, timing).await?;
+    let skipped = asked.count_skipped(state, &first).await?;
     let mut response = match as_lines {
-        false => asked.json(&first),
+        false => asked.json(&first, skipped),
         true => {
             let (pieces, response) = stream::lines();
             if parts.method == Method::GET {
@@ -121,6 +143,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     };
     response.headers_mut().insert(objects::QUORUM, HeaderValue::from_static("strict"));
     response.headers_mut().extend(watch_id.map(|id| (WATCH_ID, HeaderValue::from(id))));
+    response.headers_mut().extend(skipped.map(|count| (SKIPPED, HeaderValue::from(count))));
     Ok(response)
 }
 
@@ -141,8 +164,9 @@ impl ListingRequest {
         headers: &RondoHeaders<'_>,
         trace: Option<Arc<Trace>>,
     ) -> Result<Self, Problem> {
-        let options = headers.request_options(query, &state.service().bucket(&bucket), state.limits())?;
-        let (scope, limit) = (Scope::read(&bucket, query)?, query.get("limit").map(limit).transpose()?);
+        let properties = state.service().bucket(&bucket);
+        let options = headers.request_options(query, &properties, state.limits())?;
+        let (scope, limit) = (Scope::read(&bucket, &properties, query)?, query.get("limit").map(limit).transpose()?);
         check_upgraded(&*state.view()?, query, "reverse")?;
         Ok(Self { bucket, scope, limit, with_values: query.has("values"), options, trace, client })
     }
@@ -175,10 +199,11 @@ impl ListingRequest {
         let deadline = began + self.options.timeout;
         let turn = state.admit(Class::Page(ITEM_BYTES * limit), &self.client)?;
         state.service().wait_for_page(self.options.timeout).await;
-        let first = self.list(state, self.scope.after.clone(), limit, deadline).await;
+        let request = self.request(state, self.scope.after.clone(), limit, deadline);
+        let first = state.service().list(request, self.trace.clone()).await;
         turn.complete(&first, state.service().now());
         timing.quorum = Some(state.service().now().saturating_sub(began));
-        first.map_err(|failure| failed(&failure, self.options.timeout))
+        self.confirmed(state, first.map_err(|failure| failed(&failure, self.options.timeout))?).await
     }
 
     /// Reads the page after this key, for a stream that has no limit.
@@ -191,19 +216,19 @@ impl ListingRequest {
         state.service().wait_for_page(self.options.timeout).await;
         self.client.confirm(state)?;
         let deadline = state.service().now() + self.options.timeout;
-        self.list(state, after, limit, deadline).await.map_err(|failure| failed(&failure, self.options.timeout))
+        let page = state.service().list(self.request(state, after, limit, deadline), self.trace.clone()).await;
+        self.confirmed(state, page.map_err(|failure| failed(&failure, self.options.timeout))?).await
     }
 
-    async fn list(
-        &self,
-        state: &HttpState,
-        after: Option<String>,
-        limit: usize,
-        deadline: Now,
-    ) -> Result<ListAnswer, Failure> {
+    /// The keys and their order.
+    pub(crate) fn selection(&self) -> &Selection {
+        &self.scope.selection
+    }
+
+    fn request(&self, state: &HttpState, after: Option<String>, limit: usize, deadline: Now) -> ListRequest {
         let service = state.service();
         let bucket = service.bucket(&self.bucket);
-        let request = ListRequest {
+        ListRequest {
             bucket: self.bucket.clone(),
             selection: self.scope.selection.clone(),
             only_siblings: self.scope.only_siblings,
@@ -214,16 +239,15 @@ impl ListingRequest {
             conflict: bucket.conflict,
             now_us: service.wall_us(),
             deadline,
-        };
-        service.list(request, self.trace.clone()).await
+        }
     }
 
-    fn json(&self, page: &ListAnswer) -> Response<Body> {
+    fn json(&self, page: &ListAnswer, skipped: Option<usize>) -> Response<Body> {
         let next = page.next.as_ref().map(|key| self.cursor(key));
         let mut body = Vec::with_capacity(ITEM_BYTES * page.items.len());
         let folders = (!self.scope.selection.delimiter.is_empty()).then_some(page.folders[..].into());
         let items = page.items.iter().map(shown).collect();
-        push_line(&mut body, &Page { items, folders, next, watch_id: self.watch_id() });
+        push_line(&mut body, &Page { items, folders, next, watch_id: self.watch_id(), skipped });
         let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         response
@@ -315,6 +339,10 @@ fn failed(failure: &Failure, timeout: Duration) -> Problem {
             let detail =
                 format!("after {after} ms, only {acked} of the {required} owners needed have answered for some keys");
             Problem::new(Kind::TimedOut, detail).counting(required, acked, n)
+        }
+        Failure::IndexBuilding(percent) => {
+            let detail = format!("too few owners have finished the index; the slowest one has built {percent} % of it");
+            Problem::new(Kind::IndexBuilding, detail).member("progress", &percent)
         }
         _ => Problem::new(Kind::Refused(Reason::Queues), "too many requests in flight; nothing was begun"),
     }

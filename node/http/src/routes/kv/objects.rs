@@ -254,7 +254,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             Problem::new(Kind::LowDisk, "this node's disk is nearly full; nothing was written, reads still work"),
             Outcome::NotApplied,
         ),
-        Failure::Busy => telling(
+        Failure::Busy | Failure::IndexBuilding(_) => telling(
             Problem::new(
                 Kind::Refused(Reason::Queues),
                 "too many requests wait for the disks or the other nodes; nothing was begun",

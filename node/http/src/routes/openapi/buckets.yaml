@@ -120,6 +120,13 @@ schemas:
           bytes_per_second: {description: 'Bytes of values, written or read.', type: [integer, 'null'], minimum: 1}
           value_bytes: {description: Size of the largest value., type: [integer, 'null'], minimum: 1}
         additionalProperties: false
+      indexes: &indexes
+        description: The indexes by name, each with one to three JSON Pointers. A change replaces all. Absent if there are none.
+        type: [object, 'null']
+        maxProperties: 8
+        propertyNames: {pattern: '^[A-Za-z0-9._-]{1,255}$'}
+        additionalProperties:
+          {type: array, minItems: 1, maxItems: 3, uniqueItems: true, items: {type: string, pattern: '^(/([^~/]|~[01])*)*$'}}
     additionalProperties: false
   BucketChange:
     type: object
@@ -150,6 +157,7 @@ schemas:
       max_siblings: *max_siblings
       lease_reads: *lease_reads
       limits: *limits
+      indexes: *indexes
     additionalProperties: false
     description: >-
       Any of these fields. The properties that are left out keep their values. R and W must not be above the resulting

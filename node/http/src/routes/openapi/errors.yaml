@@ -103,6 +103,9 @@ errors:
     description: >-
       Not enough of the key's owners can be reached, or no reachable owner has the write in the context, or this node is
       not ready.
+  UnavailableListing:
+    problems: [quorum-unavailable, index-building, not-ready]
+    description: Not enough owners can be reached or have finished the index, or this node is not ready.
   UnavailableWrite:
     problems: [quorum-unavailable, not-ready, context-not-reached, outcome-forgotten]
     description: >-
@@ -141,6 +144,7 @@ schemas:
   Problem:
     properties:
       scope: {type: string, description: The scope that the access token lacks.}
+      progress: {type: integer, minimum: 0, maximum: 99, description: The percentage of the index that is built.}
       errors:
         description: Every invalid field of the bucket properties.
         type: array

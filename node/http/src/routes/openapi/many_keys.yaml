@@ -3,14 +3,16 @@
 operations:
   listKeys:
     tags: [Many keys]
-    summary: Lists the keys of a bucket in byte order
+    summary: Lists the keys of a bucket in byte order, or finds them in an index
     description: >-
       With `Accept: application/x-ndjson` the response is a stream of all keys, with one item per line. The last line
       has `end` and `count`.
     parameters:
       - name: prefix
         in: query
-        description: Lists only keys that begin with this text, which has at most 1,024 bytes.
+        description: >-
+          Lists only keys that begin with this text, which has at most 1,024 bytes. With `index`, the field after those with
+          `eq` must begin with it.
         schema: {type: string, minLength: 1, maxLength: 1024}
       - name: limit
         in: query
@@ -18,8 +20,8 @@ operations:
         schema: {type: integer, minimum: 1, maximum: 10000}
       - name: cursor
         in: query
-        description: The `next` of an earlier page of the same bucket, prefix, delimiter and order.
-        schema: {type: string, pattern: '^[A-Za-z0-9_-]+$', maxLength: 1393}
+        description: The `next` of an earlier page of the same bucket, prefix, delimiter, query and order.
+        schema: {type: string, pattern: '^[A-Za-z0-9_-]+$', maxLength: 3469}
       - name: after
         in: query
         description: Lists only keys after this one, which begins with the prefix. Not together with `cursor`.
@@ -32,6 +34,38 @@ operations:
         in: query
         description: Keys that have this text after the prefix are shown as one folder.
         schema: {type: string, minLength: 1, maxLength: 1024}
+      - name: index
+        in: query
+        description: Finds keys in this index of the bucket, in the order of its fields. Not with `after`, `end` or `delimiter`.
+        schema: {type: string, minLength: 1, maxLength: 255}
+      - name: eq
+        in: query
+        description: The value of a leading field of the index. Repeat it for each further one.
+        schema: {type: array, maxItems: 3, items: {type: string}}
+      - name: gt
+        in: query
+        description: The field after those with `eq` is above this value.
+        schema: {type: string, minLength: 1}
+      - name: gte
+        in: query
+        description: The field after those with `eq` is at least this value.
+        schema: {type: string, minLength: 1}
+      - name: lt
+        in: query
+        description: The field after those with `eq` is below this value.
+        schema: {type: string, minLength: 1}
+      - name: lte
+        in: query
+        description: The field after those with `eq` is at most this value.
+        schema: {type: string, minLength: 1}
+      - name: typed
+        in: query
+        description: The values of `eq` and of the range are JSON. Otherwise `42` stands for the number and the text.
+        schema: {enum: ['true', 'false']}
+      - name: skipped
+        in: query
+        description: Lists the keys that exceed a limit of the index.
+        schema: {enum: ['true', 'false']}
       - name: reverse
         in: query
         description: Lists the highest key first.
@@ -47,7 +81,7 @@ operations:
       - name: values
         in: query
         description: >-
-          With `Accept: application/x-ndjson`: each line has the values of a key, and `POST /v1/batch` takes it back.
+          With `Accept: application/x-ndjson` or `index`: each line has the values of a key, and `POST /v1/batch` takes it back.
         schema: {enum: ['true', 'false']}
       - $R
       - $Quorum
@@ -61,8 +95,11 @@ operations:
         headers:
           Rondo-Quorum: $Quorum
           Rondo-Watch-Id: {description: With `watch=true`; the id from which a watch goes on., schema: {type: string}}
+          Rondo-Skipped:
+            description: With `index`; how many keys exceed a limit of it, counted up to 100. Absent if none does.
+            schema: {type: integer, minimum: 1}
         content: {application/json: {schema: $Listing}, application/x-ndjson: {schema: $ListingStream}}
-    errors: [UnavailableRead, TimedOut]
+    errors: [UnavailableListing, TimedOut]
     head:
       operationId: headKeys
       responses: *listed

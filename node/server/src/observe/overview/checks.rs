@@ -21,8 +21,8 @@ use crate::lifecycle::memory;
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// The same for a move without a known obstacle. Another member may be copying a large partition.
 const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
-/// The number of troubled keys that a node names at a time.
-const KEYS_NAMED_MAX: usize = 5;
+/// The number of troubled keys, and of unfinished indexes, that a node names at a time.
+const NAMED_MAX: usize = 5;
 
 /// A check of something outside of the server.
 type AddedCheck = Box<dyn Fn() -> Option<Advice> + Send>;
@@ -88,6 +88,7 @@ impl Reporter {
             Check::Member.advice("the node that you have asked is no member any more", remedy)
         }));
         advice.extend(self.troubled_keys(&this));
+        advice.extend(self.unfinished_indexes(&this));
         advice.extend(kept_documents(&view, &this, &store));
         advice.extend(self.wrong_clock(&this));
         advice.extend(self.stuck_votes(&view, &this));
@@ -112,7 +113,7 @@ impl Reporter {
     }
 
     fn troubled_keys(&self, this: &str) -> impl Iterator<Item = Advice> {
-        self.parts.store.recovery().troubled_keys().into_iter().take(KEYS_NAMED_MAX).map(move |(key, trouble)| {
+        self.parts.store.recovery().troubled_keys().into_iter().take(NAMED_MAX).map(move |(key, trouble)| {
             let key = format!("key {:?} in bucket {}", key.key(), key.bucket());
             match trouble {
                 KeyTrouble::Large => Check::Keys.advice(
@@ -124,6 +125,14 @@ impl Reporter {
                     "If this lasts, restore the key from a backup, write it again, or delete it",
                 ),
             }
+        })
+    }
+
+    fn unfinished_indexes(&self, this: &str) -> impl Iterator<Item = Advice> {
+        self.parts.store.indexes().unfinished().into_iter().take(NAMED_MAX).map(move |(index, percent)| {
+            let (bucket, fields) = (&index.bucket, Vec::from_iter(index.fields.pointers()).join(", "));
+            let problem = format!("{this} has built {percent} % of the index of {fields} in bucket {bucket}");
+            Check::Index.advice(problem, "Wait. Queries use the owners that have finished")
         })
     }
 

@@ -1,10 +1,12 @@
 //! The parameters that say which keys a listing has, and where it begins.
 
+use rondo_coordinator::Bucket;
 use rondo_ring::{ClusterVersion, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Order;
 use rondo_storage::store::Selection;
 
+use super::search;
 use crate::problem::{Kind, Problem};
 use crate::request::cursor::Cursor;
 use crate::request::path;
@@ -21,9 +23,11 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Checks the parameters. Those that a route does not support are absent.
-    pub(super) fn read(bucket: &str, query: &Query<'_>) -> Result<Self, Problem> {
+    pub(super) fn read(bucket: &str, properties: &Bucket, query: &Query<'_>) -> Result<Self, Problem> {
+        let search = search::read(properties, query)?.map(Box::new);
         let selection = Selection {
-            prefix: text(query, "prefix")?.unwrap_or_default(),
+            prefix: text(query, "prefix")?.filter(|_| search.is_none()).unwrap_or_default(),
+            search,
             delimiter: text(query, "delimiter")?.unwrap_or_default(),
             order: if query.has("reverse") { Order::Descending } else { Order::Ascending },
             end: text(query, "end")?,
@@ -62,7 +66,7 @@ fn text(query: &Query<'_>, name: &str) -> Result<Option<String>, Problem> {
 }
 
 fn continued(bucket: &str, selection: &Selection, text: &str, query: &Query<'_>) -> Result<Cursor, Problem> {
-    let allowed = "the `next` of an earlier page with the same bucket, prefix, delimiter and order";
+    let allowed = "the `next` of an earlier page with the same bucket, prefix, delimiter, query and order";
     let cursor = Cursor::open(bucket, selection, text).ok_or_else(|| Problem::parameter("cursor", text, allowed))?;
     // An id from now would miss what was written to the keys of the earlier pages.
     if query.has("watch") && cursor.watch_id.is_none() {

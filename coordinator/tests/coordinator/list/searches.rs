@@ -1,0 +1,195 @@
+//! X1 to X3: the pages of a search give what GETs from the same two owners would, however these differ. The owners are real
+//! stores, and send pages of a few rows.
+
+use rondo_ring::{ClusterVersion, Epoch};
+use rondo_storage::Key;
+use rondo_storage::engine::{Durability, MemoryEngine};
+use rondo_storage::index::{Bound, IndexFields, Literal, Range, Search};
+use rondo_storage::store::{
+    Attempt, BlindPut, BucketRule, BucketRules, Change as Write, IndexId, IoMode, Rebuild, WallClock,
+};
+use rondo_storage::versions::Round;
+use rondo_storage::versions::document::{Action, Edit, Fields};
+use serde_json::{Value, json};
+
+use super::*;
+
+struct Stopped;
+
+impl WallClock for Stopped {
+    fn now_us(&self) -> u64 {
+        NOW_US
+    }
+
+    fn steady(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+fn fields(pointers: &[&str]) -> IndexFields {
+    Vec::from_iter(pointers.iter().map(ToString::to_string)).try_into().unwrap()
+}
+
+fn build(store: &Store, fields: &IndexFields) {
+    store.indexes().follow([IndexId { bucket: BUCKET.into(), fields: fields.clone() }].into());
+    while store.indexes().advance().unwrap() != Rebuild::Finished {}
+}
+
+/// Three owners, of which the first two answer.
+fn owners(conflict: Conflict) -> World {
+    let store = |id: u64| {
+        let partitions = PartitionCount::new(16).unwrap();
+        let store = Store::over(Arc::new(MemoryEngine::new()), Arc::new(Stopped), ActorId(id), partitions);
+        store.follow_cluster_version(ClusterVersion::HIGHEST);
+        let rule = BucketRule { holds_documents: conflict == Conflict::Merge, ..BucketRule::default() };
+        store.buckets().follow(BucketRules { by_bucket: [(BUCKET.into(), rule)].into(), are_decided: true });
+        (NodeId(id.into()), store)
+    };
+    World { stores: (1..=3).map(store).collect(), broken: Some(NodeId(3)), ..World::default() }
+}
+
+fn copy(to: &Store, key: &Key, envelope: &Bytes) {
+    to.merge(key, envelope, Durability::Fsync, Epoch::ANY, IoMode::Blocking, |_| Some(Box::new(Result::unwrap)))
+        .unwrap();
+}
+
+/// Writes or deletes a key at one owner, and copies the result to another. In a document, it patches one field.
+fn write_somewhere(world: &World, dice: &mut Random, conflict: Conflict) {
+    let mut any = || match dice.index(8) {
+        0 => json!([dice.index(4), dice.index(4).to_string(), [1]]),
+        1 => json!(dice.index(4).to_string()),
+        2 => Value::Null,
+        _ => json!(dice.index(4)),
+    };
+    let (x, y) = (any(), any());
+    let json = if conflict == Conflict::Merge && dice.chance(300) { json!({"y": y}) } else { json!({"x": x, "y": y}) };
+    let value = dice.chance(850).then(|| Bytes::from(json.to_string()));
+    let action = value.as_ref().map_or(Action::Delete, |json| Action::Patch(Fields::of_patch(json).unwrap()));
+    let change = Write {
+        context: None,
+        blind: BlindPut::Overwrite,
+        conflict,
+        condition: None,
+        value,
+        metadata: Metadata::default(),
+        ttl: None,
+        siblings_max: 100,
+        edit: (conflict == Conflict::Merge).then(|| Edit::new(action).into()),
+        attempt: Attempt { learnt: Some(Arc::default()), ..Attempt::default() },
+        durability: Durability::Fsync,
+    };
+    let key = Key::new(BUCKET, &format!("k\0{}", dice.index(20))).unwrap();
+    let [at, other] = [(); 2].map(|()| &world.stores[&NodeId(1 + u128::from(dice.below(3)))]);
+    let written = at.update(&key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(Result::unwrap)));
+    copy(other, &key, &written.unwrap().object);
+}
+
+/// The plain values of a field, each as its place in the order of jq.
+fn ranks(value: Option<&Value>) -> Vec<(u8, u64)> {
+    let rank = |value: &Value| match value {
+        Value::Null => Some((0, 0)),
+        Value::Number(number) => Some((1, number.as_u64()?)),
+        Value::String(text) => Some((2, text.parse().ok()?)),
+        _ => None,
+    };
+    value
+        .map_or(&[][..], |it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice))
+        .iter()
+        .filter_map(rank)
+        .collect()
+}
+
+/// The keys whose `y` is at least `from`, and whose `x` is `equal` if that is given, by what GETs show.
+fn expected(world: &World, request: &ListRequest, equal: Option<u64>, from: u64) -> Vec<String> {
+    let order = request.selection.order;
+    let position = |key: String| {
+        let stored = |node| Store::decode(&world.stores[&NodeId(node)].stored(&Key::new(BUCKET, &key).unwrap()));
+        let mut merged = stored(1).unwrap_or_default();
+        merged.merge(stored(2).unwrap_or_default());
+        merged.render();
+        let shown = merged
+            .shown(NOW_US, request.conflict)
+            .map(|it| serde_json::from_slice(it.value.as_ref().unwrap()).unwrap());
+        let has_x = |json: &Value| equal.is_none_or(|x| ranks(json.get("x")).iter().any(|it| it.0 > 0 && it.1 == x));
+        let inside = shown.filter(has_x).flat_map(|json| ranks(json.get("y"))).filter(|it| it.0 > 0 && it.1 >= from);
+        Some((inside.min_by(|one, other| order.compare(one, other))?, key))
+    };
+    let mut hits = Vec::from_iter((0..20).filter_map(|number| position(format!("k\0{number}"))));
+    hits.sort_by(|one, other| order.compare(one, other));
+    hits.into_iter().map(|(_, key)| key).collect()
+}
+
+fn searching(search: Search, order: Order, limit: usize) -> ListRequest {
+    let selection = Selection { search: Some(search.into()), order, ..Selection::default() };
+    ListRequest { selection, ..request("", None, limit, ConsistencyLevel::Quorum) }
+}
+
+#[test]
+fn the_pages_of_a_search_equal_the_gets_of_the_same_owners() {
+    let meanings =
+        |number: u64| [Literal::of_json, Literal::of_text].map(|read| read(&number.to_string()).unwrap()).to_vec();
+    let (view, mut hits) = (view(3, 1, None), 0);
+    for seed in 0..300 {
+        let (dice, conflict) =
+            (&mut Random::new(seed), [Conflict::Siblings, Conflict::Lww, Conflict::Merge][seed as usize % 3]);
+        // A combination of the fields of a document may be on no single owner.
+        let equal = (conflict != Conflict::Merge && dice.chance(500)).then(|| dice.below(4));
+        let (world, fields) = (owners(conflict), fields(if equal.is_some() { &["/x", "/y"] } else { &["/y"] }));
+        (0..40).for_each(|_| write_somewhere(&world, dice, conflict));
+        world.stores.values().for_each(|store| build(store, &fields));
+        (0..60).for_each(|_| write_somewhere(&world, dice, conflict));
+
+        let (from, order) = (dice.below(3), [Order::Ascending, Order::Descending][dice.index(2)]);
+        let range = Range::Between(Some(Bound { meanings: meanings(from), is_inclusive: true }), None);
+        let search = Search::new(fields, equal.map(meanings).as_slice(), &range);
+        let mut request = ListRequest { conflict, ..searching(search, order, 1 + dice.index(6)) };
+        let mut found = Vec::new();
+        loop {
+            let ListAnswer { items, next, .. } = run(&world, &view, dice, request.clone()).0.unwrap();
+            found.extend(items.into_iter().map(|item| item.key));
+            let Some(next) = next else { break };
+            request.after = Some(next);
+        }
+        assert_eq!(found, expected(&world, &request, equal, from), "seed {seed}");
+        hits += found.len();
+    }
+    assert!(hits > 2_000, "{hits}");
+}
+
+fn everything() -> ListRequest {
+    searching(Search::new(fields(&[""]), &[], &Range::Between(None, None)), Order::Ascending, 10)
+}
+
+#[test]
+fn an_owner_that_has_not_finished_the_index_has_no_vote() {
+    let (mut world, view, dice) = (owners(Conflict::Siblings), view(3, 1, None), &mut Random::new(0));
+    world.broken = None;
+    build(&world.stores[&NodeId(2)], &fields(&[""]));
+    assert_eq!(run(&world, &view, dice, everything()).0, Err(Failure::IndexBuilding(0)));
+    build(&world.stores[&NodeId(3)], &fields(&[""]));
+    assert_eq!(run(&world, &view, dice, everything()).0, Ok(ListAnswer::default()));
+}
+
+#[test]
+fn a_register_is_left_to_a_get_unless_a_majority_has_its_last_version() {
+    let world = owners(Conflict::Siblings);
+    let accept = |node: u128, key: &str, counter: u32| {
+        let (mut object, value) = (Object::default(), Some(counter.to_string().into()));
+        let mut earlier = CausalContext::default();
+        (1..counter).for_each(|counter| earlier.insert(Round(1).dot(counter)));
+        object.update(&earlier, Sibling { dot: Round(1).dot(counter), value, metadata: Metadata::default() });
+        copy(&world.stores[&NodeId(node)], &Key::new(BUCKET, key).unwrap(), &object.encode());
+    };
+    world.stores.values().for_each(|store| build(store, &fields(&[""])));
+    for (node, key, counter) in
+        [(1, "agreed", 1), (2, "agreed", 1), (1, "disputed", 2), (2, "disputed", 3), (2, "single", 4)]
+    {
+        accept(node, key, counter);
+    }
+    let answer = run(&world, &view(3, 1, None), &mut Random::new(0), everything()).0.unwrap();
+    let unsettled = Vec::from_iter(answer.unsettled.iter().map(|(place, _)| &answer.items[*place].key));
+    assert_eq!(
+        (answer.items.len(), unsettled),
+        (4, Vec::from_iter(&["disputed", "disputed", "single"].map(String::from)))
+    );
+}

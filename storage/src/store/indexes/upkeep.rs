@@ -1,0 +1,193 @@
+//! Builds and removes indexes in the background, one page at a time, and each index in turn.
+//!
+//! A step queues its entries and then the new progress, under one generation of the engine. So the progress is on disk only if
+//! the entries are (E6, E7), and the work goes on from there after a crash. It takes effect in memory only once it is written.
+//! The next step waits for the writes that began before that, because they have followed the previous phase.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_ring::Epoch;
+use rondo_simulation::{mutant, reached};
+use smallvec::smallvec;
+
+use super::concerns_indexes;
+use super::entries::Maintained;
+use super::progress::{self, IndexId, Phase, Progress};
+use crate::Key;
+use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
+use crate::store::directory::disk_space::AllowedWrites;
+use crate::store::rows::in_flight::EarlierWrites;
+use crate::store::rows::index::{dead_row, row_of_dead};
+use crate::store::write::StoredState;
+use crate::store::{Indexes, Inner, IoMode, Rebuild, StoreError};
+
+/// The number of keys that get their entries in one step.
+const KEYS_PER_STEP: usize = 512;
+/// The number of names that one step counts, and of entries that it removes. Neither reads an object.
+const NAMES_PER_STEP: usize = 8_192;
+
+/// The state between two steps.
+#[derive(Default)]
+pub(in crate::store) struct Upkeep {
+    /// The index of the last step.
+    last: Option<IndexId>,
+    /// The writes for which the next step waits.
+    earlier: Option<EarlierWrites>,
+    /// The progress that is among them, and the generation in which it was queued.
+    queued: Option<(u64, Option<Progress>)>,
+}
+
+/// What an index needs next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Reset,
+    Removal,
+    Build,
+}
+
+impl Indexes<'_> {
+    /// Does the next step, on a thread that may wait for the disk. [`Rebuild::Advanced`] follows a full page, after which the
+    /// caller may pause. After an error, and once it is finished, call it again in a second.
+    pub fn advance(&self) -> Result<Rebuild, StoreError> {
+        let (store, mut upkeep) = (self.inner, self.upkeep.lock());
+        if store.serving.get().is_none() {
+            return Ok(Rebuild::Finished);
+        }
+        if upkeep.earlier.is_some_and(|earlier| !store.in_flight.are_done(earlier)) {
+            return Ok(Rebuild::Waiting);
+        }
+        if let (Some((generation, progress)), Some(id)) = (upkeep.queued.take(), &upkeep.last) {
+            if store.engine.generation() != generation {
+                return Err(EngineError::Write("a write failed during the step".into()).into());
+            }
+            store.indexes.install(id, progress);
+            upkeep.earlier = Some(store.in_flight.earlier());
+            return Ok(Rebuild::Waiting);
+        }
+        let Some((id, progress, need)) = store.next_index(upkeep.last.as_ref())? else { return Ok(Rebuild::Finished) };
+        let generation = store.engine.generation();
+        upkeep.last = Some(id.clone());
+        let step = Step { store, id: &id, progress: &progress, generation };
+        let next = match need {
+            Need::Reset => Some(Progress::default()),
+            Need::Removal => Some(step.clear()?).filter(|next| next.phase == Phase::Clearing),
+            Need::Build => Some(step.build()?),
+        };
+        // After a reset the engine may drop damaged rows, which it records apart from its log.
+        let durability = if need == Need::Reset { Durability::Fsync } else { Durability::Interval };
+        store.write_entries(smallvec![id.note(next.as_ref())], generation, durability)?;
+        let was_full = next.as_ref().is_some_and(|next| !next.after.is_empty());
+        (upkeep.earlier, upkeep.queued) = (Some(store.in_flight.earlier()), Some((generation, next)));
+        Ok(if was_full { Rebuild::Advanced } else { Rebuild::Waiting })
+    }
+}
+
+impl Inner {
+    /// The first index after `last` that needs something.
+    fn next_index(&self, last: Option<&IndexId>) -> Result<Option<(IndexId, Progress, Need)>, StoreError> {
+        let is_damaged = self.engine.damage().iter().any(concerns_indexes);
+        if !is_damaged && self.indexes.table.lock().is_incomplete {
+            let found = progress::read_all(&*self.engine)?;
+            let mut table = self.indexes.table.lock();
+            table.held.extend(found.into_keys().map(|id| (id, Progress::default())));
+            table.is_incomplete = false;
+        }
+        let table = self.indexes.table.lock();
+        let need = |(id, progress): (&IndexId, &Progress)| {
+            let is_wanted = table.wanted.as_ref().map(|wanted| wanted.contains(id));
+            let need = match (progress.phase, is_wanted) {
+                (Phase::Clearing, _) if is_damaged => return None,
+                (Phase::Clearing, Some(false)) => Need::Removal,
+                _ if is_damaged => Need::Reset,
+                (_, Some(false)) => Need::Reset,
+                (Phase::Ready, _) | (_, None) => return None,
+                (_, Some(true)) => Need::Build,
+            };
+            Some((id.clone(), progress.clone(), need))
+        };
+        let later = table.held.range((last.map_or(Unbounded, Excluded), Unbounded));
+        Ok(later.chain(&table.held).find_map(need))
+    }
+}
+
+/// One page of the work on an index. Each function returns the progress after it.
+struct Step<'a> {
+    store: &'a Arc<Inner>,
+    id: &'a IndexId,
+    progress: &'a Progress,
+    generation: u64,
+}
+
+impl Step<'_> {
+    fn build(&self) -> Result<Progress, StoreError> {
+        let (bucket, progress) = (&self.id.bucket, self.progress);
+        let names = [bucket.as_bytes(), &[0]].concat();
+        match progress.phase {
+            Phase::Clearing => self.clear(),
+            Phase::Counting => {
+                let (rows, next) = self.read(Keyspace::Names, &names, NAMES_PER_STEP)?;
+                Ok(Progress { total: progress.total + rows.len() as u64, ..next })
+            }
+            Phase::Named => {
+                let (rows, next) = self.read(Keyspace::Names, &names, KEYS_PER_STEP)?;
+                let key = |name: &Bytes| Key::new(bucket, std::str::from_utf8(&name[names.len()..]).ok()?).ok();
+                self.add_entries(rows.iter().filter_map(key))?;
+                Ok(Progress { done: progress.done + rows.len() as u64, ..next })
+            }
+            Phase::Unnamed if self.store.gate(bucket).holds_documents() => {
+                let (rows, next) = self.read(Keyspace::Meta, &dead_row(&[]), KEYS_PER_STEP)?;
+                let keys = rows.iter().filter_map(|row| Key::from_row(row_of_dead(row)).ok());
+                self.add_entries(keys.filter(|key| key.bucket() == bucket)).map(|()| next)
+            }
+            Phase::Unnamed | Phase::Ready => Ok(progress.next_phase()),
+        }
+    }
+
+    fn clear(&self) -> Result<Progress, StoreError> {
+        self.store.check_space(AllowedWrites::Deletes)?;
+        let (rows, next) = self.read(Keyspace::Names, &self.id.head(), NAMES_PER_STEP)?;
+        self.write(rows.into_iter().map(|key| Write { keyspace: Keyspace::Names, key, value: None }).collect())?;
+        Ok(next)
+    }
+
+    /// Each key is locked until its entries are queued, so they come before those of its next write.
+    fn add_entries(&self, keys: impl Iterator<Item = Key>) -> Result<(), StoreError> {
+        let index = Maintained::new(self.id, false);
+        for key in keys.filter(|_| !mutant("builds no index")) {
+            self.store.check_space(AllowedWrites::Everything)?;
+            let access = self.store.access(&key, Epoch::ANY, IoMode::Blocking)?;
+            if let StoredState::Found { object, .. } = self.store.stored_state(&access, &key, IoMode::Blocking)? {
+                reached("keys indexed by a build");
+                let mut entries = Batch::new();
+                index.change(&key, [None, Some(&object)], false, &mut entries);
+                self.write(entries)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&self, entries: Batch) -> Result<(), StoreError> {
+        if entries.is_empty() {
+            Ok(())
+        } else {
+            self.store.write_entries(entries, self.generation, Durability::Interval)
+        }
+    }
+
+    /// Reads the keys of the next rows with a prefix. The phase ends with a page that is not full.
+    fn read(&self, keyspace: Keyspace, prefix: &[u8], count: usize) -> Result<(Vec<Bytes>, Progress), StoreError> {
+        let after = &self.progress.after;
+        let from = if after.is_empty() { prefix.to_vec() } else { [after, &[0][..]].concat() };
+        // A token can begin with eight such bytes, but then a bucket follows.
+        let to = [prefix, &[u8::MAX; 9]].concat();
+        let rows = self.store.engine.scan(keyspace, &from, Some(&to), count);
+        let keys = Vec::from_iter(rows.map_err(|error| self.store.damaged_or(error))?.into_iter().map(|(key, _)| key));
+        let next = match keys.get(count - 1) {
+            Some(last) => Progress { after: last.to_vec(), ..*self.progress },
+            None => self.progress.next_phase(),
+        };
+        Ok((keys, next))
+    }
+}
