@@ -8,6 +8,7 @@
 //!   goes back (`concurrent.rs`).
 //! - `local-quorum` gives all that to the clients of one region. Those of two regions meet only through `each-quorum`.
 //! - A busy counter counts each increment once (`counter.rs`).
+//! - A query of an index says of each key what a GET says (`queries.rs`).
 //! - In the end, all nodes give the same answer.
 
 mod clients;
@@ -16,6 +17,7 @@ mod copy;
 mod counter;
 mod history;
 mod orders;
+mod queries;
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -27,6 +29,7 @@ pub use clients::{Clients, Workload};
 pub use history::{
     Answer, Bucket, Call, Condition, KeyHistory, Kind, NEVER, Operation, Quorum, Request, Time, Usage, Version,
 };
+pub use queries::{Paging, Query};
 
 /// What a judgement must know of the cluster.
 #[derive(Clone, Debug, Default)]

@@ -5,5 +5,6 @@ pub mod ledger;
 pub mod locality;
 pub mod modes;
 pub(crate) mod objects;
+pub mod queries;
 pub mod registers;
 pub mod watchers;

@@ -89,6 +89,8 @@ pub(crate) struct World {
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) races: Vec<Race>,
     pub(crate) contract: Option<Contract>,
+    /// The queries that got all their pages.
+    pub(crate) queries: Vec<rondo_model::Query>,
     pub(crate) ledger: Ledger,
     pub(crate) history: History,
     pub(crate) registers: RegisterHistory,
@@ -130,6 +132,7 @@ impl World {
             watchers: Vec::new(),
             races: Vec::new(),
             contract: None,
+            queries: Vec::new(),
             ledger: Ledger::default(),
             history: History { is_calm: setup.is_calm(), is_healthy: setup.is_healthy(), ..History::default() },
             registers: RegisterHistory::default(),

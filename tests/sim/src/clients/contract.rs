@@ -71,7 +71,7 @@ impl World {
     }
 
     /// Sets properties of a bucket in a cluster without faults, and waits until all nodes have them.
-    async fn set_everywhere(&mut self, bucket: Bucket, properties: Value) {
+    pub(crate) async fn set_everywhere(&mut self, bucket: Bucket, properties: Value) {
         let (node, fields) = (self.any_answering().expect("a node serves"), properties.clone());
         self.ask(node, move |service| async move { set_bucket(&service, &bucket.name(), fields).await }, |_, _| ());
         let is_set = |world: &Self| world.running().all(|(node, _)| world.has_properties(node, bucket, &properties));
@@ -102,6 +102,7 @@ impl World {
         let clients = Clients::new(workload, self.random.bits(), self.true_time());
         (0..clients.count()).for_each(|client| self.after(At::ZERO, move |world| world.attempt(client, None)));
         self.contract = Some(Contract { clients, waiting: BTreeMap::new(), outdated_at: None });
+        self.query();
         self.at(self.setup.heals_at + Duration::from_secs(2), |world| world.contract().clients.stop());
     }
 
@@ -164,6 +165,7 @@ impl World {
 
     /// Surveys the keys once more, and judges them. A bucket with `lww` first has to show what it has only hidden.
     pub(crate) async fn judge_contract(&mut self) {
+        self.judge_indexes().await;
         for bucket in Vec::from_iter(self.contract_buckets().filter(|bucket| bucket.kind == Kind::Lww)) {
             self.set_everywhere(bucket, json!({ "conflict": "siblings" })).await;
         }
@@ -187,6 +189,16 @@ impl World {
             let violation = self.judge_key(history, outdated_at).err();
             self.violated(NAME, violation.map(|violation| history.transcript(&violation)));
         }
+    }
+
+    /// Comes before the last survey, which sees the buckets with other properties.
+    async fn judge_indexes(&mut self) {
+        self.survey_indexes().await;
+        let Some(contract) = self.contract.take_if(|_| self.setup.has_queries) else { return };
+        for history in contract.clients.histories() {
+            self.judge_queries(history, &key_of(history), contract.outdated_at);
+        }
+        self.contract = Some(contract);
     }
 
     /// Judges a key without any exclusion, and then with one more at a time. So each is counted only where it is needed.

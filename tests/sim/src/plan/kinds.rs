@@ -20,9 +20,9 @@ use crate::plan::setup::{BucketPlan, Setup};
 pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
-pub const ALL: [Kind; 23] = [
+pub const ALL: [Kind; 24] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
-    racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating,
+    racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating, querying,
 ];
 
 pub(super) fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
@@ -67,6 +67,7 @@ pub fn fixed(seed: u64) -> Setup {
         races: None,
         workload: None,
         outlasts_receipts: false,
+        has_queries: false,
         clock_error: Duration::from_secs(1),
         plan: FaultPlan::draw(&mut random, nodes),
         incidents: Vec::new(),
@@ -294,6 +295,18 @@ pub fn contract(seed: u64) -> Setup {
     with_workload("contract", Workload::new(some_buckets(random), (6, 2), millis(random, 30, 300)), drawn)
 }
 
+/// Indexes come and go, and are queried, in any kind of run with the clients of the reference model.
+#[must_use]
+pub fn querying(seed: u64) -> Setup {
+    let kinds: [Kind; 6] = [contract, racing, contract, expiring, regions, flapping];
+    Setup {
+        kind: "querying",
+        seed,
+        has_queries: true,
+        ..kinds[seed as usize % 6](seed / 6 * 2 + u64::from(seed % 6 == 2))
+    }
+}
+
 /// Many quick clients race in one bucket, while requests are late or lost and nodes are cut off.
 #[must_use]
 pub fn racing(seed: u64) -> Setup {
@@ -408,6 +421,7 @@ pub fn mixed(seed: u64) -> Setup {
         upgrade: random.chance(150).then(|| UpgradeOptions { settle_s: random.below(3) as u32, hold: false }),
         earlier_releases: earlier_releases(seed),
         workload: random.chance(600).then(|| Workload::new(some_buckets(random), (2, 1), Duration::from_millis(300))),
+        has_queries: seed % 3 != 1,
         plan,
         members,
         heals_at,

@@ -70,6 +70,8 @@ pub struct Setup {
     pub workload: Option<Workload>,
     /// Whether the run goes on until their deleted keys have left the disks. Those remember requests for minutes.
     pub outlasts_receipts: bool,
+    /// Whether the buckets of the workload get indexes, which a further client queries.
+    pub has_queries: bool,
     /// How far the wall clock of a node is off at most, until it jumps.
     pub clock_error: Duration,
     /// The faults.

@@ -18,6 +18,12 @@ fn the_model_allows_every_answer_to_racing_clients() {
 }
 
 #[test]
+fn queries_find_what_gets_show_while_indexes_come_and_go() {
+    let summary = run_all((0..3).map(kinds::querying), |_| {});
+    summary.check(&["keys judged in queries", "keys indexed by a build", "searches of an unfinished index"]);
+}
+
+#[test]
 fn bounds_and_json_patches_hold_while_leaders_change() {
     let summary = run_all((0..2).map(crate::scenes::guarded_edits), |_| {});
     summary.check(&["sums out of bounds", "failed JSON Patches", "calls that wrote when repeated"]);

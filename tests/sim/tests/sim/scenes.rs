@@ -96,6 +96,12 @@ pub(crate) fn edits(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition], Rates { broken: 50, ..slow_requests(50) })
 }
 
+/// Clients query documents that the owners hold in different states.
+pub(crate) fn queried_edits(seed: u64) -> Setup {
+    let workload = Some(Workload::new(vec![Bucket::of(Kind::Merge)], (6, 8), ms(300)));
+    Setup { workload, has_queries: true, heals_at: Duration::from_secs(12), ..edits(seed) }
+}
+
 /// Below cluster version 8, a counter has receipts of its own.
 pub(crate) fn upgraded_counters(seed: u64) -> Setup {
     let workload = Workload::new(vec![Bucket::of(Kind::Merge)], (0, 0), ms(40));
