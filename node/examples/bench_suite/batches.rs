@@ -15,9 +15,24 @@ const SENDERS: u64 = 16;
 
 /// Stores random letters under the first `keys` keys of `rondo bench`.
 pub(crate) fn store(client: SocketAddr, bucket: &str, keys: u64, value_bytes: u64) -> Result<()> {
+    store_values(client, bucket, keys, |key| {
+        let mut random = Random::new(key);
+        let text: String = (0..value_bytes).map(|_| char::from(b'a' + random.below(26) as u8)).collect();
+        format!(r#""text":"{text}""#)
+    })
+}
+
+/// `value` returns the member of a line that has the value of a key.
+pub(crate) fn store_values(
+    client: SocketAddr,
+    bucket: &str,
+    keys: u64,
+    value: impl Fn(u64) -> String + Sync,
+) -> Result<()> {
+    let value = &value;
     let send = move |sender: u64| {
         let mut firsts = (sender * LINES..keys).step_by((SENDERS * LINES) as usize);
-        firsts.try_for_each(|first| store_one(client, bucket, first..keys.min(first + LINES), value_bytes))
+        firsts.try_for_each(|first| store_one(client, bucket, first..keys.min(first + LINES), value))
     };
     thread::scope(|scope| {
         let senders: Vec<_> = (0..SENDERS).map(|sender| scope.spawn(move || send(sender))).collect();
@@ -26,11 +41,10 @@ pub(crate) fn store(client: SocketAddr, bucket: &str, keys: u64, value_bytes: u6
 }
 
 /// Repeats the batch until all of its lines succeed.
-fn store_one(client: SocketAddr, bucket: &str, keys: Range<u64>, value_bytes: u64) -> Result<()> {
-    let (mut random, mut body) = (Random::new(keys.start), String::new());
+fn store_one(client: SocketAddr, bucket: &str, keys: Range<u64>, value: impl Fn(u64) -> String) -> Result<()> {
+    let mut body = String::new();
     for key in keys {
-        let text: String = (0..value_bytes).map(|_| char::from(b'a' + random.below(26) as u8)).collect();
-        writeln!(body, r#"{{"op":"put","bucket":"{bucket}","key":"{key:016}","text":"{text}"}}"#)?;
+        writeln!(body, r#"{{"op":"put","bucket":"{bucket}","key":"{key:016}",{}}}"#, value(key))?;
     }
     let send = || request_with(client, "POST /v1/batch HTTP/1.0\r\nContent-Type: application/x-ndjson", &body);
     let is_stored = |answer: String| answer.matches(r#""status":204"#).count() == body.lines().count();

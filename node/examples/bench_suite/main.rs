@@ -11,6 +11,7 @@ mod compare;
 mod copy;
 mod documents;
 mod growth;
+mod indexes;
 mod join;
 mod large;
 mod linearizable;
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
         "catalogue" => catalogue::run(&sizes),
         "compare" => compare::run(&sizes),
         "growth" => growth::run(&sizes),
+        "indexes" => indexes::run(&sizes),
         "join" => join::run(&sizes),
         "large" => large::run(&sizes),
         "documents" => documents::run(&sizes),

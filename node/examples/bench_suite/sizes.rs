@@ -24,7 +24,7 @@ pub(crate) struct Sizes {
     pub(crate) keys: u64,
     /// `BENCH_KEYS_MANY`: the large number of keys in `growth`.
     pub(crate) keys_many: u64,
-    /// `BENCH_OBJECTS`: number of objects in `memory` and `listing`.
+    /// `BENCH_OBJECTS`: number of objects in `memory`, `listing` and `indexes`.
     pub(crate) objects: u64,
     /// `BENCH_BACKUP_KEYS`: the large number of keys in `backup`. The small one is a tenth of it.
     pub(crate) backup_keys: u64,
