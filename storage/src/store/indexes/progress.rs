@@ -6,7 +6,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::FIRST_BYTE;
-use crate::engine::{Engine, EngineError, Keyspace, Write};
+use crate::engine::{Engine, EngineError, Keyspace, Order, Write};
 use crate::index::IndexFields;
 
 /// The beginning of the rows with the progress.
@@ -96,7 +96,8 @@ impl Progress {
 pub(super) fn read_all(engine: &dyn Engine) -> Result<BTreeMap<IndexId, Progress>, EngineError> {
     let (mut all, mut from) = (BTreeMap::new(), PROGRESS.to_vec());
     loop {
-        let rows = engine.scan(Keyspace::Names, &from, Some(&[FIRST_BYTE, 1]), PAGE_ROWS)?;
+        let rows =
+            engine.scan_part(Keyspace::Names, &from, &[FIRST_BYTE, 1], Order::Ascending, PAGE_ROWS, usize::MAX)?.rows;
         let Some((last, _)) = rows.last() else { return Ok(all) };
         from = [last, &[0][..]].concat();
         all.extend(rows.iter().filter_map(|(key, value)| decode(key, value)));

@@ -154,8 +154,8 @@ mutants! {
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
     renews_as_a_new_version: "renews as a new version", renewals 0, contract::NAME;
     merges_no_lifetimes: "merges no lifetimes", renewals 7, contract::NAME;
-    believes_entries: "believes the entries of an index", queried_edits 0, queries::NAME;
-    searches_an_unfinished_index: "searches an unfinished index", queried_edits 0, queries::NAME;
+    believes_entries: "believes the entries of an index", queried_edits 1, queries::NAME;
+    searches_an_unfinished_index: "searches an unfinished index", queried_edits 29, queries::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 15, registers::SERVED;
 }
