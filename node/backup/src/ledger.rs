@@ -1,6 +1,7 @@
 //! What earlier runs have read in a target. It only saves work: without it, everything is read again.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,8 @@ const VALID_MS: u64 = 30 * 24 * 3_600 * 1_000;
 /// A run reads one of so many parts of the data again, or so many bytes if that is more.
 const SHARES: u64 = 40;
 const SHARE_BYTES_MIN: u64 = 256 << 10;
-/// A smaller file counts as this many bytes, which limits the number of requests.
-const FILE_BYTES_MIN: u64 = 32 << 10;
+/// A smaller slice counts as this many bytes, which limits the number of requests.
+const SLICE_BYTES_MIN: u64 = 32 << 10;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Ledger(BTreeMap<BackupName, Entry>);
@@ -27,8 +28,32 @@ struct Entry {
     /// See [`Target::stamps`].
     stamp: u64,
     manifest: Manifest,
-    /// When files were last found intact, in ms since 1970, by their position in the manifest. The manifest itself is last.
-    intact: BTreeMap<usize, i64>,
+    /// The files that were found intact, by their position in the manifest. The manifest itself is last.
+    slices: BTreeMap<usize, Vec<Slice>>,
+}
+
+/// A part of a file that can be checked by itself. A file can be far larger than a run's share, and the manifest has only the
+/// checksum of the whole.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Slice(
+    /// The XXH3 checksum that it had when the whole file matched the manifest.
+    u64,
+    /// When it was last found intact, in ms since 1970. `None`: it is due.
+    Option<i64>,
+);
+
+/// What has to be read of a file before it counts as intact.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Due {
+    /// All of it.
+    File,
+    /// The bytes of one slice, which must have this checksum.
+    Slice { number: usize, bytes: Range<u64>, checksum: u64 },
+}
+
+/// The bytes that a run reads again if it builds on this backup. This is also the size of the slices of its own files.
+pub(crate) fn share_bytes(manifest: &Manifest) -> u64 {
+    (stored_bytes(manifest.live()).max(manifest.stored_bytes()) / SHARES).max(SHARE_BYTES_MIN)
 }
 
 impl Ledger {
@@ -54,7 +79,7 @@ impl Ledger {
     pub(crate) fn learn(&mut self, catalogue: &Catalogue, stamps: &BTreeMap<BackupName, u64>) {
         for manifest in catalogue.complete() {
             let Some(&stamp) = stamps.get(&manifest.name) else { continue };
-            let entry = || Entry { stamp, manifest: manifest.clone(), intact: BTreeMap::new() };
+            let entry = || Entry { stamp, manifest: manifest.clone(), slices: BTreeMap::new() };
             self.0.entry(manifest.name.clone()).or_insert_with(entry);
         }
     }
@@ -67,35 +92,56 @@ impl Ledger {
         Some(&self.0.get(name)?.manifest)
     }
 
-    fn intact_at(&self, name: &BackupName, file: usize) -> Option<i64> {
-        self.0.get(name)?.intact.get(&file).copied()
+    fn slices(&self, name: &BackupName, file: usize) -> Option<&[Slice]> {
+        self.0.get(name)?.slices.get(&file).map(Vec::as_slice)
     }
 
-    /// Whether a file has to be read before it counts as intact.
-    pub(crate) fn is_due(&self, name: &BackupName, file: usize, now: Timestamp) -> bool {
-        self.intact_at(name, file).is_none_or(|at| at.abs_diff(now.as_millisecond()) > VALID_MS)
+    /// What has to be read of a file whose slices have `slice_bytes`.
+    pub(crate) fn due(&self, name: &BackupName, file: usize, slice_bytes: u64, now: Timestamp) -> Vec<Due> {
+        let Some(slices) = self.slices(name, file) else { return vec![Due::File] };
+        let is_old = |at: i64| at.abs_diff(now.as_millisecond()) > VALID_MS;
+        let start = |number: usize| slice_bytes.saturating_mul(number as u64);
+        let due = slices.iter().enumerate().filter(|(_, Slice(_, intact))| intact.is_none_or(is_old));
+        due.map(|(number, &Slice(checksum, _))| Due::Slice {
+            number,
+            bytes: start(number)..start(number + 1),
+            checksum,
+        })
+        .collect()
     }
 
-    pub(crate) fn note_intact(&mut self, name: &BackupName, file: usize, now: Timestamp) {
-        self.0.entry(name.clone()).and_modify(|entry| _ = entry.intact.insert(file, now.as_millisecond()));
+    /// Notes that a whole file is intact, and the checksums of its slices.
+    pub(crate) fn note_file(&mut self, name: &BackupName, file: usize, checksums: &[u64], now: Timestamp) {
+        let slices = checksums.iter().map(|&checksum| Slice(checksum, Some(now.as_millisecond()))).collect();
+        self.0.entry(name.clone()).and_modify(|entry| _ = entry.slices.insert(file, slices));
     }
 
-    /// Makes a share of a chain's files due: those that were not read for longest, and at least one.
-    pub(crate) fn expire_share(&mut self, chain: &[Manifest]) {
-        let mut files = Vec::new();
-        for Manifest { name, files: own, .. } in chain {
-            let sizes = own.values().map(|file| file.bytes).chain([0]).enumerate();
-            files.extend(sizes.map(|(file, bytes)| (self.intact_at(name, file), name, file, bytes)));
+    /// Notes when a slice was found intact. `None` makes it due.
+    pub(crate) fn note_slice(&mut self, name: &BackupName, file: usize, number: usize, intact: Option<Timestamp>) {
+        if let Some(slice) = self.0.get_mut(name).and_then(|entry| entry.slices.get_mut(&file)?.get_mut(number)) {
+            slice.1 = intact.map(Timestamp::as_millisecond);
         }
-        files.sort_unstable();
-        let share = chain.first().map_or(0, |latest| stored_bytes(latest.live()) / SHARES).max(SHARE_BYTES_MIN);
-        let mut taken = 0_u64;
-        for (earlier, (_, name, file, bytes)) in files.into_iter().enumerate() {
-            taken = taken.saturating_add(bytes.max(FILE_BYTES_MIN));
+    }
+
+    /// Makes a share of a chain's slices due: those that were not read for longest, and at least one.
+    pub(crate) fn expire_share(&mut self, chain: &[Manifest]) {
+        let mut slices = Vec::new();
+        for manifest in chain {
+            let (name, slice_bytes) = (&manifest.name, share_bytes(manifest));
+            for (file, size) in manifest.files.values().map(|file| file.bytes).chain([0]).enumerate() {
+                let bytes = |number| size.saturating_sub(slice_bytes.saturating_mul(number as u64)).min(slice_bytes);
+                let known = self.slices(name, file).unwrap_or_default().iter().enumerate();
+                slices.extend(known.map(|(number, Slice(_, intact))| (*intact, name, file, number, bytes(number))));
+            }
+        }
+        slices.sort_unstable();
+        let (share, mut taken) = (chain.first().map_or(0, share_bytes), 0_u64);
+        for (earlier, (_, name, file, number, bytes)) in slices.into_iter().enumerate() {
+            taken = taken.saturating_add(bytes.max(SLICE_BYTES_MIN));
             if earlier > 0 && taken > share {
                 break;
             }
-            self.0.entry(name.clone()).and_modify(|entry| _ = entry.intact.remove(&file));
+            self.note_slice(name, file, number, None);
         }
     }
 }
@@ -106,19 +152,30 @@ mod tests {
     use crate::FileInfo;
 
     #[test]
-    fn the_files_take_turns_and_no_check_counts_for_ever() {
+    fn the_slices_take_turns_and_no_check_counts_for_ever() {
         let mut manifest = manifest::tests::manifest("2026-12-22T17-05-00Z", None);
-        let file = |number: u8| (number.to_string(), FileInfo { bytes: 1 << 20, ..FileInfo::of(b"") });
-        manifest.files = (0..3).map(file).collect();
+        let file = |number: u8| (number.to_string(), FileInfo { bytes: 2 * SHARE_BYTES_MIN, ..FileInfo::of(b"") });
+        manifest.files = (0..2).map(file).collect();
         let (name, at) = (manifest.name.clone(), |day: i64| Timestamp::from_second(day * 86_400).unwrap());
         let mut ledger =
-            Ledger([(name.clone(), Entry { stamp: 1, manifest: manifest.clone(), intact: [].into() })].into());
-        let read = [1, 2, 3, 4, 5, 6, 40].map(|day| {
+            Ledger([(name.clone(), Entry { stamp: 1, manifest: manifest.clone(), slices: [].into() })].into());
+        for file in 0..2 {
+            assert_eq!(ledger.due(&name, file, SHARE_BYTES_MIN, at(1)), [Due::File]);
+            ledger.note_file(&name, file, &[0, 1].map(|number| 10 * file as u64 + number), at(1));
+        }
+        let read = [2, 3, 4, 5, 6, 40].map(|day| {
             ledger.expire_share(std::slice::from_ref(&manifest));
-            let due = Vec::from_iter((0..4).filter(|file| ledger.is_due(&name, *file, at(day))));
-            due.iter().for_each(|file| ledger.note_intact(&name, *file, at(day)));
-            due
+            let mut checksums = Vec::new();
+            for file in 0..2 {
+                for due in ledger.due(&name, file, SHARE_BYTES_MIN, at(day)) {
+                    let Due::Slice { number, bytes, checksum } = due else { panic!("the file was read before") };
+                    assert_eq!(bytes, number as u64 * SHARE_BYTES_MIN..(number as u64 + 1) * SHARE_BYTES_MIN);
+                    ledger.note_slice(&name, file, number, Some(at(day)));
+                    checksums.push(checksum);
+                }
+            }
+            checksums
         });
-        assert_eq!(read, [&[0, 1, 2, 3][..], &[0], &[1], &[2], &[3], &[0], &[0, 1, 2, 3]]);
+        assert_eq!(read, [&[0][..], &[1], &[10], &[11], &[0], &[0, 1, 10, 11]]);
     }
 }

@@ -8,8 +8,9 @@ use crate::{BackupReader, CopyOptions, Error, Source};
 
 /// About what a row takes beside its value.
 const ROW_BYTES: u64 = 64;
-/// A backup has a partition for each [`SMALL_BYTES`] up to this number. So a run can check a small share of it.
-const SMALL_PARTITIONS_MAX: u64 = 64;
+/// A backup has a partition for each [`SMALL_BYTES`] up to this number. Every run lists the files of all kept backups, so with
+/// more of them a run without changes would move a large share of a small cluster's data.
+const SMALL_PARTITIONS_MAX: u64 = 4;
 const SMALL_BYTES: u64 = 256 << 10;
 /// Beyond that, it has one for so many bytes.
 const LARGE_BYTES: u64 = 16 << 20;

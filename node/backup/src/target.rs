@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode};
 use tokio::task::spawn_blocking;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::error::Error;
 use crate::file::{FileInfo, FileWriter, Pieces};
@@ -151,9 +152,16 @@ impl Target {
 
     /// Reads a file with a request for each piece. So no connection waits for a slow reader.
     pub(crate) async fn stream(&self, path: &str) -> Result<Pieces, Error> {
+        self.stream_within(path, 0..u64::MAX).await
+    }
+
+    /// Reads those of these bytes that a file has.
+    async fn stream_within(&self, path: &str, bytes: Range<u64>) -> Result<Pieces, Error> {
         let (store, at, file) = (self.store.clone(), Path::from(path), self.shown(path));
         let size = store.head(&at).await.map_err(|error| Error::storage(file.clone(), error))?.size;
-        let pieces = (0..size).step_by(PIECE_BYTES).map(move |begin| begin..size.min(begin + PIECE_BYTES as u64));
+        let end = bytes.end.min(size);
+        let pieces =
+            (bytes.start..end).step_by(PIECE_BYTES).map(move |begin| begin..end.min(begin + PIECE_BYTES as u64));
         let read = move |piece| {
             let (store, at, file) = (store.clone(), at.clone(), file.clone());
             // Some servers answer a range that is the whole file with 200, which the library refuses.
@@ -173,6 +181,41 @@ impl Target {
     /// Reads a file and compares it with its checksum (B2).
     pub(crate) async fn check(&self, path: &str, expected: FileInfo) -> Result<(), Error> {
         self.stream_checked(path, expected).await?.try_for_each(|_| async { Ok(()) }).await
+    }
+
+    /// Like [`check`](Self::check). Returns the checksums of the file's slices, of which all but the last have `slice_bytes`.
+    pub(crate) async fn check_in_slices(
+        &self,
+        path: &str,
+        expected: FileInfo,
+        slice_bytes: u64,
+    ) -> Result<Vec<u64>, Error> {
+        let mut pieces = self.stream_checked(path, expected).await?;
+        let (mut checksums, mut hasher, mut room) = (Vec::new(), Box::<Xxh3>::default(), slice_bytes);
+        while let Some(mut piece) = pieces.try_next().await? {
+            while piece.len() as u64 > room {
+                hasher.update(&piece.split_to(room as usize));
+                checksums.push(std::mem::take(&mut hasher).digest());
+                room = slice_bytes;
+            }
+            hasher.update(&piece);
+            room -= piece.len() as u64;
+        }
+        checksums.push(hasher.digest());
+        Ok(checksums)
+    }
+
+    /// Reads a slice of a file, and compares it with a checksum from [`check_in_slices`](Self::check_in_slices).
+    pub(crate) async fn check_slice(&self, path: &str, bytes: Range<u64>, checksum: u64) -> Result<(), Error> {
+        let (mut pieces, mut hasher) = (self.stream_within(path, bytes).await?, Box::<Xxh3>::default());
+        while let Some(piece) = pieces.try_next().await? {
+            hasher.update(&piece);
+        }
+        if hasher.digest() == checksum {
+            Ok(())
+        } else {
+            Err(Error::damaged(self.shown(path), "its checksum does not match"))
+        }
     }
 
     pub(crate) async fn write(&self, path: &str, bytes: impl Into<Bytes>) -> Result<(), Error> {
@@ -249,5 +292,30 @@ impl Target {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.location)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn each_byte_of_a_file_is_in_exactly_one_slice() {
+        let (folder, content) = (tempfile::tempdir().unwrap(), *b"0123456789");
+        let target = Target::open(folder.path().to_str().unwrap()).unwrap();
+        for slice_bytes in [3, 5, 10, 11] {
+            target.write("f", content.to_vec()).await.unwrap();
+            let checksums = target.check_in_slices("f", FileInfo::of(&content), slice_bytes).await.unwrap();
+            assert_eq!(checksums.len() as u64, 10_u64.div_ceil(slice_bytes));
+            for at in 0..10 {
+                let mut damaged = content;
+                damaged[at as usize] ^= 1;
+                fs::write(folder.path().join("f"), damaged).unwrap();
+                for (number, checksum) in (0..).zip(&checksums) {
+                    let bytes = number * slice_bytes..(number + 1) * slice_bytes;
+                    assert_eq!(target.check_slice("f", bytes.clone(), *checksum).await.is_err(), bytes.contains(&at));
+                }
+            }
+        }
     }
 }

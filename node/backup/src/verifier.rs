@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use crate::catalogue::{Catalogue, State};
 use crate::error::Error;
-use crate::ledger::{self, Ledger};
+use crate::ledger::{self, Due, Ledger};
 use crate::manifest::{self, Manifest};
 use crate::name::BackupName;
 use crate::reader::Damage;
@@ -124,24 +124,38 @@ impl Verifier {
         Ok(damage)
     }
 
-    async fn check_content(&mut self, Manifest { name, files, .. }: &Manifest, depth: Depth) -> Result<Damage, Error> {
+    async fn check_content(&mut self, manifest: &Manifest, depth: Depth) -> Result<Damage, Error> {
+        let (Manifest { name, files, .. }, slice_bytes) = (manifest, ledger::share_bytes(manifest));
         let (target, mut damage, now) = (&self.target, Damage::default(), Timestamp::now());
         let due =
-            Vec::from_iter((0..=files.len()).map(|at| depth == Depth::Content || self.ledger.is_due(name, at, now)));
-        let checks = files.iter().enumerate().filter(|(at, _)| due[*at]);
+            |at| if depth == Depth::Content { vec![Due::File] } else { self.ledger.due(name, at, slice_bytes, now) };
+        let is_manifest_due = !due(files.len()).is_empty();
         let checks =
-            checks.map(|(at, (file, info))| async move { (at, target.check(&format!("{name}/{file}"), *info).await) });
+            files.iter().enumerate().flat_map(|(at, file)| due(at).into_iter().map(move |due| (at, file, due)));
+        let checks = Vec::from_iter(checks).into_iter().map(|(at, (file, info), due)| async move {
+            let path = format!("{name}/{file}");
+            let checked = match due.clone() {
+                Due::File => target.check_in_slices(&path, *info, slice_bytes).await,
+                Due::Slice { bytes, checksum, .. } => {
+                    target.check_slice(&path, bytes, checksum).await.map(|()| Vec::new())
+                }
+            };
+            (at, due, checked)
+        });
         let mut checks = stream::iter(checks).buffered(FILES_MAX);
-        while let Some((at, checked)) = checks.next().await {
-            if damage.note(checked)?.is_some() {
-                self.ledger.note_intact(name, at, now);
+        while let Some((at, due, checked)) = checks.next().await {
+            match (damage.note(checked)?, due) {
+                (Some(checksums), Due::File) => self.ledger.note_file(name, at, &checksums, now),
+                (Some(_), Due::Slice { number, .. }) => self.ledger.note_slice(name, at, number, Some(now)),
+                (None, _) => {}
             }
             self.files += 1;
             (self.on_progress)(self.files);
         }
-        if due[files.len()] {
+        if is_manifest_due {
             match damage.note(check_manifest(target, name).await)? {
-                Some(()) => self.ledger.note_intact(name, files.len(), now),
+                // A manifest is one slice, and carries its own checksum.
+                Some(()) => self.ledger.note_file(name, files.len(), &[0], now),
                 None => self.ledger.forget(name),
             }
         }

@@ -236,12 +236,12 @@ fn an_interrupted_backup_does_not_look_whole_and_is_continued() {
     let interrupted = eventually(SOON, "some partitions", || {
         assert!(slow.ended().is_none(), "the backup was too fast to interrupt it");
         let folders = fs::read_dir(&folder).map_err(|error| error.to_string())?;
-        let found = folders.map(|entry| entry.unwrap().path()).find(|folder| complete(folder) > 10);
+        let found = folders.map(|entry| entry.unwrap().path()).find(|folder| complete(folder) > 0);
         found.ok_or_else(|| "no partitions yet".to_owned())
     });
     slow.kill();
     let partitions = complete(&interrupted);
-    assert!(partitions < 32);
+    assert!(partitions < 4);
     assert_eq!(listed(&folder)[0]["state"], "interrupted");
     restore(&cluster, &folder, &[]).expect(5).says(&["no complete backup"]);
     let name = interrupted.file_name().unwrap().to_str().unwrap();
@@ -301,7 +301,7 @@ fn a_full_disk_says_what_to_do_and_the_next_run_goes_on() {
     let cluster = Cluster::start(1);
     let folder = cluster.directory().join("backups");
     fill(&cluster[0], "b", 500, 5_000);
-    let disk = Disk::with_plan("enospc 20 * write */#.#.#");
+    let disk = Disk::with_plan("enospc 5 * write */#.#.#");
     let endpoints = cluster.endpoints();
     let run = rondo(args(&["backup", folder.to_str().unwrap()], &endpoints));
     let full = disk.environment(&folder).into_iter().fold(run, |run, (name, value)| run.env(&name, value));
@@ -329,7 +329,7 @@ fn a_backup_under_load_survives_the_death_of_a_node_and_has_every_acknowledged_v
     eventually(SOON, "the first partitions", || {
         let files = fs::read_dir(&folder).into_iter().flatten().flatten().map(|backup| backup.path());
         let files = files.filter_map(|backup| fs::read_dir(backup).ok()).flatten().count();
-        holds(files > 20, || format!("{files} files"))
+        holds(files > 1, || format!("{files} files"))
     });
     cluster[2].kill();
     copying.join().unwrap().expect(0);

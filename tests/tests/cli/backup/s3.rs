@@ -136,26 +136,41 @@ fn tap(server: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     result
 }
 
-#[test]
-#[cfg_attr(not(has = "weed"), ignore = "needs SeaweedFS")]
-fn a_run_without_changes_moves_little_however_many_came_before() {
-    let (s3, cluster) = (S3::start(), Cluster::builder(1).env("RONDO_PARTITIONS", 1_024).start());
+/// Makes increments of a cluster with 20 MB, and a run without changes after each. None of those may move more than 5 %.
+fn idle_runs(s3: &S3, partitions: u16, keep: &str, increments: usize) {
+    let (cluster, place) =
+        (Cluster::builder(1).env("RONDO_PARTITIONS", partitions).start(), format!("s3://backups/{partitions}"));
     fill(&cluster[0], "b", 2_000, 10_000);
     let (address, passed) = tap(s3.address);
     let scheduled = || {
-        let run = rondo(args(&["backup", "s3://backups/p", "--since", "latest", "--keep", "3"], &cluster.endpoints()));
+        let run = rondo(args(&["backup", &place, "--since", "latest", "--keep", keep], &cluster.endpoints()));
         let run = run.env("AWS_ENDPOINT_URL", format!("http://{address}")).env("AWS_ACCESS_KEY_ID", KEYS.0);
         run.env("AWS_SECRET_ACCESS_KEY", KEYS.1).run().expect(0);
         std::mem::take(&mut *passed.lock().unwrap())
     };
-    for changes in 0..6 {
+    for changes in 0..increments {
         fill(&cluster[0], "changes", changes, 1);
         scheduled();
         let idle = scheduled();
         let requests = String::from_utf8_lossy(&idle).matches(" HTTP/1.1\r\n").count();
-        eprintln!("after {changes} increments: {} bytes in {requests} requests", idle.len());
+        eprintln!("{partitions} partitions, after {changes} increments: {} bytes in {requests} requests", idle.len());
         assert!(idle.len() <= 20_000_000 / 20 && requests <= 40);
     }
+}
+
+#[test]
+#[cfg_attr(not(has = "weed"), ignore = "needs SeaweedFS")]
+fn a_run_without_changes_moves_little_however_many_came_before() {
+    let s3 = S3::start();
+    idle_runs(&s3, 1_024, "3", 4);
+    idle_runs(&s3, 16, "3", 2);
+}
+
+#[test]
+#[ignore = "needs SeaweedFS, and takes minutes"]
+fn manual_a_run_without_changes_moves_little_beside_the_48_backups_of_the_chart() {
+    let s3 = S3::start();
+    [1_024, 16].into_iter().for_each(|partitions| idle_runs(&s3, partitions, "48", 27));
 }
 
 fn keys_of_one_partition(cluster: &Cluster, count: usize) -> Vec<String> {
