@@ -3,7 +3,7 @@
 //! A member is surplus if the set was scaled down below its pod. Surplus members leave, except for the lowest ones that are
 //! needed to keep N. The rule depends only on the present state, so all pods agree, in whatever order they were stopped.
 
-use super::{ScaleDown, StatefulSet};
+use super::{ScaleDown, StatefulSet, StayReason};
 
 /// A member of the cluster that is not lost.
 #[derive(Clone, Copy, Debug)]
@@ -95,11 +95,15 @@ impl Scaling {
     }
 
     fn is_wanted(&self, ordinal: u32) -> bool {
-        self.set.scale_down(ordinal) == ScaleDown::Stay(super::StayReason::Restart)
+        self.set.scale_down(ordinal) == ScaleDown::Stay(StayReason::Restart)
     }
 
     fn is_surplus(&self, ordinal: u32) -> bool {
-        self.set.scale_down(ordinal) == ScaleDown::Leave
+        match self.set.scale_down(ordinal) {
+            ScaleDown::Leave => true,
+            // A region without places needs no member, so its set can shrink to nothing. Any other is only switched off.
+            ScaleDown::Stay(reason) => reason == StayReason::NoReplicas && self.owners == 0,
+        }
     }
 
     fn may_leave(&self, ordinal: u32) -> bool {
@@ -134,6 +138,14 @@ mod tests {
         ] {
             assert_eq!([2, 3, 4].map(|pod| scaling(replicas, members).step(pod)), steps, "{replicas} for {members}");
         }
+    }
+
+    #[test]
+    fn a_region_without_places_leaves_with_its_last_pod() {
+        let steps = |replicas, owners| [0, 1, 2].map(|pod| Scaling { owners, ..scaling(replicas, "uuu") }.step(pod));
+        assert_eq!(steps(0, 0), [Leave; 3]);
+        assert_eq!(steps(0, 1), [Stop; 3]);
+        assert_eq!(steps(3, 0), [Stop; 3]);
     }
 
     #[test]
