@@ -141,7 +141,12 @@ pub(super) enum Command {
     Secret(SecretCommand),
     /// In a pod: prepare the objects with this name for a change by Helm
     #[command(hide = true)]
-    HelmHook { name: String },
+    HelmHook {
+        name: String,
+        /// Whether the pods will use TLS among each other. Without it, they will accept both kinds of peers
+        #[arg(long)]
+        peer_tls: Option<bool>,
+    },
     /// Show what each node holds of a key, side by side
     Inspect(InspectArgs),
     /// Show the last lines of a node's log, or let it log more

@@ -18,15 +18,27 @@ pub async fn prepare_release(api: &ApiServer, name: &str) -> Result<(), Kubernet
     api.ensure(Kind::StatefulSet, name, &json!({"metadata": metadata})).await
 }
 
-/// Takes `spec.replicas` from a field manager. `None` if it has nothing else.
+/// Whether the pods of this StatefulSet use TLS among each other. `None` if they accept both kinds of peers, or there is no such set.
+pub async fn peer_tls(api: &ApiServer, name: &str) -> Result<Option<bool>, KubernetesError> {
+    let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
+    let containers = set["spec"]["template"]["spec"]["containers"].as_array().into_iter().flatten();
+    let variables = Vec::from_iter(containers.filter_map(|container| container["env"].as_array()).flatten());
+    let value = |name: &str| variables.iter().find(|variable| variable["name"] == name).map(|found| &found["value"]);
+    let is_optional = value("RONDO_PEER_TLS_OPTIONAL").is_some_and(|value| value == "true");
+    Ok((!variables.is_empty() && !is_optional).then(|| value("RONDO_TLS_CA_FILE").is_some()))
+}
+
+/// Takes `spec.replicas` and `spec.selector` from a field manager. `None` if it has nothing else.
 ///
-/// Without an owner, the field keeps its value if Helm leaves it out, and takes Helm's value without a conflict.
+/// Without an owner, a field keeps its value if Helm leaves it out, and takes Helm's value without a conflict. The chart leaves
+/// both out together. If this hook is skipped, Kubernetes then refuses a set without a selector, and does not stop all pods but one.
 fn without_replicas(mut manager: Value) -> Option<Value> {
     if manager["fieldsV1"] == json!({"f:spec": {"f:replicas": {}}}) {
         return None;
     }
     if let Some(Value::Object(spec)) = manager.pointer_mut("/fieldsV1/f:spec") {
         spec.remove("f:replicas");
+        spec.remove("f:selector");
     }
     Some(manager)
 }
@@ -36,11 +48,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn managers_lose_the_replicas_and_nothing_else() {
+    fn managers_lose_the_replicas_and_the_selector_and_nothing_else() {
         let of = |spec| json!({"manager": "m", "fieldsV1": {"f:spec": spec}});
         assert_eq!(without_replicas(of(json!({"f:replicas": {}}))), None);
         assert_eq!(
-            without_replicas(of(json!({"f:replicas": {}, "f:template": {}}))),
+            without_replicas(of(json!({"f:replicas": {}, "f:selector": {}, "f:template": {}}))),
             Some(of(json!({"f:template": {}})))
         );
         let status = json!({"fieldsV1": {"f:status": {"f:replicas": {}}}});

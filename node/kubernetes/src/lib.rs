@@ -13,7 +13,7 @@ mod stateful_set;
 
 pub use api_server::{ApiServer, Kind};
 pub use error::KubernetesError;
-pub use helm::prepare_release;
+pub use helm::{peer_tls, prepare_release};
 pub use pod::Pod;
 pub use scaling::{Member, Scaling, Step};
 pub use stateful_set::{ScaleDown, StatefulSet, StayReason};

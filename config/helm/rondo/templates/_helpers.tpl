@@ -63,6 +63,17 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{- if and $changes $isApplied .Release.IsUpgrade (not (hasPrefix "v3." .Capabilities.HelmVersion.Version)) }}{{ include "rondo.canGoBack" . }}{{ end }}
 {{- end }}
 
+{{/* Not empty if a StatefulSet without `replicas` leaves out `selector` too. The hook takes both from Helm. Where it is skipped, Kubernetes
+refuses the loss of the selector, and so `replicas` does not fall to 1. Later revisions leave it out as well, for rollbacks to them. */}}
+{{- define "rondo.needsHook" -}}
+{{- range dig "metadata" "managedFields" list (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .)) }}
+{{- if and (hasPrefix "helm" (toString .manager)) (eq .operation "Apply") (not (hasPrefix "v3." $.Capabilities.HelmVersion.Version)) }}
+{{- $owned := dig "fieldsV1" "f:spec" dict . }}
+{{- if or (hasKey $owned "f:replicas") (not (hasKey $owned "f:selector")) }}true{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "rondo.secret" -}}
 {{ .Values.existingSecret | default (include "rondo.name" .) }}
 {{- end }}

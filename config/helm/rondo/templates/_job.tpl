@@ -22,11 +22,15 @@ metadata:
   annotations:
     helm.sh/hook: {{ .hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
   ttlSecondsAfterFinished: 600
+  {{- /* While TLS is being turned off, a client exits with 1 if it reaches a pod that still has it. */}}
+  {{- $mayHaveTls := or (contains "rollback" .hook) (hasKey (include "rondo.running" .root | fromJson) "RONDO_TLS_CA_FILE") }}
+  {{- $meetsTls := and (not .account) (not $values.tls.enabled) $mayHaveTls }}
   # Exit codes that another attempt would give again.
   podFailurePolicy:
-    rules: [{action: FailJob, onExitCodes: {operator: In, values: [1, 2, 6]}}]
+    rules: [{action: FailJob, onExitCodes: {operator: In, values: [{{ if not $meetsTls }}1, {{ end }}2, 6]}}]
   template:
     metadata: {{- include "rondo.jobPod" (list .root "job") | nindent 6 }}
     spec: {{- include "rondo.commandPod" . | nindent 6 }}

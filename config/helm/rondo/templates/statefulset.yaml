@@ -22,8 +22,10 @@ spec:
   minReadySeconds: 5
   # The volumes hold the data. They are only deleted by hand.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
+  {{- if or $replicas (not (include "rondo.needsHook" .)) }}
   selector:
     matchLabels: {{- include "rondo.selector" . | nindent 6 }}
+  {{- end }}
   template:
     metadata:
       labels: {{- merge (include "rondo.selector" . | fromYaml) (.Values.podLabels | default dict) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}

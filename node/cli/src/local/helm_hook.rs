@@ -1,12 +1,23 @@
 //! `rondo helm-hook`, which only the chart runs.
 
-use rondo_kubernetes::{ApiServer, prepare_release};
+use rondo_kubernetes::{ApiServer, KubernetesError, peer_tls, prepare_release};
 
 use crate::terminal::failure::Failure;
 
-pub(crate) async fn run(name: &str) -> Result<(), Failure> {
+/// `wanted_tls` is what [`peer_tls`] will return after the change.
+pub(crate) async fn run(name: &str, wanted_tls: Option<bool>) -> Result<(), Failure> {
     // The job tries again after this exit code.
-    prepare_release(&api_server()?, name).await.map_err(|error| Failure::Unavailable(error.to_string()))
+    let (api, unavailable) = (api_server()?, |error: KubernetesError| Failure::Unavailable(error.to_string()));
+    // A rollback renders no template, so the chart's own check of this does not run.
+    let running_tls = peer_tls(&api, name).await.map_err(unavailable)?;
+    if running_tls.zip(wanted_tls).is_some_and(|(running, wanted)| running != wanted) {
+        return Err(Failure::Failed(
+            "pods with TLS and pods without it would refuse each other, so nothing was changed; \
+             roll back first to the revision with config.peer_tls_optional=true"
+                .into(),
+        ));
+    }
+    prepare_release(&api, name).await.map_err(unavailable)
 }
 
 pub(super) fn api_server() -> Result<ApiServer, Failure> {

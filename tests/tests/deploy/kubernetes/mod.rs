@@ -12,6 +12,8 @@ use std::time::Duration;
 use certificates::Authority;
 use fake::ApiServer;
 use rondo_kubernetes::{KubernetesError, ScaleDown, StayReason};
+use rondo_tests::rondo;
+use serde_json::json;
 
 #[tokio::test]
 async fn pods_leave_when_five_replicas_become_three() {
@@ -109,4 +111,23 @@ async fn a_missing_service_account_is_named() {
     pod.api.account = "/nowhere".into();
     let error = pod.stateful_set().await.unwrap_err().to_string();
     assert!(error.contains("/nowhere/token") && error.contains("automountServiceAccountToken"), "{error}");
+}
+
+#[test]
+fn the_hook_refuses_a_rollback_that_skips_a_round_of_tls() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let server = runtime.block_on(ApiServer::with_replicas(3));
+    let tls = json!({"name": "RONDO_TLS_CA_FILE", "value": "ca.crt"});
+    let optional = json!({"name": "RONDO_PEER_TLS_OPTIONAL", "value": "true"});
+    let plain = json!({"name": "RONDO_INSECURE", "value": "true"});
+    for (running, codes) in [(json!([plain]), [0, 0, 1]), (json!([tls, optional]), [0; 3]), (json!([tls]), [1, 0, 0])] {
+        server.change(|cluster| {
+            cluster.rules = vec![json!({})];
+            cluster.set.as_mut().unwrap()["spec"]["template"]["spec"]["containers"][0]["env"] = running;
+        });
+        for (wanted, code) in [Some("--peer-tls=false"), None, Some("--peer-tls=true")].into_iter().zip(codes) {
+            let hook = rondo(["helm-hook", "rondo"].into_iter().chain(wanted));
+            server.variables(0).into_iter().fold(hook, |hook, (name, value)| hook.env(name, value)).run().expect(code);
+        }
+    }
 }
