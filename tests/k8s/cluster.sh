@@ -122,7 +122,7 @@ state = "$home/state"
 [grpc]
 address = "$home/containerd.sock"
 [plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "rondo-pause:1"
+sandbox_image = "localhost/rondo-pause:1"
 restrict_oom_score_adj = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "$CNI_PATH"
@@ -141,6 +141,8 @@ cgroupDriver: cgroupfs
 cgroupsPerQOS: false
 enforceNodeAllocatable: []
 failSwapOn: false
+# There is no registry, so on a disk that is 85 % full the kubelet would remove images for good.
+imageGCHighThresholdPercent: 100
 evictionHard: {memory.available: 1Mi, nodefs.available: 0%, imagefs.available: 0%, nodefs.inodesFree: 0%}
 clusterDNS: [$address]
 clusterDomain: cluster.local
@@ -177,8 +179,8 @@ images() {
         --change 'ENV RONDO_CLIENT_ADDR=0.0.0.0:7700 RONDO_PEER_ADDR=0.0.0.0:7701' - registry.example/rondo:0.3.0
     docker tag registry.example/rondo:0.3.0 registry.example/rondo:0.3.1
     echo 'int pause(void); int main(void) { for (;;) pause(); }' | cc -static -x c -o "$dir/pause/pause" -
-    tar -C "$dir/pause" -c . | docker import --change 'ENTRYPOINT ["/pause"]' - rondo-pause:1
-    local all="registry.example/rondo:0.3.0 registry.example/rondo:0.3.1 rondo-pause:1"
+    tar -C "$dir/pause" -c . | docker import --change 'ENTRYPOINT ["/pause"]' - localhost/rondo-pause:1
+    local all="registry.example/rondo:0.3.0 registry.example/rondo:0.3.1 localhost/rondo-pause:1"
     docker save $all >"$dir/images.tar"
     docker rmi $all
     rm -r "$root" "$dir/pause"

@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod autoscaling;
+mod regions;
 mod slips;
+mod tls;
 mod way_back;
 
 use std::fs;
@@ -12,7 +14,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use rondo_tests::{Load, TlsClient, binary, eventually, holds, workspace};
+use rondo_tests::{Load, LoadResult, TlsClient, binary, eventually, holds, workspace};
 use tempfile::TempDir;
 
 /// Longest wait for pods to come or go, or for a machine to be missed.
@@ -24,6 +26,9 @@ const PAUSE: Duration = Duration::from_millis(400);
 
 /// Longest time of a request, on a busy machine.
 const LONGEST: Duration = Duration::from_secs(3);
+
+const ROLLED_OUT: &str = "kubectl rollout status -n rondo statefulset/rondo --timeout 5m";
+const RONDO: &str = "kubectl exec -i -n rondo rondo-0 -- rondo";
 
 /// The cluster, and a folder for what the commands write.
 struct Kubernetes {
@@ -83,31 +88,43 @@ impl Kubernetes {
     /// Like [`under_load`](Self::under_load), for an event that sets the pace.
     #[track_caller]
     fn with_load(&self, bucket: &str, event: impl FnOnce(&Load)) {
-        let get =
-            |what: &str, path: &str| self.shell(&format!("kubectl get -n rondo {what} rondo -o jsonpath='{path}'"));
-        let service: SocketAddr = format!("{}:7700", get("service", "{.spec.clusterIP}")).parse().unwrap();
-        let token = self.shell("kubectl get secret -n rondo rondo -o jsonpath='{.data.admin-token}' | base64 -d");
-        let authority = self.shell(r"kubectl get secret -n rondo rondo-tls -o jsonpath='{.data.ca\.crt}' | base64 -d");
-        let client = TlsClient::new("rondo.rondo", service, authority.as_bytes());
+        let (service, token) = (self.service(), self.admin_token());
+        let client = self.tls_client(service);
         let load = Load::start_with_tls(client.clone(), bucket, 8, token.clone());
         load.set_pause(PAUSE);
         load.wait_for(SOME);
         event(&load);
         load.set_pause(PAUSE);
         load.wait_for(SOME);
-        let seen = load.stop();
-        eprintln!(
-            "{bucket}: {} of {} requests failed, the longest took {:?}",
-            seen.failures.len(),
-            seen.requests,
-            seen.longest
-        );
+        let seen = finish(bucket, load);
         assert!(seen.failures.is_empty(), "{bucket}: {} failed: {:#?}", seen.failures.len(), seen.failures);
-        assert!(seen.longest < LONGEST, "{bucket}: a request took {:?}", seen.longest);
         for key in &seen.written {
             let get = client.request("GET", &format!("/v1/kv/{bucket}/{key}")).token(&token);
             assert_eq!(&get.r(2).send().expect(200).text(), key);
         }
+        assert!(seen.longest < LONGEST, "{bucket}: a request took {:?}", seen.longest);
+    }
+
+    #[track_caller]
+    fn service(&self) -> SocketAddr {
+        self.shell("kubectl get -n rondo service rondo -o jsonpath='{.spec.clusterIP}:7700'").parse().unwrap()
+    }
+
+    #[track_caller]
+    fn admin_token(&self) -> String {
+        self.shell("kubectl get secret -n rondo rondo -o jsonpath='{.data.admin-token}' | base64 -d")
+    }
+
+    #[track_caller]
+    fn tls_client(&self, service: SocketAddr) -> TlsClient {
+        let authority = self.shell(r"kubectl get secret -n rondo rondo-tls -o jsonpath='{.data.ca\.crt}' | base64 -d");
+        TlsClient::new("rondo.rondo", service, authority.as_bytes())
+    }
+
+    /// Runs a command that must fail, and returns what it says.
+    #[track_caller]
+    fn refusal(&self, command: &str) -> String {
+        self.shell(&format!("! {command} 2>&1"))
     }
 
     /// Installs or upgrades the chart with these values in addition.
@@ -141,13 +158,26 @@ impl Drop for Kubernetes {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let show = "kubectl get pods -A -o wide; kubectl get events -n rondo | tail -20; \
-                        kubectl logs -n rondo -l app.kubernetes.io/name=rondo --tail 20 --prefix || true";
+                        kubectl logs -n rondo -l app.kubernetes.io/name=rondo --tail 20 --prefix; \
+                        kubectl logs -n rondo -l app.kubernetes.io/name=rondo --tail=-1 --prefix | grep 'slow request'";
             let shown = Command::new("bash").args(["-c", show]).env("KUBECONFIG", &self.configuration).output();
             shown.iter().for_each(|shown| eprintln!("{}", String::from_utf8_lossy(&shown.stdout)));
         }
         let script: PathBuf = workspace().join("tests/k8s/cluster.sh");
         drop(Command::new(script).arg("down").output());
     }
+}
+
+/// Stops a load, and prints its figures.
+fn finish(case: &str, load: Load) -> LoadResult {
+    let seen = load.stop();
+    eprintln!(
+        "{case}: {} of {} requests failed, the longest took {:?}",
+        seen.failures.len(),
+        seen.requests,
+        seen.longest
+    );
+    seen
 }
 
 #[track_caller]
@@ -178,41 +208,7 @@ fn manual_the_commands_of_the_page_run_and_no_client_notices() {
     });
     kubernetes.under_load("drain", || drop(kubernetes.section("Draining a machine")));
     rotate(&kubernetes);
-    turn_tls_off_and_on(&kubernetes);
     lose_a_zone(&kubernetes);
-}
-
-#[test]
-#[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
-fn manual_a_second_region_joins_and_keeps_a_member_for_each_place() {
-    let kubernetes = Kubernetes::start();
-    kubernetes.set("config.partitions=16");
-    kubernetes.shell("kubectl rollout status -n rondo statefulset/rondo");
-    kubernetes.under_load("regions", || {
-        kubernetes.section("Regions");
-        kubernetes.members(6);
-        kubernetes.shows(
-            "kubectl get configmap -n rondo rondo-us-state -o jsonpath='{.data.owners} of {.data.members}'",
-            "3 of 3",
-        );
-        kubernetes.shell("kubectl scale -n rondo statefulset/rondo-us --replicas=2");
-        kubernetes.shows("kubectl exec -n rondo rondo-0 -- rondo status", "statefulset/rondo-us --replicas=3");
-    });
-}
-
-#[track_caller]
-fn turn_tls_off_and_on(kubernetes: &Kubernetes) {
-    let upgrade = "helm upgrade rondo config/helm/rondo -n rondo --reuse-values --set";
-    let refuses = |value| kubernetes.shell(&format!("! {upgrade} {value} 2>&1")).contains("refuse each other");
-    let is_insecure = || kubernetes.shell("kubectl exec -n rondo rondo-0 -- rondo status || true").contains("insecure");
-    assert!(refuses("tls.enabled=false"));
-    for values in ["config.peer_tls_optional=true", "tls.enabled=false,config.peer_tls_optional=false"] {
-        kubernetes.shell(&format!("{upgrade} {values} && kubectl rollout status -n rondo statefulset/rondo"));
-    }
-    assert!(is_insecure() && refuses("tls.enabled=true"));
-    kubernetes.section("Turning on TLS later");
-    kubernetes.members(3);
-    assert!(!is_insecure());
 }
 
 /// Changes the secret in its three steps.

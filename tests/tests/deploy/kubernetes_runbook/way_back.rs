@@ -3,10 +3,7 @@
 use rondo_tests::workspace;
 use serde_json::json;
 
-use super::Kubernetes;
-
-const ROLLED_OUT: &str = "kubectl rollout status -n rondo statefulset/rondo --timeout 5m";
-const RONDO: &str = "kubectl exec -i -n rondo rondo-0 -- rondo";
+use super::{Kubernetes, ROLLED_OUT, RONDO};
 
 /// The features that restart no pod: the values for on and for off, and what `kubectl get` shows only while it is on.
 const FEATURES: [[&str; 4]; 9] = [
@@ -149,6 +146,16 @@ fn autoscaler(kubernetes: &Kubernetes) {
         kubernetes.pods_are("3 of 0.3.0");
         assert_eq!(kubernetes.shell("kubectl get hpa -n rondo").contains("rondo"), is_on);
     }
+
+    // Without the hook, each of these would leave one pod.
+    let upgrade = "upgrade rondo config/helm/rondo --reuse-values --set autoscaling.enabled=true";
+    for change in [upgrade, "rollback rondo 2", "rollback rondo 3"] {
+        let refusal = kubernetes.refusal(&format!("helm {change} -n rondo --no-hooks"));
+        assert!(refusal.contains("spec.selector"), "{refusal}");
+        kubernetes.pods_are("3 of 0.3.0");
+    }
+    kubernetes.set("autoscaling.enabled=true");
+    kubernetes.pods_are("3 of 0.3.0");
 }
 
 #[test]
