@@ -3,7 +3,7 @@
 from ._async import AsyncClient
 from ._batch import Batch, BatchFailed
 from ._calls import new_key
-from ._errors import ConditionFailed, Conflict, Locked, LockLost, RondoError, Unavailable
+from ._errors import ConditionFailed, Conflict, Locked, LockLost, RondoError, SkippedKeys, Unavailable
 from ._locks import Lock
 from ._nodes import Reply
 from ._sync import Client
@@ -28,6 +28,7 @@ __all__ = [
     "Page",
     "Reply",
     "RondoError",
+    "SkippedKeys",
     "Unavailable",
     "Value",
     "Version",

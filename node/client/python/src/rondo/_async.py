@@ -15,7 +15,7 @@ from ._calls import AddOptions, DeleteOptions, GetOptions, Level, PatchOptions, 
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import AsyncPool, Pools, Use
-from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many
+from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many, names_in, warn_of_skipped
 from ._values import Entry, Head, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
@@ -108,21 +108,23 @@ class AsyncClient:
         return await self._run(calls.request(self._nodes, method, path, body, headers))
 
     async def pages(self, bucket: str, prefix: str = "", **options: Unpack[PageOptions]) -> AsyncIterator[Page]:
-        """Lists keys and folders in byte order. There is at least one page, and any can be empty."""
+        """Lists keys and folders, or the hits in an `index`. There is at least one page, and any can be empty."""
         listing = Listing(self._nodes, bucket, prefix, options)
         while listing.left > 0:
             yield await self._run(listing.page())
 
     async def items(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[Item]:
-        """Lists keys with their values, in byte order."""
+        """Lists keys with their values, in byte order or in that of an `index`."""
         async for page in self.pages(bucket, prefix, values=True, **options):
+            warn_of_skipped(page, bucket, options)
             for item in page.items:
                 yield item
 
     async def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[str]:
-        """Lists keys in byte order. With a `delimiter`, folders are among them, and end with it."""
+        """Lists keys in byte order, or in that of an `index`. With a `delimiter`, folders are among them."""
         async for page in self.pages(bucket, prefix, **options):
-            for key in sorted(page.keys + page.folders, reverse=bool(options.get("reverse"))):
+            warn_of_skipped(page, bucket, options)
+            for key in names_in(page, options):
                 yield key
 
     async def watch(

@@ -27,6 +27,14 @@ class Conflict(RondoError):
     """The key has several values, where one was asked for."""
 
 
+class SkippedKeys(UserWarning):
+    """A query can miss keys, because they exceed a limit of its index. `count` is their number."""
+
+    def __init__(self, message: str, count: int = 0) -> None:
+        super().__init__(message)
+        self.count = count
+
+
 class Locked(RondoError):
     """Another client has the lock."""
 

@@ -186,6 +186,8 @@ class Attempts:
         self.series = None if method in READS else nodes.series.take()
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
+        # The last failure that a node has described, with its address. It says more than the silence of another node.
+        self.described: tuple[Failure, str] | None = None
 
     def seconds_left(self) -> float:
         return self.deadline - time.monotonic()
@@ -250,11 +252,14 @@ class Attempts:
         if not failure.is_retryable or all(self.is_distrusted):
             self.finish()
             raise replace(failure, is_retryable=False).error(url, self.maybe_applied)
+        if "type" in failure.problem:
+            self.described = failure, url
         pause = backoff(self.failures // len(self.not_before)) + failure.retry_after
         self.failures += 1
         self.not_before[self.node] = time.monotonic() + pause
         self.node = self.nodes.current = self.not_before.index(min(self.not_before))
         pause = max(0.0, self.not_before[self.node] - time.monotonic())
         if pause >= self.seconds_left():
+            failure, url = self.described or (failure, url)
             raise failure.error(url, self.maybe_applied)
         return pause

@@ -3,13 +3,16 @@
 import json
 import operator
 import sys
+import warnings
 from dataclasses import replace
 from datetime import datetime
 from typing import TypedDict
 
 from ._calls import Level, escaped, query_of
+from ._errors import SkippedKeys
 from ._lines import members, values_in
 from ._nodes import Attempts, Nodes, Plan, Reply, check_names
+from ._query import BOUNDS, QueryOptions, comparisons
 from ._values import Item, KeyInfo, Page
 
 PAGE_KEYS = 1000
@@ -23,7 +26,7 @@ class RangeOptions(TypedDict, total=False):
     r: Level
 
 
-class ListOptions(RangeOptions, total=False):
+class ListOptions(RangeOptions, QueryOptions, total=False):
     delimiter: str
     reverse: bool
     siblings: bool
@@ -61,7 +64,8 @@ class Listing:
     def __init__(self, nodes: Nodes, bucket: str, prefix: str, options: PageOptions) -> None:
         check_names(options, PageOptions)
         self.nodes, self.path = nodes, f"/v1/kv/{escaped(bucket)}"
-        self.parameters: dict[str, object] = {**options, "prefix": prefix}
+        self.comparisons = comparisons(options)
+        self.parameters: dict[str, object] = {**options, "prefix": prefix, **dict.fromkeys(["eq", *BOUNDS])}
         self.left = sys.maxsize if (limit := options.get("limit")) is None else operator.index(limit)
         if self.left < 1:
             raise ValueError("a limit is at least 1")
@@ -73,7 +77,7 @@ class Listing:
         return page
 
     def target(self, size: int) -> str:
-        return self.path + query_of(self.parameters | {"limit": min(size, self.left)})
+        return self.path + query_of(self.parameters | {"limit": min(size, self.left)}) + self.comparisons
 
     def keys(self) -> Plan[tuple[Page, str | None]]:
         listed = (yield from self.nodes.send("GET", self.target(PAGE_KEYS))).json()
@@ -83,14 +87,28 @@ class Listing:
             )
             for item in listed["items"]
         ]
-        keys = [each.key for each in details]
-        return Page(keys, listed.get("folders", []), listed.get("watch_id"), details), listed["next"]
+        keys, folders = [each.key for each in details], listed.get("folders", [])
+        return Page(keys, folders, listed.get("watch_id"), details, skipped=listed.get("skipped", 0)), listed["next"]
 
     def values(self) -> Plan[tuple[Page, str | None]]:
         lines, end = yield from stream(self.nodes, "GET", self.target(PAGE_VALUES))
         items = [Item(json.loads(line["key"]), values_in(line)) for line in map(members, map(bytes.decode, lines))]
-        page = Page([item.key for item in items], [], end.headers.get("Rondo-Watch-Id"), items=items)
+        watch_id, skipped = end.headers.get("Rondo-Watch-Id"), int(end.headers.get("Rondo-Skipped", 0))
+        page = Page([item.key for item in items], [], watch_id, items=items, skipped=skipped)
         return page, end.json().get("next")
+
+
+def warn_of_skipped(page: Page, bucket: str, options: ListOptions) -> None:
+    """For the calls that hide their pages. The warning names the line that has made the call."""
+    if page.skipped and not options.get("skipped"):
+        index = f"the index {options.get('index')!r} of the bucket {bucket!r}"
+        message = f"keys that exceed a limit of {index} may be missing: {page.skipped}; `skipped=True` lists them"
+        warnings.warn(SkippedKeys(message, page.skipped), stacklevel=3)
+
+
+def names_in(page: Page, options: ListOptions) -> list[str]:
+    """Sorts the folders in among the keys. A query has none, and its keys are in the order of their fields."""
+    return sorted(page.keys + page.folders, reverse=bool(options.get("reverse"))) if page.folders else page.keys
 
 
 def delete_many(nodes: Nodes, bucket: str, prefix: str, options: DeleteManyOptions) -> Plan[int]:

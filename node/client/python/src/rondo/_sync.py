@@ -17,7 +17,7 @@ from ._calls import AddOptions, DeleteOptions, GetOptions, Level, PatchOptions, 
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import Pool, Pools, Use
-from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many
+from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many, names_in, warn_of_skipped
 from ._values import Entry, Head, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
@@ -105,20 +105,22 @@ class Client:
         return self._run(calls.request(self._nodes, method, path, body, headers))
 
     def pages(self, bucket: str, prefix: str = "", **options: Unpack[PageOptions]) -> Iterator[Page]:
-        """Lists keys and folders in byte order. There is at least one page, and any can be empty."""
+        """Lists keys and folders, or the hits in an `index`. There is at least one page, and any can be empty."""
         listing = Listing(self._nodes, bucket, prefix, options)
         while listing.left > 0:
             yield self._run(listing.page())
 
     def items(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[Item]:
-        """Lists keys with their values, in byte order."""
+        """Lists keys with their values, in byte order or in that of an `index`."""
         for page in self.pages(bucket, prefix, values=True, **options):
+            warn_of_skipped(page, bucket, options)
             yield from page.items
 
     def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[str]:
-        """Lists keys in byte order. With a `delimiter`, folders are among them, and end with it."""
+        """Lists keys in byte order, or in that of an `index`. With a `delimiter`, folders are among them."""
         for page in self.pages(bucket, prefix, **options):
-            yield from sorted(page.keys + page.folders, reverse=bool(options.get("reverse")))
+            warn_of_skipped(page, bucket, options)
+            yield from names_in(page, options)
 
     def watch(self, bucket: str, prefix: str = "", **options: Unpack[WatchOptions]) -> Generator[Event, None, None]:
         """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""

@@ -112,7 +112,8 @@ class KeyInfo:
 class Page:
     """A part of a listing. A watch after `watch_id` reports every write that the listing may lack.
 
-    A listing with values fills `items`, and any other `details`.
+    A listing with values fills `items`, and any other `details`. On the first page of a query, `skipped` counts the keys
+    that it can miss because they exceed a limit of the index.
     """
 
     keys: list[str]
@@ -120,3 +121,4 @@ class Page:
     watch_id: str | None
     details: list[KeyInfo] = field(default_factory=list, compare=False)
     items: list[Item] = field(default_factory=list)
+    skipped: int = 0
