@@ -3,7 +3,7 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: bench-indexes mutants io-sample book settings package portable macos
+.PHONY: bench-indexes mutants io-sample book settings package portable macos shop
 
 # The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
 BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node --bin rondo && \
@@ -221,6 +221,12 @@ clients: ## tests clients that two generators make from /openapi.json (needs pyt
 
 python: ## checks the types of the Python client, and tests it against real nodes (needs python3)
 	node/client/python/tests/run.sh
+
+shop: ## starts the example shop in Python on a local cluster (needs python3; SHOP_PORT=8000, BASE_PORT=7700)
+	cargo build --quiet
+	python3 -m venv target/shop
+	target/shop/bin/pip install --quiet --requirement node/client/python/shop/requirements.txt ./node/client/python
+	PATH="$(abspath target/shop/bin):$(abspath $(or $(CARGO_TARGET_DIR),target))/debug:$$PATH" node/client/python/shop/start.sh
 
 k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs kubectl and python3)
 	tests/k8s/validate.sh

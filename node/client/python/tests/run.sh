@@ -11,6 +11,7 @@ cd node/client/python
 
 venv=$target/python-client
 [ -d "$venv" ] || python3 -m venv "$venv"
-"$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --requirement tests/requirements.txt .
-"$venv/bin/mypy" --cache-dir "$venv/mypy" src
+"$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
+    --requirement tests/requirements.txt --requirement shop/requirements.txt .
+"$venv/bin/mypy" --cache-dir "$venv/mypy" src shop
 "$venv/bin/pytest" --quiet -p no:cacheprovider --timeout 180 "$@"
