@@ -1,6 +1,7 @@
 """Listings that find keys by field."""
 
 import json
+import runpy
 import warnings
 from decimal import Decimal
 from pathlib import Path
@@ -34,10 +35,11 @@ def test_hits_come_in_the_order_of_their_fields_across_pages(db: Client, name: s
     assert list(db.keys(name, "op", index="by", limit=2)) == expected[:2]
 
 
-def test_the_query_of_the_manual(db: Client, name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_query_of_the_manual(db: Client, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     page = (Path(__file__).parents[4] / "docs/python.md").read_text()
     [code] = [block.split("```")[0] for block in page.split("```python") if block.startswith("\ndb.request(")]
-    exec(code.replace("orders", name), {"db": db})
+    (tmp_path / "example.py").write_text(code.replace("orders", name))
+    runpy.run_path(str(tmp_path / "example.py"), {"db": db})
     assert capsys.readouterr().out == "17 2031-01-31\n"
 
 
