@@ -15,7 +15,7 @@ use super::member::Member;
 use super::topology::ASK_INTERVAL;
 use crate::time::SystemClock;
 
-/// A late message looks like a clock that was set back. So an earlier origin counts only if it lasts this long.
+/// A member that was paused can tell an old time. So an earlier origin counts only if it lasts this long.
 const CONFIRM_AFTER: Duration = Duration::from_secs(2);
 /// Clocks agree if they are at most this far apart, in µs: each may be wrong by a second.
 const AGREEMENT_US: u64 = 2_000_000;
@@ -34,7 +34,7 @@ pub(super) struct MemberClocks {
 #[derive(Debug, Default)]
 struct Told {
     origin_us: u64,
-    /// Since when all messages have had earlier origins, and the latest of these origins.
+    /// Since when all answers have proved an earlier origin, and the latest of these origins.
     earlier: Option<(Duration, u64)>,
 }
 
@@ -48,17 +48,23 @@ fn time_us(origin_us: u64, now: Duration) -> u64 {
 
 impl MemberClocks {
     /// Notes the wall clock of a member. A member that has just started may not tell it yet.
-    pub(super) fn hear(&mut self, from: NodeId, wall_us: u64, now: Duration) {
+    ///
+    /// A late message looks like a clock that was set back. So only an answer can show that, because it is no older than
+    /// its `round_trip_us`.
+    pub(super) fn hear(&mut self, from: NodeId, wall_us: u64, round_trip_us: Option<u64>, now: Duration) {
         if wall_us == 0 {
             return;
         }
-        let told = self.told.entry(from).or_default();
-        let (since, latest_us) = told.earlier.take().unwrap_or((now, 0));
-        let latest_us = latest_us.max(origin_us(wall_us, now));
-        if latest_us >= told.origin_us || now >= since + CONFIRM_AFTER {
-            told.origin_us = latest_us;
-        } else {
-            told.earlier = Some((since, latest_us));
+        let (told, least_us) = (self.told.entry(from).or_default(), origin_us(wall_us, now));
+        if least_us.saturating_add(round_trip_us.unwrap_or(0)) >= told.origin_us {
+            *told = Told { origin_us: told.origin_us.max(least_us), earlier: None };
+        } else if round_trip_us.is_some() {
+            let (since, latest_us) = told.earlier.take().unwrap_or((now, 0));
+            if now >= since + CONFIRM_AFTER {
+                told.origin_us = latest_us.max(least_us);
+            } else {
+                told.earlier = Some((since, latest_us.max(least_us)));
+            }
         }
     }
 
@@ -127,14 +133,15 @@ impl Member {
     /// Takes the answer to a question that this node has asked at `asked_us`.
     pub(super) fn on_time(&mut self, from: NodeId, asked_us: u64, answer: &Message) {
         let (now, &Message::Time { wall_us, confirmed_us }) = (self.now(), answer) else { return };
-        if now > Duration::from_micros(asked_us + ANSWER_US_MAX) {
+        let round_trip_us = (now.as_micros() as u64).saturating_sub(asked_us);
+        if round_trip_us > ANSWER_US_MAX {
             return;
         }
         if let (None, Some(confirmed_us)) = (self.clocks.confirmed_us, confirmed_us) {
             reached("confirmed times taken over");
             self.clocks.confirmed_us = Some(origin_us(confirmed_us, now));
         }
-        self.clocks.hear(from, wall_us, now);
+        self.clocks.hear(from, wall_us, Some(round_trip_us), now);
         self.agree_on_time();
     }
 }
@@ -156,10 +163,10 @@ mod tests {
             (ClusterTime::Unknown, None),
             "no other member has told its clock"
         );
-        clocks.hear(NodeId(2), 0, START);
+        clocks.hear(NodeId(2), 0, None, START);
         assert_eq!(clocks.agree(&OTHERS, NOW_US, START), (ClusterTime::Unknown, None), "0 is no time");
         for member in OTHERS {
-            clocks.hear(member, NOW_US, START);
+            clocks.hear(member, NOW_US, None, START);
             for own_us in [NOW_US, NOW_US + DAY_US, NOW_US - DAY_US] {
                 let expected = (ClusterTime::Confirmed(NOW_US), Some(own_us.min(NOW_US)));
                 assert_eq!(clocks.agree(&OTHERS, own_us, START), expected);
@@ -181,7 +188,7 @@ mod tests {
             for confirmed_us in [None, Some(NOW_US)] {
                 let mut clocks = MemberClocks { confirmed_us, ..MemberClocks::default() };
                 for heard in 1..walls.len() {
-                    clocks.hear(others[heard - 1], walls[heard], START);
+                    clocks.hear(others[heard - 1], walls[heard], None, START);
                     match clocks.agree(&others, walls[0], START).0 {
                         ClusterTime::Between(earliest, latest) if confirmed_us.is_none() && heard < others.len() => {
                             let has_right_one = walls[..=heard].contains(&NOW_US);
@@ -199,16 +206,27 @@ mod tests {
         let mut clocks = MemberClocks::default();
         let messages = [(0, 0), (1, 1), (60, 59_000_000), (61, 0), (62, DAY_US), (63, DAY_US), (64, DAY_US)];
         let behind = messages.map(|(second, behind_us)| {
-            clocks.hear(NodeId(2), NOW_US + second * 1_000_000 - behind_us, Duration::from_secs(second));
+            clocks.hear(NodeId(2), NOW_US + second * 1_000_000 - behind_us, Some(0), Duration::from_secs(second));
             NOW_US - clocks.told[&NodeId(2)].origin_us
         });
         assert_eq!(behind, [0, 0, 1, 0, 0, 0, DAY_US]);
     }
 
     #[test]
+    fn a_slow_link_sets_no_clock_back_however_long_it_lasts() {
+        let mut clocks = MemberClocks::default();
+        clocks.hear(NodeId(2), NOW_US, None, START);
+        for second in 3..60 {
+            let round_trip_us = (second > 30).then_some(3_100_000);
+            clocks.hear(NodeId(2), NOW_US + (second - 3) * 1_000_000, round_trip_us, Duration::from_secs(second));
+        }
+        assert_eq!(clocks.told[&NodeId(2)].origin_us, NOW_US);
+    }
+
+    #[test]
     fn a_node_alone_has_only_its_own_clock_and_members_that_left_do_not_count() {
         let mut clocks = MemberClocks::default();
-        clocks.hear(NodeId(2), 5, START);
+        clocks.hear(NodeId(2), 5, None, START);
         assert_eq!(clocks.agree(&[], DAY_US, START), (ClusterTime::Own, Some(DAY_US)));
     }
 }

@@ -82,7 +82,7 @@ impl Member {
     /// Answers a message. The connection may be gone by then.
     fn answer(&mut self, from: NodeId, message: Message, reply: oneshot::Sender<Message>) {
         let now = self.now();
-        self.learn(from, &message);
+        self.learn(from, &message, None);
         // A node that speaks as a member already knows of the founding.
         self.task.bootstrap.on_member_informed(from);
         let answer = match message {
@@ -110,7 +110,7 @@ impl Member {
 
     fn on_reply(&mut self, from: NodeId, request: &Request, message: Message) {
         let now = self.now();
-        self.learn(from, &message);
+        self.learn(from, &message, Some(&request.message));
         if let Message::Decision(asked) = &request.message {
             self.on_decision_answer(from, asked, message);
         } else if let Message::Catalogue(asked) = &request.message {
@@ -157,14 +157,18 @@ impl Member {
         }
     }
 
-    /// Takes what other parts of this node need from a request or a reply.
-    fn learn(&mut self, from: NodeId, message: &Message) {
+    /// Takes what other parts of this node need from a request, or from the reply to what it has `sent`.
+    fn learn(&mut self, from: NodeId, message: &Message, sent: Option<&Message>) {
         if let Message::Exchange(exchange) = message {
             self.chain.hear(from, exchange.topology, self.now());
             if let Some(catalogue) = &mut self.catalogue {
                 catalogue.machine.hear(from, Epoch(exchange.registry), self.task.now());
             }
-            self.clocks.hear(from, exchange.wall_us, self.now());
+            let round_trip_us = match sent {
+                Some(Message::Exchange(sent)) => Some(SystemClock.now_us().saturating_sub(sent.wall_us)),
+                _ => None,
+            };
+            self.clocks.hear(from, exchange.wall_us, round_trip_us, self.now());
             self.agree_on_time();
         }
     }
