@@ -1,18 +1,21 @@
 //! Reads HTTP bodies of limited size.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
+use tokio::time::timeout;
 
 use super::error::PeerError;
 
 /// Reads a body of at most `max` bytes. A body that arrives in one piece is returned without a copy. A longer one is
-/// assembled in a single buffer of the announced length.
-pub(super) async fn read(mut body: Incoming, max: usize) -> Result<Bytes, PeerError> {
+/// assembled in a single buffer of the announced length. Fails with `TimedOut` if nothing arrives for `pause_max`.
+pub(super) async fn read(mut body: Incoming, max: usize, pause_max: Duration) -> Result<Bytes, PeerError> {
     if body.size_hint().lower() > max as u64 {
         return Err(PeerError::TooLarge(max));
     }
-    let Some(first) = next(&mut body).await? else { return Ok(Bytes::new()) };
+    let Some(first) = next(&mut body, pause_max).await? else { return Ok(Bytes::new()) };
     if first.len() > max {
         return Err(PeerError::TooLarge(max));
     }
@@ -22,7 +25,7 @@ pub(super) async fn read(mut body: Incoming, max: usize) -> Result<Bytes, PeerEr
     let announced = first.len() + body.size_hint().lower() as usize;
     let mut whole = BytesMut::with_capacity(announced.min(max));
     whole.extend_from_slice(&first);
-    while let Some(part) = next(&mut body).await? {
+    while let Some(part) = next(&mut body, pause_max).await? {
         if whole.len() + part.len() > max {
             return Err(PeerError::TooLarge(max));
         }
@@ -31,8 +34,8 @@ pub(super) async fn read(mut body: Incoming, max: usize) -> Result<Bytes, PeerEr
     Ok(whole.freeze())
 }
 
-async fn next(body: &mut Incoming) -> Result<Option<Bytes>, PeerError> {
-    while let Some(frame) = body.frame().await {
+async fn next(body: &mut Incoming, pause_max: Duration) -> Result<Option<Bytes>, PeerError> {
+    while let Some(frame) = timeout(pause_max, body.frame()).await.map_err(|_| PeerError::TimedOut)? {
         if let Ok(data) = frame?.into_data() {
             return Ok(Some(data));
         }

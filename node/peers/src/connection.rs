@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::client::Network;
 use super::error::PeerError;
 use super::handshake::{self, Challenge, End, Hello, MESSAGE_BYTES_MAX, Purpose, Transcript};
+use super::progress::Progress;
 use super::refusal::{Cause, Refused};
 use super::tls::{Exporter, TlsFailure};
 use super::{ROUTE_HELLO, ROUTE_PROOF, body};
@@ -39,6 +40,7 @@ pub(super) struct Connection {
     pub(super) node: NodeId,
     /// The version of the batches on this connection.
     pub(super) wire: u8,
+    pub(super) progress: Progress,
 }
 
 enum Transport {
@@ -54,7 +56,7 @@ struct Http {
 
 impl Connection {
     /// Connects to the socket address that the node has announced, or else to the addresses of its host name, and does
-    /// the handshake. Each step takes at most `step_limit`, so the distance need not be known.
+    /// the handshake. Each step takes at most `step_limit`, so the distance need not be known. A crowded link adds to that.
     pub(super) async fn open(
         network: &Network,
         address: &str,
@@ -62,12 +64,13 @@ impl Connection {
         expects: Option<NodeId>,
         step_limit: Duration,
     ) -> Result<Self, PeerError> {
-        let step_began = Mutex::new(Instant::now());
+        let delay = expects.and_then(|node| network.health().get(node)).map(|peer| peer.round_trips.delay());
+        let (step_limit, step_began) = (step_limit + 2 * delay.unwrap_or_default(), Mutex::new(Instant::now()));
         let attempt = Attempt { network, address, purpose, expects, step_limit, step_began };
         let opened = attempt.while_it_advances(async {
             if let Some(host) = simulated::host() {
                 let link = host.connect(address).await.map_err(|error| attempt.failed(error))?;
-                return attempt.shake_hands(Transport::Simulated(link), None).await;
+                return attempt.shake_hands(Transport::Simulated(link), Progress::new(), None).await;
             }
             let named = async { attempt.connect(&network.resolver().look_up(address).await?).await };
             let Some(socket) = network.resolver().socket(address) else { return named.await };
@@ -121,10 +124,12 @@ impl Http {
             Err(error) => return Err(error.into_error().into()),
         };
         let status = response.status();
+        // The caller limits the time.
+        let read = |max| body::read(response.into_body(), max, Duration::MAX);
         if status == StatusCode::OK {
-            return body::read(response.into_body(), max).await;
+            return read(max).await;
         }
-        Err(denial(status.as_u16(), body::read(response.into_body(), MESSAGE_BYTES_MAX).await.ok()))
+        Err(denial(status.as_u16(), read(MESSAGE_BYTES_MAX).await.ok()))
     }
 }
 
@@ -187,12 +192,13 @@ impl Attempt<'_> {
         }
     }
 
-    /// Connects to the first address that accepts. Each gets an equal share of the remaining time, so that one that
+    /// Connects to the first address that accepts. Each gets a share of the remaining time, so that one that
     /// drops packets does not use up the time of the next.
     async fn reach(&self, found: &[SocketAddr]) -> Result<TcpStream, PeerError> {
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         for (index, candidate) in found.iter().enumerate() {
-            let share = (self.deadline() - Instant::now()) / (found.len() - index) as u32;
+            let (left, sharing) = (self.deadline() - Instant::now(), (found.len() - index) as u32);
+            let share = if sharing == 1 { left } else { left.min(self.network.options().connect_timeout) / sharing };
             match timeout_at(Instant::now() + share, TcpStream::connect(candidate)).await {
                 Ok(Ok(stream)) => {
                     stream.set_nodelay(true).map_err(|error| self.failed(error))?;
@@ -220,19 +226,25 @@ impl Attempt<'_> {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         exporter: Option<Exporter>,
     ) -> Result<Connection, PeerError> {
-        let mut builder = http1::Builder::new();
+        let (mut builder, progress) = (http1::Builder::new(), Progress::new());
         builder.writev(true).max_buf_size(READ_BUFFER_BYTES_MAX);
-        let (sender, http) = builder.handshake(TokioIo::new(stream)).await?;
+        let (sender, http) = builder.handshake(TokioIo::new(progress.of(stream))).await?;
         let driver = tokio::spawn(async move {
             // The request in flight receives the connection's error.
             let _ = http.await;
         });
         let host = HeaderValue::from_str(self.address).unwrap_or(HeaderValue::from_static("peer"));
-        self.shake_hands(Transport::Http(Http { sender, driver: driver.abort_handle(), host }), exporter).await
+        self.shake_hands(Transport::Http(Http { sender, driver: driver.abort_handle(), host }), progress, exporter)
+            .await
     }
 
-    async fn shake_hands(&self, transport: Transport, exporter: Option<Exporter>) -> Result<Connection, PeerError> {
-        let mut connection = Connection { transport, node: NodeId(0), wire: 0 };
+    async fn shake_hands(
+        &self,
+        transport: Transport,
+        progress: Progress,
+        exporter: Option<Exporter>,
+    ) -> Result<Connection, PeerError> {
+        let mut connection = Connection { transport, node: NodeId(0), wire: 0, progress };
         (connection.node, connection.wire) = self.prove(&mut connection, exporter).await?;
         Ok(connection)
     }

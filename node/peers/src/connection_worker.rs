@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,8 +16,9 @@ use super::connection::Connection;
 use super::error::PeerError;
 use super::flights::{Flight, Flights};
 use super::handshake::Purpose;
-use super::options::{BATCH_OPS_MAX, OP_BYTES_MAX, SLOW_START_TRIPS};
-use super::stats::{InFlightBatch, PeerStats};
+use super::options::{BATCH_OPS_MAX, OP_BYTES_MAX};
+use super::round_trips::DELAY_MIN;
+use super::stats::{InFlightBatch, OVERDUE_TRIPS, PeerStats};
 use super::traffic_class::{ClassQueue, TrafficClass};
 use super::{ROUTE_OPS, backoff};
 
@@ -181,8 +183,20 @@ impl Channel {
             }
             answer => {
                 (connection.used, connection.last_answer) = (true, Instant::now());
+                self.adapt_window(sealed.bytes.len(), now, connection.last_answer - now);
                 self.deliver(wire, sealed, answer)
             }
+        }
+    }
+
+    /// A slow disk delays a batch too. So the link is blamed only if gossip is late as well, or if the batch is overdue.
+    fn adapt_window(&self, bytes: usize, left_at: Instant, took: Duration) {
+        let (distance, options) = (self.stats.distance(), self.queue.options());
+        let is_crowded = || took >= distance + DELAY_MIN && !self.stats.round_trips.delay().is_zero();
+        if !distance.is_zero() && (is_crowded() || took > options.suspect_after + distance * OVERDUE_TRIPS) {
+            self.queue.with_window(|window| window.narrow(left_at, self.flights.bytes() / options.connections));
+        } else {
+            self.queue.with_window(|window| window.widen(bytes));
         }
     }
 
@@ -200,23 +214,26 @@ impl Channel {
         flight: &Flight<'_>,
     ) -> Result<Bytes, PeerError> {
         let waiting = InFlightBatch::new(&self.stats, self.class);
-        let give_up = Instant::now() + self.queue.options().batch_timeout + self.stats.distance() * SLOW_START_TRIPS;
+        let (sent, progress, is_answered) = (Instant::now(), connection.progress.clone(), AtomicBool::new(false));
         let mut answer = pin!(async {
             let answer = connection.post(ROUTE_OPS, body.clone(), ANSWER_BYTES_MAX).await?;
+            is_answered.store(true, Relaxed);
             if self.keeps_order() {
                 flight.turn().await;
             }
             Ok(answer)
         });
         loop {
-            let first = ops.iter().filter(|op| op.reply.is_some()).map(|op| op.deadline).min().unwrap_or(give_up);
+            let first = ops.iter().filter(|op| op.reply.is_some()).map(|op| op.deadline).min();
+            let tick = Instant::now() + TICK;
             tokio::select! {
                 biased;
                 answer = &mut answer => return answer,
-                () = sleep_until(first.min(Instant::now() + TICK)) => {}
+                () = sleep_until(first.map_or(tick, |first| first.min(tick))) => {}
             }
             let now = Instant::now();
-            if now >= give_up {
+            let silence_max = self.queue.options().batch_timeout + self.stats.round_trips.allowance();
+            if now >= progress.last().max(sent) + silence_max && !is_answered.load(Relaxed) {
                 return Err(PeerError::TimedOut);
             }
             waiting.refresh();

@@ -72,7 +72,7 @@ impl Channel {
     }
 
     /// Spreads the batches to a far peer over the round trip. Otherwise the first operations of a burst would each take a
-    /// connection, and the others would wait as before. No more bytes are in flight than to a near peer.
+    /// connection, and the others would wait as before. No more bytes are in flight than to a near peer, and fewer on a crowded link.
     pub(super) async fn wait_for_departure(&self) {
         let (gap, options) = (self.stats.distance() / PER_QUEUE_MAX as u32, self.queue.options());
         while !gap.is_zero()
@@ -81,7 +81,7 @@ impl Channel {
             if Instant::now() < newest + gap {
                 sleep_until(newest + gap).await;
             } else if self.flights.count() >= options.connections
-                && self.flights.bytes() + bytes > options.connections * options.batch_bytes_max
+                && self.flights.bytes() + bytes > options.connections * self.queue.with_window(|window| window.bytes())
             {
                 sleep(TICK).await;
             } else {

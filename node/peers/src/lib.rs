@@ -15,6 +15,7 @@
 //!   proofs of the secret are bound to the TLS connection.
 //! - **P7** In a class with one connection, replies come in the order in which one worker has sent their operations, also if a
 //!   far peer has further connections. Only errors can come earlier.
+//! - **P8** A slow link ends no connection. Time limits count from the last bytes that have moved, and grow with the delay of gossip.
 
 mod address;
 mod backoff;
@@ -35,6 +36,7 @@ mod identity;
 mod latency;
 mod latency_window;
 mod options;
+mod progress;
 mod refusal;
 mod reply;
 mod resolver;
@@ -45,6 +47,7 @@ mod simulated;
 mod stats;
 mod tls;
 mod traffic_class;
+mod window;
 
 pub use address::AddressBook;
 pub use client::{Network, Peers};

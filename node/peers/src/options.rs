@@ -13,9 +13,6 @@ pub(super) const CONTROL_BYTES_MAX: usize = OP_BYTES_MAX + (3 << 20);
 /// Maximum number of operations in a batch that a server accepts.
 pub(super) const BATCH_OPS_MAX: usize = 4_096;
 
-/// The round trips by which the time limit of a request to a far peer grows. TCP needs that many for 4 MiB after a pause.
-pub(super) const SLOW_START_TRIPS: u32 = 10;
-
 /// Options of one traffic class, from one worker to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClassOptions {
@@ -29,7 +26,7 @@ pub struct ClassOptions {
     pub queue_ops_max: usize,
     /// Number of bytes in the queues of all workers from which on further operations fail with `NotSent` at once.
     pub queue_bytes_max: usize,
-    /// A batch that is unanswered for this long ends its connection.
+    /// An unanswered batch ends its connection if no bytes have moved for this long.
     pub batch_timeout: Duration,
     /// A batch that is unanswered for this long makes the peer suspect.
     pub suspect_after: Duration,
@@ -157,7 +154,7 @@ pub struct ServerOptions {
     pub handshake_timeout: Duration,
     /// A connection without a complete request for this long is closed.
     pub idle_timeout: Duration,
-    /// Time limit for receiving a body.
+    /// Longest pause while a body is received.
     pub body_timeout: Duration,
     /// Maximum size of a batch in bytes.
     pub batch_bytes_max: usize,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// The number of samples that are kept. The shortest one counts: load delays some answers, and distance delays all.
 const KEPT_MAX: usize = 8;
@@ -14,12 +15,22 @@ const KEPT_MAX: usize = 8;
 const FAR_MIN: Duration = Duration::from_millis(20);
 /// A longer round trip is a fault. It must not stretch the timers without a limit.
 const DISTANCE_MAX: Duration = Duration::from_millis(400);
+/// An answer that takes this much longer than the distance has waited in a queue.
+pub(super) const DELAY_MIN: Duration = Duration::from_millis(200);
+/// A longer delay counts as this one.
+const DELAY_MAX: Duration = Duration::from_secs(4);
+/// How long a delay counts without a further answer. The peer may have died since.
+const DELAY_LASTS: Duration = Duration::from_secs(15);
+/// The round trips by which the time limit of a request to a far peer grows. TCP needs that many for 4 MiB after a pause.
+const SLOW_START_TRIPS: u32 = 10;
 
 /// The last round trips to one peer.
 #[derive(Debug, Default)]
 pub struct RoundTrips {
     kept: Mutex<VecDeque<Duration>>,
     distance_ms: AtomicU64,
+    /// If the last answer was late: by how much, and when it came.
+    delay: Mutex<Option<(Duration, Instant)>>,
 }
 
 impl RoundTrips {
@@ -33,6 +44,19 @@ impl RoundTrips {
         if shortest.abs_diff(before) > before / 8 {
             self.distance_ms.store(if shortest < FAR_MIN { 0 } else { shortest.as_millis() as u64 }, Relaxed);
         }
+        let delay = took.saturating_sub(self.distance()).min(DELAY_MAX);
+        *self.delay.lock() = (delay >= DELAY_MIN).then(|| (delay, Instant::now()));
+    }
+
+    /// How much longer than the distance the last answer took. Zero unless the link is crowded, or the peer very busy.
+    pub(super) fn delay(&self) -> Duration {
+        let recent = self.delay.lock().filter(|(_, at)| at.elapsed() < DELAY_LASTS);
+        recent.map_or(Duration::ZERO, |(delay, _)| delay)
+    }
+
+    /// What a request gets beyond its usual time limit, before its connection is given up.
+    pub(super) fn allowance(&self) -> Duration {
+        self.distance() * SLOW_START_TRIPS + 2 * self.delay()
     }
 
     /// The round trip to a far peer. Zero for a near one, and before the first answer. Costs one load.
@@ -62,6 +86,15 @@ mod tests {
     fn the_median_is_that_of_the_last_round_trips() {
         assert_eq!(after(&[1, 1, 1, 1, 1, 3, 900, 2, 4, 5, 6, 7, 2]).median(), Some(Duration::from_millis(4)));
         assert_eq!(after(&[]).median(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_delay_is_that_of_the_last_answer_and_does_not_last() {
+        let delay = |samples: &[u64]| after(samples).delay().as_millis();
+        assert_eq!([&[150, 349][..], &[150, 900], &[150, 900, 160], &[1, 60_000]].map(delay), [0, 750, 0, 4_000]);
+        let silent = after(&[1, 900]);
+        tokio::time::advance(DELAY_LASTS).await;
+        assert_eq!(silent.allowance(), Duration::ZERO);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rondo_coordinator::ReplicaError;
 use rondo_ring::NodeId;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::batch::{self, BatchError};
 use super::batch_reply::BatchReply;
@@ -181,12 +181,13 @@ impl Session {
     }
 
     async fn read(&self, body: Incoming, max: usize) -> Result<Bytes, Denied> {
-        match timeout(self.server.options().body_timeout, body::read(body, max)).await {
-            Ok(Ok(bytes)) => Ok(bytes),
-            Ok(Err(PeerError::TooLarge(_))) => Err(Denied::Status(StatusCode::PAYLOAD_TOO_LARGE)),
-            Ok(Err(_)) => Err(Denied::Status(StatusCode::BAD_REQUEST)),
-            Err(_) => Err(Denied::Status(StatusCode::REQUEST_TIMEOUT)),
-        }
+        body::read(body, max, self.server.options().body_timeout).await.map_err(|error| {
+            Denied::Status(match error {
+                PeerError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+                PeerError::TimedOut => StatusCode::REQUEST_TIMEOUT,
+                _ => StatusCode::BAD_REQUEST,
+            })
+        })
     }
 
     fn hello(&self, received: Bytes) -> Result<Bytes, Denied> {

@@ -16,7 +16,7 @@ use super::options::PeerOptions;
 use super::round_trips::RoundTrips;
 
 /// The round trips that a batch to a far peer may take beyond `suspect_after`. A new connection with TLS takes four.
-const OVERDUE_TRIPS: u32 = 4;
+pub(super) const OVERDUE_TRIPS: u32 = 4;
 
 /// Current evidence on whether a peer is alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

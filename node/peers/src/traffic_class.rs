@@ -16,6 +16,7 @@ use super::batch::Batch;
 use super::options::{ClassOptions, OP_BYTES_MAX};
 use super::reply::Reply;
 use super::stats::PeerStats;
+use super::window::Window;
 
 /// A traffic class of replica operations. Classes do not share batches, because a batch is answered as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +116,7 @@ struct State {
     failures: u32,
     /// Bytes of the last batch taken, used as the initial capacity of the next buffer.
     capacity: usize,
+    window: Window,
 }
 
 /// A queue that is bounded in operations and in bytes.
@@ -137,12 +139,17 @@ impl ClassQueue {
             connections: 0,
             failures: 0,
             capacity: 0,
+            window: Window::new(options.batch_bytes_max),
         };
         Self { class, options, stats, state: Mutex::new(state), arrivals: Notify::new() }
     }
 
     pub(super) fn options(&self) -> &ClassOptions {
         &self.options
+    }
+
+    pub(super) fn with_window<T>(&self, work: impl FnOnce(&mut Window) -> T) -> T {
+        work(&mut self.state.lock().window)
     }
 
     /// Queues an operation. If it is refused, returns its reply.
@@ -202,7 +209,7 @@ impl ClassQueue {
         state.ops -= batch.ops.len();
         state.bytes -= batch.frames_bytes();
         self.share_bytes(&mut state);
-        state.capacity = batch.frames_bytes().min(self.options.batch_bytes_max);
+        state.capacity = batch.frames_bytes();
         if !state.batches.is_empty() {
             self.arrivals.notify_one();
         }
@@ -308,18 +315,18 @@ impl State {
         deadline: Instant,
         reply: Reply,
     ) -> Result<(), Reply> {
-        let full =
-            |batch: &Batch| batch.ops.len() >= options.batch_ops_max || batch.frames_bytes() >= options.batch_bytes_max;
+        let bytes_max = self.window.bytes();
+        let full = |batch: &Batch| batch.ops.len() >= options.batch_ops_max || batch.frames_bytes() >= bytes_max;
         let mut batch = match self.batches.pop_back() {
             Some(batch) if !full(&batch) => batch,
             other => {
                 self.batches.extend(other);
-                Batch::new(self.capacity)
+                Batch::new(self.capacity.min(bytes_max))
             }
         };
         let frame_bytes = batch.push(request, planned, trace, deadline, reply);
         let too_large = frame_bytes > OP_BYTES_MAX;
-        let is_full = batch.ops.len() > 1 && batch.frames_bytes() > options.batch_bytes_max;
+        let is_full = batch.ops.len() > 1 && batch.frames_bytes() > bytes_max;
         let moved = if too_large || is_full { batch.pop() } else { None };
         if !batch.ops.is_empty() {
             self.batches.push_back(batch);

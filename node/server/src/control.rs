@@ -19,7 +19,6 @@ use rondo_ring::{NodeId, Token, Topology};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::background::handoff;
 use crate::membership::{Network, OnReply};
@@ -254,18 +253,17 @@ impl Network for PeerControl {
             let body = encode_with_report(&network, expected, &message);
             let (this, addresses) = (network.identity().node(), network.addresses());
             let known = expected.filter(|&node| addresses.get(node).as_deref() == Some(address.as_str()));
-            let sent = Instant::now();
             let answered = match known {
+                // Other messages may wait for a disk.
+                Some(node) if matches!(message, Message::Exchange(_)) => {
+                    control.probe(node, body, CALL_LIMIT).await.map(|answer| (node, answer))
+                }
                 Some(node) => control.call_node(node, body, CALL_LIMIT).await.map(|answer| (node, answer)),
                 None => control.call_address(&address, body, CALL_LIMIT).await,
             };
             acceptance.lock().note(this, &address, &answered);
             let answered = answered.inspect_err(|error| tracing::debug!(address, %error, "no answer"));
             let Ok((from, answer)) = answered else { return };
-            // Other messages may wait for a disk.
-            if let (Message::Exchange(_), Some(peer)) = (&message, known.and_then(|node| network.health().get(node))) {
-                peer.round_trips.note(sent.elapsed());
-            }
             let message = decode_answer(&network, from, &answer);
             if let Some(message) = message
                 && expected.is_none_or(|node| node == from)

@@ -4,6 +4,7 @@ pub mod advised;
 mod coverage;
 pub mod many;
 pub mod sizes;
+pub mod starvation;
 mod topology;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
-//! A peer that is far away.
+//! A peer that is far away, or behind a slow link.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,11 @@ use rondo_coordinator::{ReplicaError, ReplicaReply};
 use rondo_peers::{Control, PeerOptions, Peers, TrafficClass};
 use rondo_relay::Relay;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{FAR, Node, eventually, merge, node_with, read};
+use crate::support::{FAR, Node, eventually, merge, node_with, pass, read};
 
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 
@@ -18,20 +22,36 @@ async fn apart(
     round_trip: Duration,
     change: impl FnOnce(&mut PeerOptions),
 ) -> (Node, Node, Arc<Peers>, (Relay, TempDir)) {
-    let (one, mut two, directory) = (node_with(1, change), Node::member(2), tempfile::tempdir().unwrap());
-    let addresses = format!(r#"{{"peer_addr":"{}"}}"#, two.listen().await);
-    std::fs::write(directory.path().join("addresses.json"), addresses).unwrap();
-    let relay = Relay::new(round_trip);
-    one.knows(two.id(), relay.front("far", directory.path(), 0).unwrap());
+    let (one, mut two) = (node_with(1, change), Node::member(2));
+    let relay = connect(&one, &mut two, round_trip).await;
     Control::new(&one.network).call_node(two.id(), Bytes::new(), FAR).await.unwrap();
     let peers = Peers::new(&one.network);
-    (one, two, peers, (relay, directory))
+    (one, two, peers, relay)
+}
+
+async fn connect(one: &Node, two: &mut Node, round_trip: Duration) -> (Relay, TempDir) {
+    let (relay, directory) = (Relay::new(round_trip), tempfile::tempdir().unwrap());
+    let addresses = format!(r#"{{"peer_addr":"{}"}}"#, two.listen().await);
+    std::fs::write(directory.path().join("addresses.json"), addresses).unwrap();
+    one.knows(two.id(), relay.front("far", directory.path(), 0).unwrap());
+    (relay, directory)
 }
 
 #[tokio::test]
 async fn a_handshake_may_take_longer_than_each_of_its_steps() {
     let (one, two, ..) = apart(Duration::from_secs(2), |it| it.connect_timeout = Duration::from_millis(5_900)).await;
     assert_eq!(one.network.distance(two.id()), Duration::from_millis(400));
+}
+
+/// P8.
+#[tokio::test]
+async fn a_probe_gets_through_a_link_that_is_too_crowded_for_other_connections() {
+    let (one, mut two) = (node_with(1, |it| it.connect_timeout = ROUND_TRIP), Node::member(2));
+    let _relay = connect(&one, &mut two, Duration::from_millis(700)).await;
+    let control = || Control::new(&one.network);
+    control().call_node(two.id(), Bytes::new(), FAR).await.unwrap_err();
+    control().probe(two.id(), Bytes::new(), ROUND_TRIP).await.unwrap();
+    assert!(!one.evidence(two.id()).suspect());
 }
 
 /// P1, P7.
@@ -78,4 +98,40 @@ async fn a_client_finds_its_connection_open() {
     eventually(|| connects() == 1).await;
     assert!(one.ask(&peers, two.id(), read(1), FAR).await.unwrap().is_ok());
     assert_eq!(connects(), 1);
+}
+
+/// [`TRICKLED_BYTES`] need longer than this on a slow link.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+const TRICKLED_BYTES: usize = 30_000;
+
+/// Carries one connection, with this pause after each thousand bytes of requests, and of answers.
+async fn slow_link(to: SocketAddr, pauses_ms: [u64; 2]) -> SocketAddr {
+    async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, pause_ms: u64) {
+        let mut piece = [0; 1_000];
+        while let Ok(length @ 1..) = from.read(&mut piece).await
+            && to.write_all(&piece[..length]).await.is_ok()
+        {
+            pass(Duration::from_millis(if length == piece.len() { pause_ms } else { 0 })).await;
+        }
+    }
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        let (client, server) = (listener.accept().await.unwrap().0, TcpStream::connect(to).await.unwrap());
+        let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+        tokio::join!(carry(from_client, to_server, pauses_ms[0]), carry(from_server, to_client, pauses_ms[1]))
+    });
+    address
+}
+
+/// P8.
+#[tokio::test]
+async fn a_large_message_may_take_long_while_its_bytes_arrive() {
+    let echo = async |pauses_ms, limit| {
+        let (one, mut two) = (Node::member(1), node_with(2, |options| options.server.body_timeout = SILENCE_MAX));
+        one.knows(two.id(), slow_link(two.listen().await, pauses_ms).await);
+        Control::new(&one.network).call_node(two.id(), vec![7; TRICKLED_BYTES].into(), limit).await.unwrap()
+    };
+    let (sent_slowly, answered_slowly) = tokio::join!(echo([100, 0], FAR), echo([0, 100], SILENCE_MAX));
+    assert!([sent_slowly, answered_slowly].iter().all(|answer| answer.ends_with(&[7; TRICKLED_BYTES])));
 }

@@ -20,6 +20,9 @@ use crate::world::machine::Machine;
 const LATE_MAX: Duration = Duration::from_secs(25);
 /// How long after the end of the faults a message may still arrive.
 const LATE_AFTER_HEALING: Duration = Duration::from_secs(3);
+/// A message of one packet waits only in the queue of the router, which holds this much. The rest of a backlog waits at its senders.
+const ROUTER_QUEUE: Duration = Duration::from_secs(3);
+const PACKET_BYTES: usize = 1_400;
 
 /// What the nodes have sent to each other.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,6 +33,8 @@ pub(crate) struct Traffic {
     pub(crate) with_operations: u64,
     /// The bodies of requests and responses.
     pub(crate) bytes: u64,
+    /// Attempts to connect.
+    pub(crate) connections: u64,
 }
 
 impl Traffic {
@@ -38,6 +43,7 @@ impl Traffic {
             messages: self.messages - before.messages,
             with_operations: self.with_operations - before.with_operations,
             bytes: self.bytes - before.bytes,
+            connections: self.connections - before.connections,
         }
     }
 }
@@ -59,6 +65,7 @@ pub(crate) async fn connect(client: Arc<Machine>, address: SocketAddr) -> io::Re
     client.clone().emit(move |world| {
         let from = client.node;
         let to = world.nodes.iter().rposition(|node| node.address == address).expect("the address of a node");
+        world.traffic.connections += 1;
         let source = world.nodes[from].address;
         let process = world.nodes[to].process.as_mut().filter(|process| !process.machine.is_closed());
         let connection = process.and_then(|process| {
@@ -148,7 +155,12 @@ impl World {
         let now = Instant::now();
         let free_at = self.links.entry((self.nodes[from].site, self.nodes[to].site)).or_insert(now);
         *free_at = now.max(*free_at) + Duration::from_secs(bytes as u64) / link.bytes_per_second;
-        *free_at - now
+        if bytes <= PACKET_BYTES { ROUTER_QUEUE.min(*free_at - now) } else { *free_at - now }
+    }
+
+    /// Lets other programs fill all links, so that a message that leaves now waits at least this long.
+    pub(crate) fn crowd_links(&mut self, wait: Duration) {
+        self.links.values_mut().for_each(|free_at| *free_at = (Instant::now() + wait).max(*free_at));
     }
 
     /// Draws the time that a message spends between two sites.

@@ -3,7 +3,7 @@
 use rondo_model::{Bucket, Kind, Workload};
 use rondo_sim::many::run_all;
 use rondo_sim::plan::geography::Geography;
-use rondo_sim::{Setup, kinds};
+use rondo_sim::{Setup, kinds, starvation};
 
 use crate::scenes::ms;
 
@@ -33,4 +33,16 @@ fn a_region_that_is_cut_off_serves_its_clients() {
 fn a_region_comes_goes_and_is_lost_while_the_other_one_serves() {
     let summary = run_all([0, 2, 4].map(kinds::relocating).into_iter(), |_| {});
     summary.check(&["local calls judged", "calls that wrote", "rows copied"]);
+}
+
+/// Nodes that give up late messages open more than 700 connections in the same time.
+#[test]
+fn a_starved_link_is_no_outage() {
+    let reports = [false, true].map(|is_shared| starvation::starve(0, is_shared));
+    for report in reports {
+        assert!(report.violations.is_empty(), "{}", report.complaint());
+        let times = |what| report.happened.get(what).copied().unwrap_or(0);
+        assert_eq!(["members declared down", "clock alarms", "failed local writes"].map(times), [0; 3]);
+        assert!(times("connections opened") < 300, "{:?}", report.happened);
+    }
 }
