@@ -313,3 +313,18 @@ fn only_a_recovery_gives_up_most_owners_of_a_partition() {
     cluster.still();
     take_locks(survivor, 412);
 }
+
+#[test]
+fn an_empty_node_that_cannot_join_is_not_told_to_start_itself() {
+    let mut cluster = Cluster::start(3);
+    cluster.settled(&[0, 1, 2], "healthy");
+    (0..2).for_each(|node| lose_directory(&mut cluster[node]));
+    let survivor = cluster[2].peer_addr().to_string();
+    cluster[0].flag("--seeds", &survivor);
+    cluster[0].start();
+    eventually(BACK, "advice that fits", || {
+        let said = rondo(["status", "--endpoint", &cluster[0].url("")]).run().stderr;
+        let parts = ["has the name of n1, but not its disk", "`rondo recover --lost n1,n2`"];
+        holds(parts.iter().all(|part| said.contains(part)), || said.clone())
+    });
+}

@@ -56,7 +56,7 @@ impl Member {
         let is_safe = |change| topology.check_majorities([], &change, &self.task.buckets.in_force()).map(|()| change);
         match topology.admission(info.topology_member(), is_down).and_then(is_safe) {
             Ok(change) => {
-                let why = obstacle(topology, is_down);
+                let why = obstacle(topology, &info.name, is_down);
                 self.request_once(change, format!("{} at {}", info.name, info.peer_addr));
                 Message::Declined(why)
             }
@@ -231,9 +231,9 @@ fn note_dropped(
     history.note(EventKind::Refused, member, &why, by);
 }
 
-/// Why a request to join is not carried out yet.
-fn obstacle(topology: &Topology, is_down: impl Fn(NodeId) -> bool) -> String {
-    let down: Vec<&str> = topology
+/// Why the request of the empty node with this name is not carried out yet.
+fn obstacle(topology: &Topology, name: &str, is_down: impl Fn(NodeId) -> bool) -> String {
+    let mut down: Vec<&str> = topology
         .voters()
         .iter()
         .filter(|voter| is_down(**voter))
@@ -242,5 +242,15 @@ fn obstacle(topology: &Topology, is_down: impl Fn(NodeId) -> bool) -> String {
     if 2 * down.len() < topology.voters().len() {
         return "the voters have not decided yet; if that lasts, `rondo status` says what they need".into();
     }
-    format!("no majority of the voters is left; start {}, or give them up with `rondo recover`", down.join(", "))
+    down.sort_unstable();
+    format!(
+        "no majority of the voters is left. {}The disks of {down} are needed: start nodes with them. If they are lost for good, \
+         run `rondo recover --lost {down}` against a member that is up",
+        if down.contains(&name) {
+            format!("This node has the name of {name}, but not its disk. ")
+        } else {
+            String::new()
+        },
+        down = down.join(",")
+    )
 }
