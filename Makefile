@@ -3,11 +3,13 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: bench-indexes mutants io-sample book settings package portable macos shop
+.PHONY: bench-indexes bench-instructions mutants io-sample book settings package portable macos shop
 
 # The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
-BENCH_SUITE = cargo build --profile dist --quiet -p rondo-node --bin rondo && \
-	cargo run --profile dist --quiet -p rondo-node --example bench_suite --
+# PROFILE=release builds sooner, and is slower.
+BENCH_PROFILE = --profile $(or $(PROFILE),dist) --quiet
+BENCH_SUITE = cargo build $(BENCH_PROFILE) -p rondo-node --bin rondo && \
+	cargo run $(BENCH_PROFILE) -p rondo-node --example bench_suite --
 
 # Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
 LONG_TEST = RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} cargo test --release --workspace --test system -- --nocapture --test-threads=1
@@ -85,9 +87,13 @@ figure-8: ## compares load balancing as in the Dynamo paper (SOSP 2007, figure 8
 pbs: ## compares the model and the code with the table of Probabilistically Bounded Staleness (VLDB 2012)
 	cargo run --release --quiet -p rondo-coordinator --example pbs
 
-bench: ## compares three nodes with bare axum (sizes: node/examples/bench_suite/sizes.rs)
-	cargo build --profile dist --quiet -p rondo-tests --example bare_axum
+bench: ## compares three nodes with bare axum (PROFILE=dist for all benchmarks; sizes: node/examples/bench_suite/sizes.rs)
+	cargo build $(BENCH_PROFILE) -p rondo-tests --example bare_axum
 	$(BENCH_SUITE) compare
+
+bench-instructions: ## counts the instructions of a GET, a PUT and a patch, by layer (needs valgrind; BENCH_OTHER=another rondo)
+	cargo build $(BENCH_PROFILE) -p rondo-node --example bare_hyper
+	$(BENCH_SUITE) instructions
 
 bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server)
 	$(BENCH_SUITE) peers
@@ -113,7 +119,7 @@ bench-indexes: ## queries among a million keys against 100,000, a build, and PUT
 bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS, BENCH_BACKUP_NODES)
 	$(BENCH_SUITE) backup
 
-bench-linearizable: ## compares linearizable buckets with eventual ones, and with etcd if that is installed
+bench-linearizable: ## compares linearizable buckets with eventual ones
 	$(BENCH_SUITE) linearizable
 
 bench-documents: ## compares a patch of one field with a plain PUT, and measures a document during a million writes

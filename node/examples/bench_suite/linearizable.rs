@@ -1,15 +1,13 @@
-//! Compares linearizable buckets with eventual ones, and with etcd where that is installed.
+//! Compares linearizable buckets with eventual ones.
 
 use crate::bench::{self, Figures, median, preload};
-use crate::peers::etcd::Etcd;
-use crate::peers::load::{Servers, Workload};
 use crate::process::{Cluster, json};
 use crate::{Result, Sizes};
 
-/// The arguments for `rondo bench` in an eventual bucket and in a linearizable one, and the same workload for etcd.
-const ROWS: [(&str, &str, &str, Workload); 2] = [
-    ("GET", "--mix get --r 2", "--mix get --bucket registers", Workload::GET),
-    ("PUT", "--mix put --w 2", "--mix put --bucket registers", Workload::PUT),
+/// The arguments for `rondo bench` in an eventual bucket and in a linearizable one.
+const ROWS: [(&str, &str, &str); 2] = [
+    ("GET", "--mix get --r 2", "--mix get --bucket registers"),
+    ("PUT", "--mix put --w 2", "--mix put --bucket registers"),
 ];
 
 /// Additions in one run.
@@ -19,8 +17,6 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let cluster = Cluster::start(sizes, 3)?;
     cluster.rondo(&["bucket", "set", "registers", "mode=linearizable"])?;
     cluster.rondo(&["bucket", "set", "leased", "mode=linearizable", "lease_reads=true"])?;
-    let etcd = Servers::<Etcd>::start(sizes, cluster.directory.path());
-    let etcd = etcd.inspect_err(|error| eprintln!("the rows of etcd are left out: {error}")).ok();
     let endpoints = cluster.endpoints();
     let keys = format!("--keys {}", sizes.keys);
     preload(sizes, &endpoints, &keys)?;
@@ -29,20 +25,15 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     }
 
     let mut table = "| | requests/s | CPU µs/request, all nodes | p99 ms |\n|---|---|---|---|".to_string();
-    for (name, eventual, linearizable, workload) in ROWS {
-        let mut runs = [Vec::new(), Vec::new(), Vec::new()];
+    for (name, eventual, linearizable) in ROWS {
+        let mut runs = [Vec::new(), Vec::new()];
         for round in 1..=sizes.rounds {
             eprintln!("{name}, round {round} of {}", sizes.rounds);
             runs[0].push(bench::run(sizes, &endpoints, &format!("{keys} {eventual}"))?);
             runs[1].push(bench::run(sizes, &endpoints, &format!("{keys} {linearizable}"))?);
-            if let Some(etcd) = &etcd {
-                runs[2].push(etcd.run(sizes, workload)?);
-            }
         }
-        for (kind, runs) in ["eventual", "linearizable", "etcd"].into_iter().zip(&runs) {
-            if !runs.is_empty() {
-                table.push_str(&row(&format!("{name}, {kind}"), median(runs)));
-            }
+        for (kind, runs) in ["eventual", "linearizable"].into_iter().zip(&runs) {
+            table.push_str(&row(&format!("{name}, {kind}"), median(runs)));
         }
     }
     let leased = || bench::run(sizes, &endpoints, &format!("{keys} --mix get --bucket leased"));

@@ -12,6 +12,7 @@ mod copy;
 mod documents;
 mod growth;
 mod indexes;
+mod instructions;
 mod join;
 mod large;
 mod linearizable;
@@ -44,6 +45,7 @@ fn main() -> ExitCode {
         "compare" => compare::run(&sizes),
         "growth" => growth::run(&sizes),
         "indexes" => indexes::run(&sizes),
+        "instructions" => instructions::run(&sizes),
         "join" => join::run(&sizes),
         "large" => large::run(&sizes),
         "documents" => documents::run(&sizes),

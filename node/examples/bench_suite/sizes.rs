@@ -2,6 +2,7 @@
 //! the nodes.
 
 use std::env;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -43,6 +44,10 @@ pub(crate) struct Sizes {
     pub(crate) parts: usize,
     /// `BENCH_ROWS`: the measurements of `regions`, separated by commas. Empty: all.
     pub(crate) rows: String,
+    /// `BENCH_REQUESTS`: number of requests of each kind in `instructions`.
+    pub(crate) requests: u64,
+    /// `BENCH_OTHER`: another `rondo`, which `instructions` counts too.
+    pub(crate) other_binary: Option<PathBuf>,
     /// `BENCH_PORT`: the first port. Ports up to 900 above it are used.
     pub(crate) port: u16,
     /// `BENCH_DIR`: parent directory for the data. The default is the build's target directory, which is rarely a file
@@ -70,6 +75,8 @@ impl Sizes {
             large_memory_mib: read("BENCH_LARGE_MEMORY_MIB", "1024")?,
             parts: read("BENCH_PARTS", "60")?,
             rows: read("BENCH_ROWS", "")?,
+            requests: read::<NonZeroU64>("BENCH_REQUESTS", "2000")?.get(),
+            other_binary: env::var_os("BENCH_OTHER").map(PathBuf::from),
             port: read("BENCH_PORT", "17700")?,
             directory: env::var_os("BENCH_DIR").map(PathBuf::from).or(beside).ok_or("BENCH_DIR is needed")?,
         })

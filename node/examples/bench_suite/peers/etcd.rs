@@ -1,4 +1,4 @@
-//! etcd, over gRPC, because its JSON gateway costs more than its own protocol.
+//! etcd, as its own client uses it: over gRPC, with all requests to a member on one connection.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,6 +18,7 @@ use crate::{Result, Sizes};
 /// The field `serializable = true` of `RangeRequest`, number 7.
 const SERIALIZABLE: [u8; 2] = [7 << 3, 1];
 
+#[derive(Clone)]
 pub(crate) struct Etcd {
     address: SocketAddr,
     sender: SendRequest<Full<Bytes>>,
@@ -52,6 +53,10 @@ impl Protocol for Etcd {
         let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         Ok(Self { address, sender })
+    }
+
+    fn share(&self) -> Option<Self> {
+        Some(self.clone())
     }
 
     async fn get(&mut self, key: &str, read: Read) -> Result<()> {

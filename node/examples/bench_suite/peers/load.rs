@@ -1,5 +1,5 @@
-//! The load generator for other systems. It does what `rondo bench` does: one thread, one request in flight on each
-//! connection, the same keys and values.
+//! The load generator for other systems. It does what `rondo bench` does: one thread, as many requests in flight, the
+//! same keys and values.
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
@@ -57,6 +57,11 @@ pub(crate) trait Protocol: Sized + 'static {
 
     async fn open(stream: TcpStream) -> Result<Self>;
 
+    /// Another handle of this connection, if the system's clients send concurrent requests on one.
+    fn share(&self) -> Option<Self> {
+        None
+    }
+
     /// Fails unless the response is large enough to hold a value.
     async fn get(&mut self, key: &str, read: Read) -> Result<()>;
 
@@ -108,9 +113,13 @@ impl<P: Protocol> Servers<P> {
         SmallRng::seed_from_u64(1).fill_bytes(&mut pool);
         let run = Rc::new(Run { workload, duration, keys: sizes.keys, connections: sizes.connections.into(), pool });
         let all = async {
-            let mut connections = JoinSet::new();
-            for (number, address) in (0..run.connections).zip(self.clients.iter().cycle()) {
-                connections.spawn_local(run.clone().send::<P>(number, *address));
+            let (mut opened, mut connections) = (Vec::<P>::new(), JoinSet::new());
+            for (number, address) in self.clients.iter().cycle().take(sizes.connections.into()).enumerate() {
+                let shared = opened.get(number % self.clients.len()).and_then(P::share);
+                opened.push(if let Some(shared) = shared { shared } else { connect(*address).await? });
+            }
+            for (number, connection) in (0..).zip(opened) {
+                connections.spawn_local(run.clone().send(number, connection));
             }
             let limit = duration.unwrap_or_default() + OVERTIME_MAX;
             tokio::time::timeout(limit, connections.join_all()).await?.into_iter().collect::<Result<Vec<_>>>()
@@ -129,8 +138,7 @@ struct Run {
 }
 
 impl Run {
-    async fn send<P: Protocol>(self: Rc<Self>, number: u64, address: SocketAddr) -> Result<Vec<Duration>> {
-        let mut connection = connect::<P>(address).await?;
+    async fn send<P: Protocol>(self: Rc<Self>, number: u64, mut connection: P) -> Result<Vec<Duration>> {
         let zipf = self.workload.zipf.map(|exponent| Zipf::new(self.keys as f64, exponent)).transpose()?;
         let (mut random, mut latencies, begin) = (SmallRng::seed_from_u64(number), Vec::new(), Instant::now());
         loop {

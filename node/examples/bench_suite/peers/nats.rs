@@ -64,15 +64,9 @@ impl Protocol for Nats {
         Ok(Self { stream, inbox })
     }
 
-    /// Any replica answers a direct get. Only the leader answers the other request, in JSON.
-    async fn get(&mut self, key: &str, read: Read) -> Result<()> {
-        let response = match read {
-            Read::AnyCopy => self.request(&format!("$JS.API.DIRECT.GET.KV_bench.$KV.bench.{key}"), b"").await?,
-            Read::Latest => {
-                let question = format!(r#"{{"last_by_subj":"$KV.bench.{key}"}}"#);
-                self.request("$JS.API.STREAM.MSG.GET.KV_bench", question.as_bytes()).await?
-            }
-        };
+    /// The clients of NATS always use a direct get, which any replica answers.
+    async fn get(&mut self, key: &str, _: Read) -> Result<()> {
+        let response = self.request(&format!("$JS.API.DIRECT.GET.KV_bench.$KV.bench.{key}"), b"").await?;
         if response.len() > VALUE_BYTES { Ok(()) } else { Err(String::from_utf8_lossy(&response).into()) }
     }
 
