@@ -16,6 +16,7 @@ import of_large_cluster
 import of_members
 import of_pages
 import of_proxy
+import of_queries
 import of_tokens
 from browser import Tab
 from cluster import Cluster
@@ -24,6 +25,7 @@ from cluster import Cluster
 OPEN = [
     of_pages.first_load, of_data.browsing, of_data.types, of_data.writing, of_data.editing,
     of_data.hostile_pages, of_data.siblings, of_data.merges, of_data.folders, of_data.documents,
+    of_queries.previews, of_queries.queries,
     of_proxy.page_in_pieces, of_proxy.under_a_path, of_proxy.caching,
     of_pages.ring, of_pages.backups, of_pages.live_numbers, of_pages.tradeoffs, of_pages.properties, of_pages.keyboard,
     of_pages.narrow_screen, of_pages.backup_progress, of_large_cluster.speed,

@@ -3,9 +3,11 @@
 import { get } from "./api.js";
 import { badge, bar, button, el, empty, field, form, patch, table } from "./dom.js";
 import { createKey } from "./editor.js";
-import { ago, bytes, number } from "./format.js";
+import { ago, bytes, count, number } from "./format.js";
 import { keyPage } from "./key.js";
 import { address, folderLinks } from "./page.js";
+import { previews } from "./previews.js";
+import { queryForm, queryOf } from "./query.js";
 
 const KEYS_PER_PAGE = 25;
 /** A page of the API can be empty although keys follow. The console asks for this many, and then shows what it has. */
@@ -62,39 +64,46 @@ function bucketsTable(buckets) {
   return table("Buckets", columns, buckets.map(row));
 }
 
-/** Returns the keys and the folders for one page, and the cursor of the next one. */
+/** Returns the keys and the folders for one page, the cursor of the next one, and the number of skipped keys. */
 async function listed(page, bucket, parameters, cursor) {
-  const entries = [];
-  for (let asked = 0; asked < REQUESTS_MAX && page.isOpen && cursor !== null && !entries.length; asked++) {
-    const query = new URLSearchParams({ ...parameters, limit: KEYS_PER_PAGE, cursor });
-    const { items, folders = [], next } = await get(`/v1/kv/${encodeURIComponent(bucket)}?${query}`);
-    entries.push(...folders.map((folder) => ({ folder })), ...items);
-    cursor = next;
+  const found = { entries: [], next: cursor, skipped: 0 };
+  for (let asked = 0; asked < REQUESTS_MAX && page.isOpen && found.next !== null && !found.entries.length; asked++) {
+    const query = new URLSearchParams([...parameters, ["limit", KEYS_PER_PAGE], ["cursor", found.next]]);
+    const { items, folders = [], next, skipped } = await get(`/v1/kv/${encodeURIComponent(bucket)}?${query}`);
+    found.entries.push(...folders.map((folder) => ({ folder })), ...items);
+    Object.assign(found, { next, skipped: skipped ?? found.skipped });
   }
-  return { entries, next: cursor };
+  return found;
 }
 
 async function keysPage(page, bucket) {
-  const [prefix, cursor] = [page.query.get("prefix") ?? "", page.query.get("cursor") ?? ""];
-  const siblings = page.query.has("siblings");
+  const [index, cursor] = [page.query.get("index"), page.query.get("cursor") ?? ""];
+  const [prefix, siblings] = index ? ["", false] : [page.query.get("prefix") ?? "", page.query.has("siblings")];
   // Keys with siblings are few, so they are shown from all folders.
-  const listing = listed(page, bucket, siblings ? { prefix, siblings } : { prefix, delimiter: "/" }, cursor);
-  const [{ entries, next }] = await Promise.all([listing, page.follow()]);
+  const byName = Object.entries(siblings ? { prefix, siblings } : { prefix, delimiter: "/" });
+  const asked = index ? queryOf(page.query) : Object.entries({ prefix, siblings });
+  // The form stays if its query is refused, or the index is still being built.
+  const listing = index
+    ? listed(page, bucket, asked, cursor).catch((error) => ({ entries: [], error }))
+    : listed(page, bucket, byName, cursor);
+  const properties = get(`/v1/buckets/${encodeURIComponent(bucket)}`);
+  const [{ entries, next, skipped, error }, { indexes }] = await Promise.all([listing, properties, page.follow()]);
   const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
-  const typed = el("input", { type: "search", value: prefix });
-  const go = (parameters) => (location.hash = address("data", { bucket, prefix, siblings, ...parameters }));
-  const link = (name, parameters) =>
-    el("a", { href: address("data", { bucket, ...parameters }), title: name }, name.slice(folder.length) || name);
-  const row = ({ folder: inner, key, bytes: size, siblings: versions, modified }) =>
-    inner
-      ? [link(inner, { prefix: inner }), badge("folder"), "–", "–"]
-      : [
-          link(key, { key }),
-          bytes(size),
-          versions > 1 ? badge(`${versions} siblings`, "warn") : "1",
-          el("time", { datetime: modified, title: modified }, ago(modified)),
-        ];
-  const keys = table("Keys", { Key: 18, Size: 6, Versions: 7, Changed: 7 }, entries.map(row));
+  const turn = (to) => (location.hash = address("data", [["bucket", bucket], ...asked, ["cursor", to]]));
+  const none = empty(next ? "There are no such keys so far." : "There are no such keys.");
+  const keys = el(
+    "div",
+    { class: "card" },
+    index ? queryNote(bucket, page.query, skipped) : namesForm(bucket, prefix, siblings),
+    error ? el("p", { class: "bad" }, error.message) : entries.length ? keysTable(bucket, folder, entries) : none,
+    el(
+      "div",
+      { class: "buttons" },
+      button("First keys", () => turn(""), { disabled: !cursor }),
+      button("Next keys", () => turn(next), { disabled: !next }),
+      error && button("Try again", () => location.reload()),
+    ),
+  );
   page.place.append(
     el(
       "div",
@@ -102,23 +111,44 @@ async function keysPage(page, bucket) {
       el("h1", {}, folderLinks(bucket, folder)),
       button("New key", () => createKey(bucket, folder), { class: "primary" }),
     ),
-    el(
-      "div",
-      { class: "card" },
-      form(
-        { class: "row" },
-        () => go({ prefix: typed.value }),
-        field("Keys that begin with", typed),
-        el("button", {}, "Show"),
-        button(siblings ? "All keys" : "Only keys with siblings", () => go({ siblings: !siblings })),
-      ),
-      entries.length ? keys : empty(next ? "There are no such keys so far." : "There are no such keys."),
-      el(
-        "div",
-        { class: "buttons" },
-        button("First keys", () => go({}), { disabled: !cursor }),
-        button("Next keys", () => go({ cursor: next }), { disabled: !next }),
-      ),
-    ),
+    ...(indexes ? [queryForm(bucket, indexes, page.query)] : []),
+    keys,
   );
+}
+
+function namesForm(bucket, prefix, siblings) {
+  const typed = el("input", { type: "search", value: prefix });
+  const go = (parameters) => (location.hash = address("data", { bucket, prefix, siblings, ...parameters }));
+  return form(
+    { class: "row" },
+    () => go({ prefix: typed.value }),
+    field("Keys that begin with", typed),
+    el("button", {}, "Show"),
+    button(siblings ? "All keys" : "Only keys with siblings", () => go({ siblings: !siblings })),
+  );
+}
+
+function queryNote(bucket, query, skipped) {
+  if (query.has("skipped")) return el("p", {}, "These keys exceed a limit of the index, so a query can miss them.");
+  const href = address("data", { bucket, index: query.get("index"), skipped: true });
+  const link = el("a", { href }, count(skipped, "key"));
+  return skipped > 0 && el("p", { class: "warn" }, "This query can miss ", link, " over a limit of the index.");
+}
+
+function keysTable(bucket, folder, entries) {
+  const cells = previews(bucket, entries.filter(({ key }) => key));
+  const link = (name, parameters) =>
+    el("a", { href: address("data", { bucket, ...parameters }), title: name }, name.slice(folder.length) || name);
+  const row = ({ folder: inner, key, bytes: size, siblings: versions, modified }) =>
+    inner
+      ? [link(inner, { prefix: inner }), badge("folder"), "–", "–", "–", "–"]
+      : [
+          link(key, { key }),
+          cells.get(key)[0],
+          bytes(size),
+          versions > 1 ? badge(`${versions} siblings`, "warn") : "1",
+          el("time", { datetime: modified, title: modified }, ago(modified)),
+          cells.get(key)[1],
+        ];
+  return table("Keys", { Key: 14, Value: 26, Size: 5, Versions: 7, Changed: 7, Expires: 6 }, entries.map(row));
 }

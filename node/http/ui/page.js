@@ -108,9 +108,10 @@ function showStanding({ health, insecure, members }) {
   );
 }
 
-/** The address of a page. Parameters without a value are left out. */
+/** The address of a page. The parameters are an object or pairs. Those without a value are left out. */
 export function address(name, parameters = {}) {
-  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)).toString();
+  const pairs = Array.isArray(parameters) ? parameters : Object.entries(parameters);
+  const query = new URLSearchParams(pairs.filter(([, value]) => value)).toString();
   return query ? `#${name}?${query}` : `#${name}`;
 }
 

@@ -1,0 +1,53 @@
+// The form that finds keys by the fields of an index.
+
+import { el, field, form, select } from "./dom.js";
+import { address } from "./page.js";
+
+/** The conditions on the first field that is left open. */
+const RANGES = { gte: "At least", lt: "Less than", prefix: "Begins with" };
+const FLAGS = { reverse: "Highest first", typed: 'Values are JSON: 42 is a number, "42" a text' };
+const NAMES = ["index", "eq", "skipped", ...Object.keys({ ...RANGES, ...FLAGS })];
+
+/** The parameters of the query in an address, as pairs. They have the names of the API. */
+export const queryOf = (parameters) => [...parameters].filter(([name]) => NAMES.includes(name));
+
+export function queryForm(bucket, indexes, shown) {
+  const index = select(Object.keys(indexes), shown.get("index"));
+  const place = el("div", { class: "row" });
+  let [equals, ranges] = [[], []];
+  const draw = (given) => {
+    const input = (value) => el("input", { value, oninput: check });
+    const pointers = indexes[index.value];
+    equals = pointers.map((_, at) => input(given.getAll("eq")[at]));
+    ranges = Object.keys(RANGES).map((name) => [name, input(given.get(name))]);
+    place.replaceChildren(
+      ...equals.map((control, at) => field(`${pointers[at] || "The value"} is`, control)),
+      ...ranges.map(([name, control]) => field(RANGES[name], control)),
+    );
+    check();
+  };
+  // An index cannot leave out a field before one that it compares.
+  const check = () => equals.forEach((control, at) => (control.required = equals.slice(at).some(({ value }) => value)));
+  const flags = Object.keys(FLAGS).map((name) => [name, el("input", { type: "checkbox", checked: shown.has(name) })]);
+  const find = () => {
+    const values = [...equals.map((control) => ["eq", control]), ...ranges].map(([name, { value }]) => [name, value]);
+    const checked = flags.map(([name, control]) => [name, control.checked]);
+    location.hash = address("data", [["bucket", bucket], ["index", index.value], ...values, ...checked]);
+  };
+  index.onchange = () => draw(new URLSearchParams());
+  draw(shown.has("index") ? shown : new URLSearchParams());
+  return form(
+    { class: "card" },
+    find,
+    el("h2", {}, "Find by field"),
+    el("div", { class: "row" }, field("Index", index)),
+    place,
+    el("small", {}, "The last three apply to the first field that you leave empty."),
+    el(
+      "fieldset",
+      { class: "row" },
+      el("button", {}, "Find"),
+      flags.map(([name, control]) => el("label", {}, control, FLAGS[name])),
+    ),
+  );
+}
