@@ -10,6 +10,6 @@ rondo dev --base-port "$base" > >(tee "$copies/dev.log") &
 until grep -qs "Try these" "$copies/dev.log"; do kill -0 $! && sleep 0.2 || exit 1; done
 rondo apply "$shop/buckets.yaml"
 python "$shop/follower.py" "$copies/orders" &
-gunicorn --chdir "$shop" --preload --workers 2 --threads 4 --bind "$address" shop:app &
+gunicorn --chdir "$shop" --no-control-socket --preload --workers 2 --threads 4 --bind "$address" shop:app &
 echo "The shop is at http://$address, and the follower writes to $copies/orders"
 wait $!
