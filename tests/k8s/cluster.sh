@@ -49,6 +49,7 @@ down() {
     done
     kube-proxy --cleanup >/dev/null 2>&1 || true
     ip link delete rondo0 2>/dev/null || true
+    rmdir /sys/fs/cgroup/{*/,}k8s.io{/*/,} 2>/dev/null || true
     rm -rf "$dir"
 }
 
@@ -164,6 +165,19 @@ EOF
         --node-labels "topology.kubernetes.io/zone=z$number"
 }
 
+# All pods are in one control group, which would get as much CPU time as any single program of Kubernetes or of the host. While data
+# moves on a busy host, requests then wait for seconds. A real kubelet gives its pods the weight of all its cores.
+weigh_pods() {
+    local weight=$(($(wc -w <<<"$machines") * $(nproc))) groups=/sys/fs/cgroup
+    if [ -d $groups/cpu ]; then
+        mkdir -p $groups/cpu/k8s.io
+        echo $((weight * 1024)) >$groups/cpu/k8s.io/cpu.shares
+    elif grep -qw cpu $groups/cgroup.subtree_control; then
+        mkdir -p $groups/k8s.io
+        echo $((weight < 100 ? weight * 100 : 10000)) >$groups/k8s.io/cpu.weight
+    fi
+}
+
 # Images without a registry: what the Dockerfile puts into its image, with the libraries of this machine.
 images() {
     local binary=$1 root=$dir/image
@@ -239,6 +253,7 @@ up() {
         certificates
         network
         control_plane
+        weigh_pods
         for name in $machines; do
             machine "$name"
         done
