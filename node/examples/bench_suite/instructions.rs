@@ -1,6 +1,6 @@
 //! Counts the instructions of a request with callgrind, by layer. Other programs on the machine hardly change that count.
 //!
-//! The profiles stay in `callgrind` beside the data, for `callgrind_annotate`.
+//! The profiles stay in `callgrind` beside the data.
 
 mod callgrind;
 mod client;
@@ -15,8 +15,9 @@ use client::{Client, KEYS, Operation};
 
 const OPERATIONS: [Operation; 3] = [Operation::Get, Operation::Put, Operation::Patch];
 const CLUSTERS: [u16; 2] = [1, 3];
-/// Comparisons and reaping would fall into some of the counts and not into others.
-const SETTINGS: [(&str, &str); 3] = [
+/// Comparisons and reaping would fall into some of the counts and not into others. Few partitions make an idle node quiet.
+const SETTINGS: [(&str, &str); 4] = [
+    ("RONDO_PARTITIONS", "16"),
     ("RONDO_WORKER_THREADS", "1"),
     ("RONDO_ANTI_ENTROPY__INTERVAL_MS", "3600000"),
     ("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", "3600000"),
