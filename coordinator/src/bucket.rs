@@ -7,6 +7,7 @@ mod indexes;
 
 use rondo_ring::ReplicationFactor;
 use rondo_storage::engine::Durability;
+use rondo_storage::store::kept::KeptSince;
 use rondo_storage::store::{BlindPut, Ttl, TtlError};
 use rondo_storage::versions::{Conflict, Generation};
 use serde::{Deserialize, Serialize, Serializer};
@@ -105,6 +106,9 @@ pub struct BucketState {
     /// A random number, while the bucket takes no writes because a node is finding out whether it is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<u64>,
+    /// Since when its changes are kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_since: Option<KeptSince>,
 }
 
 fn is_first(generation: &Generation) -> bool {

@@ -103,7 +103,7 @@ impl ConsistencyLevel {
     }
 
     /// Returns the number of owners, or `None` if it depends on sites.
-    fn count(self, n: ReplicationFactor) -> Option<u8> {
+    pub fn count(self, n: ReplicationFactor) -> Option<u8> {
         match self {
             Self::Count(count) => Some(count),
             Self::One => Some(1),

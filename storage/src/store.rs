@@ -33,6 +33,7 @@ mod directory;
 mod error;
 mod hints;
 mod indexes;
+pub mod kept;
 mod list;
 mod merge;
 mod options;
@@ -168,6 +169,7 @@ struct Inner {
     peer_disks: peer_disks::PeerDisks,
     lifecycle: Option<Lifecycle>,
     observer: OnceLock<Arc<dyn WriteObserver>>,
+    ledger: kept::Ledger,
 }
 
 /// The limits for writes: disk space and hints.
@@ -278,6 +280,7 @@ impl Store {
         let inner = Inner {
             session: Mutex::new(Session::new(engine.generation(), actor)),
             dots: clock::DotClock::new(counter),
+            ledger: kept::Ledger::load(&*engine, &*clock),
             engine,
             clock: ClusterClock::new(clock),
             serving: OnceLock::new(),

@@ -16,6 +16,7 @@ use rondo_host::spawn_blocking;
 use rondo_peers::{Cause, Control, PeerError};
 use rondo_ring::view::Distances;
 use rondo_ring::{NodeId, Token, Topology};
+use rondo_storage::store::kept::{KeptPage, KeptQuestion};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -48,6 +49,8 @@ const WATCH: u8 = 12;
 const OVERVIEW: u8 = 13;
 /// Precedes the question for a page of the event history, or its answer.
 const EVENTS: u8 = 14;
+/// Precedes a question for the kept changes of a bucket, or its answer.
+const KEPT_CHANGES: u8 = 15;
 /// Maximum size of an answer about a node's disk. One object may exceed it.
 const ROWS_BYTES_MAX: usize = 512 << 10;
 /// Time limit for a control message, except those below. All limits grow with the distance.
@@ -115,6 +118,10 @@ impl Handler {
             Some(&REPAIR) => anti_entropy.answer(from, &body[1..], vec![REPAIR]).await.into(),
             Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
             Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
+            Some(&KEPT_CHANGES) => match postcard::from_bytes(&body[1..]) {
+                Ok(question) => framed(KEPT_CHANGES, &encode(&changes.kept_page(store, question).await)),
+                Err(_) => Bytes::new(),
+            },
             Some(&OVERVIEW) => framed(OVERVIEW, &reporter.answer(&driver.local, &body[1..]).await),
             Some(&EVENTS) => {
                 let page = postcard::from_bytes(&body[1..]).map(|before| self.history.newest(before, PAGE_EVENTS));
@@ -237,6 +244,12 @@ impl PeerControl {
     pub(crate) async fn watch(&self, node: NodeId, question: &WatchQuestion) -> Option<Vec<Option<ChangePage>>> {
         let answer = self.control.call_node(node, framed(WATCH, &question.encode()), WATCH_LIMIT).await.ok()?;
         question.decode_answer(answer.strip_prefix(&[WATCH])?)
+    }
+
+    /// Returns the kept changes of a bucket on a node. `None` if it did not answer, or cannot read them.
+    pub(crate) async fn kept_changes(&self, node: NodeId, question: &KeptQuestion) -> Option<KeptPage> {
+        let answer = self.control.call_node(node, framed(KEPT_CHANGES, &encode(question)), WATCH_LIMIT).await.ok()?;
+        postcard::from_bytes(answer.strip_prefix(&[KEPT_CHANGES])?).ok()?
     }
 
     /// Returns the answer to a question of anti-entropy. `None` if there was none.

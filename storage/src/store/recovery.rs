@@ -31,6 +31,9 @@ impl Recovery<'_> {
                 || status.max(self.sync_status(partition)) == PartitionSyncStatus::Recovered
         };
         let refilled: Vec<_> = partitions.iter().copied().filter(is_refilled).collect();
+        if status != PartitionSyncStatus::Complete && !refilled.is_empty() {
+            self.store.kept().note_gap();
+        }
         self.inner.eligibility.add(&refilled, |untrusted| self.inner.save_untrusted(untrusted))?;
         Stability { inner: self.inner }.accept_copies(&refilled);
         Ok(())

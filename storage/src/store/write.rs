@@ -344,7 +344,7 @@ impl Inner {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
-        let KeyAccess { stripe, session, entered, indexing, .. } = access;
+        let KeyAccess { stripe, session, entered, indexing, gate } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
         let is_large = object.len() > size::LARGE_ROW_BYTES;
         if is_large && !self.has_exact_writes.load(Ordering::Relaxed) {
@@ -363,12 +363,14 @@ impl Inner {
         }
         let sync_point = (!interval).then(|| self.sync_progress.sync_point());
         let entries = indexing.map(|indexing| indexing.changes(key, &object, index.before.is_some()));
+        let kept = gate.rule.keep_changes.map(|_| self.kept_change(key, &object, cause));
         let value = (!object.is_empty()).then_some(object);
         let mut batch: Batch = smallvec![Write { keyspace: Keyspace::Objects, key: row.clone(), value }];
         if let Some(entries) = entries {
             batch.extend(entries);
         }
         index.write(&row, &mut batch);
+        batch.extend(kept.into_iter().flatten());
         batch.extend(is_large.then(|| troubled_keys::mark(&row, after)));
         let hints = self.push_hints(&stripe, session, hints, durability, &mut batch);
         let undo = hints.clone();

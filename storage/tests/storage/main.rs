@@ -26,6 +26,7 @@ mod store_generations;
 mod store_hints;
 mod store_indexes;
 mod store_instances;
+mod store_kept;
 mod store_last_writer;
 mod store_leases;
 mod store_list;

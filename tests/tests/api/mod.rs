@@ -18,6 +18,7 @@ mod hosts;
 mod http2;
 mod idle_connections;
 mod indexes;
+mod kept_changes;
 mod lifetimes;
 mod listing;
 mod modes;

@@ -11,7 +11,7 @@ use rondo_tests::{Cluster, Load, Node, eventually, holds, request, rondo};
 use serde_json::{Value, json};
 
 /// Longest wait for an event on a busy machine.
-const SOON: Duration = Duration::from_secs(20);
+pub(crate) const SOON: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
@@ -95,13 +95,13 @@ fn put(node: &Node, key: &str, value: &str) {
     node.object("PUT", "b", key).body(value).send().expect(204);
 }
 
-fn put_all(node: &Node, keys: impl Iterator<Item = String>) {
+pub(crate) fn put_all(node: &Node, keys: impl Iterator<Item = String>) {
     let line = |key| json!({"op": "put", "bucket": "b", "key": key, "text": "1"}).to_string() + "\n";
     let answer = request("POST", &node.url("/v1/batch")).body(keys.map(line).collect::<String>()).send().expect(200);
     assert_eq!(answer.text().lines().find(|line| !line.contains("\"status\":204")), None);
 }
 
-fn names(range: std::ops::Range<u32>) -> impl Iterator<Item = String> {
+pub(crate) fn names(range: std::ops::Range<u32>) -> impl Iterator<Item = String> {
     range.map(|number| format!("k{number:04}"))
 }
 

@@ -43,7 +43,7 @@ impl Service {
         if view.cluster_version() < ClusterVersion::REGIONS {
             check_known_to_all(&self.bucket(name), fields.as_ref())?;
         }
-        let change = Arc::new(Change { name: name.into(), fields, defaults, resized });
+        let change = Arc::new(Change { name: name.into(), fields, defaults, resized, now_us: self.wall_us() });
         let changing =
             Changing { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };
         // In a task of its own, so that a client that disconnects leaves no fence.
@@ -187,8 +187,13 @@ pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>, worker: W
         for ((name, id), _) in seen.iter().filter(|(_, since)| now >= **since + FENCE_MAX) {
             reached("abandoned fences");
             let _job = worker.job();
-            let change =
-                Change { name: name.clone(), fields: None, defaults: shared.buckets.defaults(), resized: None };
+            let change = Change {
+                name: name.clone(),
+                fields: None,
+                defaults: shared.buckets.defaults(),
+                resized: None,
+                now_us: 0,
+            };
             let id = Some(*id);
             if let Err(error) =
                 shared.membership.edit(move |entries, writes| Ok(change.lift(id, entries, writes))).await

@@ -8,6 +8,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use rondo_coordinator::{Bucket, BucketState, TrafficLimits};
 use rondo_gossip::Entry;
 use rondo_gossip::catalogue::Entries;
+use rondo_ring::topology::Role;
 use rondo_ring::{Replication, ReplicationFactor, Topology};
 use rondo_storage::store::{BucketRule, BucketRules, IndexId, Store};
 use serde::Deserialize;
@@ -75,6 +76,14 @@ impl Buckets {
         let factors = self.factors();
         self.set_replication(&factors);
         follow_replication(store, &factors);
+        let lost = topology.members().iter().filter(|member| member.role == Role::Lost).count();
+        let may_lack_writes = |bucket: &Arc<Bucket>| {
+            let n = bucket.n.min(bucket.first_n());
+            bucket.keep_changes.is_some() && lost >= bucket.w.count(n).unwrap_or(2).min(n.get()).into()
+        };
+        if lost > 0 && self.set.load().values().any(may_lack_writes) {
+            store.kept().note_gap();
+        }
     }
 
     /// The N of each bucket that may have one of its own, and under the empty name that of all others.
@@ -268,6 +277,7 @@ fn rules_of(set: &BucketMap) -> HashMap<String, BucketRule> {
             holds_documents: bucket.holds_documents(),
             is_fenced: fence.is_some(),
             keep_changes: bucket.keep_changes,
+            kept_since: bucket.state.kept_since.unwrap_or_default(),
         };
         (rule != BucketRule::default()).then(|| (name.to_string(), rule))
     });

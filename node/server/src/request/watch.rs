@@ -5,12 +5,16 @@
 //!
 //! The id of an event is a stamp up to which all logs were read before it. A client that comes back with it, to any node, gets
 //! everything after that. It may get an event twice, but misses none without being told.
+//!
+//! If the bucket keeps its changes, the ids and what a client has missed come from the members' disks (`kept`).
 
 mod expiries;
+mod kept;
 mod keys;
 mod log;
 mod missed;
 mod question;
+mod subscription;
 mod witnesses;
 
 use std::collections::BTreeMap;
@@ -26,7 +30,6 @@ use rondo_storage::store::{Store, WallClock};
 use rondo_storage::versions::Object;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,6 +44,7 @@ pub(crate) use log::{ChangeLog, ChangePage};
 use log::{KEPT, Question};
 pub use missed::Missed;
 pub(crate) use question::WatchQuestion;
+pub use subscription::Subscription;
 use witnesses::Witnesses;
 
 /// Maximum number of watched buckets.
@@ -78,6 +82,8 @@ pub struct WatchEvent {
     pub object: Object,
     /// For an expiry, its time in µs since 1970. `object` is then that of one owner, which may have missed writes.
     pub expired_us: Option<u64>,
+    /// Whether the key must be read for the event, because `object` is from a disk's kept changes and may be outdated.
+    pub is_kept: bool,
     /// The event as a client gets it, once the first watcher has written it.
     pub text: OnceLock<Bytes>,
 }
@@ -85,6 +91,7 @@ pub struct WatchEvent {
 /// The watched buckets of this node. They have their own thread: a busy bucket must not delay gossip.
 pub struct Watches {
     log: Arc<ChangeLog>,
+    store: Arc<Store>,
     peers: Arc<PeerControl>,
     membership: Membership,
     buckets: Arc<Buckets>,
@@ -127,6 +134,8 @@ struct WatchState {
     witnesses: Witnesses,
     /// The topology and the properties from which they follow.
     basis: Option<(Epoch, Arc<Bucket>)>,
+    /// How far the kept changes were read, if the bucket has some.
+    kept: Option<kept::Progress>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -135,14 +144,6 @@ struct Position {
     /// The beginning of the log. `None` until the node has answered.
     since: Option<u64>,
     answered: Instant,
-}
-
-/// The events of a bucket for one client.
-pub struct Subscription {
-    bucket: Arc<WatchedBucket>,
-    events: broadcast::Receiver<Arc<WatchEvent>>,
-    /// The subscription has every write that is not covered by this id.
-    pub id: u64,
 }
 
 /// Why a bucket cannot be watched at this node.
@@ -166,7 +167,18 @@ impl Watches {
         let thread = rondo_host::Thread::new()?;
         let (control, own) = (Handle::current(), thread.handle());
         let (watched, added, roster) = (Mutex::default(), watch::Sender::new(()), Mutex::default());
-        let this = Arc::new(Self { log, peers, membership, buckets, control, own, watched, added, roster });
+        let this = Arc::new(Self {
+            log,
+            store: store.clone(),
+            peers,
+            membership,
+            buckets,
+            control,
+            own,
+            watched,
+            added,
+            roster,
+        });
         this.own.spawn(rondo_host::task(expiries::note_expiries(this.log.clone(), store)));
         thread.run("watch", this.clone().run())?;
         Ok(this)
@@ -295,7 +307,7 @@ impl Watches {
     }
 
     /// Begins to watch a bucket. All writes that begin after this are reported.
-    pub async fn subscribe(&self, name: &str) -> Result<Subscription, WatchRefused> {
+    pub async fn subscribe(self: &Arc<Self>, name: &str) -> Result<Subscription, WatchRefused> {
         let bucket = {
             let mut watched = self.watched.lock();
             if !watched.contains_key(name) {
@@ -303,6 +315,7 @@ impl Watches {
                     return Err(WatchRefused::Full);
                 }
                 watched.insert(name.to_owned(), WatchedBucket::new(&self.members()));
+                self.own.spawn(rondo_host::task(self.clone().follow_kept(name.into(), Arc::downgrade(&watched[name]))));
                 self.added.send_replace(());
             }
             let bucket = watched[name].clone();
@@ -318,6 +331,7 @@ impl Watches {
         };
         // A member that does not answer is down, or will be soon.
         let _ = timeout(BEGIN_MAX, begun).await;
+        self.until_kept_begins(name, &bucket).await?;
         let (events, id) = {
             let state = bucket.state.lock();
             if !state.has_half(Position::notes_writes) {
@@ -329,32 +343,15 @@ impl Watches {
     }
 }
 
-impl Subscription {
-    /// The next event.
-    pub async fn next(&mut self) -> Result<Arc<WatchEvent>, RecvError> {
-        self.events.recv().await
-    }
-
-    /// The next event, if it is there already.
-    pub fn try_next(&mut self) -> Result<Arc<WatchEvent>, TryRecvError> {
-        self.events.try_recv()
-    }
-
-    /// Whether most witnesses are out of reach. The client then learns more at another node.
-    pub fn is_cut_off(&self) -> bool {
-        !self.bucket.state.lock().has_half(Position::is_in_reach)
-    }
-
-    /// The stamp up to which everything was received. `None` while events wait.
-    pub fn received_upto(&self) -> Option<u64> {
-        let id = self.bucket.state.lock().id;
-        self.events.is_empty().then_some(id)
-    }
-}
-
 impl WatchEvent {
     fn new(id: u64, key: String, object: Object) -> Self {
-        Self { id, key, object, expired_us: None, text: OnceLock::new() }
+        Self { id, key, object, expired_us: None, is_kept: false, text: OnceLock::new() }
+    }
+
+    /// The same event with another id.
+    #[must_use]
+    pub fn with_id(&self, id: u64) -> Self {
+        Self { id, key: self.key.clone(), object: self.object.clone(), text: OnceLock::new(), ..*self }
     }
 }
 
@@ -370,6 +367,7 @@ impl WatchedBucket {
             used: Instant::now(),
             witnesses: Witnesses::all(1),
             basis: None,
+            kept: None,
         };
         state.set_members(members);
         state.advance();
@@ -396,7 +394,7 @@ impl WatchedBucket {
             // Other nodes that have lost writes of the same time may have had the same ones.
             let lost =
                 state.losses.iter().filter(|(it, upto)| state.witnesses.has(**it) && **upto + SKEW_MAX_US > position);
-            if state.witnesses.has(node) && lost.count() >= state.witnesses.writes_min {
+            if state.kept.is_none() && state.witnesses.has(node) && lost.count() >= state.witnesses.writes_min {
                 self.report(WatchEvent::new(state.id, String::new(), Object::default()));
             }
         }
@@ -464,7 +462,7 @@ impl WatchState {
     }
 
     fn advance(&mut self) {
-        self.read_upto = self.lowest();
+        self.read_upto = self.kept.map_or_else(|| self.lowest(), |kept| kept.id);
         self.id = self.keys.id(self.read_upto);
     }
 

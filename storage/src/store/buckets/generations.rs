@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::Durability;
+use crate::store::kept::KeptSince;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use crate::store::{Buckets, Inner, IoMode, StoreError, Ttl};
@@ -31,6 +32,8 @@ pub struct BucketRule {
     pub is_fenced: bool,
     /// How long its changes are kept for watches.
     pub keep_changes: Option<Ttl>,
+    /// Since when they are kept.
+    pub kept_since: KeptSince,
 }
 
 /// The rules of all buckets.
@@ -56,7 +59,7 @@ pub(in crate::store) enum Writer {
 /// The rule of one bucket at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Gate {
-    rule: BucketRule,
+    pub(in crate::store) rule: BucketRule,
     is_decided: bool,
 }
 
@@ -108,7 +111,9 @@ impl Buckets<'_> {
     /// Puts the rules of the buckets into force. They hold for all writes after [`earlier_writes`](crate::store::Store::earlier_writes).
     pub fn follow(&self, rules: BucketRules) {
         let rules = Arc::new(rules);
+        self.inner.follow_kept_changes(&rules);
         let before = self.inner.buckets.swap(rules.clone());
+        self.inner.note_ended_periods(&before, &rules);
         let mode = |rule: &BucketRule| (rule.generation, rule.registers);
         for (bucket, rule) in rules.by_bucket.iter().filter(|_| rules.are_decided) {
             let earlier = before.by_bucket.get(bucket).filter(|_| before.are_decided).copied().unwrap_or_default();

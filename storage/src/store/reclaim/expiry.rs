@@ -50,7 +50,7 @@ impl Job for Expiry {
 
     fn take_due(&mut self, store: &Inner) -> Option<Range<u64>> {
         let now = Some(store.seconds.now()).filter(|now| *now >= self.next_pass)?;
-        let until_us = store.dropped_until_us();
+        let until_us = store.dropped_until_us().min(store.unnoted_expiries_us());
         if now >= self.counted_at + self.documents / COUNTED_PER_SECOND || until_us < self.done_until_us {
             *self = Self { counted_at: now, ..Self::default() };
         }

@@ -39,7 +39,12 @@ impl Job for Reaping {
         // All tokens are followed by the end of the index.
         let to = dead_row(to.as_deref().unwrap_or(&[u8::MAX; 9]));
         let dead = cursor.read(store, Keyspace::Meta, &dead_row(&from), Some(&to))?;
-        dead.iter().try_for_each(|(entry, _)| match Key::from_row(row_of_dead(entry)) {
+        let agreed_us = store.serving.get().ok_or(StoreError::NotBegun)?.stable.get(*partition).expired_us;
+        let is_kept = |key: &Key, time: &Bytes| {
+            time.first_chunk().is_some_and(|time| store.keeps_dead_row(key, u64::from_le_bytes(*time), agreed_us))
+        };
+        dead.iter().try_for_each(|(entry, time)| match Key::from_row(row_of_dead(entry)) {
+            Ok(key) if is_kept(&key, time) => Ok(()),
             Ok(key) => store.reap(&key, entry),
             Err(_) => store.remove_entry(entry, cursor.generation),
         })
@@ -66,8 +71,16 @@ impl Inner {
             index.write(&Bytes::copy_from_slice(key.row()), &mut entries);
             return self.write_entries(entries, access.session.generation, Durability::Interval);
         }
-        if !self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).can_reap(&object) {
+        let stable = self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key);
+        if !stable.can_reap(&object) {
             return Ok(());
+        }
+        let changed_us = object.siblings.iter().map(|it| it.metadata.modified_us.max(it.metadata.expires_us)).max();
+        if let Some(changed_us) = changed_us.filter(|time| self.keeps_dead_row(key, *time, stable.expired_us)) {
+            // With the time in the index, later passes need not read the row.
+            let value = Some(Bytes::copy_from_slice(&changed_us.to_le_bytes()));
+            let entry = Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(entry), value };
+            return self.write_entries(smallvec![entry], access.session.generation, Durability::Interval);
         }
         let now_us = self.clock.now_us();
         if object.receipts().iter().any(|receipt| receipt.may_be_repeated(now_us)) {

@@ -26,6 +26,9 @@ impl Job for NameIndexRepair {
     }
 
     fn page(&mut self, store: &Arc<Inner>, damage: &Damage, cursor: &mut Cursor) -> Result<(), StoreError> {
+        if cursor.is_at_start() {
+            store.note_damaged_changes(damage)?;
+        }
         let rows = cursor.read(store, Keyspace::Objects, &[], None)?;
         let names = names_in(damage, &rows);
         if rows.is_empty() {

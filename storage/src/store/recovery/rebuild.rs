@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::name_index::NameIndexRepair;
 use super::quarantine::QuarantineReader;
+use crate::store::kept::{NoteExpiries, Tidy};
 use crate::store::partitions::merkle::ScannedPage;
 use crate::store::partitions::summary::Summary;
 use crate::store::reclaim::{expiry::Expiry, reap::Reaping, sweep::Sweep};
@@ -44,6 +45,8 @@ pub(in crate::store) struct Passes {
     digests: Option<PendingScan>,
     expiry: PagedPass<Expiry>,
     reaping: PagedPass<Reaping>,
+    kept_expiries: PagedPass<NoteExpiries>,
+    kept_changes: PagedPass<Tidy>,
 }
 
 impl Passes {
@@ -56,6 +59,8 @@ impl Passes {
             digests: None,
             expiry: PagedPass::new(Expiry::default()),
             reaping: PagedPass::new(Reaping),
+            kept_expiries: PagedPass::new(NoteExpiries::default()),
+            kept_changes: PagedPass::new(Tidy::default()),
         }
     }
 }
@@ -66,14 +71,16 @@ impl Recovery<'_> {
     /// it after [`begin`](crate::store::Store::begin) until it is finished, and from time to time later.
     pub fn rebuild(&self) -> Rebuild {
         let Some(mut passes) = self.store.passes.try_lock() else { return Rebuild::Waiting };
-        let steps: [fn(&mut Passes, &Store) -> Rebuild; 7] = [
+        let steps: [fn(&mut Passes, &Store) -> Rebuild; _] = [
             |passes, store| passes.quarantine.step(store),
             |passes, store| passes.names.step(&store.inner),
             |passes, store| passes.sweep.step(&store.inner),
             |passes, store| store.inner.digest_step(&mut passes.digests),
             |passes, store| store.inner.review_step(&mut passes.review_due),
+            |passes, store| passes.kept_expiries.step(&store.inner),
             |passes, store| passes.expiry.step(&store.inner),
             |passes, store| passes.reaping.step(&store.inner),
+            |passes, store| passes.kept_changes.step(&store.inner),
         ];
         let mut results = steps.iter().map(|step| step(&mut passes, self.store));
         results.find(|result| *result != Rebuild::Finished).unwrap_or(Rebuild::Finished)

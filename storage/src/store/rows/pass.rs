@@ -40,6 +40,11 @@ pub(in crate::store) struct Cursor {
 }
 
 impl Cursor {
+    /// Whether no page was read yet.
+    pub(in crate::store) fn is_at_start(&self) -> bool {
+        self.next.is_none()
+    }
+
     /// Reads the next page of the rows from `from` up to, but without, `to`.
     pub(in crate::store) fn read(
         &mut self,

@@ -30,7 +30,8 @@ impl Properties {
         } else if saved.is_linearizable() && !before.is_linearizable() {
             let n = if before.n == defaults.n { saved.n } else { before.n };
             let limits = if before.limits.are_set() { before.limits } else { saved.limits };
-            Bucket { n, limits, ttl: before.ttl.or(saved.ttl), ..saved.clone() }
+            let keep_changes = before.keep_changes.or(saved.keep_changes);
+            Bucket { n, limits, ttl: before.ttl.or(saved.ttl), keep_changes, ..saved.clone() }
         } else {
             before.clone()
         };

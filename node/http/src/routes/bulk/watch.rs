@@ -28,7 +28,7 @@ use crate::state::HttpState;
 use reads::Reader;
 use text::Extra;
 
-const PARAMS: SupportedParams = SupportedParams { values: &["prefix", "after"], flags: &["values", "expiry"] };
+const PARAMS: SupportedParams = SupportedParams { values: &["prefix", "after"], flags: &["values", "expiry", "once"] };
 const LAST_EVENT_ID: &str = "Last-Event-ID";
 /// Longest pause in a response.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
@@ -47,9 +47,12 @@ struct Watcher {
     id: u64,
     /// What was sent of missed events, and when. Live events may be among them.
     sent: Option<(Instant, KeyStates)>,
+    /// Set while `id` must stand still, because an owner was away when the client caught up with kept changes. Once the
+    /// ids of the subscription have passed this one, it catches up again.
+    held_until: Option<u64>,
 }
 
-/// The client is gone, or its access token is not valid any more.
+/// The client is gone, its access token is not valid any more, or the kept changes cannot be read at present.
 struct Ended;
 
 /// `GET /v1/watch/{bucket}`
@@ -82,9 +85,16 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
         pieces,
         id: after.unwrap_or(events.id),
         sent: None,
+        held_until: None,
     };
     // It ends with the client.
-    tokio::spawn(contained("a watch", async move { drop(watcher.run(events, after.is_some()).await) }));
+    let is_once = query.has("once");
+    rondo_host::spawn(contained("a watch", async move {
+        let mut watcher = watcher;
+        if watcher.begin(&events, after).await.is_ok() {
+            drop(if is_once { watcher.send(text::end(watcher.id)).await } else { watcher.follow(events).await });
+        }
+    }));
     Ok(response)
 }
 
@@ -110,12 +120,13 @@ fn event_id(name: &str, text: &str) -> Result<u64, Problem> {
 }
 
 impl Watcher {
-    async fn run(mut self, mut events: Subscription, has_missed: bool) -> Result<(), Ended> {
+    async fn begin(&mut self, events: &Subscription, after: Option<u64>) -> Result<(), Ended> {
         // The first bytes tell the client that every later write will follow.
         self.send_comment("watching").await?;
-        if has_missed {
-            self.send_missed().await?;
-        }
+        if after.is_some() { self.send_missed(events).await } else { Ok(()) }
+    }
+
+    async fn follow(mut self, mut events: Subscription) -> Result<(), Ended> {
         let state = self.reader.state.clone();
         let mut drained = std::pin::pin!(state.service().drained());
         let mut comments = interval_at(Instant::now() + COMMENT_INTERVAL, COMMENT_INTERVAL);
@@ -124,7 +135,7 @@ impl Watcher {
                 event = events.next() => match event {
                     Ok(event) => self.send_live(event, &mut events).await?,
                     // The client reads too slowly. It goes on with the logs.
-                    Err(RecvError::Lagged(_)) => self.send_missed().await?,
+                    Err(RecvError::Lagged(_)) => self.send_missed(&events).await?,
                     Err(RecvError::Closed) => return Ok(()),
                 },
                 _ = comments.tick() => {
@@ -132,17 +143,28 @@ impl Watcher {
                         return Ok(());
                     }
                     self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);
-                    self.id = events.received_upto().unwrap_or(self.id);
+                    self.release(&events).await?;
+                    self.advance(events.received_upto());
                     self.send_comment("").await?;
                 }
                 () = self.pieces.closed() => return Err(Ended),
                 () = &mut drained => {
                     // The client goes on from here at another node.
-                    self.id = events.received_upto().unwrap_or(self.id);
+                    self.advance(events.received_upto());
                     return self.send_comment("").await;
                 }
             }
         }
+    }
+
+    fn advance(&mut self, id: Option<u64>) {
+        self.id = id.filter(|_| self.held_until.is_none()).unwrap_or(self.id);
+    }
+
+    /// Catches up again if the id stands still, and the owners are back.
+    async fn release(&mut self, events: &Subscription) -> Result<(), Ended> {
+        let is_due = |until| events.kept_id().is_none_or(|id| id > until);
+        if self.held_until.is_some_and(is_due) { self.send_missed(events).await } else { Ok(()) }
     }
 
     /// Sends an event, and those that wait behind it.
@@ -155,29 +177,44 @@ impl Watcher {
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
             }
         }
-        self.id = events.last().map_or(self.id, |last| last.id);
+        self.advance(events.last().map(|last| last.id));
+        if self.held_until.is_some() {
+            events = events.iter().map(|event| Arc::new(event.with_id(self.id))).collect();
+        }
         self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);
         if let Some((_, sent)) = &self.sent {
             events = events.into_iter().filter_map(|event| sent.after_these(event)).collect();
         }
         self.send_events(events).await?;
-        if has_missed { self.send_missed().await } else { Ok(()) }
+        if has_missed { self.send_missed(later).await } else { self.release(later).await }
     }
 
-    async fn send_missed(&mut self) -> Result<(), Ended> {
+    async fn send_missed(&mut self, live: &Subscription) -> Result<(), Ended> {
+        let live_id = live.kept_id();
         let mut missed = self.reader.state.service().watches().missed(&self.reader.bucket, self.id);
-        while let Some(part) = missed.recv().await {
-            match part {
+        loop {
+            match missed.recv().await.ok_or(Ended)? {
                 Missed::Gap(oldest) => self.send(text::gap(oldest)).await?,
-                Missed::Events(events) => self.send_events(events).await?,
-                Missed::End(upto, keys) => (self.id, self.sent) = (upto, Some((Instant::now(), keys))),
+                Missed::Events(events) => {
+                    // With a prefix, days of kept changes may have nothing else to send.
+                    if let Some(first) = events.first().filter(|first| first.is_kept && first.id > self.id) {
+                        self.id = first.id;
+                        self.send_comment("").await?;
+                    }
+                    self.send_events(events).await?;
+                }
+                Missed::End(upto, keys) => break (self.id, self.sent) = (upto, Some((Instant::now(), keys))),
             }
         }
-        Ok(())
+        self.held_until = live_id.filter(|live_id| *live_id > self.id);
+        // A client that saves its place need not wait for the next comment.
+        if live_id.is_some() { self.send_comment("").await } else { Ok(()) }
     }
 
     async fn send_events(&mut self, mut events: Vec<Arc<WatchEvent>>) -> Result<(), Ended> {
-        let is_wanted = |event: &WatchEvent| self.with_expiries || event.expired_us.is_none();
+        let Reader { state, bucket, .. } = &self.reader;
+        let with_expiries = self.with_expiries || state.service().bucket(bucket).keep_changes.is_some();
+        let is_wanted = |event: &WatchEvent| with_expiries || event.expired_us.is_none();
         events.retain(|event| event.key.is_empty() || event.key.starts_with(&self.prefix) && is_wanted(event));
         let mut left = &events[..];
         while !left.is_empty() {
@@ -188,8 +225,14 @@ impl Watcher {
                 () = self.pieces.closed() => return Err(Ended),
             };
             for event in &left[..count] {
-                let text =
-                    if self.reader.needs(event) { self.reader.text(event, &objects) } else { Some(self.text(event)) };
+                // The client goes on from an earlier id, and gets the key once it can be read.
+                if event.is_kept && objects.get(&event.key).is_some_and(Result::is_err) {
+                    return Err(Ended);
+                }
+                let text = match self.reader.needs(event) {
+                    true => self.reader.text(event, &objects),
+                    false => (!self.reader.was_sent(event)).then(|| self.text(event)),
+                };
                 if let Some(text) = text {
                     self.send(text).await?;
                 }

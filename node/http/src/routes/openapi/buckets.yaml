@@ -61,7 +61,7 @@ operations:
 schemas:
   BucketProperties:
     type: object
-    description: A linearizable bucket has only `n`, `mode`, `durability`, `ttl` and `lease_reads`.
+    description: A linearizable bucket has only `n`, `mode`, `durability`, `ttl`, `keep_changes`, `lease_reads` and `limits`.
     required: [n, mode, durability, ttl]
     properties:
       n: &n
@@ -109,6 +109,11 @@ schemas:
         minimum: 1
         maximum: 1000
         description: Maximum number of versions of a key.
+      keep_changes:
+        description: How long a watch can go on without a gap, in seconds. Absent if the changes are not kept.
+        type: integer
+        minimum: 1
+        maximum: 315360000
       lease_reads: &lease_reads
         type: boolean
         description: 'Only in linearizable buckets: whether the leader of a key answers reads from its own copy.'
@@ -155,6 +160,12 @@ schemas:
           - {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}
           - {type: 'null'}
       max_siblings: *max_siblings
+      keep_changes:
+        description: How long a watch can go on without a gap.
+        oneOf:
+          - {type: integer, minimum: 1, maximum: 315360000}
+          - {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}
+          - {type: 'null'}
       lease_reads: *lease_reads
       limits: *limits
       indexes: *indexes

@@ -156,7 +156,11 @@ operations:
         schema: {enum: ['true', 'false']}
       - name: expiry
         in: query
-        description: Adds an event `expire` when a value expires.
+        description: Adds an event `expire` when a value expires. A bucket with `keep_changes` always has these.
+        schema: {enum: ['true', 'false']}
+      - name: once
+        in: query
+        description: Ends the response with an event `end` once it has caught up.
         schema: {enum: ['true', 'false']}
       - name: Last-Event-ID
         in: header
@@ -164,7 +168,9 @@ operations:
         schema: {type: string, pattern: '^[0-9]{1,19}$'}
     responses:
       200:
-        description: Events of the kinds `put`, `delete`, `conflict`, `expire` and `gap`, until the client disconnects.
+        description: >-
+          Events of the kinds `put`, `delete`, `conflict`, `expire` and `gap`, until the client disconnects, or until an
+          event `end`.
         content: {text/event-stream: {schema: {type: string}}}
     errors: [NotReady]
     head: {operationId: headWatch}

@@ -6,6 +6,7 @@ use rondo_coordinator::{Bucket, BucketState, FieldError};
 use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_ring::{Replication, ReplicationFactor};
 use rondo_simulation::{self as simulation, mutant, reached};
+use rondo_storage::store::kept::KeptSince;
 use rondo_storage::versions::Generation;
 use serde_json::{Map, Value};
 
@@ -28,6 +29,8 @@ pub(super) struct Change {
     pub(super) defaults: Arc<Bucket>,
     /// The N of the bucket in the topology, if it was ever resized.
     pub(super) resized: Option<Replication>,
+    /// The time of the request, in µs since 1970.
+    pub(super) now_us: u64,
 }
 
 /// What a change must know of the bucket.
@@ -151,6 +154,7 @@ impl Change {
             reached("changes of the mode");
             bucket.state.generation = next_generation(current.state.generation, &bucket);
         }
+        bucket.state.kept_since = self.kept_since(&current, &bucket);
         bucket.state.fence.take_if(|_| was_fenced || need != Need::Nothing);
         let mut fields = entry_fields(&bucket);
         if !entries.are_decided() {
@@ -160,6 +164,19 @@ impl Change {
         }
         self.write(fields, writes);
         Ok(if need == Need::NoKey && !entries.are_decided() { Step::Spreading(bucket) } else { Step::Done(bucket) })
+    }
+
+    /// A new generation begins a new period, because the deletes of the last one go with its rows.
+    fn kept_since(&self, current: &Bucket, wanted: &Bucket) -> Option<KeptSince> {
+        let keep = wanted.keep_changes?;
+        let goes_on = |_: &_| current.state.generation == wanted.state.generation;
+        Some(match current.keep_changes.zip(current.state.kept_since).filter(goes_on) {
+            Some((before, since)) if before == keep => since,
+            Some((before, since)) => {
+                KeptSince { after_us: since.after_us.max(self.now_us.saturating_sub(before.after(0))), ..since }
+            }
+            None => KeptSince { began_us: self.now_us, after_us: self.now_us },
+        })
     }
 
     fn check_mode_change(&self, current: &Bucket, wanted: &Bucket, content: &Content) -> Result<(), BucketError> {

@@ -46,7 +46,7 @@ impl Decided {
 }
 
 fn change(fields: &Value) -> Change {
-    Change { name: "b".into(), fields: fields.as_object().cloned(), defaults: Arc::default(), resized: None }
+    Change { name: "b".into(), fields: fields.as_object().cloned(), defaults: Arc::default(), resized: None, now_us: 0 }
 }
 
 #[test]

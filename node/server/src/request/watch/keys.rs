@@ -147,7 +147,15 @@ impl KeyStates {
             return Some(event).filter(|event| !self.expiries.has(event));
         }
         let object = self.news(&event.key, event.object.clone())?;
-        Some(Arc::new(WatchEvent::new(event.id, event.key.clone(), object)))
+        Some(Arc::new(WatchEvent { is_kept: event.is_kept, ..WatchEvent::new(event.id, event.key.clone(), object) }))
+    }
+
+    /// Whether this state of a key on a node has had its events, or is waiting for them.
+    pub(super) fn knows(&self, node: NodeId, key: &str, object: &Object) -> bool {
+        let has_node = |sent: &&Sent| sent.early.as_ref().is_none_or(|holders| holders.contains(&node));
+        let waiting = self.waiting.get(key).into_iter().flatten().filter(|write| write.holders.contains(&node));
+        let sent = self.sent.get(key).filter(has_node).map(|sent| &sent.object);
+        waiting.map(|write| &write.object).chain(sent).any(|known| known.dominates(object))
     }
 
     /// The state for a live event, after the client has got the events here. `None` if it tells the client nothing.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::kept::PageReaders;
 use super::question::WatchQuestion;
 use crate::time::SystemClock;
 
@@ -93,6 +94,7 @@ pub(crate) struct ChangeLog {
     is_used: AtomicBool,
     begun: Notify,
     grown: Notify,
+    pub(super) kept_pages: PageReaders,
 }
 
 impl ChangeLog {

@@ -12,7 +12,7 @@ use super::log::{Change, ChangePage};
 use super::{KeyStates, WatchEvent, Watches, Witnesses};
 
 /// Maximum number of changes that are remembered for one client.
-const CHANGES_MAX: usize = 10_000;
+pub(super) const CHANGES_MAX: usize = 10_000;
 
 /// A part of what a client has missed.
 pub enum Missed {
@@ -44,13 +44,17 @@ struct Reading {
 }
 
 impl Watches {
-    /// Reads what the logs of all members have after an id, in parts.
+    /// Reads what the logs of all members have after an id, in parts. Kept changes end without [`Missed::End`] if too
+    /// few owners answer.
     pub fn missed(self: &Arc<Self>, name: &str, after: u64) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
         let (this, name) = (self.clone(), name.to_owned());
         self.own.spawn(rondo_host::task(async move {
             // An error means that the client is gone.
-            let _ = this.read_missed(name, after, parts).await;
+            let _ = match this.buckets.get(&name).keep_changes {
+                Some(_) => this.read_kept(name, after, parts).await,
+                None => this.read_missed(name, after, parts).await,
+            };
         }));
         received
     }

@@ -24,7 +24,7 @@ impl Witnesses {
     /// With `local-quorum`, this looks at every partition.
     pub(super) fn of(view: &View, name: &str, bucket: &Bucket) -> Self {
         let n = view.replication(name, bucket.first_n());
-        let owners = usize::from(n.before.min(n.after).min(bucket.n).get());
+        let owners = usize::from(n.before.min(n.after).min(bucket.n).get()).min(view.topology().members().len());
         let places = Some(view.topology().places()).filter(|places| !places.is_empty());
         let owners = places.map_or(owners, |places| places.total().min(owners));
         match bucket.w {
@@ -33,6 +33,11 @@ impl Witnesses {
             ConsistencyLevel::LocalQuorum => Self::of_local_writes(view, n, bucket),
             _ => Self::all(owners / 2 + 1),
         }
+    }
+
+    /// How many members have every acknowledged write of any site.
+    pub(super) fn writes_min_anywhere(view: &View, name: &str, bucket: &Bucket) -> usize {
+        Self::of(view, name, &Bucket { r: ConsistencyLevel::Quorum, ..bucket.clone() }).writes_min
     }
 
     fn of_local_writes(view: &View, n: Replication, bucket: &Bucket) -> Self {

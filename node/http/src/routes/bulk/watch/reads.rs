@@ -1,5 +1,5 @@
-//! Events for which their key is read: those with a value, because the logs have none, and those of an expiry, because
-//! the owner that reports it may have missed a later write.
+//! Events for which their key is read: those with a value, because the logs have none, and those of an expiry or a kept
+//! change, because the owner that reports it may have missed a later write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Whether an event needs its key. A gap has none.
     pub(super) fn needs(&self, event: &WatchEvent) -> bool {
-        !event.key.is_empty() && (self.with_values || event.expired_us.is_some())
+        !event.key.is_empty() && (self.with_values || event.is_kept || event.expired_us.is_some())
     }
 
     /// Reads the keys of the first events, as many as a dump would at a time. Returns how many events these are.
@@ -67,7 +67,8 @@ impl Reader {
                 let room = retried(|| async { state.admit(Class::Response(bytes as usize), &client) }).await?;
                 Ok((dump::read(&state, &client, &key?, options, None).await?, room))
             };
-            reads.spawn(async { (name, contained("a watch", read).await.unwrap_or_else(|it| Err(it.into()))) });
+            let read = async { (name, contained("a watch", read).await.unwrap_or_else(|it| Err(it.into()))) };
+            reads.spawn(rondo_host::task(read));
         }
         (count, reads.join_all().await.into_iter().collect())
     }
@@ -101,7 +102,7 @@ impl Reader {
         }
     }
 
-    fn was_sent(&self, event: &WatchEvent) -> bool {
+    pub(super) fn was_sent(&self, event: &WatchEvent) -> bool {
         event.expired_us.is_none() && self.ahead.get(&event.key).is_some_and(|sent| sent.covers(&event.object.context))
     }
 }

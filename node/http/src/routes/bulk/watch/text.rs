@@ -91,3 +91,8 @@ pub(super) fn gap(oldest: u64) -> Bytes {
     let data = json_text(&Lost { oldest_kept: oldest.to_string() });
     format!("id: {oldest}\nevent: gap\ndata: {data}\n\n").into()
 }
+
+/// Tells the client that it has caught up.
+pub(super) fn end(id: u64) -> Bytes {
+    format!("id: {id}\nevent: end\ndata: {{\"id\":\"{id}\"}}\n\n").into()
+}

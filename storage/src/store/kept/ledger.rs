@@ -1,0 +1,216 @@
+//! The stamps of this disk, and what it knows to be missing among its kept changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use smallvec::smallvec;
+
+use super::KeptChanges;
+use super::entries::{self, Entries, LEDGER};
+use crate::engine::{Batch, Damage, Durability, Engine, EngineError, Keyspace, Write};
+use crate::store::{BucketRules, Inner, StoreError, WallClock};
+
+/// A promise on the disk reaches this far beyond the stamp that has needed it, in µs. So few pages need an fsync.
+const PROMISED_AHEAD_US: u64 = 2_000_000;
+/// The first stamp of a disk is this far ahead of its clock, in µs. Members whose clocks are faster have given out ids
+/// without it.
+const FIRST_AHEAD_US: u64 = 3_000_000;
+
+/// The stamps are in µs since 1970, or later. A write takes one without a lock.
+pub(in crate::store) struct Ledger {
+    last: AtomicU64,
+    has_stamps: AtomicBool,
+    /// The values that have expired before this time have their entries.
+    pub(super) noted_us: AtomicU64,
+    pub(super) state: Mutex<LedgerState>,
+}
+
+#[derive(Default)]
+pub(super) struct LedgerState {
+    pub(super) stamps: Stamps,
+    /// The engine's generation in which the rows here were read or queued. After a failure they are written again (E6).
+    generation: u64,
+    /// Whether the stamps differ from those that were queued last.
+    is_unsaved: bool,
+    records: BTreeMap<String, Record>,
+    /// The buckets, with the beginnings of their periods, whose rule has come into force on a disk without any object.
+    found_empty: BTreeSet<(String, u64)>,
+    /// Whether a bucket may have rows although it keeps no changes.
+    pub(super) may_have_leftovers: bool,
+}
+
+/// What holds for all buckets.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Stamps {
+    /// No page was read beyond this.
+    promised: u64,
+    /// Entries up to this may be lost here.
+    pub(super) damaged_upto: u64,
+    /// Writes up to this may be lost on all owners.
+    pub(super) gap_upto: u64,
+}
+
+/// What holds for one bucket.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Record {
+    began_us: u64,
+    /// The entries after this stamp are complete.
+    pub(super) since: u64,
+    /// The entries of writes and of expiries up to these stamps have replaced the earlier ones of their keys.
+    pub(super) tidied: [u64; 2],
+}
+
+fn encoded(row: Bytes, value: &impl Serialize) -> Write {
+    entries::write(row, Some(postcard::to_stdvec(value).expect("invariant: numbers have an encoding").into()))
+}
+
+impl Ledger {
+    pub(in crate::store) fn load(engine: &dyn Engine, clock: &dyn WallClock) -> Self {
+        let stored = engine.get(Keyspace::Names, LEDGER).map(|row| row.map(|row| postcard::from_bytes::<Stamps>(&row)));
+        let (stamps, has_stamps) = match stored {
+            Ok(None) => (Stamps::default(), false),
+            Ok(Some(Ok(stamps))) => (stamps, true),
+            Ok(Some(Err(_))) | Err(_) => {
+                (Stamps { promised: clock.now_us(), damaged_upto: clock.now_us(), gap_upto: 0 }, false)
+            }
+        };
+        let state =
+            LedgerState { stamps, generation: engine.generation(), may_have_leftovers: true, ..LedgerState::default() };
+        Self {
+            last: stamps.promised.into(),
+            has_stamps: has_stamps.into(),
+            noted_us: AtomicU64::new(0),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Returns a stamp above all earlier ones, and not below `at_least_us`.
+    pub(super) fn next_stamp(&self, at_least_us: u64) -> u64 {
+        if !self.has_stamps.load(Ordering::SeqCst) {
+            self.last.fetch_max(at_least_us.saturating_add(FIRST_AHEAD_US), Ordering::SeqCst);
+            self.has_stamps.store(true, Ordering::SeqCst);
+        }
+        self.last.fetch_max(at_least_us, Ordering::SeqCst);
+        self.last.fetch_add(1, Ordering::SeqCst) + 1
+    }
+}
+
+impl LedgerState {
+    /// Makes sure that the stamps after a restart are above this one, once the ledger is saved.
+    pub(super) fn promise(&mut self, stamp: u64) {
+        if stamp > self.stamps.promised {
+            (self.stamps.promised, self.is_unsaved) = (stamp.saturating_add(PROMISED_AHEAD_US), true);
+        }
+    }
+
+    /// The record of a bucket in its present period. Without one, the period begins now on this disk, which may have stored
+    /// writes before it knew the rule.
+    pub(super) fn record(&mut self, store: &Arc<Inner>, bucket: &str, began_us: u64) -> Result<Record, StoreError> {
+        let is_present = |record: &Record| record.began_us == began_us;
+        if let Some(record) = self.records.get(bucket).copied().filter(is_present) {
+            return Ok(record);
+        }
+        let stored = match store.engine.get(Keyspace::Names, &Entries::of(bucket).record()) {
+            Err(EngineError::Damaged(_)) => None,
+            read => read?.and_then(|row| postcard::from_bytes(&row).ok()),
+        };
+        if let Some(record) = stored.filter(is_present) {
+            self.records.insert(bucket.into(), record);
+            return Ok(record);
+        }
+        let has_all = self.found_empty.contains(&(bucket.into(), began_us));
+        let since = if has_all { 0 } else { store.ledger.next_stamp(store.clock.now_us()) };
+        let record = Record { began_us, since, tidied: [0; 2] };
+        store.write_entries(
+            smallvec![encoded(Entries::of(bucket).record(), &record)],
+            self.generation,
+            Durability::Fsync,
+        )?;
+        self.records.insert(bucket.into(), record);
+        Ok(record)
+    }
+
+    /// Changes a record. Returns the write, which belongs into the batch that makes it true.
+    pub(super) fn set_record(&mut self, bucket: &str, record: Record) -> Write {
+        self.records.insert(bucket.into(), record);
+        encoded(Entries::of(bucket).record(), &record)
+    }
+
+    pub(super) fn forget(&mut self, bucket: &str) {
+        self.records.remove(bucket);
+    }
+
+    /// Queues what the disk may lack. Returns the generation that the engine must still have once that is done.
+    pub(super) fn save(&mut self, store: &Arc<Inner>) -> Result<u64, StoreError> {
+        let generation = store.engine.generation();
+        let has_failed = generation != self.generation;
+        if self.is_unsaved || has_failed {
+            let mut batch: Batch = smallvec![encoded(Bytes::from_static(LEDGER), &self.stamps)];
+            let records = self.records.iter().filter(|_| has_failed);
+            batch.extend(records.map(|(bucket, record)| encoded(Entries::of(bucket).record(), record)));
+            store.write_entries(batch, generation, Durability::Fsync)?;
+            (self.generation, self.is_unsaved) = (generation, false);
+        }
+        Ok(generation)
+    }
+}
+
+impl Inner {
+    /// Notes the rules that are about to come into force.
+    pub(in crate::store) fn follow_kept_changes(&self, rules: &BucketRules) {
+        let periods = |rules: &BucketRules| -> BTreeSet<(String, u64)> {
+            let keeping = rules.by_bucket.iter().filter(|(_, rule)| rule.keep_changes.is_some());
+            keeping.map(|(bucket, rule)| (bucket.clone(), rule.kept_since.began_us)).collect()
+        };
+        let (before, after) = (periods(&self.buckets.load()), periods(rules));
+        if before != after {
+            let is_empty = !after.is_subset(&before) && self.is_empty();
+            let mut state = self.ledger.state.lock();
+            state.found_empty.retain(|period| after.contains(period));
+            state.found_empty.extend(after.difference(&before).filter(|_| is_empty).cloned());
+        }
+    }
+
+    /// Lets the next pass look for the rows of buckets that keep no changes any more.
+    pub(in crate::store) fn note_ended_periods(&self, before: &BucketRules, after: &BucketRules) {
+        let keeps =
+            |rules: &BucketRules, bucket| rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some());
+        if before.by_bucket.keys().any(|bucket| keeps(before, bucket) && !keeps(after, bucket)) {
+            self.ledger.state.lock().may_have_leftovers = true;
+        }
+    }
+
+    /// Notes that entries are lost. Call it before the engine gives up the damage, and wait for the writes in between.
+    pub(in crate::store) fn note_damaged_changes(self: &Arc<Self>, damage: &Damage) -> Result<(), StoreError> {
+        if !entries::are_hit_by(damage) || !self.may_have_readers() {
+            return Ok(());
+        }
+        self.note_loss(|stamps| &mut stamps.damaged_upto)
+    }
+
+    /// Just after a start, the rules may not be known yet.
+    fn may_have_readers(&self) -> bool {
+        self.ledger.has_stamps.load(Ordering::SeqCst) || self.keeps_any_changes()
+    }
+
+    fn note_loss(self: &Arc<Self>, field: impl FnOnce(&mut Stamps) -> &mut u64) -> Result<(), StoreError> {
+        let (stamp, mut state) = (self.ledger.next_stamp(self.clock.now_us()), self.ledger.state.lock());
+        (*field(&mut state.stamps), state.is_unsaved) = (stamp, true);
+        state.promise(stamp);
+        state.save(self).map(drop)
+    }
+}
+
+impl KeptChanges<'_> {
+    /// Notes that all owners of some keys may have lost writes. A watch from an earlier id then has a gap.
+    pub fn note_gap(&self) {
+        if self.inner.may_have_readers() {
+            // If this fails, the next page saves it.
+            let _ = self.inner.note_loss(|stamps| &mut stamps.gap_upto);
+        }
+    }
+}

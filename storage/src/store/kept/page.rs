@@ -1,0 +1,178 @@
+//! Reads the kept changes of a bucket after a stamp.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use rondo_ring::{Epoch, PartitionId, PartitionSet, Token};
+use serde::{Deserialize, Serialize};
+
+use super::entries::{self, Entries, Kind};
+use super::{DRIFT_US_MAX, KeptChanges, horizon_us};
+use crate::engine::{EngineError, Keyspace, Rows};
+use crate::store::{EarlierWrites, Inner, StoreError, Ttl};
+
+/// The maximum number of entries of one kind that are read for a page.
+const ENTRIES_MAX: usize = 500;
+/// The size of these entries after which no further one is read.
+const BYTES_MAX: usize = 128 << 10;
+/// With more marks than this, a page says that rows of all partitions were copied.
+const MARKS_MAX: usize = 16 << 10;
+
+/// A question for the kept changes on one disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptQuestion {
+    /// The name of the bucket.
+    pub bucket: String,
+    /// [`KeptSince::began_us`](super::KeptSince::began_us). A disk with another rule does not answer.
+    pub began_us: u64,
+    /// The page begins after this stamp.
+    pub after: u64,
+    /// Later entries are to have stamps above this one.
+    pub floor: u64,
+    /// The epoch of the topology that names the owners.
+    pub planned: Epoch,
+    /// The partitions whose copies are wanted too, sorted.
+    pub copies: Vec<PartitionId>,
+}
+
+/// A write, a copy or an expiry on this disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptChange {
+    /// The time at which it was stored, in µs since 1970, or a later one.
+    pub stamp: u64,
+    /// The key in the bucket.
+    pub key: String,
+    /// The envelope of the object's summary.
+    pub summary: Bytes,
+    /// For an expiry, its time in µs since 1970.
+    pub expired_us: Option<u64>,
+}
+
+/// The answer to a [`KeptQuestion`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptPage {
+    /// The disk has all its changes with a higher stamp.
+    pub since: u64,
+    /// Up to this stamp, all owners of some keys may have lost writes.
+    pub gap_upto: u64,
+    /// The page has all changes up to this stamp. The last page can have later ones too.
+    pub upto: u64,
+    /// Whether more changes are there already.
+    pub has_more: bool,
+    /// The partitions in which the disk may lack writes, or that have moved on since the question was planned. Sorted.
+    pub untrusted: Vec<PartitionId>,
+    /// The partitions that may have copies after the stamp of the question. Sorted.
+    pub copied: Vec<PartitionId>,
+    /// The changes, in the order of their stamps.
+    pub changes: Vec<KeptChange>,
+}
+
+/// A stamp that no later entry gets (S11).
+#[derive(Clone, Copy, Debug)]
+pub struct Promise {
+    /// The page can be read once these [are done](crate::store::Store::are_done).
+    pub earlier: EarlierWrites,
+    upto: u64,
+    generation: u64,
+}
+
+impl KeptChanges<'_> {
+    /// Prepares the answer to a question. May wait for the disk.
+    pub fn promise(&self, question: &KeptQuestion) -> Result<Promise, StoreError> {
+        let (inner, (_, after_us)) = (self.inner, self.inner.period(question)?);
+        let mut state = inner.ledger.state.lock();
+        state.save(inner)?;
+        state.record(inner, &question.bucket, question.began_us)?;
+        let now_us = inner.clock.now_us();
+        let floor = question.floor.min(now_us.saturating_add(DRIFT_US_MAX)).max(after_us);
+        let upto = inner.ledger.next_stamp(now_us.max(floor));
+        state.promise(upto);
+        let generation = state.save(inner)?;
+        // A write is in flight before it takes its stamp.
+        Ok(Promise { earlier: inner.in_flight.earlier(), upto, generation })
+    }
+
+    /// Answers a question. It reads only entries that follow the question's stamp, and no object. Waits for the disk.
+    pub fn page(&self, question: &KeptQuestion, promise: Promise) -> Result<KeptPage, StoreError> {
+        let inner = self.inner;
+        if !inner.in_flight.are_done(promise.earlier) || inner.engine.generation() != promise.generation {
+            return Err(EngineError::Write("the stamp of the page is not on the disk".into()).into());
+        }
+        let mut untrusted = BTreeSet::from_iter(inner.untrusted_for(question)?);
+        let mut page = KeptPage { upto: promise.upto, copied: inner.copied(question)?, ..KeptPage::default() };
+        let copies = (!question.copies.is_empty()).then_some(Kind::Copy);
+        for kind in [Kind::Write, Kind::Expiry].into_iter().chain(copies) {
+            inner.add_entries(&mut page, question, kind)?;
+        }
+        let upto = if page.has_more { page.upto } else { u64::MAX };
+        page.changes.retain(|change| change.stamp <= upto);
+        page.changes.sort_by_key(|change| change.stamp);
+        // All this is read last, because entries may have been lost or removed while they were read.
+        untrusted.extend(inner.untrusted_for(question)?);
+        let ((keep, after_us), mut state) = (inner.period(question)?, inner.ledger.state.lock());
+        let since = state.record(inner, &question.bucket, question.began_us)?.since.max(state.stamps.damaged_upto);
+        let since = since.max(after_us).max(horizon_us(keep, inner.clock.now_us()));
+        Ok(KeptPage { since, gap_upto: state.stamps.gap_upto, untrusted: Vec::from_iter(untrusted), ..page })
+    }
+}
+
+impl Inner {
+    /// How long the bucket keeps changes, and the time up to which they may be gone.
+    fn period(&self, question: &KeptQuestion) -> Result<(Ttl, u64), StoreError> {
+        let rule = self.gate(&question.bucket).rule;
+        let keep = rule.keep_changes.filter(|_| rule.kept_since.began_us == question.began_us);
+        keep.map(|keep| (keep, rule.kept_since.after_us)).ok_or(StoreError::OtherGeneration)
+    }
+
+    fn untrusted_for(&self, question: &KeptQuestion) -> Result<Vec<PartitionId>, StoreError> {
+        if self.engine.damage().iter().any(entries::are_hit_by) {
+            return Err(StoreError::Damaged);
+        }
+        let partitions = self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions();
+        let counts = |partition: &PartitionId| {
+            let (first, _) = partitions.tokens(*partition);
+            self.eligibility.covers(first) && self.accepts_read(first, question.planned)
+        };
+        Ok((0..partitions.get()).map(PartitionId).filter(|partition| !counts(partition)).collect())
+    }
+
+    fn copied(&self, question: &KeptQuestion) -> Result<Vec<PartitionId>, StoreError> {
+        let (entries, partitions) =
+            (Entries::of(&question.bucket), self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions());
+        let (marks, has_more) = self.read_entries(entries.between(Kind::Mark, question.after, u64::MAX), MARKS_MAX)?;
+        let mut copied = PartitionSet::empty(partitions);
+        match has_more {
+            true => (0..partitions.get()).for_each(|partition| copied.insert(PartitionId(partition))),
+            false => marks.iter().filter_map(|(mark, _)| entries.read_mark(mark)).for_each(|it| copied.insert(it)),
+        }
+        Ok(copied.iter().collect())
+    }
+
+    /// Adds the first entries of one kind. If there are more, the page ends with them.
+    fn add_entries(&self, page: &mut KeptPage, question: &KeptQuestion, kind: Kind) -> Result<(), StoreError> {
+        let (entries, partitions) =
+            (Entries::of(&question.bucket), self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions());
+        let (rows, has_more) = self.read_entries(entries.between(kind, question.after, u64::MAX), ENTRIES_MAX)?;
+        let changes = rows.iter().map(|(entry, value)| entries.read_change(entry, value));
+        let mut changes = changes.collect::<Option<Vec<_>>>().ok_or(StoreError::Damaged)?;
+        // Stamps beyond the promise are from a clock that was ahead. The page cannot go on after them.
+        if let Some(last) = changes.last().filter(|_| has_more) {
+            page.has_more |= last.stamp <= page.upto;
+            page.upto = page.upto.min(last.stamp);
+        }
+        let partition =
+            |change: &KeptChange| partitions.partition_of(Token::of(question.bucket.as_bytes(), change.key.as_bytes()));
+        changes.retain(|change| kind != Kind::Copy || question.copies.binary_search(&partition(change)).is_ok());
+        page.changes.append(&mut changes);
+        Ok(())
+    }
+
+    /// Returns the first rows of a range, and whether more may follow.
+    fn read_entries(&self, [from, to]: [Bytes; 2], rows_max: usize) -> Result<(Rows, bool), StoreError> {
+        let rows = self.engine.scan_bytes(Keyspace::Names, &from, Some(&to), rows_max, BYTES_MAX);
+        let rows = rows.map_err(|error| self.damaged_or(error))?;
+        let Some((last, _)) = rows.last() else { return Ok((rows, false)) };
+        let next = self.engine.scan(Keyspace::Names, &[last, &[0][..]].concat(), Some(&to), 1);
+        Ok((rows, !next.map_err(|error| self.damaged_or(error))?.is_empty()))
+    }
+}

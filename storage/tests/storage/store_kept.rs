@@ -1,0 +1,250 @@
+//! The kept changes of a bucket on one disk (S11).
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use rondo_ring::PartitionId;
+use rondo_storage::engine::memory::CrashLoss;
+use rondo_storage::engine::{
+    Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, MemoryEngine, Rows,
+};
+use rondo_storage::store::kept::{KeptPage, KeptQuestion, KeptSince};
+use rondo_storage::store::{BucketRule, BucketRules, Change, IoMode, StableContext, Store, Stored, Ttl};
+use rondo_storage::versions::ActorId;
+
+use crate::store_support::{
+    ANY, NOW_US, TestClock, WriteResults, delete, key, object, put, q, seconds, store_at, store_over, write,
+};
+
+const SECOND_US: u64 = 1_000_000;
+const HOUR_US: u64 = 3_600 * SECOND_US;
+
+fn keep(store: &Store, time: Option<&str>) {
+    let kept_since = KeptSince { began_us: 1, after_us: 1 };
+    let rule = BucketRule { keep_changes: time.map(|it| it.parse().unwrap()), kept_since, ..BucketRule::default() };
+    store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
+}
+
+fn keeping() -> (Arc<MemoryEngine>, Arc<TestClock>, Store) {
+    let (engine, clock) = (Arc::default(), TestClock::at(NOW_US));
+    let store = store_at(&engine, &clock, 1);
+    keep(&store, Some("1h"));
+    (engine, clock, store)
+}
+
+fn question(after: u64) -> KeptQuestion {
+    KeptQuestion { bucket: "fruit".into(), began_us: 1, after, floor: 0, planned: ANY, copies: Vec::new() }
+}
+
+fn answer(store: &Store, question: &KeptQuestion) -> KeptPage {
+    store.kept().page(question, store.kept().promise(question).unwrap()).unwrap()
+}
+
+fn page(store: &Store, after: u64) -> KeptPage {
+    answer(store, &question(after))
+}
+
+fn keys(page: &KeptPage) -> Vec<&str> {
+    page.changes.iter().map(|change| &*change.key).collect()
+}
+
+/// The rows of kept changes, without the ledger.
+fn rows(engine: &MemoryEngine) -> usize {
+    engine.scan(Keyspace::Names, &[2, 1], Some(&[3]), usize::MAX).unwrap().len()
+}
+
+fn wait_until(store: &Store, clock: &TestClock, time_us: u64) {
+    clock.set(time_us);
+    seconds(store, 11);
+}
+
+#[test]
+fn a_bucket_without_the_property_has_no_entries() {
+    let (engine, _, store) = keeping();
+    write(&store, &key("a"), put("1"));
+    page(&store, 0);
+    keep(&store, None);
+    write(&store, &key("b"), put("1"));
+    assert_eq!(rows(&engine), 2, "the entry of the first write, and the record");
+    assert!(store.kept().promise(&question(0)).is_err());
+    seconds(&store, 11);
+    assert_eq!(rows(&engine), 0);
+}
+
+#[test]
+fn pages_have_what_has_changed_and_each_key_keeps_one_entry() {
+    let (engine, clock, store) = keeping();
+    (0..1_200).for_each(|number| drop(write(&store, &key(&format!("k{number}")), put("1"))));
+    let (mut last, mut sizes) = (KeptPage { has_more: true, ..KeptPage::default() }, Vec::new());
+    while last.has_more {
+        last = page(&store, last.upto);
+        sizes.push(last.changes.len());
+    }
+    assert_eq!(sizes, [500, 500, 200]);
+    for _ in 0..5 {
+        write(&store, &key("k7"), put("2"));
+    }
+    write(&store, &key("k3"), delete());
+    wait_until(&store, &clock, NOW_US + 10 * SECOND_US);
+    assert_eq!(keys(&page(&store, last.upto)), ["k7", "k3"]);
+    assert_eq!(rows(&engine), 2 * 1_200 + 1, "each key has an entry and its stamp");
+
+    wait_until(&store, &clock, NOW_US + 2 * HOUR_US);
+    assert_eq!(rows(&engine), 1);
+    clock.set(NOW_US);
+    assert!(page(&store, last.upto).since > last.upto, "what was removed stays missing if the clock is set back");
+}
+
+/// Counts the rows that are read.
+#[derive(Default)]
+struct Counting(MemoryEngine, AtomicUsize);
+
+impl Engine for Counting {
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.get(keyspace, key)
+    }
+
+    fn scan_bytes(
+        &self,
+        of: Keyspace,
+        from: &[u8],
+        to: Option<&[u8]>,
+        rows: usize,
+        bytes: usize,
+    ) -> Result<Rows, EngineError> {
+        let rows = self.0.scan_bytes(of, from, to, rows, bytes)?;
+        self.1.fetch_add(rows.len(), Ordering::Relaxed);
+        Ok(rows)
+    }
+
+    fn generation(&self) -> u64 {
+        self.0.generation()
+    }
+
+    fn submit(
+        &self,
+        generation: u64,
+        batch: Batch,
+        durability: Durability,
+        done: BatchCallback,
+    ) -> Result<(), EngineError> {
+        self.0.submit(generation, batch, durability, done)
+    }
+
+    fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
+        self.0.checkpoint(dir)
+    }
+
+    fn status(&self) -> EngineStatus {
+        self.0.status()
+    }
+
+    fn close(&self) -> Result<(), EngineError> {
+        self.0.close()
+    }
+}
+
+#[test]
+fn ten_changes_cost_ten_rows_however_many_keys_there_are() {
+    let rows_read = |stored: usize| {
+        let (engine, clock) = (Arc::<Counting>::default(), TestClock::at(NOW_US));
+        let store = Store::over(engine.clone(), clock.clone(), ActorId(1), q(8));
+        keep(&store, Some("1h"));
+        let write_first =
+            |count| (0..count).for_each(|number| drop(write(&store, &key(&format!("k{number}")), put("1"))));
+        write_first(stored);
+        let read = page(&store, u64::MAX).upto;
+        (0..20).for_each(|_| write_first(10));
+        wait_until(&store, &clock, NOW_US + 10 * SECOND_US);
+        engine.1.store(0, Ordering::Relaxed);
+        assert_eq!(page(&store, read).changes.len(), 10);
+        engine.1.load(Ordering::Relaxed)
+    };
+    assert_eq!([100, 3_000].map(rows_read), [10, 10]);
+}
+
+#[test]
+fn a_page_waits_for_writes_that_are_queued() {
+    let (engine, _, store) = keeping();
+    page(&store, 0);
+    engine.hold();
+    let acks = WriteResults::default();
+    store.update(&key("slow"), &put("1"), &[], ANY, IoMode::Blocking, || Some(acks.done())).unwrap();
+    let promise = store.kept().promise(&question(0)).unwrap();
+    assert!(store.kept().page(&question(0), promise).is_err());
+    engine.release();
+    assert_eq!(keys(&store.kept().page(&question(0), promise).unwrap()), ["slow"]);
+}
+
+#[test]
+fn no_stamp_is_below_a_page_after_a_power_loss_with_a_clock_that_is_set_back() {
+    let (engine, _, store) = keeping();
+    let read = page(&store, 0).upto;
+    let store = store_at(&Arc::new(engine.crash(CrashLoss::Power)), &TestClock::at(NOW_US - HOUR_US), 2);
+    keep(&store, Some("1h"));
+    write(&store, &key("later"), put("1"));
+    let later = page(&store, read);
+    assert_eq!((keys(&later), later.since <= read), (vec!["later"], true));
+}
+
+#[test]
+fn a_disk_vouches_only_for_the_time_in_which_it_knew_the_rule() {
+    let store = store_over(&Arc::default(), 1);
+    write(&store, &key("unnoted"), put("1"));
+    keep(&store, Some("1h"));
+    assert!(page(&store, 0).since >= NOW_US);
+    assert!(page(&keeping().2, 0).since < NOW_US, "an empty disk gets all earlier changes as copies");
+}
+
+#[test]
+fn copies_are_read_only_on_request() {
+    let ((_, _, source), (_, _, store)) = (keeping(), keeping());
+    let row = write(&source, &key("a"), put("1")).object;
+    store.merge_copy(&key("a"), &row, Durability::Fsync, Box::new(drop)).unwrap();
+    let (without, partition) = (page(&store, 0), q(8).partition_of(key("a").token()));
+    assert_eq!((keys(&without), &without.copied), (vec![], &vec![partition]));
+    let with = |partition| answer(&store, &KeptQuestion { copies: vec![partition], ..question(0) }).changes.len();
+    assert_eq!([with(partition), with(PartitionId(partition.0 ^ 1))], [1, 0]);
+}
+
+#[test]
+fn an_expiry_gets_its_entry_also_after_a_long_stop() {
+    let (engine, _, store) = keeping();
+    write(&store, &key("a"), Change { ttl: Some(Ttl::new(10).unwrap().into()), ..put("1") });
+    let read = page(&store, 0).upto;
+    let store = store_at(&Arc::new(engine.crash(CrashLoss::Power)), &TestClock::at(NOW_US + HOUR_US / 2), 2);
+    keep(&store, Some("1h"));
+    seconds(&store, 11);
+    let expiries = Vec::from_iter(page(&store, read).changes.iter().map(|change| change.expired_us));
+    assert_eq!((expiries, object(&store, &key("a")).has_value()), (vec![Some(NOW_US + 10 * SECOND_US)], false));
+}
+
+#[test]
+fn a_tombstone_stays_for_as_long_as_its_change_is_kept() {
+    let (_, clock, store) = keeping();
+    write(&store, &key("a"), put("1"));
+    write(&store, &key("a"), delete());
+    let is_there_at = |expired_us| {
+        let stable = StableContext { seen: object(&store, &key("a")).context, expired_us, gone: Vec::new() };
+        let contexts = vec![(q(8).partition_of(key("a").token()), stable)];
+        store.stability().join(contexts, store.stability().moment(), Box::new(drop)).unwrap();
+        wait_until(&store, &clock, expired_us);
+        store.stored(&key("a")) != Stored::Missing
+    };
+    assert_eq!([HOUR_US / 2, HOUR_US, 2 * HOUR_US].map(|age| is_there_at(NOW_US + age)), [true, true, false]);
+}
+
+#[test]
+fn damaged_entries_are_never_passed_over() {
+    let (engine, _, store) = keeping();
+    let before = page(&store, 0).upto;
+    write(&store, &key("a"), put("1"));
+    let entries = engine.scan(Keyspace::Names, b"\x02fruit\0w", Some(&[3]), 1).unwrap();
+    engine.damage_row(Keyspace::Names, &entries[0].0);
+    assert!(store.kept().page(&question(before), store.kept().promise(&question(before)).unwrap()).is_err());
+    seconds(&store, 3);
+    assert!(page(&store, before).since > before);
+}
