@@ -13,3 +13,4 @@ pub(crate) mod read;
 mod stored;
 mod update;
 pub(crate) mod watch;
+mod watch_state;

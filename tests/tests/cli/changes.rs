@@ -127,3 +127,22 @@ fn a_listing_has_folders_and_a_watch_goes_on_from_it() {
     let _watch = shell.start(0, &format!("exec rondo watch listed --after $(cut -d' ' -f2 id) {flags}"));
     assert!(shell.shows("output-0", r#""event":"expire""#).contains(r#""value":[1.10]"#));
 }
+
+#[test]
+fn a_watch_with_a_state_saves_its_place_only_after_the_work() {
+    let shell = Shell::shared();
+    shell.run("rondo bucket set kept keep_changes=7d >/dev/null");
+    let watch = |rest: &str| format!("rondo watch kept --state place --once {rest}");
+    assert_eq!(shell.run(&watch("")), "");
+    shell.run("rondo put kept/a 1 >/dev/null; rondo put kept/b 2 >/dev/null; rondo del kept/b >/dev/null");
+    assert!(shell.fails(1, &watch("--exec 'test $RONDO_KEY = a'")).contains("gets the event again"));
+    assert_eq!(shell.run(&watch("--exec 'echo $RONDO_EVENT $RONDO_KEY $(cat)' | sort -u")), "delete b\nput a 1\n");
+    assert!(shell.fails(2, &watch("--prefix other")).contains(r#"is for "kept/", not for "kept/other""#));
+
+    // As an editor of Windows saves it.
+    shell.run(r"rondo put kept/c 3 >/dev/null; printf '\357\273\277%s\r\n' $(cut -d' ' -f1 place) >id; mv id place");
+    assert!(shell.run(&watch("")).contains("put\tc\n"));
+    shell.run("echo 5.77E+15 >place");
+    assert!(shell.fails(2, &watch("")).contains("the state file place must have one line"));
+    assert!(shell.fails(2, "rondo watch kept --state missing/place").contains("cannot be written"));
+}

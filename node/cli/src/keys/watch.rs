@@ -1,6 +1,7 @@
 //! `rondo watch`: shows the writes of a bucket as they happen.
 
 use std::io::{IsTerminal, stdout};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +33,12 @@ pub(crate) struct WatchArgs {
     /// Begin after the event with this id, instead of now
     #[arg(long, value_name = "ID")]
     after: Option<u64>,
+    /// Keep the place in this file, and go on from there. A line of --exec that fails ends the watch
+    #[arg(long, value_name = "FILE", conflicts_with = "limit")]
+    state: Option<PathBuf>,
+    /// End once the watch has caught up
+    #[arg(long)]
+    once: bool,
     /// End after this number of events
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -61,6 +68,8 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<(), Failure> {
     }
     let client = for_keys(&args.target.endpoint)?;
     let watch = args.after.into_iter().fold(begin(&client, &args.bucket, &args.prefix), Watching::after);
+    let watch = args.state.iter().fold(watch, Watching::state);
+    let watch = if args.once { watch.once() } else { watch };
     let watch = if args.values { watch.values() } else { watch };
     let (mut events, mut failed) = (if args.expiry { watch.expiry() } else { watch }.await?, 0_u64);
     for _ in 0..args.limit.unwrap_or(u64::MAX) {
@@ -68,6 +77,12 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<(), Failure> {
         match &args.exec {
             Some(line) => failed += u64::from(!execute(line, &client, &args.bucket, &event).await?),
             None => show(&event, args.target.output)?,
+        }
+        // Asking for the next event would save the place of this one.
+        if failed > 0 && args.state.is_some() {
+            return Err(Failure::Failed(
+                "the command has failed; the next watch with this state gets the event again".into(),
+            ));
         }
     }
     if failed == 0 { Ok(()) } else { Err(Failure::Failed(format!("the command has failed for {failed} events"))) }

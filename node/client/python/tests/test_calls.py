@@ -52,6 +52,26 @@ def test_a_listing_has_folders_and_ends(db, name):
     assert list(db.keys(name, after="a", end="c")) == ["b/1", "b/2"]
 
 
+def test_a_watch_with_a_state_saves_its_place_only_after_the_work(
+    cluster: Cluster, db: Client, name: str, tmp_path: Path
+) -> None:
+    def changes() -> set[str | None]:
+        return {event.key for event in db.watch(name, state=tmp_path / "place", once=True)} - {None}
+
+    assert cluster.send("PUT", f"/v1/buckets/{name}", b'{"keep_changes":"7d"}').status == 200
+    assert changes() == set()
+    db.put(name, "a", "1")
+    db.put(name, "b", "2")
+    failing = db.watch(name, state=tmp_path / "place", once=True)
+    assert next(event for event in failing if event.key == "b").kind == "put"
+    failing.close()
+    assert "b" in changes()
+    db.delete(name, "a")
+    assert "a" in changes()
+    with pytest.raises(RondoError, match="is for"):
+        next(db.watch(name, "other", state=tmp_path / "place"))
+
+
 def test_a_watch_goes_on_from_a_listing_with_values_and_expiry(db, name):
     [page] = db.pages(name, watch=True)
     stored = {

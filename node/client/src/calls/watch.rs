@@ -1,12 +1,14 @@
 //! The writes of a bucket as they happen. If a node ends or falls silent, they go on at the next one.
 
 use std::fmt::Display;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 
 use super::stored::Stored;
+use super::watch_state::WatchState;
 use crate::attempts::Limit;
 use crate::error::Reach;
 use crate::{Attempts, Client, Entry, Error, Items, Lines, Request, Result, Value, Version, encoded};
@@ -24,6 +26,10 @@ pub struct Watching {
     id: Option<String>,
     silence: Duration,
     has_values: bool,
+    is_once: bool,
+    /// What a state file must be good for.
+    watched: String,
+    state: Option<WatchState>,
     on_failover: Box<dyn Fn(&Error) + Send>,
 }
 
@@ -88,7 +94,9 @@ impl Client {
         let request = Request::get(format!("/v1/watch/{}", encoded(bucket)));
         let request = request.query("prefix", Some(prefix).filter(|prefix| !prefix.is_empty()));
         let on_failover = Box::new(|_: &Error| ());
-        Watching { client: self.clone(), request, id: None, silence: SILENCE, has_values: false, on_failover }
+        let (client, watched) = (self.clone(), format!("{}/{}", encoded(bucket), encoded(prefix)));
+        let (has_values, is_once) = (false, false);
+        Watching { client, request, id: None, silence: SILENCE, has_values, is_once, watched, state: None, on_failover }
     }
 }
 
@@ -96,6 +104,18 @@ impl Watching {
     /// Begins after the id of an event or the `watch_id` of a listing, instead of now.
     pub fn after(self, id: impl Display) -> Self {
         Self { id: Some(id.to_string()), ..self }
+    }
+
+    /// Keeps the place of the watch in a file, and goes on from there. [`after`](Self::after) counts only while the file is
+    /// missing or empty. The place of an event is saved when the next one is asked for, so an event whose work has failed
+    /// comes again.
+    pub fn state(self, file: impl Into<PathBuf>) -> Self {
+        Self { state: Some(WatchState::new(file.into(), self.watched.clone())), ..self }
+    }
+
+    /// Ends the watch once it has caught up. It then fails like any other call if the cluster stays unavailable.
+    pub fn once(self) -> Self {
+        Self { request: self.request.flag("once", true), is_once: true, ..self }
     }
 
     /// Gives the events their values.
@@ -123,16 +143,26 @@ impl IntoFuture for Watching {
     type Output = Result<Items<Event>>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
+    fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
+            self.id = self.state.as_ref().map(WatchState::load).transpose()?.flatten().or(self.id);
             let attempts = Attempts::new(&self.client, &self.request);
-            let mut watch = Watch { options: self, attempts, stream: None };
+            let mut watch = Watch { options: self, attempts, stream: None, has_ended: false };
             // The first block is a comment, with the id from which another node would go on.
             let first = watch.block().await?;
-            (watch.attempts.patience.limit, watch.attempts.patience.fails_fast) =
-                (Limit::RetryFor(Duration::MAX), false);
+            if first.is_none() {
+                watch.save().await?;
+            }
+            if !watch.options.is_once {
+                (watch.attempts.patience.limit, watch.attempts.patience.fails_fast) =
+                    (Limit::RetryFor(Duration::MAX), false);
+            }
             Ok(Items::new(stream::try_unfold((watch, first), |(mut watch, mut event)| async move {
                 while event.is_none() {
+                    watch.save().await?;
+                    if watch.has_ended {
+                        break;
+                    }
                     event = watch.block().await?;
                 }
                 Ok(event.map(|event| (event, (watch, None))))
@@ -146,9 +176,16 @@ struct Watch {
     attempts: Attempts,
     /// The present response, and when it began.
     stream: Option<(Lines, Instant)>,
+    /// Whether a node has said that the watch has caught up.
+    has_ended: bool,
 }
 
 impl Watch {
+    async fn save(&mut self) -> Result<()> {
+        let Some(state) = &mut self.options.state else { return Ok(()) };
+        state.save(self.options.id.as_deref()).await
+    }
+
     /// Returns the next event, or `None` for a comment.
     async fn block(&mut self) -> Result<Option<Event>> {
         loop {
@@ -165,7 +202,7 @@ impl Watch {
                 }
                 Err(error) => error,
             };
-            if began.elapsed() > STEADY_AFTER {
+            if began.elapsed() > STEADY_AFTER && !self.options.is_once {
                 self.attempts.progress();
             }
             self.stream = None;
@@ -175,8 +212,12 @@ impl Watch {
     }
 
     fn event(&mut self, Block { id, kind, data }: Block) -> Result<Option<Event>> {
+        if self.options.is_once && id.is_some() && id != self.options.id {
+            self.attempts.progress();
+        }
         self.options.id = id.clone().or(self.options.id.take());
-        let Some(json) = data else { return Ok(None) };
+        self.has_ended = kind == "end";
+        let Some(json) = data.filter(|_| !self.has_ended) else { return Ok(None) };
         let mut stored: Stored = serde_json::from_str(&json).map_err(Error::not_rondo)?;
         let key = stored.key.take();
         let has_values = self.options.has_values && key.is_some() && stored.error.is_none();

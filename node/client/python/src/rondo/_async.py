@@ -144,6 +144,8 @@ class AsyncClient:
                         async for piece in response.aiter_bytes():
                             for event in watch.read(piece):
                                 yield event
+                            if watch.has_ended:
+                                return
                     else:
                         result = Reply(response.status_code, response.headers, await response.aread())
             except httpx.TransportError as error:

@@ -137,6 +137,8 @@ class Client:
                         watch.begin(response)
                         for piece in response.iter_bytes():
                             yield from watch.read(piece)
+                            if watch.has_ended:
+                                return
                             # A forked child must not take events from its parent's connection.
                             if os.getpid() != process:
                                 break

@@ -1,6 +1,8 @@
 """The position of a watch, and its server-sent events."""
 
 import json
+import os
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TypedDict
@@ -12,6 +14,7 @@ from ._errors import RondoError
 from ._lines import members, values_in
 from ._nodes import Attempts, Nodes, check_names, is_web_page
 from ._values import Value
+from ._watch_state import WatchState
 
 # Nodes send a heartbeat every 15 s.
 SILENCE_SECONDS = 35.0
@@ -24,6 +27,8 @@ class WatchOptions(TypedDict, total=False):
     values: bool
     expiry: bool
     silence: float
+    once: bool
+    state: str | os.PathLike[str] | None
 
 
 @dataclass(frozen=True)
@@ -43,10 +48,14 @@ class Watch:
     def __init__(self, nodes: Nodes, bucket: str, prefix: str, options: WatchOptions) -> None:
         check_names(options, WatchOptions)
         self.nodes, self.id, self.has_values = nodes, options.get("after"), options.get("values")
-        query = query_of({"prefix": prefix, "values": self.has_values, "expiry": options.get("expiry")})
+        file, self.is_once = options.get("state"), options.get("once")
+        self.state = None if file is None else WatchState(file, f"{escaped(bucket)}/{escaped(prefix)}")
+        self.id = (self.state.load() if self.state else None) or self.id
+        flags = {"values": self.has_values, "expiry": options.get("expiry"), "once": self.is_once}
+        query = query_of({"prefix": prefix, **flags})
         self.path, self.silence = f"/v1/watch/{escaped(bucket)}{query}", options.get("silence", SILENCE_SECONDS)
         self.attempts = Attempts(nodes, "GET", self.silence + nodes.timeout)
-        self.has_begun, self.rest = False, bytearray()
+        self.has_begun, self.has_ended, self.rest = False, False, bytearray()
 
     def request(self) -> httpx.Request:
         self.rest.clear()
@@ -69,13 +78,25 @@ class Watch:
             raise RondoError("the response is not a stream of events")
         for block in blocks:
             fields = dict(line.partition(": ")[::2] for line in block.decode().split("\n"))
-            self.id = fields.get("id", self.id)
-            # Once it has begun, a watch outlasts any outage.
-            self.attempts.failures, self.attempts.deadline = 0, float("inf")
+            before, self.id = self.id, fields.get("id", self.id)
+            if not self.is_once:
+                # Once it has begun, a watch outlasts any outage.
+                self.attempts.failures, self.attempts.deadline = 0, float("inf")
+            elif self.id != before:
+                self.attempts.failures, self.attempts.deadline = 0, time.monotonic() + self.silence + self.nodes.timeout
+            self.has_ended = fields.get("event") == "end"
+            if "event" not in fields or self.has_ended:
+                self.save()
             if not self.has_begun:
                 self.has_begun = True
                 yield Event("watching", None, self.id)
-            if "event" in fields:
+            if "event" in fields and not self.has_ended:
                 data = members(fields["data"])
                 values = values_in(data) if self.has_values and "key" in data and "error" not in data else None
                 yield Event(fields["event"], json.loads(data.get("key", "null")), self.id, values)
+                # The caller has asked for the next event, so its work on this one is done.
+                self.save()
+
+    def save(self) -> None:
+        if self.state:
+            self.state.save(self.id)

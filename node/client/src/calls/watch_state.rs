@@ -1,0 +1,71 @@
+//! The file in which a watch keeps its place: one line with the id, and with the bucket and the prefix that it is good for.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use percent_encoding::percent_decode_str;
+
+use crate::{Error, Result};
+
+/// A longer file is something else.
+const BYTES_MAX: u64 = 8 << 10;
+
+pub(super) struct WatchState {
+    path: PathBuf,
+    /// `BUCKET/PREFIX`, percent-encoded.
+    watched: String,
+    saved: Option<String>,
+}
+
+impl WatchState {
+    pub(super) fn new(path: PathBuf, watched: String) -> Self {
+        Self { path, watched, saved: None }
+    }
+
+    /// Returns the saved id. `None` if the file is missing or empty.
+    pub(super) fn load(&self) -> Result<Option<String>> {
+        let text = match rondo_text::read_file(&self.path, BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|error| self.failed(format!("cannot be read: {error}")))?,
+        };
+        let is_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_digit()) && id.parse::<u64>().is_ok();
+        match Vec::from_iter(rondo_text::trim(&text).split_whitespace())[..] {
+            [] => Ok(None),
+            [id] if is_id(id) => Ok(Some(id.into())),
+            [id, watched] if is_id(id) && percent_decode_str(watched).eq(percent_decode_str(&self.watched)) => {
+                Ok(Some(id.into()))
+            }
+            [id, watched] if is_id(id) => Err(self.failed(format!("is for {watched:?}, not for {:?}", self.watched))),
+            _ => {
+                Err(self
+                    .failed("must have one line, which begins with the id of an event or a listing's watch_id".into()))
+            }
+        }
+    }
+
+    /// Replaces the file in one step, unless it has this id already.
+    pub(super) async fn save(&mut self, id: Option<&str>) -> Result<()> {
+        let Some(id) = id.filter(|id| self.saved.as_deref() != Some(id)) else { return Ok(()) };
+        let (path, line) = (self.path.clone(), format!("{id} {}\n", self.watched));
+        let written = tokio::task::spawn_blocking(move || replace(&path, &line)).await.map_err(io::Error::other);
+        written.flatten().map_err(|error| self.failed(format!("cannot be written: {error}")))?;
+        self.saved = Some(id.into());
+        Ok(())
+    }
+
+    fn failed(&self, what: String) -> Error {
+        Error::invalid(format!("the state file {} {what}", self.path.display()))
+    }
+}
+
+/// A power loss may bring back the earlier line. That only repeats events.
+fn replace(path: &Path, line: &str) -> io::Result<()> {
+    // A symbolic link stays one.
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.into());
+    let mut new = path.clone().into_os_string();
+    new.push(format!(".{}.new", std::process::id()));
+    let written =
+        File::create(&new).and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_all()));
+    written.and_then(|()| fs::rename(&new, path)).inspect_err(|_| drop(fs::remove_file(&new)))
+}
