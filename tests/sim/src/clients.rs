@@ -1,6 +1,7 @@
 //! The clients, one file for each use of the store.
 
 pub mod contract;
+pub mod followers;
 pub mod ledger;
 pub mod locality;
 pub mod modes;

@@ -56,6 +56,10 @@ pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of th
 pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
 /// A watcher may lack the writes before a `gap` (docs/api.md, "Watching a bucket").
 pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");
+/// Kept changes have a gap if all copies of a write may be gone (docs/changes.md, "Gaps").
+pub(crate) const KEPT_GAP: Exclusion = Exclusion("excused: kept changes had a gap after a loss of data");
+/// A write that a follower was told of has no further event if it is lost with its only copy (the same section).
+pub(crate) const VANISHED_WRITE: Exclusion = Exclusion("excused: a follower kept a write that was lost");
 /// Moves, leaves, hints and reaping wait for a member that stays away (docs/deletes.md, docs/membership.md).
 pub(crate) const ABSENT_MEMBER: Exclusion = Exclusion("excused: work waits for an absent member");
 /// A deleted key that remembers requests stays until the clocks have passed their times (docs/deletes.md).

@@ -101,6 +101,7 @@ impl World {
         }
         self.judge();
         self.judge_coverage();
+        self.judge_followers().await;
         self.survey().await;
         if !exclusions::ABSENT_MEMBER.applies_if(!self.are_all_members_here()) && self.setup.reap_interval < SETTLING {
             self.judge_reaping().await;
@@ -143,12 +144,14 @@ impl World {
         if self.setup.forks_catalogue {
             self.fork_catalogue().await;
         }
+        self.begin_followers().await;
         self.reset_time();
     }
 
     /// Schedules what the setup has planned.
     fn begin(&mut self) {
         self.begin_faults();
+        self.start_following();
         (0..self.clients.len()).for_each(|client| self.next_turn(client));
         for (at, change) in self.setup.members.changes.clone() {
             self.at(at, move |world| world.change_members(change));
@@ -223,7 +226,7 @@ impl World {
         let is_dead = |world: &Self, (node, key): &(usize, Key)| {
             Store::decode(&world.process(*node).store.stored(key)).is_some_and(|object| !object.has_value())
         };
-        let keys = self.setup.buckets.iter().flat_map(|bucket| bucket.keys.clone());
+        let keys = self.setup.buckets.iter().filter(|it| it.followed_every.is_none()).flat_map(|it| it.keys.clone());
         let keys = keys.chain(self.contract_keys().into_iter().filter(|_| self.setup.outlasts_receipts));
         let rows = keys.flat_map(|key| self.held(&key).into_iter().map(move |(node, _)| (node, key.clone())));
         let mut dead: Vec<_> = rows.filter(|row| is_dead(self, row)).collect();

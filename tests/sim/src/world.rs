@@ -27,6 +27,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use tokio::time::{Instant, sleep_until};
 
 use crate::clients::contract::Contract;
+use crate::clients::followers::Follower;
 use crate::clients::ledger::Ledger;
 use crate::clients::modes::Race;
 use crate::clients::objects::Client;
@@ -87,6 +88,7 @@ pub(crate) struct World {
     pub(crate) requested_until: At,
     pub(crate) clients: Vec<Client>,
     pub(crate) watchers: Vec<Watcher>,
+    pub(crate) followers: Vec<Follower>,
     pub(crate) races: Vec<Race>,
     pub(crate) contract: Option<Contract>,
     /// The queries that got all their pages.
@@ -130,6 +132,7 @@ impl World {
             requested_until: At::ZERO,
             clients: vec![Client::default(); setup.clients],
             watchers: Vec::new(),
+            followers: Vec::new(),
             races: Vec::new(),
             contract: None,
             queries: Vec::new(),

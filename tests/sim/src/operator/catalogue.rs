@@ -89,7 +89,10 @@ impl World {
         let node = if created_at.is_none() { self.any_answering() } else { self.any_with_catalogue() };
         let Some(node) = node else { return };
         let mode = if is_linearizable { "linearizable" } else { "eventual" };
-        let fields = json!({ "n": n, "mode": mode, "lease_reads": leases });
+        let mut fields = json!({ "n": n, "mode": mode, "lease_reads": leases });
+        if self.setup.buckets[index].followed_every.is_some() {
+            fields["keep_changes"] = "1d".into();
+        }
         self.trace.event(self.now, node, "creates", 0, || format!("{name} {fields}"));
         self.ask(
             node,

@@ -405,7 +405,7 @@ pub fn mixed(seed: u64) -> Setup {
     members.nodes_max = Some(7);
     let factors = (1 + u8::from(has_losses))..=nodes.clamp(3, 5) as u8;
     let names = &["fruit", "locks", "nuts"][..1 + random.index(3)];
-    Setup {
+    let mut setup = Setup {
         kind: "mixed",
         nodes,
         partitions: 8,
@@ -426,7 +426,11 @@ pub fn mixed(seed: u64) -> Setup {
         members,
         heals_at,
         ..fixed(seed)
+    };
+    for bucket in setup.buckets.iter_mut().filter(|it| it.created_at.is_none() && setup.upgrade.is_none()) {
+        bucket.followed_every = random.chance(400).then(|| Duration::from_secs([1, 5, 60][random.index(3)]));
     }
+    setup
 }
 
 fn any_bucket(random: &mut Random, name: &'static str, factors: RangeInclusive<u8>, until: At) -> BucketPlan {

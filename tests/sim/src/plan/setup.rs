@@ -106,6 +106,8 @@ pub struct BucketPlan {
     pub leases: bool,
     /// Whether a client watches it.
     pub is_watched: bool,
+    /// If it keeps its changes, the mean time between two requests of a client for them.
+    pub followed_every: Option<Duration>,
     /// When it gets its properties. `None`: before the clients and the faults begin.
     pub created_at: Option<At>,
     /// The times from which it is to have another N, in order.

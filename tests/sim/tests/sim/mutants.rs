@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_sim::clients::{contract, ledger, locality, modes, queries, registers};
+use rondo_sim::clients::{contract, followers, ledger, locality, modes, queries, registers};
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, recovery, upgrades};
@@ -102,6 +102,9 @@ mutants! {
     gives_up_majorities: "gives up majorities", removal_of_an_only_owner 0, read_your_writes::NAME;
     forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 12, resurrection::NAME;
     writes_below_reaped_registers: "writes below reaped registers", reaped_registers 159, registers::NAME;
+    keeps_no_changes_of_copies: "keeps no changes of copies", followed_moves 0, followers::NAME;
+    reads_no_copies: "reads no copies", followed_moves 0, followers::NAME;
+    reaps_kept_deletes: "reaps kept deletes", followed_moves 2, followers::NAME;
     gossips_the_catalogue: "gossips the catalogue", rival_operators 12, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
     ignores_the_fence_of_a_bucket: "ignores the fence of a bucket", new_modes 0, modes::NAME;

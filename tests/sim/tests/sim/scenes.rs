@@ -59,6 +59,14 @@ pub(crate) fn cut_off(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition], Rates { broken: 100, ..Rates::default() })
 }
 
+/// The only owner of some keys leaves long after their last writes, and only then does a client ask for the kept changes.
+pub(crate) fn followed_moves(seed: u64) -> Setup {
+    let mut setup = Setup { writes_until: Some(ms(2_000)), reap_interval: ms(4_000), ..quiet(seed, 4, (1, 12), 20) };
+    setup.buckets[0].followed_every = Some(ms(60_000));
+    setup.members.changes = vec![(ms(15_000), Leave)];
+    setup
+}
+
 /// Many clients write one key, and nothing fails.
 pub(crate) fn hot_key(seed: u64) -> Setup {
     Setup { clients: 16, think: ms(5), writes: 700, deletes: 0, ..quiet(seed, 4, (3, 1), 1) }

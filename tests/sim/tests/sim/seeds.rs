@@ -33,6 +33,7 @@ fn every_invariant_holds_in_mixed_runs() {
         "changes of the catalogue",
         "changes of the mode",
         "events of watches",
+        "kept changes",
     ]);
 }
 
