@@ -117,7 +117,7 @@ impl Job for Tidy {
         let (Chore { bucket, task, range: [from, to] }, entries) = (chore, Entries::of(&chore.bucket));
         let (rule, mut from) = (store.gate(bucket).rule, from.clone());
         let began_us = rule.keep_changes.map(|_| rule.kept_since.began_us);
-        // Also on a disk that nobody asks, the period must begin soon.
+        // Also on a disk that no node asks, the period must begin soon.
         let record = began_us.map(|began_us| store.ledger.state.lock().record(store, bucket, began_us)).transpose()?;
         if let (Task::Replace(kind), Some(record)) = (task, record) {
             from = entries.entry(*kind, record.tidied[usize::from(*kind == Kind::Expiry)] + 1, &[]).min(to.clone());
