@@ -13,8 +13,9 @@ use rondo_coordinator::{
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Replication, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, Order};
+use rondo_storage::index::Search;
 use rondo_storage::store::{
-    BlindPut, Change, Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl,
+    BlindPut, Change, Condition, Group, IndexState, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl,
 };
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{
@@ -112,12 +113,20 @@ fn partitions() -> impl Strategy<Value = PartitionSet> {
     })
 }
 
+fn search() -> impl Strategy<Value = Box<Search>> {
+    let ranges = vec((vec(any::<u8>(), 0..9), vec(any::<u8>(), 0..9)), 0..3);
+    ("/[a-z]{0,9}", vec("\\PC{0,9}", 0..3), 0..4_u8, ranges).prop_map(|(pointer, stems, terms, ranges)| {
+        Box::new(Search { fields: vec![pointer].try_into().unwrap(), stems, terms, ranges })
+    })
+}
+
 fn query() -> impl Strategy<Value = ListQuery> {
     let keys = proptest::collection::vec("\\PC{1,9}", 0..3);
     let order = prop_oneof![Just(Order::Ascending), Just(Order::Descending)];
-    let selection = ("\\PC{0,9}", "\\PC{0,2}", order, proptest::option::of("\\PC{1,9}"))
-        .prop_map(|(prefix, delimiter, order, end)| Selection { prefix, delimiter, order, end, search: None })
-        .boxed();
+    let selection =
+        ("\\PC{0,9}", "\\PC{0,2}", order, proptest::option::of("\\PC{1,9}"), proptest::option::of(search()))
+            .prop_map(|(prefix, delimiter, order, end, search)| Selection { prefix, delimiter, order, end, search })
+            .boxed();
     ("[a-z]{1,9}", selection, proptest::option::of("\\PC{1,30}"), partitions(), keys, any::<u32>()).prop_map(
         |(bucket, selection, after, partitions, keys, rows_max)| ListQuery {
             range: ListRange { bucket, selection, after, partitions, keys },
@@ -136,8 +145,21 @@ fn summary() -> impl Strategy<Value = Object> {
 
 fn page() -> impl Strategy<Value = ListPage> {
     let row = ("\\PC{1,30}", proptest::option::of(summary())).prop_map(|(key, summary)| Listed { key, summary });
-    (vec(row, 0..5), proptest::option::of("\\PC{1,30}"), partitions(), vec("\\PC{1,9}", 0..2))
-        .prop_map(|(rows, through, untrusted, skips)| ListPage { skips, rows, through, untrusted, index: None })
+    let index = prop_oneof![
+        Just(None),
+        (0..100_u8).prop_map(|percent| Some(IndexState::Building(percent))),
+        any::<bool>().prop_map(|has_skipped| Some(IndexState::Ready { has_skipped })),
+    ];
+    (vec(row, 0..5), proptest::option::of("\\PC{1,30}"), partitions(), vec("\\PC{1,9}", 0..2), index).prop_map(
+        // A search has no folders.
+        |(rows, through, untrusted, skips, index)| ListPage {
+            index: index.filter(|_| skips.is_empty()),
+            skips,
+            rows,
+            through,
+            untrusted,
+        },
+    )
 }
 
 fn factor() -> impl Strategy<Value = ReplicationFactor> {

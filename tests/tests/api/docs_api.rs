@@ -65,6 +65,13 @@ fn count(statuses: &[u16], status: u16) -> usize {
 
 #[test]
 #[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
+fn the_examples_of_indexes_work_as_they_stand() {
+    let statuses = run("docs/indexes.md", &Cluster::start(3));
+    assert_eq!(statuses, [200, 204, 204, 204, 200, 200, 200, 200]);
+}
+
+#[test]
+#[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
 fn the_examples_work_as_they_stand() {
     let cluster = Cluster::start(3);
     cluster.settled(&[0, 1, 2], "healthy");
