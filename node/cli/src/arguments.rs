@@ -332,7 +332,7 @@ pub(super) enum BucketCommand {
     Set {
         /// The bucket's name
         bucket: String,
-        /// PROPERTY=VALUE, such as n=3 or blind_put=sibling
+        /// PROPERTY=VALUE, such as n=3 or blind_put=sibling. The value of `indexes` is a JSON object
         #[arg(required = true, value_name = "PROPERTY=VALUE")]
         properties: Vec<String>,
         #[command(flatten)]

@@ -4,4 +4,5 @@ pub(crate) mod add;
 pub(crate) mod batch;
 pub(crate) mod ls;
 pub(crate) mod object;
+mod query;
 pub(crate) mod watch;

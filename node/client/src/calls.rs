@@ -9,6 +9,7 @@ pub(crate) mod keys;
 pub(crate) mod listing;
 pub(crate) mod lock;
 mod operation;
+pub(crate) mod query;
 pub(crate) mod read;
 mod stored;
 mod update;

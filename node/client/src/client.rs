@@ -118,6 +118,11 @@ impl Client {
         Attempts::new(self, request).send(request).await
     }
 
+    /// The same for a stream, which must be a success. Nothing is repeated once it has begun.
+    pub async fn open(&self, request: &Request) -> Result<Lines> {
+        Attempts::new(self, request).open(request).await
+    }
+
     /// Returns the response of the first endpoint that serves, with any status. An endpoint is passed over only if it
     /// has certainly changed nothing, or has left a PUT, PATCH or DELETE of a key in doubt. After that, only a success
     /// replaces its result. No endpoint is asked twice, and the attempt timeout is the only limit.

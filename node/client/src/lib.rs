@@ -27,6 +27,7 @@ pub use calls::items::Items;
 pub use calls::keys::{Call, kinds, new_key};
 pub use calls::listing::{Listed, Listing};
 pub use calls::lock::{Lock, Locking};
+pub use calls::query::FieldValue;
 pub use calls::read::Head;
 pub use calls::watch::{Event, EventKind, Watching};
 pub use client::{Builder, Client, read_token};

@@ -8,6 +8,7 @@ mod faults;
 mod numbers;
 mod options;
 mod proxy;
+mod queries;
 mod routing;
 mod series;
 mod table;

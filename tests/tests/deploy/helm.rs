@@ -364,3 +364,24 @@ fn a_further_region_joins_and_scales_by_itself() {
     assert_eq!(all["PodDisruptionBudget rondo"]["spec"]["maxUnavailable"], 1);
     assert_eq!(all["NetworkPolicy rondo"]["spec"]["ingress"][3]["ports"][0]["port"], "peer");
 }
+
+#[test]
+#[cfg_attr(not(has = "helm"), ignore = "needs helm")]
+fn a_node_has_exactly_the_indexes_that_the_values_declare() {
+    let cluster = Cluster::start(1);
+    let file = cluster.directory().join("apply.json");
+    let status = "buckets.orders.indexes.status={/status,/created}";
+    let of_status = serde_json::json!({"status": ["/status", "/created"]});
+    for (values, expected) in [
+        (
+            &[status, "buckets.orders.indexes.mail={/mail}"][..],
+            serde_json::json!({"status": of_status["status"], "mail": ["/mail"]}),
+        ),
+        (&[status][..], of_status.clone()),
+    ] {
+        let all = rendered("rondo", values);
+        std::fs::write(&file, all["ConfigMap rondo-apply"]["data"]["apply.json"].as_str().unwrap()).unwrap();
+        rondo(["apply", file.to_str().unwrap(), "--endpoint", &cluster.endpoints()]).run().expect(0);
+        assert_eq!(cluster[0].get("/v1/buckets/orders").expect(200).json()["indexes"], expected);
+    }
+}

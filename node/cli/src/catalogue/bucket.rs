@@ -15,6 +15,8 @@ use crate::connection::client::{PATIENCE, call, fetch};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_bytes, print_json, say, table};
 
+const INDEXES: &str = r#"indexes='{"status":["/status","/created"],"mail":["/mail"]}'"#;
+
 pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
     match command {
         BucketCommand::Ls(target) => ls(target).await,
@@ -57,12 +59,15 @@ fn parse(properties: &[String]) -> Result<Value, Failure> {
     for property in properties {
         let usage = || Failure::Usage(format!("{property:?} is not PROPERTY=VALUE, such as n=3"));
         let (name, text) = property.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or_else(usage)?;
-        let scalar = serde_json::from_str::<Value>(text).ok().filter(|v| !v.is_array() && !v.is_object());
-        let value = scalar.unwrap_or_else(|| text.into());
+        let value = serde_json::from_str::<Value>(text).ok().filter(|v| !v.is_array()).unwrap_or_else(|| text.into());
         let Some((name, part)) = name.split_once('.') else {
             object.insert(name.into(), value);
             continue;
         };
+        // The node would drop every index that is not named.
+        if name == "indexes" {
+            return Err(Failure::Usage(format!("{property:?}: name all indexes at once, such as {INDEXES}")));
+        }
         // A part of a property, such as limits.value_bytes.
         let whole = object.entry(name).or_insert_with(|| json!({}));
         whole.as_object_mut().ok_or_else(usage)?.insert(part.into(), value);
@@ -122,7 +127,7 @@ mod tests {
         let expected = json!({"n": 3, "w": "all", "ttl": null, "blind_put": "sibling", "x": "a=b", "y": "[1]",
             "l": {"a": 1, "b": null}});
         assert_eq!(parse(&given).unwrap(), expected);
-        for bad in [&["n"][..], &["=3"], &[""], &["l=1", "l.a=1"]] {
+        for bad in [&["n"][..], &["=3"], &[""], &["l=1", "l.a=1"], &["indexes.mail=/mail"]] {
             let given: Vec<_> = bad.iter().map(ToString::to_string).collect();
             assert!(matches!(parse(&given), Err(Failure::Usage(_))), "{bad:?}");
         }

@@ -59,6 +59,11 @@ pub(crate) fn for_streams(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     Ok(connect(endpoints)?.checking(silence(endpoints)).with_attempt_timeout(STREAM_PATIENCE))
 }
 
+/// The same for a query, which waits for an index that is being built. `timeout` is the deadline that it names.
+pub(crate) fn for_queries(endpoints: &[Endpoint], timeout: Option<Duration>) -> Result<Client, Failure> {
+    Ok(for_streams(endpoints)?.retrying_for(timeout.unwrap_or(RETRY_FOR)).failing_fast())
+}
+
 fn silence(endpoints: &[Endpoint]) -> Duration {
     if endpoints.len() > 1 { SILENCE } else { SILENCE_ALONE }
 }

@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::arguments::Target;
-use crate::connection::client::{for_streams, in_short, next_line};
+use crate::connection::client::{for_queries, for_streams, in_short, next_line};
 use crate::keys::object::name::{not_empty, one_too_many};
+use crate::keys::query::QueryArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print_bytes, say};
 
@@ -26,6 +27,11 @@ pub(crate) struct LsArgs {
     bucket: String,
     /// List only keys with this prefix
     prefix: Option<String>,
+    /// The same as the argument PREFIX. With --index, it is a prefix of the field after those of --eq
+    #[arg(long = "prefix", value_name = "TEXT", conflicts_with = "prefix")]
+    named_prefix: Option<String>,
+    #[command(flatten)]
+    query: QueryArgs,
     /// Show keys that have this text after the prefix as one folder, such as /
     #[arg(long, value_name = "TEXT")]
     delimiter: Option<String>,
@@ -56,7 +62,7 @@ pub(crate) struct LsArgs {
     /// strict: only the owners of a partition count
     #[arg(long, value_name = "KIND")]
     quorum: Option<String>,
-    /// Deadline for each part of the listing, such as 250ms or 2s
+    /// Deadline for each part of the listing, such as 250ms or 2s. A query waits this long for an index that is being built
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
     #[command(flatten)]
@@ -96,14 +102,29 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
         Output::Table if stdout().is_terminal() => Format::Table,
         Output::Table => Format::Keys,
     };
-    let mut lines = for_streams(&args.target.endpoint)?.open_once(&request(args)?).await?;
+    let mut lines = open(args).await?;
     let mut out = String::new();
     if format == Format::Table {
         out.push_str(&row("BYTES", "SIBLINGS", "MODIFIED", "KEY"));
     }
     let listed = list(args.limit, format, &mut lines, &mut out).await;
     print_bytes(out.as_bytes())?;
+    // It comes last, so that a long listing does not push it off the screen.
+    if lines.skipped() > 0 && !args.query.skipped {
+        say(&format!(
+            "keys that exceed a limit of the index may be missing: {}; --skipped lists them",
+            lines.skipped()
+        ));
+    }
     listed
+}
+
+async fn open(args: &LsArgs) -> Result<Lines, Failure> {
+    let (endpoints, request) = (&args.target.endpoint, request(args)?);
+    if args.query.index.is_none() {
+        return Ok(for_streams(endpoints)?.open_once(&request).await?);
+    }
+    Ok(for_queries(endpoints, args.timeout.as_deref().and_then(rondo_text::duration))?.open(&request).await?)
 }
 
 async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut String) -> Result<(), Failure> {
@@ -150,7 +171,7 @@ fn request(args: &LsArgs) -> Result<Request, Failure> {
         ("values", args.values.then_some("true")),
         ("watch", args.watch_id.then_some("true")),
     ];
-    let request = Request::get(format!("/v1/kv/{}", encoded(bucket)));
+    let request = args.query.add_to(Request::get(format!("/v1/kv/{}", encoded(bucket))));
     Ok(parameters
         .into_iter()
         .fold(request, |request, (name, value)| request.query(name, value))
@@ -162,7 +183,8 @@ fn request(args: &LsArgs) -> Result<Request, Failure> {
 
 /// Returns the bucket and the prefix. `BUCKET/PREFIX` is one argument, like `BUCKET/KEY` of the other commands.
 fn scope(args: &LsArgs) -> Result<(&str, Option<&str>), Failure> {
-    let (bucket, prefix) = match (args.bucket.split_once('/'), args.prefix.as_deref()) {
+    let (bucket, prefix) = match (args.bucket.split_once('/'), args.prefix.as_deref().or(args.named_prefix.as_deref()))
+    {
         (None, prefix) => (&*args.bucket, prefix),
         (Some((bucket, prefix)), None) => (bucket, Some(prefix)),
         (Some(_), Some(extra)) => return Err(one_too_many(extra, &args.bucket)),

@@ -1,4 +1,8 @@
 //! A listing with its values. If its node fails, it goes on at the next one, after the last complete line.
+//!
+//! A query can go on only at a cursor. So it is read in pages, and a page is passed on once it is complete.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -12,6 +16,8 @@ use crate::{Attempts, Error, ErrorKind, Lines, Listing, Problem, Request, Result
 const LINE_BYTES_MAX: usize = 1 << 30;
 /// Highest limit that a request can have. Above it, the client itself stops after enough keys.
 const LIMIT_MAX: u64 = 10_000;
+/// Number of keys in a page of a query. It is in memory as a whole.
+const PAGE_VALUES: u64 = 100;
 
 /// The lines of a dump.
 pub struct Dump {
@@ -21,6 +27,26 @@ pub struct Dump {
     lines: Option<Lines>,
     /// How many lines may still come.
     left: u64,
+    /// Only in a query.
+    page: Option<QueryPage>,
+}
+
+/// The last page of a query. Before the first one, it is empty.
+#[derive(Default)]
+struct QueryPage {
+    /// Those that were not returned yet.
+    lines: VecDeque<DumpLine>,
+    next: Option<String>,
+    is_last: bool,
+    /// What the first page has reported.
+    skipped: usize,
+}
+
+/// What a line of the response is.
+enum Read {
+    Key(DumpLine),
+    /// With the cursor for the keys after the request's limit.
+    End(Option<String>),
 }
 
 /// A key with all that is stored under it.
@@ -45,6 +71,7 @@ impl DumpLine {
 struct Line {
     key: Option<String>,
     end: bool,
+    next: Option<String>,
     error: Option<Problem>,
 }
 
@@ -54,7 +81,8 @@ impl Listing {
         let request = self.request.flag("values", true).header("Accept", "application/x-ndjson");
         let (Limit::Within(time) | Limit::RetryFor(time)) = self.client.patience.limit;
         let attempts = Attempts::new(&self.client.retrying_for(time), &request);
-        Dump { attempts, request, after: self.after, lines: None, left: self.limit }
+        let page = self.is_query.then(QueryPage::default);
+        Dump { attempts, request, after: self.after, lines: None, left: self.limit, page }
     }
 }
 
@@ -62,10 +90,46 @@ impl Dump {
     /// Returns true if a line was received, so that [`next`](Self::next) does not wait for it.
     pub fn has_next(&self) -> bool {
         self.lines.as_ref().is_some_and(Lines::has_next)
+            || self.page.as_ref().is_some_and(|page| !page.lines.is_empty())
+    }
+
+    /// The number of keys that a query can miss because they exceed a limit of its index. It is known after the
+    /// first [`next`](Self::next). [`Listing::skipped`] lists them.
+    pub fn skipped(&self) -> usize {
+        self.page.as_ref().map_or(0, |page| page.skipped)
     }
 
     /// Returns the next line, or `None` once the dump is complete.
     pub async fn next(&mut self) -> Result<Option<DumpLine>> {
+        if self.page.is_some() { self.next_of_query().await } else { self.next_of_range().await }
+    }
+
+    async fn next_of_query(&mut self) -> Result<Option<DumpLine>> {
+        while let Some(page) = self.page.as_mut().filter(|_| self.left > 0) {
+            if let Some(line) = page.lines.pop_front() {
+                self.left -= 1;
+                return Ok(Some(line));
+            }
+            if page.is_last {
+                break;
+            }
+            let limit = self.left.min(PAGE_VALUES);
+            let request = self.request.clone().query("after", self.after.as_deref());
+            let request = request.query("cursor", page.next.as_deref()).query("limit", Some(&limit.to_string()));
+            // The time that the caller has spent on the last page does not count.
+            self.attempts.progress();
+            let read = loop {
+                match read_page(self.attempts.open(&request).await?, limit).await {
+                    Ok(read) => break read,
+                    Err(error) => self.attempts.failed(error).await?,
+                }
+            };
+            *page = QueryPage { skipped: page.skipped.max(read.skipped), ..read };
+        }
+        Ok(None)
+    }
+
+    async fn next_of_range(&mut self) -> Result<Option<DumpLine>> {
         while self.left > 0 {
             let Some(lines) = &mut self.lines else {
                 let limit = (self.left <= LIMIT_MAX).then(|| self.left.to_string());
@@ -76,8 +140,8 @@ impl Dump {
                 continue;
             };
             match read(lines).await {
-                Ok(None) => self.left = 0,
-                Ok(Some(line)) => {
+                Ok(Read::End(_)) => self.left = 0,
+                Ok(Read::Key(line)) => {
                     self.attempts.progress();
                     self.left -= 1;
                     self.after = Some(line.key.clone());
@@ -93,12 +157,28 @@ impl Dump {
     }
 }
 
-async fn read(lines: &mut Lines) -> Result<Option<DumpLine>> {
+async fn read_page(mut response: Lines, limit: u64) -> Result<QueryPage> {
+    response.bytes_max = LINE_BYTES_MAX;
+    let mut lines = VecDeque::new();
+    while lines.len() as u64 <= limit {
+        match read(&mut response).await? {
+            Read::Key(line) => lines.push_back(line),
+            Read::End(next) => {
+                return Ok(QueryPage { lines, is_last: next.is_none(), next, skipped: response.skipped() });
+            }
+        }
+    }
+    Err(Error::not_rondo("a page has more keys than its limit"))
+}
+
+async fn read(lines: &mut Lines) -> Result<Read> {
     let text = lines.next().await?.ok_or_else(|| Error::unanswered(Reach::Sent, "the dump was cut off"))?;
     match serde_json::from_slice(&text).map_err(Error::not_rondo)? {
         // The request itself was good, so another node may do better.
         Line { error: Some(problem), .. } => Err(Error::from(problem).with_kind(ErrorKind::Unavailable)),
-        Line { end: true, .. } => Ok(None),
-        Line { key, .. } => Ok(Some(DumpLine { key: key.ok_or_else(|| Error::not_rondo("a line has no key"))?, text })),
+        Line { end: true, next, .. } => Ok(Read::End(next)),
+        Line { key, .. } => {
+            Ok(Read::Key(DumpLine { key: key.ok_or_else(|| Error::not_rondo("a line has no key"))?, text }))
+        }
     }
 }

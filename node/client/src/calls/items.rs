@@ -2,24 +2,42 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 
-use crate::Result;
+use crate::{Listed, Result};
 
 /// A [`Stream`] that ends after its first error.
 #[must_use = "a stream does nothing until it is read"]
-pub struct Items<T>(BoxStream<'static, Result<T>>);
+pub struct Items<T> {
+    stream: BoxStream<'static, Result<T>>,
+    skipped: Arc<AtomicUsize>,
+}
 
 impl<T> Items<T> {
     pub(super) fn new(stream: impl Stream<Item = Result<T>> + Send + 'static) -> Self {
-        Self(stream.fuse().boxed())
+        Self { stream: stream.fuse().boxed(), skipped: Arc::default() }
     }
 
     /// Returns the next item, or `None` at the end. No item is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<Option<T>> {
-        self.0.next().await.transpose()
+        self.stream.next().await.transpose()
+    }
+}
+
+impl Items<Listed> {
+    /// `skipped` is where the stream notes that number.
+    pub(super) fn counting(self, skipped: Arc<AtomicUsize>) -> Self {
+        Self { skipped, ..self }
+    }
+
+    /// The number of keys that a query can miss because they exceed a limit of its index. It is known after the
+    /// first [`next`](Self::next). [`Listing::skipped`](crate::Listing::skipped) lists them.
+    pub fn skipped(&self) -> usize {
+        self.skipped.load(Ordering::Relaxed)
     }
 }
 
@@ -27,7 +45,7 @@ impl<T> Stream for Items<T> {
     type Item = Result<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(context)
+        self.stream.poll_next_unpin(context)
     }
 }
 

@@ -1,6 +1,8 @@
 //! The keys of a bucket, a page at a time. Any node can give the next page.
 
 use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::{TryStreamExt, stream};
 
@@ -16,7 +18,8 @@ pub struct Listing {
     pub(super) request: Request,
     pub(super) after: Option<String>,
     pub(super) limit: u64,
-    is_reverse: bool,
+    pub(super) is_reverse: bool,
+    pub(super) is_query: bool,
 }
 
 /// A key or a folder.
@@ -39,10 +42,10 @@ impl Listed {
 }
 
 impl Client {
-    /// Lists the keys of a bucket that begin with `prefix`, in byte order.
+    /// Lists the keys of a bucket that begin with `prefix`, in byte order. [`Listing::index`] finds keys by their fields instead.
     pub fn list(&self, bucket: &str, prefix: &str) -> Listing {
         let request = Request::get(format!("/v1/kv/{}", encoded(bucket))).query("prefix", Some(prefix));
-        Listing { client: self.clone(), request, after: None, limit: u64::MAX, is_reverse: false }
+        Listing { client: self.clone(), request, after: None, limit: u64::MAX, is_reverse: false, is_query: false }
     }
 }
 
@@ -87,7 +90,7 @@ impl Listing {
         Self { request: self.request.header("Rondo-R", owners.to_string()), ..self }
     }
 
-    /// Returns the pages. One can be empty although more follow.
+    /// Returns the pages. One can be empty although more follow. In a query, the first one counts the `skipped` keys.
     pub fn pages(self) -> Items<Page<'static>> {
         let first = self.request.clone().query("after", self.after.as_deref());
         Items::new(stream::try_unfold((self, Some(first)), |(mut rest, next)| async move {
@@ -103,19 +106,24 @@ impl Listing {
 
     /// Returns keys and folders in their order.
     pub fn keys(self) -> Items<Listed> {
-        let is_reverse = self.is_reverse;
+        let (is_reverse, is_query, skipped) = (self.is_reverse, self.is_query, Arc::<AtomicUsize>::default());
+        let noted = skipped.clone();
         let of_page = move |page: Page<'static>| {
+            noted.fetch_max(page.skipped.unwrap_or(0), Ordering::Relaxed);
             let folders = page.folders.unwrap_or_default().into_owned().into_iter().map(Listed::Folder);
             let mut all: Vec<_> = page.items.into_iter().map(Listed::Key).chain(folders).collect();
-            all.sort_by(
-                |one, other| if is_reverse { other.name().cmp(one.name()) } else { one.name().cmp(other.name()) },
-            );
+            // A query has no folders, and its keys are in the order of their fields.
+            if !is_query {
+                all.sort_by(
+                    |one, other| if is_reverse { other.name().cmp(one.name()) } else { one.name().cmp(other.name()) },
+                );
+            }
             stream::iter(all.into_iter().map(Result::Ok))
         };
-        Items::new(self.pages().map_ok(of_page).try_flatten())
+        Items::new(self.pages().map_ok(of_page).try_flatten()).counting(skipped)
     }
 
-    fn with(self, name: &str, value: &str) -> Self {
+    pub(super) fn with(self, name: &str, value: &str) -> Self {
         Self { request: self.request.query(name, Some(value)), ..self }
     }
 }

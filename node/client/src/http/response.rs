@@ -95,6 +95,12 @@ impl Lines {
         Self { response, rest: BytesMut::new(), searched: 0, bytes_max: BYTES_MAX, silence }
     }
 
+    /// The number of keys that a query can miss because they exceed a limit of its index.
+    pub fn skipped(&self) -> usize {
+        let count = self.response.headers().get("Rondo-Skipped");
+        count.and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0)
+    }
+
     /// Returns true if a complete line was received, so that [`next`](Self::next) does not wait.
     pub fn has_next(&self) -> bool {
         self.rest[self.searched..].contains(&b'\n')

@@ -7,6 +7,7 @@ mod any_state;
 mod cost;
 mod damage;
 mod encryption;
+mod indexes;
 mod plans;
 mod s3;
 mod s3_settings;

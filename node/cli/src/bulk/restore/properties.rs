@@ -30,8 +30,9 @@ impl Properties {
         } else if saved.is_linearizable() && !before.is_linearizable() {
             let n = if before.n == defaults.n { saved.n } else { before.n };
             let limits = if before.limits.are_set() { before.limits } else { saved.limits };
+            let indexes = if before.indexes.is_empty() { &saved.indexes } else { &before.indexes }.clone();
             let keep_changes = before.keep_changes.or(saved.keep_changes);
-            Bucket { n, limits, ttl: before.ttl.or(saved.ttl), keep_changes, ..saved.clone() }
+            Bucket { n, limits, indexes, ttl: before.ttl.or(saved.ttl), keep_changes, ..saved.clone() }
         } else {
             before.clone()
         };

@@ -51,8 +51,10 @@ pub(super) async fn plan(
 fn reset(bucket: &str, earlier: &mut Properties, later: &Properties, present: &Properties, defaults: &Properties) {
     for (property, value) in present.iter().filter(|(property, value)| defaults.get(*property) != Some(*value)) {
         match (earlier.get_mut(property), later.get(property), value) {
-            // Limits change one by one.
-            (Some(Value::Object(limits)), Some(Value::Object(later)), Value::Object(present)) => {
+            // Limits change one by one. Any other object is replaced as a whole.
+            (Some(Value::Object(limits)), Some(Value::Object(later)), Value::Object(present))
+                if property == "limits" =>
+            {
                 reset(bucket, limits, later, present, &Map::new())
             }
             (Some(_), ..) | (_, None, _) => {}
