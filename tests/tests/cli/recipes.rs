@@ -69,6 +69,21 @@ fn the_last_item_is_sold_once_and_a_job_is_claimed_once() {
     assert_eq!(recipes.run("rondo get settings/import").trim(), r#"{"state":"running","worker":"a \"b\""}"#);
 }
 
+#[test]
+#[cfg_attr(not(has = "jq"), ignore = "needs jq")]
+fn an_address_goes_to_one_user() {
+    let recipes = Shell::shared();
+    recipes.run(recipes.printed("rondo bucket set addresses"));
+    let register = recipes.printed("register.sh");
+    recipes.run(&format!("{register} && {register}"));
+    recipes.fails(6, "register.sh bob ann@example.org");
+    let race = "for user in c d e f; do { register.sh $user one@example.org && echo $user || echo $?; } & done; wait";
+    let results = recipes.run(race);
+    let [winner] = results.lines().filter(|line| *line != "6").collect::<Vec<_>>()[..] else { panic!("{results}") };
+    assert_eq!(recipes.run("rondo ls users"), format!("ann\n{winner}\n"));
+    assert_eq!(recipes.run("rondo get users/ann | jq -r .mail"), "ann@example.org\n");
+}
+
 /// The counters of each round remember all additions, since there are never more than 15 others while one is repeated.
 #[test]
 #[cfg_attr(not(all(has = "curl", has = "jq")), ignore = "needs curl and jq")]

@@ -48,7 +48,7 @@ impl Shell {
         let directory = tempfile::tempdir().unwrap();
         let page = fs::read_to_string(workspace().join("docs/recipes.md")).unwrap();
         let scripts: Vec<&str> = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-        assert_eq!(scripts.len(), 10, "a script without a test, or a test without a script");
+        assert_eq!(scripts.len(), 11, "a script without a test, or a test without a script");
         for script in scripts {
             let name = script.lines().nth(1).unwrap().trim_start_matches("# ").split([' ', ':']).next().unwrap();
             let path = directory.path().join(name);
