@@ -49,7 +49,7 @@ impl WatchState {
         let Some(id) = id.filter(|id| self.saved.as_deref() != Some(id)) else { return Ok(()) };
         let (path, line) = (self.path.clone(), format!("{id} {}\n", self.watched));
         let written = tokio::task::spawn_blocking(move || replace(&path, &line)).await.map_err(io::Error::other);
-        written.flatten().map_err(|error| self.failed(format!("cannot be written: {error}")))?;
+        written.and_then(|result| result).map_err(|error| self.failed(format!("cannot be written: {error}")))?;
         self.saved = Some(id.into());
         Ok(())
     }
