@@ -76,15 +76,20 @@ impl Search {
         position.splitn(usize::from(self.terms) + 1, END).nth(self.terms.into()).unwrap_or_default()
     }
 
-    /// Whether a version that this row stores has this position. If not, the entry there is outdated, or not the first one of
-    /// its version.
-    pub fn nominates(&self, object: &Object, position: &str, order: Order) -> bool {
+    /// The terms in a position: all that precedes the key.
+    pub fn terms_in<'a>(&self, position: &'a str) -> &'a str {
+        &position[..position.len() - self.key_of(position).len()]
+    }
+
+    /// The terms of the positions that the stored versions of a row have, and the number of its entries. Any other entry of the
+    /// key is outdated, or not the first one of its version.
+    pub(crate) fn positions_of(&self, object: &Object, order: Order) -> (Vec<String>, usize) {
         let versions = Versions::of(object, &self.fields);
-        if self.is_for_skipped() {
-            return versions.has_skipped;
-        }
-        let terms = &position[..position.len() - self.key_of(position).len()];
-        versions.all.iter().any(|entries| self.first(entries, order) == Some(terms))
+        let positions = match self.is_for_skipped() {
+            true => Vec::from_iter(versions.has_skipped.then(String::new)),
+            false => versions.all.iter().filter_map(|entries| self.first(entries, order)).map(str::to_owned).collect(),
+        };
+        (positions, versions.entries)
     }
 
     /// What a replica sends of a row: its summary, in which each version has its position. A document stays whole, because
@@ -111,7 +116,7 @@ impl Search {
             false => version.summarized_note().strip_prefix(&[HIT]).map(<[u8]>::to_vec),
         };
         let first = row.shown(now_us, conflict).filter_map(terms_of).min_by(|one, other| order.compare(one, other))?;
-        let is_here = position.is_none_or(|it| it.as_bytes()[..it.len() - self.key_of(it).len()] == first);
+        let is_here = position.is_none_or(|it| self.terms_in(it).as_bytes() == first);
         is_here.then(|| if row.is_document() { row.summary() } else { row })
     }
 

@@ -16,7 +16,7 @@ pub const ENTRIES_MAX: usize = 1_000;
 /// Stands before the key in the entry of a key that exceeds a limit. No term begins with it.
 pub(super) const SKIPPED: &str = "!";
 
-/// The terms of one value: one for a plain value, and one for each plain value in an array.
+/// The terms of one value: one for a plain value, and one for each different plain value in an array.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Terms {
     all: SmallVec<[String; 1]>,
@@ -28,23 +28,23 @@ impl Terms {
     fn of(json: &[u8]) -> Self {
         let (mut terms, json) = (Self::default(), std::str::from_utf8(json).unwrap_or_default());
         if !json.starts_with('[') {
-            terms.add(json);
-            return terms;
+            let all = terms.term_of(json).into_iter().collect();
+            return Self { all, ..terms };
         }
         // One term too many is enough to know that the limit is exceeded.
+        let mut different = BTreeSet::new();
         let add = |_: Option<()>, item: &RawValue| {
-            terms.add(item.get());
-            if terms.all.len() > ENTRIES_MAX { Err(()) } else { Ok(()) }
+            different.extend(terms.term_of(item.get()));
+            if different.len() > ENTRIES_MAX { Err(()) } else { Ok(()) }
         };
         let _ = Container::Array.each(&mut serde_json::Deserializer::from_str(json), add, drop);
-        terms
+        Self { all: different.into_iter().collect(), ..terms }
     }
 
-    fn add(&mut self, json: &str) {
-        match term::of_value(json) {
-            Ok(term) => self.all.extend(term),
-            Err(TooLong) => self.has_too_long = true,
-        }
+    fn term_of(&mut self, json: &str) -> Option<String> {
+        let term = term::of_value(json);
+        self.has_too_long |= term == Err(TooLong);
+        term.ok()?
     }
 
     fn is_absent(&self) -> bool {
@@ -56,7 +56,7 @@ impl Terms {
 #[derive(Debug, Default)]
 pub(crate) struct Versions {
     pub(super) all: SmallVec<[SmallVec<[String; 1]>; 1]>,
-    entries: usize,
+    pub(super) entries: usize,
     pub(super) has_skipped: bool,
 }
 

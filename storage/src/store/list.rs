@@ -1,6 +1,7 @@
 //! Listings: the keys of a bucket in order, each with a summary of its object.
 
 mod names;
+mod nominations;
 mod selection;
 
 use rondo_ring::{Epoch, PartitionId, PartitionSet};
@@ -12,6 +13,7 @@ use crate::index::Search;
 use crate::key::check_bucket;
 use crate::versions::Object;
 use names::{Step, Walk};
+use nominations::Nominations;
 pub use selection::Selection;
 
 /// The maximum number of names examined for one page, including those of other partitions.
@@ -100,7 +102,7 @@ impl Inner {
     /// The answer to a search can end early, because its documents are whole.
     fn fill_requested(&self, page: &mut ListPage, range: &ListRange, bytes_max: usize) {
         let mut bytes = 0;
-        for (row, size) in range.keys.iter().filter_map(|key| self.listed(range, key)) {
+        for (row, size) in range.keys.iter().filter_map(|key| self.listed(range, key, None)) {
             bytes += size;
             page.through = (bytes >= bytes_max && range.selection.search.is_some()).then(|| row.key.clone());
             page.rows.push(row);
@@ -154,7 +156,7 @@ impl Inner {
         }
         // A page begins inside a folder if its first keys were deleted elsewhere. So may be the next ones: all are listed.
         let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
-        let (mut looked_at, mut bytes) = (0, 0);
+        let (mut looked_at, mut bytes, mut nominations) = (0, 0, Nominations::default());
         page.through = loop {
             let key = match names.next().map_err(|error| self.damaged_or(error))? {
                 Step::Key(key) => key,
@@ -162,12 +164,12 @@ impl Inner {
                 Step::End => break None,
             };
             looked_at += 1;
-            let (row, size) = self.listed(range, &key).unzip();
+            let (row, size) = self.listed(range, &key, Some(&mut nominations)).unzip();
             let summary = row.as_ref().and_then(|row| row.summary.as_ref());
             let is_live = summary.is_some_and(|object| object.live(now_us).next().is_some());
             bytes += size.unwrap_or(0);
             page.rows.extend(row);
-            if page.rows.len() >= rows_max || bytes >= bytes_max || looked_at >= NAMES_MAX {
+            if page.rows.len() >= rows_max || bytes >= bytes_max || looked_at >= NAMES_MAX || nominations.is_spent() {
                 break Some(key);
             }
             if let Some(folder) = selection.folder_of(&key).filter(|folder| is_live && Some(*folder) != entered) {
@@ -180,10 +182,17 @@ impl Inner {
     }
 
     /// The row at a position, and about its size in a page. `None` if its partition was not requested or the object does not
-    /// exist, and for an entry of an index that nominates no version.
-    fn listed(&self, range: &ListRange, position: &str) -> Option<(Listed, usize)> {
+    /// exist. With `nominations`, also for an entry of an index that nominates no version.
+    fn listed(
+        &self,
+        range: &ListRange,
+        position: &str,
+        nominations: Option<&mut Nominations>,
+    ) -> Option<(Listed, usize)> {
         let (selection, key) = (&range.selection, position.to_owned());
-        if !range.partitions.covers(selection.token_of(&range.bucket, position)) {
+        let known = selection.search.as_ref().zip(nominations.as_ref());
+        let is_ruled_out = known.is_some_and(|(search, known)| known.rule_out(search, position));
+        if is_ruled_out || !range.partitions.covers(selection.token_of(&range.bucket, position)) {
             return None;
         }
         let found = match self.read_uncached(&Key::new(&range.bucket, selection.key_of(position)).ok()?) {
@@ -196,10 +205,10 @@ impl Inner {
         };
         let (summary, further) = match &selection.search {
             None => (object.summary(), 0),
-            Some(search) if range.keys.is_empty() && !search.nominates(&object, position, selection.order) => {
-                return None;
-            }
             Some(search) => {
+                if nominations.is_some_and(|known| !known.confirm(search, &object, position, selection.order)) {
+                    return None;
+                }
                 let reduced = search.reduce(object, selection.order);
                 let further = if reduced.is_document() { stored } else { reduced.values_bytes() };
                 (reduced, further)

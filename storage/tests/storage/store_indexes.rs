@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rondo_ring::{ClusterVersion, PartitionId, PartitionSet};
 use rondo_storage::engine::memory::CrashLoss;
@@ -12,10 +13,11 @@ use rondo_storage::index::{ENTRIES_MAX, IndexFields, Literal, Range, Search, TER
 use rondo_storage::store::{
     Attempt, BucketRule, BucketRules, Change, IndexId, IndexState, ListPage, ListRange, Rebuild, Selection, Store, Ttl,
 };
-use rondo_storage::versions::Conflict;
 use rondo_storage::versions::document::{Action, Edit, Fields};
+use rondo_storage::versions::{ActorId, Conflict};
 use serde_json::json;
 
+use crate::engine_hooks::{Hooks, hooked};
 use crate::store_support::*;
 
 const KEYS: usize = 2_000;
@@ -176,6 +178,36 @@ fn a_key_beyond_a_limit_is_stored_and_named() {
     write(&store, &key("long"), delete());
     assert_eq!(open(&store).index, Some(IndexState::Ready { has_skipped: false }));
     assert_eq!(keys(open(&store)), ["many", "most"]);
+}
+
+/// Counts the rows that are read.
+struct Counting(MemoryEngine, AtomicUsize);
+
+impl Hooks for Counting {
+    fn inner(&self) -> &dyn Engine {
+        &self.0
+    }
+
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<bytes::Bytes>, EngineError> {
+        self.1.fetch_add(1, Ordering::SeqCst);
+        self.0.get(keyspace, key)
+    }
+}
+
+#[test]
+fn a_range_over_arrays_reads_each_row_once() {
+    let engine = Arc::new(Counting(MemoryEngine::new(), AtomicUsize::new(0)));
+    let store = Store::over(hooked(engine.clone()), TestClock::at(NOW_US), ActorId(1), q(8));
+    want(&store);
+    finish(&store);
+    // Equal values are one entry.
+    let value = json!({ "status": Vec::from_iter((0..2 * ENTRIES_MAX).map(|number| number / 2)) });
+    for name in ["a", "b", "c"] {
+        write(&store, &key(name), put(&value.to_string()));
+    }
+    engine.1.store(0, Ordering::SeqCst);
+    assert_eq!(page(&store, Search::new(fields(), &[], &Range::Between(None, None))).rows.len(), 3);
+    assert_eq!(engine.1.load(Ordering::SeqCst), 3);
 }
 
 /// X1: another owner may have renewed it.

@@ -149,7 +149,7 @@ fn keys_beyond_a_limit_are_counted_and_listed_and_the_longest_position_makes_a_c
     assert_eq!(hits(cluster.nodes(), "limits?index=all&limit=1"), keys);
     assert_eq!(page(&cluster[1], "limits?index=all").get("skipped"), None);
     put(&cluster[0], "limits", "long", json!([1, 2, longest + "x"]));
-    put(&cluster[0], "limits", "many", json!([vec![1; 11], vec![2; 10], vec![3; 10]]));
+    put(&cluster[0], "limits", "many", json!([11, 10, 10].map(|length| Vec::from_iter(1..=length))));
     let answer = request("GET", &cluster[1].url("/v1/kv/limits?index=all&eq=1")).send().expect(200);
     assert_eq!((answer.header("rondo-skipped"), &answer.json()["skipped"]), (Some("2"), &json!(2)));
     assert_eq!(hits(cluster.nodes(), "limits?index=all&skipped&limit=1"), ["long", "many"]);

@@ -1,0 +1,44 @@
+//! Which entries of an index nominate their keys, within one page.
+//!
+//! An array gives a key many entries, of which only the first in the range counts. Reading the row for each of them would take
+//! the square of their number. So a page remembers the positions of such keys.
+
+use std::collections::HashMap;
+
+use crate::engine::Order;
+use crate::index::Search;
+use crate::versions::Object;
+
+/// A page ends once the rows that it has read have this many entries.
+const ENTRIES_MAX: usize = 512 << 10;
+
+/// The positions of the keys with several entries that a page has met.
+#[derive(Default)]
+pub(super) struct Nominations {
+    by_key: HashMap<String, Vec<String>>,
+    entries: usize,
+}
+
+impl Nominations {
+    /// Whether the key at this position is known to have only other ones.
+    pub(super) fn rule_out(&self, search: &Search, position: &str) -> bool {
+        let known = self.by_key.get(search.key_of(position));
+        known.is_some_and(|all| !all.iter().any(|terms| terms == search.terms_in(position)))
+    }
+
+    /// Whether a version of the row has this position.
+    pub(super) fn confirm(&mut self, search: &Search, object: &Object, position: &str, order: Order) -> bool {
+        let (all, entries) = search.positions_of(object, order);
+        let is_nominated = all.iter().any(|terms| terms == search.terms_in(position));
+        self.entries += entries;
+        if entries > 1 {
+            self.by_key.insert(search.key_of(position).into(), all);
+        }
+        is_nominated
+    }
+
+    /// Whether the page has done as much work as it may.
+    pub(super) fn is_spent(&self) -> bool {
+        self.entries >= ENTRIES_MAX
+    }
+}
