@@ -1,4 +1,4 @@
-# An image with one Rondo node and the libraries that it needs: docs/docker.md.
+# An image with one Rondo node and the libraries that it needs: docs/guides/docker.md.
 #   docker build --build-arg BUILD_COMMIT=$(git rev-parse HEAD) -t rondo .
 # Both base images can be replaced, for a private registry or for the tests (tests/tests/deploy/containers):
 #   BUILDER needs Rust, a C compiler, and a C library that is not newer than the one in RUNTIME

@@ -37,8 +37,8 @@ book: ## builds the manual in target/book, and checks its links (needs mdbook an
 	lychee --offline --include-fragments --no-progress --exclude-path 404.html 'target/book/**/*.html'
 
 settings: ## copies config/rondo.toml into the manual
-	{ sed '/^```toml$$/q' docs/settings.md; cat config/rondo.toml; echo '```'; } >docs/settings.md.new
-	mv docs/settings.md.new docs/settings.md
+	{ sed '/^```toml$$/q' docs/reference/settings.md; cat config/rondo.toml; echo '```'; } >docs/reference/settings.md.new
+	mv docs/reference/settings.md.new docs/reference/settings.md
 
 package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
 	$(if $(BINARY),,cargo build --profile dist --locked -p rondo-node --bin rondo)
@@ -147,7 +147,7 @@ bench-steady: ## writes for ten minutes and shows how long the slowest PUTs take
 bench-join: ## lets a fourth node join three with 2 GiB each: speed, CPU time and p99 meanwhile (BENCH_JOIN_GIB)
 	$(BENCH_SUITE) join
 
-gossip-scale: ## measures the cost and the speed of gossip with 10, 100 and 1,000 nodes (docs/gossip.md)
+gossip-scale: ## measures the cost and the speed of gossip with 10, 100 and 1,000 nodes (docs/internals/gossip.md)
 	cargo test --release --quiet -p rondo-gossip --test gossip manual_scale -- --ignored --nocapture
 
 gossip-sim: ## simulates failure detection with 1,000 seeds, and 24 hours of lost messages (40 and 1 in `make test`)
@@ -237,7 +237,7 @@ shop: ## starts the example shop in Python on a local cluster (needs python3; SH
 k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs kubectl and python3)
 	tests/k8s/validate.sh
 
-kubernetes: ## runs the commands of docs/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
+kubernetes: ## runs the commands of docs/guides/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
 	$(SYSTEM_TEST) deploy::kubernetes_runbook:: --test-threads=1
 
 console: ## tests the console in a real browser, and makes its pictures (needs python3 and Chromium)

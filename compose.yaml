@@ -1,4 +1,4 @@
-# Three nodes on one machine, each with its own volume: docs/docker.md.
+# Three nodes on one machine, each with its own volume: docs/guides/docker.md.
 #   docker compose up --detach --wait     then: docker compose exec n1 rondo status
 #   docker compose down                   keeps the data; with --volumes it deletes it
 x-node: &node

@@ -1,4 +1,4 @@
-//! What a node copies and removes while partitions change hands (`docs/ring.md`).
+//! What a node copies and removes while partitions change hands (`docs/internals/ring.md`).
 //!
 //! - A **receiver** becomes an owner. It copies the partition from its sources, and reports that the copy is complete.
 //! - A node that **leaves** a partition is no owner any more. An owner merges what it lacks of the rows there. Then they

@@ -1,4 +1,4 @@
-# Copies the cluster to S3 every hour (docs/backup.md). It is suspended until you have set the bucket below, and created
+# Copies the cluster to S3 every hour (docs/guides/backup.md). It is suspended until you have set the bucket below, and created
 # the secret with the keys: RONDO_TOKEN, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and for other stores
 # AWS_ENDPOINT_URL. The token needs only the scope `backup`.
 apiVersion: batch/v1

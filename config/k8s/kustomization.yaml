@@ -1,4 +1,4 @@
-# kubectl apply --namespace rondo --kustomize config/k8s       (docs/kubernetes.md)
+# kubectl apply --namespace rondo --kustomize config/k8s       (docs/guides/kubernetes.md)
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

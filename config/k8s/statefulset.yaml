@@ -6,7 +6,7 @@ metadata:
 spec:
   serviceName: rondo-headless
   # The nodes that found the cluster, as in RONDO_BOOTSTRAP_EXPECT and RONDO_SEEDS below. To change their number later,
-  # change only this one (docs/kubernetes.md).
+  # change only this one (docs/guides/kubernetes.md).
   replicas: 3
   # All pods start at once, the first time and after a loss of the whole cluster: nodes need each other to become ready.
   podManagementPolicy: Parallel
@@ -62,7 +62,7 @@ spec:
             - name: RONDO_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             # The label of the pod, not of the machine. Kubernetes 1.35 and newer copy it from the machine. Before that,
-            # the pod needs a label of its own (docs/kubernetes.md). Without a label the variable is empty, which counts
+            # the pod needs a label of its own (docs/guides/kubernetes.md). Without a label the variable is empty, which counts
             # as not set.
             - name: RONDO_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}

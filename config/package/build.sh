@@ -1,5 +1,5 @@
 #!/bin/sh
-# build.sh BINARY FOLDER: writes an archive and a Debian package of this binary to the folder (docs/install.md).
+# build.sh BINARY FOLDER: writes an archive and a Debian package of this binary to the folder (docs/start/install.md).
 set -eu
 [ $# = 2 ] || { echo "usage: $0 BINARY FOLDER" >&2; exit 2; }
 [ -f "$1" ] && [ -x "$1" ] || { echo "$0: $1 is no program" >&2; exit 1; }

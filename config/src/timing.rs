@@ -1,4 +1,4 @@
-//! Settings that are allowed, but weaken a rule that rests on time (docs/timing.md).
+//! Settings that are allowed, but weaken a rule that rests on time (docs/reference/timing.md).
 
 use rondo_coordinator::put::CLIENT_PATIENCE_MIN;
 

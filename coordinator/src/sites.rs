@@ -1,5 +1,5 @@
 //! Sites: the groups of nodes in which `local-quorum` and `each-quorum` count. A site is a region, or a zone in a cluster without
-//! regions (docs/consistency.md, "Local quorums").
+//! regions (docs/start/consistency.md, "Local quorums").
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How long a request waits: the settings, and the time that its messages travel (docs/timing.md).
+//! How long a request waits: the settings, and the time that its messages travel (docs/reference/timing.md).
 
 use std::time::Duration;
 

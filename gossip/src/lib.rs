@@ -3,7 +3,7 @@
 //!
 //! [`Bootstrap`] forms the cluster, or joins it. [`Gossip`] keeps its nodes informed about each other. It combines
 //! push-pull gossip (Demers et al., 1987), the probes of SWIM (Das et al., 2002), which carry the gossip, Lifeguard's local
-//! health (Dadgar et al., 2018), and the φ failure detector of Hayashibara et al. (2004). `docs/gossip.md` describes the
+//! health (Dadgar et al., 2018), and the φ failure detector of Hayashibara et al. (2004). `docs/internals/gossip.md` describes the
 //! protocol and has measurements.
 //!
 //! A folder uses only those before it: `records`, `consensus` (what the voters decide), `message` (the wire format), and

@@ -1,4 +1,4 @@
-//! The cluster version: which formats and features the members may use (docs/upgrading.md).
+//! The cluster version: which formats and features the members may use (docs/guides/upgrading.md).
 
 use std::fmt;
 

@@ -2,7 +2,7 @@
 //!
 //! The token space is cut into Q equal partitions. An explicit, epoch-numbered [`Layout`] names the ordered owners of
 //! each partition (Dynamo, SOSP 2007, section 6.2, strategy 3). A [`View`] adds the liveness of each member; it is all
-//! that the coordinator sees of the membership. `docs/ring.md` explains the assignment function.
+//! that the coordinator sees of the membership. `docs/internals/ring.md` explains the assignment function.
 //!
 //! A [`Topology`] names the members and moves partitions from one layout to the next, while requests go on. Each
 //! topology is decided by the voters of the one before (Lamport, Malkhi and Zhou, *Reconfiguring a State Machine*,

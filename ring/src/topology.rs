@@ -92,7 +92,7 @@ pub enum Phase {
 }
 
 /// One decision of a cluster about itself: its members, and the owners of each partition. The voters of a topology
-/// decide on the next one, which [`advance`](Self::advance) computes. `docs/ring.md` explains how partitions move.
+/// decide on the next one, which [`advance`](Self::advance) computes. `docs/internals/ring.md` explains how partitions move.
 ///
 /// A topology is immutable. Its serialised form is checked when it is read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

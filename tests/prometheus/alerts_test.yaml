@@ -20,7 +20,7 @@ tests:
             exp_annotations:
               summary: "1 members are down"
               description: "The other nodes do not reach a member. With three owners, every request still works, and writes for it are kept as hints."
-              runbook: docs/alerts.md#rondonodedown
+              runbook: docs/guides/alerts.md#rondonodedown
   - name: a disk fills up, and another one has room for years
     interval: 4m
     input_series:

@@ -1,4 +1,4 @@
-# What `helm install` renders without changes is config/k8s with its component tls. docs/kubernetes.md explains both.
+# What `helm install` renders without changes is config/k8s with its component tls. docs/guides/kubernetes.md explains both.
 
 # Number of nodes. To change it later is to scale: nodes join the cluster, or leave it and give their data back.
 replicaCount: 3
@@ -6,7 +6,7 @@ replicaCount: 3
 # you scale, and so does the number of owners of each key. With `helm template`, set it yourself.
 founders:
 
-# For one cluster in several data centres, with a release in each (docs/kubernetes.md#regions): the region of these nodes.
+# For one cluster in several data centres, with a release in each (docs/guides/kubernetes.md#regions): the region of these nodes.
 region: ""
 # Peer addresses (host:port) of another release. With any, this one founds no cluster, and needs the other's secrets.
 join: []
@@ -40,7 +40,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Settings of the nodes, as in rondo.toml: docs/configuration.md lists them. Example: {n: 5, disk: {hint_bytes: 1073741824}}
+# Settings of the nodes, as in rondo.toml: docs/reference/settings.md lists them. Example: {n: 5, disk: {hint_bytes: 1073741824}}
 # Before a pod starts on a snapshot of its volume, name it with a new label: {restored: ["rondo-1:2026-05-17"]}
 config:
   log: {format: json}
@@ -90,7 +90,7 @@ ingress:
 # The account of the nodes. The default name is the release's full name.
 serviceAccount: {create: true, name: "", annotations: {}}
 
-# For the Prometheus operator: scrapes every node, and loads the alert rules of docs/alerts.md.
+# For the Prometheus operator: scrapes every node, and loads the alert rules of docs/guides/alerts.md.
 serviceMonitor:
   enabled: false
   interval: 15s
@@ -139,7 +139,7 @@ terminationGracePeriodSeconds: 3600
 # For the pods of the hooks and of the backup, for example to keep a sidecar out.
 jobs: {podAnnotations: {}, podLabels: {}}
 
-# Copies the cluster to S3 (docs/backup.md).
+# Copies the cluster to S3 (docs/guides/backup.md).
 backup:
   enabled: false
   schedule: "30 * * * *"

@@ -1,4 +1,4 @@
-//! Checks that `docs/tuning.md` names settings that exist, with their current defaults.
+//! Checks that `docs/guides/tuning.md` names settings that exist, with their current defaults.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -38,7 +38,7 @@ fn complaints(page: &str, settings: &Value) -> Vec<String> {
 #[test]
 fn every_setting_of_the_tuning_page_exists_with_its_default() {
     let settings = serde_json::to_value(Settings::default()).unwrap();
-    let page = include_str!("../../../docs/tuning.md");
+    let page = include_str!("../../../docs/guides/tuning.md");
     assert!(page.matches("\n| `").count() > 20, "the page has its tables");
     assert_eq!(complaints(page, &settings), Vec::<String>::new());
     let bad =

@@ -1,4 +1,4 @@
-//! The list of checks. `rondo status`, the console and the alerts show what they find (docs/alerts.md).
+//! The list of checks. `rondo status`, the console and the alerts show what they find (docs/guides/alerts.md).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The responses that nodes write and clients read. `docs/api.md` describes them. They are JSON, except for
+//! The responses that nodes write and clients read. `docs/reference/api.md` describes them. They are JSON, except for
 //! the pages of a backup and the [`reports`] from which a node computes some of them.
 //!
 //! The schemas of `/openapi.json` are derived from these types, and have their comments as descriptions.

@@ -1,4 +1,4 @@
-//! Doors to the decoders of this crate, for the fuzz targets (docs/fuzzing.md). Nothing else uses them.
+//! Doors to the decoders of this crate, for the fuzz targets (docs/internals/fuzzing.md). Nothing else uses them.
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};

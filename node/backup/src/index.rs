@@ -1,4 +1,4 @@
-//! The index of a partition (docs/formats.md): which rows it had, and what of them is in this backup.
+//! The index of a partition (docs/internals/formats.md): which rows it had, and what of them is in this backup.
 
 use std::collections::BTreeMap;
 

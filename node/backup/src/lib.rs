@@ -1,4 +1,4 @@
-//! Backups on disk or in an S3 bucket (docs/decisions/0037-backups.md, docs/formats.md). The command line and the
+//! Backups on disk or in an S3 bucket (docs/decisions/0037-backups.md, docs/internals/formats.md). The command line and the
 //! nodes write and read them. This crate neither asks a cluster nor prints anything.
 //!
 //! A [`Target`] holds many backups, each in a folder with its [`BackupName`]. For each partition, a backup has the rows

@@ -1,4 +1,4 @@
-//! The rows of a partition, one after the other (docs/formats.md): lengths, row key and envelope.
+//! The rows of a partition, one after the other (docs/internals/formats.md): lengths, row key and envelope.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;

@@ -207,7 +207,7 @@ pub(super) struct RepairArgs {
     pub(super) scrub: bool,
 }
 
-/// `rondo server`. Every flag except `--config` and `--exit-with-parent` is a setting (docs/configuration.md).
+/// `rondo server`. Every flag except `--config` and `--exit-with-parent` is a setting (docs/reference/configuration.md).
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct ServerArgs {
     /// Configuration file

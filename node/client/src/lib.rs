@@ -1,4 +1,4 @@
-//! A client for Rondo, on Tokio. Begin with [`Client`]. `docs/rust.md` has an example and describes what happens when nodes
+//! A client for Rondo, on Tokio. Begin with [`Client`]. `docs/reference/rust.md` has an example and describes what happens when nodes
 //! fail.
 //!
 //! # Invariants

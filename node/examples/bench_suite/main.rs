@@ -1,4 +1,4 @@
-//! The measurements of docs/benchmarks.md. Starts the programs, runs `rondo bench` and prints a table in Markdown.
+//! The measurements of docs/reference/benchmarks.md. Starts the programs, runs `rondo bench` and prints a table in Markdown.
 //!
 //! `make bench` and the other targets that begin with `bench-` run it. The variables in `sizes.rs` set the sizes.
 #![allow(clippy::print_stdout, reason = "prints tables")]

@@ -1,4 +1,4 @@
-//! Doors to the parsers of requests, for the fuzz targets (docs/fuzzing.md). Nothing else uses them.
+//! Doors to the parsers of requests, for the fuzz targets (docs/internals/fuzzing.md). Nothing else uses them.
 
 use bytes::Bytes;
 use http::header::AUTHORIZATION;

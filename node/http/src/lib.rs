@@ -1,4 +1,4 @@
-//! The HTTP server for clients. `docs/api.md` is its contract.
+//! The HTTP server for clients. `docs/reference/api.md` is its contract.
 //!
 //! The path of a request: [`accept`] takes the connection and hands it to a connection worker. [`serve_connection`]
 //! drives it with hyper over a `Guard`, which enforces timeouts and refuses bad heads. `router` gives the request an

@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn the_documentation_has_every_problem_and_no_other() {
-        let page = include_str!("../../../docs/api.md");
+        let page = include_str!("../../../docs/reference/api.md");
         let table = page.split("| `type` |").nth(1).and_then(|rest| rest.split("\n\n").next()).unwrap();
         let name = |row: &'static str| row.split_once("| `")?.1.split_once("` |").map(|(name, _)| name);
         let mut listed: Vec<&str> = table.lines().filter_map(name).collect();

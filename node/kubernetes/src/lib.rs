@@ -1,4 +1,4 @@
-//! What a node needs in a pod (`docs/kubernetes.md`): a client of the [`ApiServer`], and the rule by which the members follow
+//! What a node needs in a pod (`docs/guides/kubernetes.md`): a client of the [`ApiServer`], and the rule by which the members follow
 //! their StatefulSet ([`Scaling`]).
 //!
 //! SIGTERM is the same for a restart, an eviction, a deleted StatefulSet and a set with fewer replicas. Only in the last case

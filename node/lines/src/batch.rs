@@ -122,7 +122,7 @@ pub struct Addition {
 
 /// The options of a line, each as the text of the header that it stands for.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "docs/api.md describes the headers")]
+#[allow(missing_docs, reason = "docs/reference/api-batches.md describes the headers")]
 pub struct Options {
     pub r: Option<String>,
     pub w: Option<String>,

@@ -1,4 +1,4 @@
-//! Doors to the decoders of this crate, for the fuzz targets (docs/fuzzing.md). Only tests use them. Each one encodes
+//! Doors to the decoders of this crate, for the fuzz targets (docs/internals/fuzzing.md). Only tests use them. Each one encodes
 //! again what it has understood.
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Node-to-node communication: batches of replica operations and control messages over HTTP/1.1 (`docs/peers.md`).
+//! Node-to-node communication: batches of replica operations and control messages over HTTP/1.1 (`docs/internals/peers.md`).
 //!
 //! Each worker thread has its own [`Peers`], with a queue and a few connections for each peer and traffic class
 //! ([`TrafficClass`]). A connection has one request in flight. If it is idle, it sends an operation at once. Operations

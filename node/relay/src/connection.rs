@@ -41,7 +41,7 @@ async fn read_hello(client: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(hello)
 }
 
-/// See docs/peers.md, "Handshake".
+/// See docs/internals/peers.md, "Handshake".
 fn sender(hello: &[u8]) -> Option<u128> {
     let body = hello.windows(4).position(|bytes| bytes == b"RNDP")?;
     hello.get(body + 8..)?.first_chunk().copied().map(u128::from_le_bytes)

@@ -1,5 +1,5 @@
 //! Reads a storage engine of format 1: a commit log, and for each keyspace the tables of `lsm-tree` 3.1.
-//! `docs/formats.md` describes the files.
+//! `docs/internals/formats.md` describes the files.
 //!
 //! - **O1** No file is written, so the release that wrote them can still open them.
 //! - **O2** Of intact files, the rows are those which that release reads, also after it was killed.

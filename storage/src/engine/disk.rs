@@ -5,7 +5,7 @@
 //! them and calls `done`. The flush thread writes full memtables as `table`s, and the compaction threads merge tables
 //! (`background`). A new `manifest` names the tables (`catalogue`), and the log segments that are no longer needed are
 //! removed. Large `values` get tables of their own, which merges do not copy. `recovery` reads the log back. Long runs of
-//! `copies` bypass the log. Design: `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats: `docs/formats.md`.
+//! `copies` bypass the log. Design: `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats: `docs/internals/formats.md`.
 //!
 //! These rules protect acknowledged data when any file call fails:
 //! - A file is created under a unique name, written once, and never renamed or reused.

@@ -1,4 +1,4 @@
-//! Terms: plain JSON values as texts whose byte order is the order of the values. Byte table: `docs/formats.md`.
+//! Terms: plain JSON values as texts whose byte order is the order of the values. Byte table: `docs/internals/formats.md`.
 //!
 //! A term ends with a zero and has no other, so terms can follow each other. It is UTF-8, so a listing can treat a position
 //! in an index like a key.

@@ -1,4 +1,4 @@
-//! Documents: JSON that merges by itself (docs/documents.md, docs/decisions/0070-documents.md).
+//! Documents: JSON that merges by itself (docs/start/documents.md, docs/decisions/0070-documents.md).
 //!
 //! A document is an [`Object`] whose versions are entries: a dot, a path and a value. They merge by the rule of siblings,
 //! which makes them an observed-remove map (Shapiro et al., "A comprehensive study of CRDTs", 2011).

@@ -1,4 +1,4 @@
-//! The envelope: the encoded form of an object, on disk and between peers. Byte table: `docs/formats.md`.
+//! The envelope: the encoded form of an object, on disk and between peers. Byte table: `docs/internals/formats.md`.
 
 use std::num::NonZeroU32;
 

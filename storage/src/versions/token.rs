@@ -1,4 +1,4 @@
-//! Context tokens: the opaque form in which clients hold a causal context. Byte table: `docs/formats.md`.
+//! Context tokens: the opaque form in which clients hold a causal context. Byte table: `docs/internals/formats.md`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

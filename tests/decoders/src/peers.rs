@@ -60,7 +60,7 @@ pub fn reply(bytes: &[u8]) {
     }
 }
 
-/// Hello, challenge and refusal, by their description in docs/peers.md.
+/// Hello, challenge and refusal, by their description in docs/internals/peers.md.
 pub(crate) fn handshake_seeds() -> Vec<Vec<u8>> {
     let (node, nothing, cluster) = ([&[1], &[0; 15][..]].concat(), [0; 17], [&[1, 42], &[0; 15][..]].concat());
     let hello = [b"RNDP\x01\x05\x05\x01", &node[..], &cluster, &nothing, &[9; 32]].concat();
@@ -68,7 +68,7 @@ pub(crate) fn handshake_seeds() -> Vec<Vec<u8>> {
     vec![hello, challenge, [b"RNDP\x01\x03", &node[..]].concat()]
 }
 
-/// A batch and its answer, by their description in docs/peers.md.
+/// A batch and its answer, by their description in docs/internals/peers.md.
 pub(crate) fn batch_seeds() -> Vec<Vec<u8>> {
     let head = |count: u32| [&[5][..], &[0; 8 + DiskReport::BYTES + 4], &count.to_le_bytes()].concat();
     let frame = |operation: &[u8]| {

@@ -15,7 +15,7 @@ use crate::objects::sample_objects;
 const SECRET: &[u8] = b"a secret";
 const CLUSTER: u128 = 42;
 
-/// What makes tokens, and the two keys that it derives, by their description in docs/formats.md.
+/// What makes tokens, and the two keys that it derives, by their description in docs/internals/formats.md.
 struct Keys {
     tokens: ContextTokens,
     rows: [u8; 32],

@@ -32,7 +32,7 @@ fn whatever_the_disk_does_nothing_acknowledged_is_lost() {
 }
 
 /// Whether the call writes a whole value table. These are named like other tables. But they have no filter, and the other
-/// tables without one are not compressed in these short runs (`docs/formats.md`).
+/// tables without one are not compressed in these short runs (`docs/internals/formats.md`).
 fn writes_value_table(record: &Record) -> bool {
     let Some(footer) = record.data.last_chunk::<48>().filter(|footer| footer.starts_with(b"RONDOTAB")) else {
         return false;

@@ -66,7 +66,7 @@ fn count(statuses: &[u16], status: u16) -> usize {
 #[test]
 #[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
 fn the_examples_of_indexes_work_as_they_stand() {
-    let statuses = run("docs/indexes.md", &Cluster::start(3));
+    let statuses = run("docs/guides/indexes.md", &Cluster::start(3));
     assert_eq!(statuses, [200, 204, 204, 204, 200, 200, 200, 200]);
 }
 
@@ -85,7 +85,7 @@ fn the_examples_work_as_they_stand() {
     assert_eq!(count(&api, 412), 1, "{api:?}");
     assert!(api.iter().all(|status| [200, 201, 204, 400, 404, 409, 412].contains(status)), "{api:?}");
     assert!(count(&api, 201) == 2 && count(&api, 204) >= 6, "{api:?}");
-    for document in ["README.md", "docs/consistency.md"] {
+    for document in ["README.md", "docs/start/consistency.md"] {
         let statuses = run(document, &cluster);
         assert!(statuses.iter().all(|status| [200, 204].contains(status)), "{document}: {statuses:?}");
     }
@@ -121,7 +121,7 @@ fn every_metric_of_the_tuning_page_is_there() {
     let cluster = Cluster::start(2);
     cluster[0].object("PUT", "fruit", "apple").body("green").send().expect(204);
     let page = cluster[0].get("/metrics").expect(200).text();
-    let text = read("docs/tuning.md");
+    let text = read("docs/guides/tuning.md");
     let names: Vec<&str> = metrics_named(&text).into_iter().filter(|name| !name.contains("::")).collect();
     assert!(names.len() > 20, "{names:?}");
     for name in names {

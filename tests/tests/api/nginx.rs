@@ -130,7 +130,7 @@ fn under_a_path_with_everything_compressed() {
 #[test]
 #[cfg_attr(not(has = "nginx"), ignore = "needs nginx")]
 fn the_documented_settings_lift_the_limits_of_nginx() {
-    let page = std::fs::read_to_string(workspace().join("docs/proxies.md")).unwrap();
+    let page = std::fs::read_to_string(workspace().join("docs/guides/proxies.md")).unwrap();
     let proxy = Proxy::start(page.split("```").find_map(|block| block.strip_prefix("nginx")).unwrap(), "/rondo");
     proxy.check_everything();
     for key in ODD_KEYS {

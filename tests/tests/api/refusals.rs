@@ -1,4 +1,4 @@
-//! The error table in docs/api.md. Each error names what is wrong and what is allowed, and nothing is written.
+//! The error table in docs/reference/api.md. Each error names what is wrong and what is allowed, and nothing is written.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

@@ -1,5 +1,5 @@
 //! Sessions in eventual buckets: a client that sends the context of its last answer never gets an older state, from any
-//! node, with R=1 and W=1, whatever happens to the nodes (docs/consistency.md, "Reading at least what you have seen").
+//! node, with R=1 and W=1, whatever happens to the nodes (docs/start/consistency.md, "Reading at least what you have seen").
 //!
 //! Each key has one writer, which counts upwards, and two readers. So the highest number in an answer tells its age.
 

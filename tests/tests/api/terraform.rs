@@ -1,5 +1,5 @@
 //! Terraform and OpenTofu keep their states in Rondo: the protocol with plain HTTP, and both programs with the blocks
-//! of docs/terraform.md.
+//! of docs/guides/terraform.md.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 
@@ -279,7 +279,7 @@ fn people_share_a_state_with_tofu() {
 }
 
 fn people_share_a_state_as_documented(program: &'static str) {
-    let page = fs::read_to_string(workspace().join("docs/terraform.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("docs/guides/terraform.md")).unwrap();
     let blocks: Vec<&str> = page.split("```hcl\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert_eq!(blocks.len(), 2, "a block without a test, or a test without a block");
     let cluster = Cluster::start(3);

@@ -1,4 +1,4 @@
-//! `rondo check`, and the script in docs/checking.md as it is printed.
+//! `rondo check`, and the script in docs/guides/checking.md as it is printed.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 
@@ -19,7 +19,7 @@ fn block(page: &str, kind: &str) -> String {
     rest.split_once("```").unwrap().0.to_owned()
 }
 
-/// The history whose result docs/checking.md shows.
+/// The history whose result docs/guides/checking.md shows.
 const STALE: &str = r#"
 {"client":1,"key":"apple","op":"write","value":"a","begin":1,"end":2}
 {"client":3,"key":"apple","op":"write","value":"b","begin":3.5,"end":9e0,"result":"ok"}
@@ -31,7 +31,7 @@ const STALE: &str = r#"
 #[test]
 fn a_violation_is_shown_as_in_the_documentation() {
     let found = check(STALE, &[]).expect(1);
-    assert_eq!(found.text(), block("docs/checking.md", "text"));
+    assert_eq!(found.text(), block("docs/guides/checking.md", "text"));
     found.says(&["not linearizable: 1 of 2 keys"]);
 
     let found = check(STALE, &["--output", "json"]).expect(1).text();
@@ -60,7 +60,7 @@ fn every_operation_and_result_can_be_written_down() {
     let never = r#"{"client":"a","key":"k","op":"read","value":"never","begin":17,"end":18}"#;
     check(&format!("{good}{never}"), &[]).expect(1);
     check(good, &["--steps-max", "1"]).expect(1).says(&["undecided", "--steps-max"]);
-    let line = block("docs/cli.md", "json");
+    let line = block("docs/reference/cli.md", "json");
     check(&line, &[]).expect(0);
 }
 
@@ -90,7 +90,7 @@ fn a_bad_line_is_named_with_what_is_allowed() {
 
 #[test]
 fn flags_in_the_documentation_are_those_of_the_command() {
-    let page = fs::read_to_string(workspace().join("docs/cli.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("docs/reference/cli.md")).unwrap();
     let (_, section) = page.split_once("## `rondo check`\n").unwrap();
     let (section, _) = section.split_once("\n## ").unwrap();
     let help = rondo(["check", "--help"]).run().expect(0).text();
@@ -111,7 +111,7 @@ fn flags_in_the_documentation_are_those_of_the_command() {
 fn the_script_in_the_documentation_records_what_can_be_checked() {
     let cluster = Cluster::start(3);
     let script = cluster.directory().join("client.sh");
-    fs::write(&script, block("docs/checking.md", "sh")).unwrap();
+    fs::write(&script, block("docs/guides/checking.md", "sh")).unwrap();
     // Each client has its own key: a bucket does not promise that clients of one key agree.
     let start = |(name, key): (&str, &str)| {
         let mut client = Command::new("sh");

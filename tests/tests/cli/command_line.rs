@@ -194,7 +194,7 @@ fn a_closed_pipe_ends_a_listing_without_an_error() {
 #[test]
 #[cfg_attr(not(has = "bash"), ignore = "needs bash")]
 fn the_script_in_the_documentation_works() {
-    let page = fs::read_to_string(workspace().join("docs/cli.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("docs/reference/cli.md")).unwrap();
     let (_, block) = page.split_once("```sh\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();
     let (shown, _) = script(&cluster(), block);

@@ -20,7 +20,7 @@ fn page(path: &str) -> String {
 
 #[test]
 fn the_list_of_metrics_is_complete() {
-    let page = page("docs/metrics.md");
+    let page = page("docs/reference/metrics.md");
     let names = page.lines().filter_map(|line| line.strip_prefix("- `")?.split(['`', '{']).next());
     let listed: BTreeSet<&str> = names.filter(|&name| name != "rondo_certificate_expiry_timestamp_seconds").collect();
     let cluster = Cluster::start(2);
@@ -29,7 +29,7 @@ fn the_list_of_metrics_is_complete() {
     let real: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')).collect();
     let missing = real.iter().filter(|(name, _)| !listed.contains(name));
     let missing: Vec<String> = missing.map(|(name, help)| format!("- `{name}`: {help}")).collect();
-    assert!(missing.is_empty(), "add to docs/metrics.md:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "add to docs/reference/metrics.md:\n{}", missing.join("\n"));
     let gone: Vec<_> = listed.iter().filter(|&listed| real.iter().all(|(name, _)| name != listed)).collect();
     assert!(gone.is_empty(), "the node has no {gone:?}");
 }
@@ -37,7 +37,7 @@ fn the_list_of_metrics_is_complete() {
 /// Cron's own `PATH` is `/usr/bin:/bin`, and it does not read the user's profile.
 #[test]
 fn each_crontab_finds_the_program_and_the_cluster() {
-    let pages = [page("docs/backup.md"), page("docs/recipes.md")];
+    let pages = [page("docs/guides/backup.md"), page("docs/guides/recipes.md")];
     let blocks = pages.iter().flat_map(|page| page.split("\n\n"));
     let crontabs: Vec<_> = blocks.filter(|block| block.contains(" * * * ")).collect();
     assert_eq!(crontabs.len(), 3);
@@ -87,12 +87,12 @@ fn commands_and_flags_are_those_of_the_binary() {
     }
     assert!(unknown.is_empty() && checked > 100, "{checked} flags; unknown:\n{}", unknown.join("\n"));
 
-    let (reference, help) = (page("docs/cli.md"), rondo(["--help"]).run().expect(0).text());
+    let (reference, help) = (page("docs/reference/cli.md"), rondo(["--help"]).run().expect(0).text());
     let commands = help.split_once("Commands:\n").unwrap().1.lines().take_while(|line| !line.is_empty());
     for command in commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
         let is_named =
             [format!("`rondo {command}"), format!("`{command}`")].iter().any(|name| reference.contains(name));
-        assert!(is_named || ["", "help"].contains(&command), "docs/cli.md lacks rondo {command}");
+        assert!(is_named || ["", "help"].contains(&command), "docs/reference/cli.md lacks rondo {command}");
     }
 }
 
@@ -112,7 +112,7 @@ fn the_tutorial_works_as_it_stands() {
     });
     let n3 = shown.lines().find_map(|line| line.strip_prefix("n3 ")?.split_whitespace().next()).unwrap();
 
-    let page = page("docs/tutorial.md");
+    let page = page("docs/start/tutorial.md");
     let script: String = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let script = script.replace(":7700/", &format!(":{base}/")).replace(":7710/", &format!(":{}/", base + 10));
     let script = script.replace("dev add", &format!("dev add --base-port {base}"));

@@ -1,4 +1,4 @@
-//! The scripts in docs/recipes.md do what the page says, exactly as they are printed.
+//! The scripts in docs/guides/recipes.md do what the page says, exactly as they are printed.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

@@ -1,4 +1,4 @@
-//! A shell that has `rondo`, a cluster, and the scripts of docs/recipes.md exactly as they are printed.
+//! A shell that has `rondo`, a cluster, and the scripts of docs/guides/recipes.md exactly as they are printed.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -46,7 +46,7 @@ impl Shell {
     /// Writes each script to the file that its second line names.
     fn at(cluster: Arc<Cluster>) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let page = fs::read_to_string(workspace().join("docs/recipes.md")).unwrap();
+        let page = fs::read_to_string(workspace().join("docs/guides/recipes.md")).unwrap();
         let scripts: Vec<&str> = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
         assert_eq!(scripts.len(), 11, "a script without a test, or a test without a script");
         for script in scripts {

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/kubernetes.md in a real Kubernetes cluster of three machines, while clients write and read.
+//! Runs the commands of docs/guides/kubernetes.md in a real Kubernetes cluster of three machines, while clients write and read.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -69,7 +69,7 @@ impl Kubernetes {
     /// Runs the commands under a heading of the page, as they are printed. There is no registry to push to.
     #[track_caller]
     fn section(&self, heading: &str) -> String {
-        let page = fs::read_to_string(workspace().join("docs/kubernetes.md")).unwrap();
+        let page = fs::read_to_string(workspace().join("docs/guides/kubernetes.md")).unwrap();
         let (_, section) = page.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
         let lines = section.lines().take_while(|line| !line.starts_with('#'));
         let commands: Vec<&str> = lines.filter_map(|line| line.strip_prefix("    ")).collect();

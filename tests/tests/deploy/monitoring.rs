@@ -119,11 +119,14 @@ impl Prometheus {
 fn the_rules_are_valid_and_fire_when_they_should() {
     promtool(&["check", "rules", RULES], None);
     promtool(&["test", "rules", "tests/prometheus/alerts_test.yaml"], None);
-    let documented = fs::read_to_string(workspace().join("docs/alerts.md")).unwrap();
+    let documented = fs::read_to_string(workspace().join("docs/guides/alerts.md")).unwrap();
     let rules = fs::read_to_string(workspace().join(RULES)).unwrap();
     for name in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-        assert!(documented.contains(&format!("\n## {name}\n")), "docs/alerts.md does not say what to do about {name}");
-        assert!(rules.contains(&format!("runbook: docs/alerts.md#{}", name.to_lowercase())), "{name}");
+        assert!(
+            documented.contains(&format!("\n## {name}\n")),
+            "docs/guides/alerts.md does not say what to do about {name}"
+        );
+        assert!(rules.contains(&format!("runbook: docs/guides/alerts.md#{}", name.to_lowercase())), "{name}");
     }
 }
 

@@ -42,7 +42,7 @@ debian/usr/bin/rondo config show --config rondo.toml
 fn both_packages_are_complete_and_take_the_settings_of_the_guide() {
     heavy();
     let directory = tempfile::tempdir().unwrap();
-    let guide = fs::read_to_string(workspace().join("docs/production.md")).unwrap();
+    let guide = fs::read_to_string(workspace().join("docs/guides/production.md")).unwrap();
     let settings = guide.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
     fs::write(directory.path().join("settings"), settings).unwrap();
     let mut shell = command(Path::new("sh"));

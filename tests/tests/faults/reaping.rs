@@ -1,5 +1,5 @@
 //! Deleted and expired objects leave the disks of all owners, and nothing that they had replaced comes back: not from a
-//! late hint, not from an old copy of a disk, and not from a member that was away (`docs/deletes.md`).
+//! late hint, not from an old copy of a disk, and not from a member that was away (`docs/internals/deletes.md`).
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

@@ -14,7 +14,7 @@ const VALUE_BYTES: usize = 4 << 10;
 const RECENT: usize = 8;
 /// Longest time of a request while the disk hangs. A busy machine needs some of it.
 const AT_MOST: Duration = Duration::from_millis(1_000);
-/// After this silence, other nodes have declared a node down in 99 of 100 cases (docs/gossip.md).
+/// After this silence, other nodes have declared a node down in 99 of 100 cases (docs/internals/gossip.md).
 const DOWN_AFTER_MS: u64 = 3_500;
 const SOON: Duration = Duration::from_secs(30);
 /// Rounds of requests while the disk hangs. In the second half the disk takes no writes either.

@@ -35,7 +35,7 @@ pub(crate) fn fails(node: &Node, check: &str) -> bool {
 #[test]
 fn every_check_has_an_alert() {
     let read = |file| fs::read_to_string(workspace().join(file)).unwrap();
-    let (page, rules) = (read("docs/alerts.md"), read("config/prometheus/alerts.yaml"));
+    let (page, rules) = (read("docs/guides/alerts.md"), read("config/prometheus/alerts.yaml"));
     let metrics = Cluster::start(1)[0].get("/metrics").text();
     let names = |text: &str| -> Vec<String> {
         text.split("rondo_check_failing{check=\"").skip(1).map(|rest| rest.split('"').next().unwrap().into()).collect()
@@ -44,7 +44,7 @@ fn every_check_has_an_alert() {
     assert!(!checks.is_empty() && names(&rules).iter().all(|name| checks.contains(name)), "{checks:?}");
     for check in checks {
         let row = page.lines().find(|line| line.starts_with(&format!("| `{check}` |")));
-        let row = row.unwrap_or_else(|| panic!("docs/alerts.md has no row for {check}"));
+        let row = row.unwrap_or_else(|| panic!("docs/guides/alerts.md has no row for {check}"));
         for alert in row.rsplit('|').nth(1).unwrap().trim().split(", ") {
             assert!(rules.contains(&format!("- alert: {alert}\n")), "{check}: there is no rule {alert}");
         }

@@ -1,4 +1,4 @@
-//! Real nodes in two regions go through docs/regions.md, command by command.
+//! Real nodes in two regions go through docs/guides/regions.md, command by command.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -184,7 +184,7 @@ impl Guide {
 
 #[test]
 fn the_guide_adds_cuts_loses_regains_and_gives_up_a_region() {
-    let page = std::fs::read_to_string(workspace().join("docs/regions.md")).unwrap();
+    let page = std::fs::read_to_string(workspace().join("docs/guides/regions.md")).unwrap();
     let blocks = page.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0.into()).collect();
     // Every worker has connections of its own, and one relay carries them all.
     let cluster =

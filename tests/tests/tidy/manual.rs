@@ -47,7 +47,7 @@ pub(crate) fn missing_decisions(text: &str, records: &[&str]) -> Vec<String> {
     let names = text.split("decisions/").skip(1).filter(|rest| rest.starts_with('0'));
     let names = names.filter_map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next());
     let missing = names.filter(|name| !records.iter().any(|record| record.starts_with(name)));
-    missing.map(|name| format!("there is no decision {name}: see docs/decisions.md")).collect()
+    missing.map(|name| format!("there is no decision {name}: see docs/internals/decisions.md")).collect()
 }
 
 #[test]

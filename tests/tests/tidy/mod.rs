@@ -103,7 +103,10 @@ fn the_documents_form_a_book() {
 fn the_manual_shows_the_file_of_settings() {
     let all = Files::of_repository();
     let block = format!("```toml\n{}```\n", all.text("config/rondo.toml"));
-    assert!(all.text("docs/settings.md").ends_with(&block), "config/rondo.toml has changed: run `make settings`");
+    assert!(
+        all.text("docs/reference/settings.md").ends_with(&block),
+        "config/rondo.toml has changed: run `make settings`"
+    );
 }
 
 #[test]

@@ -204,7 +204,7 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 {{- end }}
 {{- $hasTls := hasKey $running "RONDO_TLS_CA_FILE" }}
 {{- if and $running (ne $hasTls .Values.tls.enabled) (not $optional) (ne (toString $running.RONDO_PEER_TLS_OPTIONAL) "true") }}
-{{- $advice := "or upgrade first with tls.enabled=true,config.peer_tls_optional=true (docs/kubernetes.md)" }}
+{{- $advice := "or upgrade first with tls.enabled=true,config.peer_tls_optional=true (docs/guides/kubernetes.md)" }}
 {{- fail (printf "tls.enabled: old and new pods would refuse each other; set tls.enabled=%t, %s" $hasTls $advice) }}
 {{- end }}
 {{- if and .Release.IsInstall (lt (int (include "rondo.fewest" .)) (int (include "rondo.founders" .))) }}

@@ -11,7 +11,7 @@ metadata:
   annotations: {{- $account.annotations | default dict | toYaml | nindent 4 }}
 ---
 {{- end }}
-# Copies the cluster to S3 (docs/backup.md).
+# Copies the cluster to S3 (docs/guides/backup.md).
 apiVersion: batch/v1
 kind: CronJob
 metadata:

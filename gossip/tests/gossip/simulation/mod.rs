@@ -1,4 +1,4 @@
-//! Simulations behind the figures in `docs/gossip.md`. `RONDO_GOSSIP_SEEDS` is the number of runs of each kind (`make
+//! Simulations behind the figures in `docs/internals/gossip.md`. `RONDO_GOSSIP_SEEDS` is the number of runs of each kind (`make
 //! gossip-sim`: 1,000). `RONDO_GOSSIP_HOURS` is the length of the run with message loss alone (24).
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test")]

@@ -1,4 +1,4 @@
-//! Prints the table in `docs/gossip.md`: the cost of clusters of 10, 100 and 1,000 nodes, and how fast news spread.
+//! Prints the table in `docs/internals/gossip.md`: the cost of clusters of 10, 100 and 1,000 nodes, and how fast news spread.
 //! Time is virtual, and messages have their encoded size. `RONDO_GOSSIP_KILLS` (30) is the number of killed nodes.
 
 use std::time::Duration;

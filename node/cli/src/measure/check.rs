@@ -16,7 +16,7 @@ use crate::terminal::progress::Progress;
 /// `rondo check`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// File with one operation per line, as JSON (docs/cli.md). - reads stdin
+    /// File with one operation per line, as JSON (docs/reference/cli.md). - reads stdin
     pub(crate) file: PathBuf,
     /// Most steps of the search for each key. A key that needs more is undecided
     #[arg(long, value_name = "COUNT", default_value_t = STEPS_MAX, value_parser = clap::value_parser!(u64).range(1..))]

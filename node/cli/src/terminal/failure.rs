@@ -6,7 +6,7 @@ use rondo_client::{Error, ErrorKind};
 
 use crate::terminal::output::say;
 
-/// The exit codes, for `--help`. docs/cli.md explains them.
+/// The exit codes, for `--help`. docs/reference/cli.md explains them.
 pub(crate) const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable, 4 degraded, 5 not found, \
                                      6 conflict, 7 unavailable: try again.";
 

@@ -36,7 +36,7 @@ def test_hits_come_in_the_order_of_their_fields_across_pages(db: Client, name: s
 
 
 def test_the_query_of_the_manual(db: Client, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    page = (Path(__file__).parents[4] / "docs/python.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/reference/python.md").read_text()
     [code] = [block.split("```")[0] for block in page.split("```python") if block.startswith("\ndb.request(")]
     (tmp_path / "example.py").write_text(code.replace("orders", name))
     runpy.run_path(str(tmp_path / "example.py"), {"db": db})

@@ -1,6 +1,6 @@
 """What a program can rely on in the package, as a list of facts. The list may only grow from release to release.
 
-As a script, this file prints the facts of the package that it imports. docs/formats.md says where they go.
+As a script, this file prints the facts of the package that it imports. docs/internals/formats.md says where they go.
 """
 
 import dataclasses

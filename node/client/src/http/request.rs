@@ -12,7 +12,7 @@ const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_')
 /// Characters that are percent-encoded in keys. `/` is not one of them.
 const KEY: &AsciiSet = &NAME.remove(b'/');
 
-/// A request for any route of `docs/api.md`. [`Client::send`](crate::Client::send) sends it.
+/// A request for any route of `docs/reference/api.md`. [`Client::send`](crate::Client::send) sends it.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The method.

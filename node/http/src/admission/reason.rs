@@ -1,4 +1,4 @@
-//! Why a node answers with 429. `rondo_http_refusals_total` counts each reason, and `docs/api.md` has their table.
+//! Why a node answers with 429. `rondo_http_refusals_total` counts each reason, and `docs/reference/api.md` has their table.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -52,7 +52,7 @@ impl Reason {
 mod tests {
     #[test]
     fn the_documentation_has_every_reason() {
-        let page = include_str!("../../../../docs/api.md");
+        let page = include_str!("../../../../docs/reference/api.md");
         super::LABELS.iter().for_each(|label| assert!(page.contains(&format!("| `{label}` |")), "{label}"));
     }
 }

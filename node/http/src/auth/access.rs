@@ -1,4 +1,4 @@
-//! Who may send which request. `docs/access.md` has the table.
+//! Who may send which request. `docs/guides/access.md` has the table.
 
 use std::borrow::Cow;
 use std::sync::Arc;

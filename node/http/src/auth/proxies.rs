@@ -1,4 +1,4 @@
-//! What a node does about the caches and proxies between it and a client (`docs/proxies.md`).
+//! What a node does about the caches and proxies between it and a client (`docs/guides/proxies.md`).
 
 use http::header::{CACHE_CONTROL, VARY};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};

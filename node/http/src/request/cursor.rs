@@ -1,4 +1,4 @@
-//! Cursors of listings (docs/formats.md). A cursor holds the key after which the listing continues. Any node accepts it
+//! Cursors of listings (docs/internals/formats.md). A cursor holds the key after which the listing continues. Any node accepts it
 //! at any time.
 
 use base64::Engine as _;

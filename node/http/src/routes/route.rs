@@ -173,13 +173,13 @@ mod tests {
 
     #[test]
     fn the_documentation_lists_every_route() {
-        let page = include_str!("../../../../docs/api.md");
+        let page = include_str!("../../../../docs/reference/api.md");
         let section = page.split("## Routes").nth(1).and_then(|rest| rest.split("\n## ").next()).unwrap();
         for path in PATHS.iter().map(|path| path.template).filter(|path| *path != "/ui") {
             // The commands for the members share a row.
             let command = path.strip_prefix("/v1/admin/").unwrap_or(path);
             let is_listed = |name: &&str| ["`", "?"].iter().any(|end| section.contains(&format!("`{name}{end}")));
-            assert!([path, command].iter().any(is_listed), "{path} is not in docs/api.md");
+            assert!([path, command].iter().any(is_listed), "{path} is not in docs/reference/api.md");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that released binaries have sent each other (docs/peers.md). Those of a release from which an upgrade rolls must
+//! Messages that released binaries have sent each other (docs/internals/peers.md). Those of a release from which an upgrade rolls must
 //! be read, and be written again with the same bytes.
 
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //!
 //! The node measures the round trips of reads and of merges. Those of merges include the commit at the other replica. A
 //! one-way delay is taken to be half a round trip of a read. The rest of a merge's round trip is the time until the
-//! write can be read there. docs/staleness.md lists the other assumptions.
+//! write can be read there. docs/internals/staleness.md lists the other assumptions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Doors to the decoders of the engine's files, for the fuzz targets (docs/fuzzing.md). Nothing else uses them.
+//! Doors to the decoders of the engine's files, for the fuzz targets (docs/internals/fuzzing.md). Nothing else uses them.
 
 use std::path::Path;
 

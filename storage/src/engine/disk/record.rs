@@ -1,4 +1,4 @@
-//! A record of the commit log: a group of batches under one checksum. `docs/formats.md` describes the bytes.
+//! A record of the commit log: a group of batches under one checksum. `docs/internals/formats.md` describes the bytes.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -1,5 +1,5 @@
 //! Tables: immutable files of rows in key order. Each table has an index of two levels. The top of the index is in
-//! memory and leads to a part of the index, which leads to the block with the row. `docs/formats.md` describes the
+//! memory and leads to a part of the index, which leads to the block with the row. `docs/internals/formats.md` describes the
 //! bytes.
 
 mod block;

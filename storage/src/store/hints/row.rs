@@ -1,4 +1,4 @@
-//! The encoding of stored hints (`docs/formats.md`).
+//! The encoding of stored hints (`docs/internals/formats.md`).
 
 use bytes::Bytes;
 use rondo_ring::{NodeId, Token};
@@ -83,7 +83,7 @@ mod tests {
         object.encode()
     }
 
-    /// The format must stay as documented in `docs/formats.md`: a hint stored by an earlier build must still be
+    /// The format must stay as documented in `docs/internals/formats.md`: a hint stored by an earlier build must still be
     /// delivered.
     #[test]
     fn the_format_is_the_documented_one() {

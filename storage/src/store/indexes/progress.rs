@@ -1,4 +1,4 @@
-//! How far an index is built or removed, and the row that stores this. Byte table: `docs/formats.md`.
+//! How far an index is built or removed, and the row that stores this. Byte table: `docs/internals/formats.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The rows of kept changes in [`Keyspace::Names`] (docs/formats.md).
+//! The rows of kept changes in [`Keyspace::Names`] (docs/internals/formats.md).
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;

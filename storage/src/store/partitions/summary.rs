@@ -1,5 +1,5 @@
 //! What a Merkle tree needs of an object. The engine keeps it with the key of a large value, so that a start after a crash
-//! does not read the values. Bytes: `docs/formats.md`.
+//! does not read the values. Bytes: `docs/internals/formats.md`.
 
 use bytes::Bytes;
 

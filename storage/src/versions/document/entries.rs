@@ -1,4 +1,4 @@
-//! The entries of a document, and their encoding. Byte table: `docs/formats.md`.
+//! The entries of a document, and their encoding. Byte table: `docs/internals/formats.md`.
 
 use std::cmp::Ordering;
 use std::ops::Range;

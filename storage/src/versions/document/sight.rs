@@ -1,4 +1,4 @@
-//! What a client has seen of a document, as hashes and notes that travel with its context (D3). Bytes: `docs/formats.md`.
+//! What a client has seen of a document, as hashes and notes that travel with its context (D3). Bytes: `docs/internals/formats.md`.
 //!
 //! A context says which writes the client has seen, but not their values, and the coordinator has lost those that were
 //! replaced since. Without the hashes it could not tell a field that the client adds from one that another has removed.

@@ -1,4 +1,4 @@
-//! The bytes of a row's receipts. Byte table: `docs/formats.md`.
+//! The bytes of a row's receipts. Byte table: `docs/internals/formats.md`.
 //!
 //! An object keeps them encoded, so a read does not pay for them.
 

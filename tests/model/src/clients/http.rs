@@ -1,4 +1,4 @@
-//! Calls as HTTP (docs/api.md), by themselves or as the line of a batch.
+//! Calls as HTTP (docs/reference/api.md), by themselves or as the line of a batch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

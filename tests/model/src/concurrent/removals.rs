@@ -1,4 +1,4 @@
-//! Which writes may have removed a mark, and which must have (docs/consistency.md, "Conflicts"; docs/documents.md).
+//! Which writes may have removed a mark, and which must have (docs/start/consistency.md, "Conflicts"; docs/start/documents.md).
 
 use super::Judge;
 use super::marks::{self, Mark};

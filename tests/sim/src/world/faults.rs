@@ -203,7 +203,7 @@ impl World {
     }
 
     /// Whether an old disk with registers has yet to hear from a member. Only the others can tell it from a restart, so the
-    /// operator keeps them within reach (docs/linearizable.md).
+    /// operator keeps them within reach (docs/start/linearizable.md).
     pub(crate) fn an_old_disk_needs_witnesses(&mut self) -> bool {
         let waits = |&node: &usize| self.nodes[node].presence == Presence::Here && !self.has_heard_all(node);
         self.restored = self.restored.filter(waits);

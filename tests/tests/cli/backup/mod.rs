@@ -370,7 +370,7 @@ fn the_commands_in_the_documentation_work() {
     let cluster = small(3).start();
     fill(&cluster[0], "fruit", 9, 10);
     put(&cluster, "fruit/apple", "red");
-    let page = fs::read_to_string(workspace().join("docs/backup.md")).unwrap();
+    let page = fs::read_to_string(workspace().join("docs/guides/backup.md")).unwrap();
     let scripts: Vec<&str> = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let scripts = scripts.join("\n");
     let addresses = "http://127.0.0.1:7700,http://127.0.0.1:7710,http://127.0.0.1:7720";

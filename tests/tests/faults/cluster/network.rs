@@ -1,7 +1,7 @@
 //! The network between the nodes: a proxy in front of each peer port, which can hold back bytes.
 //!
 //! A cut is like lost packets under TCP: bytes wait, connections stay open, and neither side gets an error. Each
-//! connection begins with the id of the node that opened it (docs/peers.md, "Handshake"). So a cut can affect a pair of
+//! connection begins with the id of the node that opened it (docs/internals/peers.md, "Handshake"). So a cut can affect a pair of
 //! nodes, and only the connections that one of the two has opened.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,7 +171,7 @@ fn connection(mut client: TcpStream, to: usize, shared: &Arc<Shared>) -> Option<
     Some(())
 }
 
-/// Finds the sender's id. After the head of the first request comes the hello (docs/peers.md): `RNDP`, three versions, the
+/// Finds the sender's id. After the head of the first request comes the hello (docs/internals/peers.md): `RNDP`, three versions, the
 /// purpose and the id.
 fn sender(begun: &[u8]) -> Option<NodeId> {
     let magic = begun.windows(4).position(|four| four == b"RNDP")?;

@@ -1,4 +1,4 @@
-//! The operations that a client has recorded, as `rondo check` reads them (docs/cli.md).
+//! The operations that a client has recorded, as `rondo check` reads them (docs/reference/cli.md).
 
 use std::fmt::Write as _;
 use std::path::PathBuf;

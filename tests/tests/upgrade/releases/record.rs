@@ -1,4 +1,4 @@
-//! Records the fixtures of a release from its binary. `docs/formats.md` has the command.
+//! Records the fixtures of a release from its binary. `docs/internals/formats.md` has the command.
 
 use std::fs::{self, File};
 use std::path::Path;

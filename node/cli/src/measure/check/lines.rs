@@ -1,4 +1,4 @@
-//! Reads a history: a JSON object for each operation. docs/cli.md has the format.
+//! Reads a history: a JSON object for each operation. docs/reference/cli.md has the format.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -7,7 +7,7 @@ use rondo_server::MovePlan;
 
 use super::name_of;
 
-/// How fast a member copies partitions without load, with two cores for four nodes (`docs/benchmarks.md`).
+/// How fast a member copies partitions without load, with two cores for four nodes (`docs/reference/benchmarks.md`).
 const BYTES_PER_SECOND: u64 = 100 << 20;
 
 pub(super) fn planned(change: &str, about: &TopologyMember, plan: &MovePlan, topology: &Topology) -> PlannedChange {

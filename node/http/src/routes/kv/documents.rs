@@ -1,4 +1,4 @@
-//! Reads of a field of a JSON value, and of a document's conflicts (docs/documents.md).
+//! Reads of a field of a JSON value, and of a document's conflicts (docs/start/documents.md).
 
 use bytes::Bytes;
 use http::header::HeaderName;

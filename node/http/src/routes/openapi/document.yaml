@@ -39,7 +39,7 @@ security:
 paths:
   /v1/terraform/{bucket}/{name}:
     description: >-
-      A state of Terraform or OpenTofu, for their `http` backend (docs/terraform.md). The methods LOCK and UNLOCK, which
+      A state of Terraform or OpenTofu, for their `http` backend (docs/guides/terraform.md). The methods LOCK and UNLOCK, which
       OpenAPI cannot describe, take and release the lock of the state. Their body is the lock info of the client, a JSON
       object with an `ID`. Their responses are those of POST. The lock is stored under `{name}.tflock`. At this path,
       POST is the same as LOCK, and DELETE the same as UNLOCK.

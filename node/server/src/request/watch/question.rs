@@ -1,4 +1,4 @@
-//! What a node with watchers asks another one, and the answer (docs/peers.md).
+//! What a node with watchers asks another one, and the answer (docs/internals/peers.md).
 //!
 //! From cluster version 7 on, a question ends with a request for expiries. Only then does the answer have them. It ends
 //! with the time of expiry, if any, for each of its changes.

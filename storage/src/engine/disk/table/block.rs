@@ -1,4 +1,4 @@
-//! Blocks: rows in key order under one checksum. A table is read block by block. `docs/formats.md` describes the bytes.
+//! Blocks: rows in key order under one checksum. A table is read block by block. `docs/internals/formats.md` describes the bytes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
