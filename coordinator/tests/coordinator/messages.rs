@@ -389,7 +389,7 @@ proptest! {
 fn another_format_a_long_length_and_a_wrong_token_are_named() {
     let read = |bytes: &[u8]| ReplicaRequest::decode(&mut Bytes::copy_from_slice(bytes)).unwrap_err();
     assert_eq!(read(&[2, 1]), WireError::Version(2));
-    assert_eq!(read(&[1, 9]), WireError::Value("kind of request"));
+    assert_eq!(read(&[1, 99]), WireError::Value("kind of request"));
     assert_eq!(read(&[1, 2, 0, 0xff, 0xff, 0xff, 0xff, 0xff]), WireError::Value("length"));
     assert!(matches!(read(&[1, 2, 0, 0xff, 0xff, 0x7f]), WireError::TooLong { what: "key", .. }));
     let mut out = Vec::new();

@@ -123,10 +123,10 @@ pub(crate) fn upgraded_counters(seed: u64) -> Setup {
 }
 
 /// Hundreds of increments pass while a client waits for a frozen node.
-pub(crate) fn busy_counter(kind: Kind, numbering: usize) -> Setup {
+pub(crate) fn busy_counter(kind: Kind, numbering: usize, seed: u64) -> Setup {
     let workload = Workload::new(vec![Bucket::of(kind)], (0, 0), ms(2));
     let workload = Some(Workload { usages: vec![Usage::Counter], numbering, ..workload });
-    with_faults(Setup { clients: 1, workload, ..quiet(0, 3, (3, 1), 8) }, &[Fault::Pause], Rates::default())
+    with_faults(Setup { clients: 1, workload, ..quiet(seed, 3, (3, 1), 8) }, &[Fault::Pause], Rates::default())
 }
 
 pub(crate) fn edits_and_failing_commits(seed: u64) -> Setup {
