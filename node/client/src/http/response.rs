@@ -88,17 +88,18 @@ pub struct Lines {
     pub(crate) bytes_max: usize,
     /// Longest wait for more bytes.
     pub(crate) silence: Duration,
+    skipped: usize,
 }
 
 impl Lines {
-    pub(crate) fn new(response: reqwest::Response, silence: Duration) -> Self {
-        Self { response, rest: BytesMut::new(), searched: 0, bytes_max: BYTES_MAX, silence }
+    pub(crate) fn new(response: reqwest::Response, headers: &HeaderMap, silence: Duration) -> Self {
+        let skipped = headers.get("Rondo-Skipped").and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0);
+        Self { response, rest: BytesMut::new(), searched: 0, bytes_max: BYTES_MAX, silence, skipped }
     }
 
     /// The number of keys that a query can miss because they exceed a limit of its index.
     pub fn skipped(&self) -> usize {
-        let count = self.response.headers().get("Rondo-Skipped");
-        count.and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0)
+        self.skipped
     }
 
     /// Returns true if a complete line was received, so that [`next`](Self::next) does not wait.

@@ -70,7 +70,7 @@ impl Transport {
         let patience = silence.saturating_add(upload);
         let mut response = timeout(patience, self.send(built)).await.map_err(|_| silent(patience))??;
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
-        let mut lines = Lines::new(response, silence);
+        let mut lines = Lines::new(response, &headers, silence);
         let is_whole = reading == Reading::Whole || !status.is_success();
         let body = if is_whole { lines.whole().await? } else { Default::default() };
         Ok((Answer { status, headers, body }, lines))
