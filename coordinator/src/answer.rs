@@ -39,8 +39,9 @@ pub struct WriteAnswer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadAnswer {
     /// The merge of everything that the voters hold. It still contains tombstones and expired versions (C5: `shown`
-    /// filters them). If the key was never written, it has no siblings and an empty context.
-    pub object: Object,
+    /// filters them). If the key was never written, it has no siblings and an empty context. It is boxed, because the answer
+    /// passes through many hands, and each would copy it.
+    pub object: Box<Object>,
     /// Votes at the time of the answer.
     pub acks: u8,
     /// N of the bucket.
@@ -76,7 +77,7 @@ impl ReadAnswer {
             });
         }
         if self.object.generation < generation {
-            self.object = Object::default();
+            *self.object = Object::default();
         }
         Ok(self)
     }

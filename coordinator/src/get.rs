@@ -58,7 +58,7 @@ pub struct Read {
     plan: Plan,
     timers: Timers,
     /// The owners, nearest first, then the fallbacks that were asked.
-    replicas: SmallVec<[Replica; 7]>,
+    replicas: SmallVec<[Replica; 3]>,
     /// Fallbacks that may be asked for their hints. Empty in a strict quorum.
     fallbacks: Fallbacks,
     merged: MergedReplies,
@@ -110,7 +110,7 @@ impl Read {
         now: Now,
     ) -> Self {
         let replica = |owner: &Owner| Replica::new(owner.node, owner.liveness, read_p95(owner.node));
-        let mut replicas: SmallVec<[Replica; 7]> = plan.read_set.iter().map(replica).collect();
+        let mut replicas: SmallVec<[Replica; 3]> = plan.read_set.iter().map(replica).collect();
         let timers = Timers::new(options, plan.reach());
         if !slow::is_probe_read(now) {
             slow::move_last(plan.this, &mut replicas, &timers);
@@ -137,6 +137,16 @@ impl Read {
     /// none, because the write takes the merged object to all of them.
     pub(crate) fn before_write(self) -> Self {
         Self { precedes_write: true, ..self }
+    }
+
+    /// Lets the first requests of a read ask for objects instead of digests. While a key is being written, its owners mostly
+    /// differ, and a digest would only lead to a second round trip. A read takes an object wherever it has asked for a digest.
+    pub fn expect_differences(first_actions: &mut Actions) {
+        for action in first_actions {
+            if let Action::Send { request: ReplicaRequest::Read { want: want @ Want::Digest, .. }, .. } = action {
+                *want = Want::Object;
+            }
+        }
     }
 
     /// Asks the first owners.
@@ -218,7 +228,9 @@ impl Read {
             ReplicaValue::Digest(_) if self.replicas[index].pending == Pending::Object => Held::Failed,
             ReplicaValue::Missing => Held::Nothing,
             ReplicaValue::Digest(digest) => Held::Digest(digest),
-            ReplicaValue::Object(object) => self.merged.add(object).map_or(Held::Untrusted(None), Held::Digest),
+            ReplicaValue::Object(object) => {
+                self.merged.add(object, from == self.plan.this).map_or(Held::Untrusted(None), Held::Digest)
+            }
             ReplicaValue::Unknown(readable) => {
                 Held::Untrusted(readable.and_then(|bytes| self.merged.add_untrusted(bytes)))
             }
@@ -250,7 +262,10 @@ impl Read {
                 Decision::Satisfied if reached && self.found_nothing() => {
                     self.answer(Err(self.plan.quorum.unavailable(Outcome::NotApplied)), actions);
                 }
-                Decision::Satisfied if reached => self.answer(Ok(self.read_answer()), actions),
+                Decision::Satisfied if reached => {
+                    let answer = self.read_answer();
+                    self.answer(Ok(answer), actions);
+                }
                 Decision::Satisfied => self.ask_all(now, actions),
                 Decision::Impossible if self.ask_fallbacks(now, actions) || self.waits_for_busy(now) => {}
                 Decision::Impossible => {
@@ -425,9 +440,9 @@ impl Read {
         }
     }
 
-    fn read_answer(&self) -> ReadAnswer {
+    fn read_answer(&mut self) -> ReadAnswer {
         let (acks, n, sloppy) = (self.plan.quorum.acked(), self.plan.quorum.n(), self.plan.quorum.counts_fallbacks());
-        ReadAnswer { object: self.merged.object().clone(), acks, n, sloppy, store: self.store_took }
+        ReadAnswer { object: self.merged.take_object(), acks, n, sloppy, store: self.store_took }
     }
 
     /// Answers at the deadline. If there are R votes, only silent owners could have what the client has seen.

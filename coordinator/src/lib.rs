@@ -107,7 +107,7 @@ pub enum Action {
         /// The key to write.
         key: Key,
         /// The client's write.
-        change: Change,
+        change: Box<Change>,
         /// Owners that are down. A hint for each is kept here, in the same batch. Mostly empty.
         hint_for: SmallVec<[NodeId; 1]>,
         /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`].
@@ -119,7 +119,7 @@ pub enum Action {
         /// The key to write.
         key: Key,
         /// The client's write.
-        change: Change,
+        change: Box<Change>,
         /// The owners to keep the result for.
         hint_for: SmallVec<[NodeId; 1]>,
         /// See `UpdateHere`.

@@ -60,7 +60,7 @@ pub(crate) struct Plan {
     pub(crate) epoch: Epoch,
     /// The owners that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
     /// node's zone come first, then those of its site. A local quorum puts other sites last.
-    pub(crate) read_set: SmallVec<[Owner; 7]>,
+    pub(crate) read_set: SmallVec<[Owner; 3]>,
     /// The owners that only take writes. Mostly none.
     pub(crate) write_only: SmallVec<[Owner; 1]>,
     pub(crate) quorum: Quorum,
@@ -130,7 +130,7 @@ impl Plan {
         }
         let owner =
             |(place, &node): (usize, &NodeId)| Owner { node, liveness: liveness(view, node), rank: place as u8 };
-        let mut read_set: SmallVec<[Owner; 7]> = read.iter().enumerate().map(owner).collect();
+        let mut read_set: SmallVec<[Owner; 3]> = read.iter().enumerate().map(owner).collect();
         // The sort is stable: equal owners stay in the table's order, so nodes of one zone forward to the same owner.
         read_set.sort_by_key(|owner| {
             let zone = zone_of(owner.node);

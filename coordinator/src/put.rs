@@ -180,7 +180,7 @@ impl Write {
         let missing = |owner: &&Owner| owner.liveness == Liveness::Down && self.plan.quorum.has_failed(owner.node);
         let hint_for = self.plan.write_set().filter(missing).map(|owner| owner.node).collect();
         let begin_until = self.begin_until();
-        let (key, change) = (self.request.key.clone(), self.request.change.clone());
+        let (key, change) = (self.request.key.clone(), Box::new(self.request.change.clone()));
         tracing::trace!(target: "rondo::step", "update {key:?} here");
         actions.push(Action::UpdateHere { key, change, hint_for, begin_until });
     }

@@ -68,7 +68,7 @@ struct Owner {
 #[derive(Clone, Debug)]
 pub struct Quorum {
     n: u8,
-    owners: SmallVec<[Owner; 7]>,
+    owners: SmallVec<[Owner; 3]>,
     needs: SmallVec<[RequiredVotes; 3]>,
     /// The first set of owners, as bits. The answer to the client reports its votes.
     reported: u16,

@@ -1,5 +1,6 @@
 //! The `rondo` binary: the command line, and `rondo server`, which this crate assembles.
 
+mod allocator;
 mod checks;
 mod log;
 mod migration;
@@ -14,10 +15,8 @@ use std::time::Duration;
 
 use rondo_server::{memory, panics};
 
-/// A request makes a few dozen small allocations on one thread, and another thread frees some of them. glibc's
-/// allocator spends a tenth of a node's time on that.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 static IS_NODE: AtomicBool = AtomicBool::new(false);
 
@@ -27,7 +26,7 @@ fn main() -> ExitCode {
     rondo_cli::main(env!("VERSION_WITH_COMMIT"), rondo_server::fork, |settings| {
         IS_NODE.store(true, Ordering::Relaxed);
         memory::fit_pages_to_workers(settings.worker_threads);
-        std::thread::Builder::new().name("memory".into()).spawn(|| memory::watch(give_back_memory))?;
+        std::thread::Builder::new().name("memory".into()).spawn(|| memory::watch(allocator::give_back_memory))?;
         let ended = node::run(settings);
         if !log::STDERR.finish() && ended.is_err() {
             // The message of the error would wait for the reader too.
@@ -53,14 +52,4 @@ fn limit_panic_reports() {
 /// A node whose state is unknown is restarted, not repaired. Any other command has failed, and says so with its exit code.
 fn end_after_panic() -> ! {
     if IS_NODE.load(Ordering::Relaxed) { std::process::abort() } else { std::process::exit(1) }
-}
-
-/// Returns freed memory to the operating system. mimalloc does so only during later large allocations. An idle node
-/// makes none and would keep half of its memory. Returning each page at once would cost a tenth of a PUT.
-fn give_back_memory() {
-    // SAFETY: `mi_collect` takes no pointer, and may be called from any thread at any time.
-    #[allow(unsafe_code, reason = "mimalloc has no safe function for this")]
-    unsafe {
-        libmimalloc_sys::mi_collect(true);
-    }
 }

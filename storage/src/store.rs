@@ -404,6 +404,11 @@ impl Store {
         self.inner.sync(done)
     }
 
+    /// Whether a write of the key waits for the disk.
+    pub fn is_writing(&self, key: &Key) -> bool {
+        self.inner.stripes.is_queued(key)
+    }
+
     /// All writes that have begun by now. Wait for them with [`are_done`](Self::are_done).
     pub fn earlier_writes(&self) -> EarlierWrites {
         self.inner.in_flight.earlier()

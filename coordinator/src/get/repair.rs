@@ -23,9 +23,10 @@ pub(crate) enum Held {
 /// The merge of all replies, and the digests of the states that it includes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MergedReplies {
-    object: Object,
-    /// `object` as an envelope, and the digest of that. `None` until an object was found.
+    /// The merge as an envelope, and the digest of that. `None` until an object was found.
     envelope: Option<(Bytes, u64)>,
+    /// The same, decoded. `None` again once the answer has taken it.
+    object: Option<Box<Object>>,
     included: SmallVec<[u64; 4]>,
     /// Objects that their replicas do not trust, by digest. An answer includes one only if a vote names the same state.
     untrusted: Vec<(u64, Bytes)>,
@@ -33,26 +34,27 @@ pub(crate) struct MergedReplies {
 
 impl MergedReplies {
     /// Merges an envelope and returns its digest, or `None` if the bytes are not a valid object. Costs one decoding,
-    /// and one encoding if there already is an object. A state that is already included costs nothing.
-    pub(crate) fn add(&mut self, envelope: Bytes) -> Option<u64> {
+    /// and one encoding if there already is an object. A state that is already included costs nothing. `is_verified`: this
+    /// node's store has just checked the envelope.
+    pub(crate) fn add(&mut self, envelope: Bytes, is_verified: bool) -> Option<u64> {
         let digest = Object::digest(&envelope)?;
         if self.includes(digest) {
             return Some(digest);
         }
-        let object = Object::decode(&envelope).ok()?;
+        let object = if is_verified { Object::decode_verified(&envelope) } else { Object::decode(&envelope) }.ok()?;
         self.included.push(digest);
         if self.envelope.is_none() {
-            self.object = object;
-            self.envelope = Some((envelope, digest));
+            (self.object, self.envelope) = (Some(Box::new(object)), Some((envelope, digest)));
             return Some(digest);
         }
-        self.object.merge(object);
-        let merged = self.object.encode();
+        let mut held = self.take_object();
+        held.merge(object);
+        let merged = held.encode();
         let merged_digest = Object::digest(&merged).expect("an encoded object is a valid envelope");
         if !self.includes(merged_digest) {
             self.included.push(merged_digest);
         }
-        self.envelope = Some((merged, merged_digest));
+        (self.object, self.envelope) = (Some(held), Some((merged, merged_digest)));
         Some(digest)
     }
 
@@ -66,7 +68,7 @@ impl MergedReplies {
     /// Merges the object with this digest if it was set aside. A vote names the same state, so it need not be fetched.
     pub(crate) fn confirm(&mut self, digest: u64) {
         if let Some(index) = self.untrusted.iter().position(|(aside, _)| *aside == digest) {
-            self.add(self.untrusted[index].1.clone());
+            self.add(self.untrusted[index].1.clone(), false);
         }
     }
 
@@ -74,7 +76,7 @@ impl MergedReplies {
     /// of a write.
     pub(crate) fn merge_untrusted(&mut self) {
         for (_, envelope) in std::mem::take(&mut self.untrusted) {
-            self.add(envelope);
+            self.add(envelope, false);
         }
     }
 
@@ -87,12 +89,16 @@ impl MergedReplies {
         self.envelope.is_none()
     }
 
-    pub(crate) fn object(&self) -> &Object {
-        &self.object
+    /// Returns the merge. The answer takes it without a copy, and a late reply, which is rare, has it decoded again.
+    pub(crate) fn take_object(&mut self) -> Box<Object> {
+        let decoded =
+            |(envelope, _): &(Bytes, u64)| Object::decode_verified(envelope).expect("it was decoded or encoded here");
+        self.object.take().unwrap_or_else(|| Box::new(self.envelope.as_ref().map(decoded).unwrap_or_default()))
     }
 
+    /// Only before the answer.
     pub(crate) fn covers(&self, context: &CausalContext) -> bool {
-        self.object.context.covers(context)
+        self.object.as_ref().map_or(context.is_empty(), |object| object.context.covers(context))
     }
 
     /// Returns true if the replica's state is included, so that its vote can count.
@@ -142,11 +148,11 @@ mod tests {
         let (left, right) = (written(&first, 1, 2), written(&first, 2, 2));
         let mut gathered = MergedReplies::default();
         for object in [&left, &right, &left] {
-            assert_eq!(gathered.add(object.encode()), Some(digest(object)));
+            assert_eq!(gathered.add(object.encode(), false), Some(digest(object)));
         }
         let mut both = left.clone();
         both.merge(right.clone());
-        assert_eq!(gathered.object(), &both);
+        assert_eq!([*gathered.take_object(), *gathered.take_object()], [both.clone(), both.clone()]);
         let lacking = |holds| gathered.repair_for(holds).map(|(envelope, _)| Object::decode(&envelope).unwrap());
         assert_eq!(lacking(Held::Digest(digest(&both))), None);
         assert_eq!(lacking(Held::Untrusted(Some(digest(&both)))), None);
@@ -165,7 +171,7 @@ mod tests {
         let mut bad = written(&Object::default(), 1, 1).encode().to_vec();
         let last = bad.len() - 1;
         bad[last] ^= 1;
-        assert_eq!(gathered.add(Bytes::from(bad)), None);
+        assert_eq!(gathered.add(Bytes::from(bad), false), None);
         assert!(gathered.is_empty() && gathered.repair_for(Held::Nothing).is_none());
     }
 }

@@ -96,7 +96,6 @@ pub enum RegisterReply {
 
 /// The answer to a request on a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "a box would cost each read an allocation")]
 pub enum RegisterAnswer {
     /// The answer to a read.
     Read(ReadAnswer),

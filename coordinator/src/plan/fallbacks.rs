@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Liveness, NodeId, Replication, Token, Topology, View};
-use smallvec::SmallVec;
 
 use crate::bucket::QuorumKind;
 use crate::quorum::Quorum;
@@ -22,9 +21,9 @@ pub(crate) const FOR_SILENCE_MAX: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fallbacks {
     /// Fallbacks that were not asked yet, the best last.
-    available: SmallVec<[NodeId; 4]>,
+    available: Vec<NodeId>,
     /// Fallbacks that were asked, each with the owner that it replaces.
-    asked: SmallVec<[(NodeId, NodeId); 2]>,
+    asked: Vec<(NodeId, NodeId)>,
     /// Tells the regions. `None` in a strict quorum.
     topology: Option<Arc<Topology>>,
 }
@@ -35,12 +34,12 @@ impl Fallbacks {
         if kind == QuorumKind::Strict {
             return Self::default();
         }
-        let mut available: SmallVec<[NodeId; 4]> =
+        let mut available: Vec<NodeId> =
             view.fallbacks(token, n).into_iter().filter(|node| view.liveness(*node) != Liveness::Down).collect();
         // The sort is stable: the preference list decides among equals.
         available.sort_by_key(|&node| view.liveness(node));
         available.reverse();
-        Self { available, asked: SmallVec::new(), topology: Some(view.topology().clone()) }
+        Self { available, asked: Vec::new(), topology: Some(view.topology().clone()) }
     }
 
     /// Returns the fallbacks that were not asked yet, the best last.

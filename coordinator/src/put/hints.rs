@@ -191,7 +191,7 @@ impl Write {
             return self.decide(now, actions);
         }
         self.wake_at_deadline(actions);
-        let (key, change) = (self.request.key.clone(), self.request.change.clone());
+        let (key, change) = (self.request.key.clone(), Box::new(self.request.change.clone()));
         actions.push(Action::UpdateHints { key, change, hint_for, begin_until: self.begin_until() });
     }
 }

@@ -210,7 +210,7 @@ fn register_reply() -> impl Strategy<Value = RegisterReply> {
     prop_oneof![
         Just(RegisterReply::Promised),
         any::<u32>().prop_map(|round| RegisterReply::Outvoted(Round(round))),
-        summary().prop_map(move |object| RegisterReply::Answered(Ok(read(object)))),
+        summary().prop_map(move |object| RegisterReply::Answered(Ok(read(Box::new(object))))),
         failure().prop_map(|failure| RegisterReply::Answered(Err(failure))),
     ]
 }

@@ -16,8 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::HeaderValue;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use http::header::CONNECTION;
+use http::{HeaderValue, StatusCode};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -113,13 +114,12 @@ async fn serve(
     let age = AgeLimit::new(state.limits(), client);
     let service = service_fn(|request| {
         let (working, draining, last_refusal) = (busy.begin(), &draining, &last_refusal);
-        let http = http.clone();
+        let answer = http.answer(request, client);
         async move {
-            // Boxed, because hyper keeps room for this on every connection, also on idle ones.
-            let mut response = Box::pin(http.answer(request, client)).await;
+            let mut response = answer.await;
             // The rest of a large upload is only read for a short time. A later response could be lost in a reset.
-            if !response.headers().contains_key(CONNECTION) {
-                http.state().refusals.wait(response.status(), last_refusal).await;
+            if response.status() == StatusCode::TOO_MANY_REQUESTS && !response.headers().contains_key(CONNECTION) {
+                state.refusals.wait(response.status(), last_refusal).await;
             }
             if draining.load(Ordering::Relaxed) || age.is_reached() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -137,10 +137,21 @@ async fn serve(
     builder.keep_alive(!late);
     let connection = builder.serve_connection(TokioIo::new(guard), service);
     tokio::pin!(connection);
+    // The set polls its future only when that was woken, and not with each step of each request.
+    let mut may_finish = FuturesUnordered::from_iter([async {
+        tokio::select! {
+            biased;
+            () = until_signalled(&mut drain), if !late => true,
+            () = permit.close_requested() => false,
+        }
+    }]);
     let ended = tokio::select! {
         biased;
         ended = connection.as_mut() => ended,
-        () = until_signalled(&mut drain), if !late => {
+        may_finish = may_finish.next() => {
+            if may_finish != Some(true) {
+                return;
+            }
             draining.store(true, Ordering::Relaxed);
             match timeout(GRACE, connection.as_mut()).await {
                 Ok(ended) => ended,
@@ -150,7 +161,6 @@ async fn serve(
                 }
             }
         }
-        () = permit.close_requested() => return,
     };
     if let Err(error) = ended {
         // An operator can do nothing about a client that disconnects, stalls or sends garbage.

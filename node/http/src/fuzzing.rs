@@ -80,7 +80,7 @@ pub fn refusals(parts: &Parts) -> Vec<Response<Full<Bytes>>> {
         Preconditions::read(headers).and_then(|sent| sent.of_change()).map(drop),
         Preconditions::read(headers).and_then(|sent| ReadConditions::read(&sent)).map(drop),
         IdempotencyKey::read(headers).map(drop),
-        metadata(headers).map(drop),
+        metadata(headers, headers).map(drop),
         if headers.contains_key(AUTHORIZATION) { access::token(headers).map(drop) } else { Ok(()) },
     ];
     results.into_iter().filter_map(Result::err).map(|problem| problem.respond(&id)).collect()
@@ -94,8 +94,8 @@ fn options(parts: &Parts) -> Result<(), Problem> {
 }
 
 /// Cuts a response down to the part that `Range` asks for.
-pub async fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Response<Full<Bytes>> {
-    range::part(response, headers).await.unwrap_or_else(|problem| problem.respond("id"))
+pub fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Response<Full<Bytes>> {
+    range::part(response, headers).unwrap_or_else(|problem| problem.respond("id"))
 }
 
 /// Checks a line of a batch. Returns the line of the response if it is refused.

@@ -12,6 +12,7 @@ pub(crate) mod params;
 pub(crate) mod path;
 pub(crate) mod query;
 pub(crate) mod range;
+pub(crate) mod rare_headers;
 pub(crate) mod read_conditions;
 pub(crate) mod representation_headers;
 pub(crate) mod retry;

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::header::{ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, HeaderName, ORIGIN};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Full};
@@ -17,15 +19,17 @@ use serde::Serialize;
 use tokio::time::Instant;
 use tower::BoxError;
 
+use crate::admission::Permit;
 use crate::auth::audit::{AuditNote, AuditedRequest};
 use crate::auth::{access, cluster, cross_origin, hosts, proxies};
-use crate::connection::unread_body::{self, RequestBody};
+use crate::connection::unread_body::{self, RequestBody, UnreadBody};
 use crate::problem::{Kind, Problem};
+use crate::request::rare_headers::RareHeaders;
 use crate::request::{min_version, path, write_headers};
 use crate::routes::Call;
 use crate::routes::bulk::compress;
 use crate::routes::kv::objects;
-use crate::routes::route::Found;
+use crate::routes::route::{Found, Route};
 use crate::state::{HttpState, SharedHttpState};
 use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_id::X_REQUEST_ID;
@@ -63,7 +67,13 @@ impl Http {
     }
 
     /// Answers one request, with CORS headers and compression if the client wants them.
-    pub(crate) async fn answer(&self, mut request: Request<Incoming>, client: Option<SocketAddr>) -> Response<Body> {
+    ///
+    /// The future is boxed, because hyper keeps room for it on every connection, also on idle ones.
+    pub(crate) fn answer(
+        &self,
+        mut request: Request<Incoming>,
+        client: Option<SocketAddr>,
+    ) -> BoxFuture<'_, Response<Body>> {
         path::drop_last_slash(&mut request);
         let found = Found::of(request.method(), request.uri().path());
         AuditedRequest::begin(&mut request, client, found.audit());
@@ -72,45 +82,56 @@ impl Http {
         let is_long = matches!(found.metric(), Operation::List | Operation::Batch);
         let compresses = is_long && headers.contains_key(ACCEPT_ENCODING);
         if cross_origin.is_none() && !compresses {
-            return self.answer_uncompressed(request, found).await;
+            return Box::pin(self.answer_uncompressed(request, found));
         }
-        let plain = |request| async { self.answer_uncompressed(request, found).await.map(boxed) };
-        let compressed = |request| async {
-            if compresses { compress::compressed(request, plain).await } else { plain(request).await }
-        };
-        // Boxed, so that plain requests do not have their size.
-        let response = match cross_origin {
-            Some(layer) => Box::pin(cross_origin::answered(layer, request, compressed)).await,
-            None => Box::pin(compressed(request)).await,
-        };
-        response.map(Either::Right)
+        Box::pin(async move {
+            let plain = |request| async { self.answer_uncompressed(request, found).await.map(boxed) };
+            let compressed = |request| async {
+                if compresses { compress::compressed(request, plain).await } else { plain(request).await }
+            };
+            let response = match cross_origin {
+                Some(layer) => cross_origin::answered(layer, request, compressed).await,
+                None => compressed(request).await,
+            };
+            response.map(Either::Right)
+        })
     }
 
     async fn answer_uncompressed(&self, request: Request<Incoming>, found: Found) -> Response<Body> {
-        let began = Instant::now();
-        let parent = TraceParent::read(request.headers());
-        let id = self.state.ids().request_id_for(request.headers(), parent);
+        let (began, rare) = (Instant::now(), RareHeaders::of(request.headers()));
+        let parent = TraceParent::read(rare.among(request.headers()));
+        let id = self.state.ids().request_id_for(rare.among(request.headers()), parent);
         let operation = found.metric();
         let begin_span = || Span::begin(operation.name(), parent.map(TraceParent::place));
-        let mut span = operation.is_of_objects().then(begin_span).flatten();
-        let place = span.as_ref().map(Span::place).or(parent.map(TraceParent::place));
+        let mut span = operation.is_of_objects().then(begin_span).flatten().map(Box::new);
+        let place = span.as_deref().map(Span::place).or(parent.map(TraceParent::place));
         let mut timing = RequestTiming::new(place, &id);
         let audited = request.extensions().get::<Arc<AuditedRequest>>().cloned();
         let service = self.state.service();
         let mut audited = audited.map(|request| AuditNote { request, service, request_id: &id, status: None });
         let (is_read, is_head) = (request.method().is_safe(), request.method() == Method::HEAD);
         let is_http_1 = request.version() < Version::HTTP_2;
-        let (mut request, unread) = unread_body::wrap_body(request);
-        let confirmed = cluster::confirm(request.headers_mut(), || service.cluster_id());
-        let echo = confirmed.as_ref().ok().cloned().flatten();
-        let routed = contained(&id, self.route(confirmed.map(|_| request), found, &id, &mut timing)).await;
+        let (mut parts, incoming) = request.into_parts();
+        let (mut incoming, unread) = unread_body::wrap_body(&parts, rare, incoming);
+        let mut echo = None;
+        let routed = contained(&id, async {
+            if rare.are_sent() {
+                echo = cluster::confirm(&mut parts.headers, || service.cluster_id())?;
+            }
+            let (route, mut permit) = self.admit(&mut parts, &mut incoming, found, rare)?;
+            let (state, rest, rare) = (&self.state, found.rest(parts.uri.path()), rare.among(&parts.headers));
+            let (incoming, timing, permit) = (&mut incoming, &mut timing, &mut permit);
+            route.handler.answer(Call { state, parts: &parts, rare, incoming, rest, id: &id, timing, permit }).await
+        });
+        let routed = routed.await;
+        drop(incoming);
         let routed = routed.unwrap_or_else(|panicked| Err(panicked.into()));
         let mut response = routed.unwrap_or_else(|problem| problem.respond(&id).map(Either::Left));
         if is_head {
             drop_body(&mut response);
         }
-        if let Some(unread) = unread {
-            unread.finish_request(&mut response).await;
+        if let Some(rest) = unread.and_then(UnreadBody::rest) {
+            Box::pin(rest.finish_request(&mut response)).await;
         }
         let took = began.elapsed();
         if let Some(span) = &mut span {
@@ -134,35 +155,36 @@ impl Http {
         if is_read {
             proxies::forbid_caching(response.headers_mut());
         }
-        response.headers_mut().extend(echo.map(|id| (cluster::CLUSTER, id)));
+        if let Some(id) = echo {
+            response.headers_mut().insert(cluster::CLUSTER, id);
+        }
         response.headers_mut().insert(X_REQUEST_ID, objects::header_text(id));
         self.state.shard.record(operation, response.status().as_u16(), took);
         response
     }
 
-    async fn route(
+    /// Checks what all routes have in common, and returns the route with its permit.
+    fn admit(
         &self,
-        request: Result<Request<RequestBody>, Problem>,
+        parts: &mut Parts,
+        body: &mut RequestBody,
         found: Found,
-        id: &str,
-        timing: &mut RequestTiming,
-    ) -> Result<Response<Body>, Problem> {
-        let mut request = request?;
-        tracing::trace!(target: "rondo::step", "route {} {}", request.method(), request.uri());
+        rare: RareHeaders,
+    ) -> Result<(&'static Route, Permit), Problem> {
+        tracing::trace!(target: "rondo::step", "route {} {}", parts.method, parts.uri);
         let state = &self.state;
-        check_host(request.headers(), request.version())?;
-        hosts::check(&state.shared.allowed_hosts, &request)?;
-        check_expectation(request.headers())?;
-        cross_origin::check_post(&state.shared.cors_origins, &request)?;
-        let client = access::check(state, &mut request, found)?;
-        proxies::check_path(&request)?;
-        write_headers::check(&mut request)?;
-        min_version::check(state, request.headers_mut())?;
-        let route = found.route(request.uri().path())?;
-        let permit = &mut state.admit(route.class, &client)?;
-        let (parts, incoming) = &mut request.into_parts();
-        let rest = found.rest(parts.uri.path());
-        route.handler.answer(Call { state, parts, incoming, rest, id, timing, permit }).await
+        check_host(&parts.headers, parts.version)?;
+        hosts::check(&state.shared.allowed_hosts, parts)?;
+        check_expectation(rare.among(&parts.headers))?;
+        cross_origin::check_post(&state.shared.cors_origins, parts)?;
+        let client = access::check(state, parts, found)?;
+        if rare.are_sent() {
+            proxies::check_path(parts)?;
+            write_headers::check(parts, body)?;
+            min_version::check(state, &mut parts.headers)?;
+        }
+        let route = found.route(parts.uri.path())?;
+        Ok((route, state.admit(route.class, &client)?))
     }
 }
 

@@ -13,8 +13,8 @@ pub(crate) mod table;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Response;
 use http::request::Parts;
+use http::{HeaderMap, Response};
 use http_body_util::Full;
 
 use crate::admission::Permit;
@@ -27,6 +27,8 @@ use crate::telemetry::request_timing::RequestTiming;
 pub(crate) struct Call<'a> {
     pub(crate) state: &'a Arc<HttpState>,
     pub(crate) parts: &'a Parts,
+    /// The headers in which to look for a [rare](crate::request::rare_headers) one.
+    pub(crate) rare: &'a HeaderMap,
     pub(crate) incoming: &'a mut RequestBody,
     /// The path from the first variable of the route on, percent-encoded.
     pub(crate) rest: &'a str,

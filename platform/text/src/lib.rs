@@ -5,6 +5,7 @@
 //! - **T3** Keys, values and names are no words. They keep their letter case and their white space.
 
 mod encoding;
+mod hex;
 mod parts;
 mod quantities;
 mod reader;
@@ -12,6 +13,7 @@ mod terminal;
 mod words;
 
 pub use encoding::{Decoder, TextError, decode, without_mark};
+pub use hex::push_hex;
 pub use parts::Container;
 pub use quantities::{duration, duration_in, size, whole};
 pub use reader::{Reader, read_file, read_pem};

@@ -119,7 +119,8 @@ pub(super) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError>
         object.set_document(document);
         return Ok(object);
     }
-    let actors: SmallVec<[_; 4]> = context.actors().collect();
+    let mut actors = SmallVec::<[_; 4]>::new();
+    context.actors().for_each(|actor| actors.push(actor));
     let mut siblings = SmallVec::<[Sibling; 1]>::new();
     for _ in 0..reader.count(SIBLING_BYTES_MIN)? {
         let dot = read_dot(&mut reader, &actors)?;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use rondo_text::push_hex;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -27,7 +28,13 @@ impl ETag {
         dots.dedup();
         match dots.as_slice() {
             [] => None,
-            [dot] => Some(Self(format!("{:x}-{:x}", dot.actor.0, dot.counter))),
+            [dot] => {
+                let mut text = String::with_capacity(2 * 16 + 1);
+                push_hex(&mut text, dot.actor.0, 1);
+                text.push('-');
+                push_hex(&mut text, dot.counter, 1);
+                Some(Self(text))
+            }
             several => Some(Self(format!("s{:032x}", hash_of(several)))),
         }
     }

@@ -26,6 +26,8 @@ const VERSION: u8 = 1;
 /// The format in which the [sight](super::Object::sight) of a document precedes the context, with its length.
 const VERSION_WITH_SIGHT: u8 = 2;
 const KEY_HASH_BYTES: usize = 8;
+/// Room for a token with a few ranges. A longer one makes its buffer grow.
+const USUAL_BYTES: usize = 128;
 const MAC_BYTES: usize = 16;
 const HEAD_BYTES: usize = 1 + KEY_HASH_BYTES;
 /// The number of bytes in 4,096 characters of base64.
@@ -88,8 +90,7 @@ impl ContextTokens {
     }
 
     fn sealed(&self, key: &Key, context: &CausalContext, sight: &[u8]) -> String {
-        let mut bytes =
-            Vec::with_capacity(HEAD_BYTES + size_of::<u16>() + sight.len() + context.encoded_len() + MAC_BYTES);
+        let mut bytes = Vec::with_capacity(USUAL_BYTES + sight.len());
         bytes.push(if sight.is_empty() { VERSION } else { VERSION_WITH_SIGHT });
         bytes.extend_from_slice(&self.key_hash(key));
         if !sight.is_empty() {

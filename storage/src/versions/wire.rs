@@ -24,15 +24,11 @@ pub(super) trait Sink {
     /// Writes a number as LEB128: seven bits per byte, least significant first, with the top bit set on all bytes but
     /// the last.
     fn put_varint(&mut self, mut number: u64) {
-        let mut bytes = [0; 10];
-        let mut len = 0;
         while number >= 0x80 {
-            bytes[len] = number as u8 | 0x80;
+            self.put_u8(number as u8 | 0x80);
             number >>= 7;
-            len += 1;
         }
-        bytes[len] = number as u8;
-        self.put(&bytes[..=len]);
+        self.put_u8(number as u8);
     }
 
     /// Writes the length, then the bytes.
@@ -46,6 +42,10 @@ impl Sink for Vec<u8> {
     fn put(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
+
+    fn put_u8(&mut self, byte: u8) {
+        self.push(byte);
+    }
 }
 
 /// Counts the bytes.
@@ -55,6 +55,10 @@ pub(super) struct Length(pub(super) usize);
 impl Sink for Length {
     fn put(&mut self, bytes: &[u8]) {
         self.0 += bytes.len();
+    }
+
+    fn put_varint(&mut self, number: u64) {
+        self.0 += (number | 1).ilog2() as usize / 7 + 1;
     }
 }
 

@@ -54,7 +54,7 @@ fn body(response: Response<Full<Bytes>>) -> Bytes {
 fn check_range(headers: &HeaderMap) {
     let value = Bytes::from_static(b"0123456789");
     let whole = Response::builder().header(ETAG, "\"1-1\"").body(Full::new(value.clone())).expect("it is valid");
-    let response = part(whole, headers).now_or_never().expect("the value is there");
+    let response = part(whole, headers);
     let (status, range) = (response.status(), response.headers().get(CONTENT_RANGE).cloned());
     let range = range.as_ref().map_or("", |range| range.to_str().expect("the node has made it"));
     let body = body(response);

@@ -195,7 +195,7 @@ pub(super) fn take_reply(input: &mut Bytes) -> Result<RegisterReply, WireError> 
             let (acks, n) = (take_u8(input)?, take_u8(input)?);
             let object = Object::decode(&take_bytes(input, "object", OBJECT_BYTES_MAX)?)?;
             RegisterReply::Answered(Ok(RegisterAnswer::Read(ReadAnswer {
-                object,
+                object: Box::new(object),
                 acks,
                 n,
                 sloppy: false,

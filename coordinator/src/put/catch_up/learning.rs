@@ -67,7 +67,7 @@ impl Write {
 
     /// Takes the result of that read. Returns false if the write has to fail without it.
     pub(super) fn on_owners_read(&mut self, read: &Result<ReadAnswer, Failure>) -> bool {
-        read.iter().for_each(|read| self.note_learnt(read.object.clone()));
+        read.iter().for_each(|read| self.note_learnt(Object::clone(&read.object)));
         self.request.change.attempt.is_weak &= read.is_err();
         if self.request.quorum == QuorumKind::Sloppy {
             // An earlier attempt is not carried out again, and it may have had no read.

@@ -13,9 +13,23 @@ fn equal_digests_are_votes() {
     let actions = read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(2));
     assert_eq!(
         read_answer(&actions),
-        Some(Ok(ReadAnswer { object, acks: 2, n: 3, sloppy: false, store: Some(ms(2)) }))
+        Some(Ok(ReadAnswer { object: Box::new(object), acks: 2, n: 3, sloppy: false, store: Some(ms(2)) }))
     );
     assert!(read.is_finished());
+}
+
+#[test]
+fn a_read_that_expects_differences_takes_one_round_trip() {
+    let (view, _, owners) = views(0);
+    let older = written(&Object::default(), 1, 1);
+    let newer = written(&older, 1, 2);
+    let (mut read, mut actions) = get(&view, 2, None);
+    Read::expect_differences(&mut actions);
+    assert_eq!((reads(&actions, Want::Digest), reads(&actions, Want::Object)), (vec![], vec![owners[1]]));
+    read.on_event(Event::ReadHere(Stored::Found(older.encode())), ms(1));
+    let actions = read.on_event(value(owners[1], ReplicaValue::Object(newer.encode())), ms(2));
+    assert_eq!(*read_answer(&actions).unwrap().unwrap().object, newer);
+    assert!(actions.iter().any(|a| matches!(a, Action::MergeHere { .. })));
 }
 
 /// C4, C7: an object with a different digest is fetched before it counts. Both replicas then get the merged state.
@@ -30,7 +44,7 @@ fn differences_are_fetched_merged_answered_and_repaired() {
     let actions = read.on_event(value(owners[1], ReplicaValue::Object(right.encode())), ms(3));
     let mut both = left;
     both.merge(right);
-    assert_eq!(read_answer(&actions).unwrap().unwrap().object, both);
+    assert_eq!(read_answer(&actions).unwrap().unwrap().object.as_ref(), &both);
     assert!(matches!(actions.first(), Some(Action::AnswerRead(_))), "the answer does not wait for repairs");
     assert_eq!(merges(&actions), vec![(owners[1], both)]);
     assert!(actions.iter().any(|a| matches!(a, Action::MergeHere { .. })));
@@ -77,7 +91,7 @@ fn what_is_not_trusted_is_repaired_from_and_not_answered() {
     let actions = read.on_event(Event::ReadHere(Stored::Unknown(Some(old.encode()))), ms(1));
     assert_eq!(reads(&actions, Want::Object), vec![owners[1]]);
     let actions = read.on_event(value(owners[1], ReplicaValue::Missing), ms(2));
-    let answer = ReadAnswer { object: Object::default(), acks: 1, n: 3, sloppy: false, store: Some(ms(1)) };
+    let answer = ReadAnswer { object: Box::new(Object::default()), acks: 1, n: 3, sloppy: false, store: Some(ms(1)) };
     assert_eq!(read_answer(&actions), Some(Ok(answer)));
     assert_eq!(merges(&actions), vec![(owners[1], old)]);
 }
@@ -109,7 +123,7 @@ fn a_digest_vouches_for_what_is_not_trusted() {
         let asked = read.on_event(then, ms(2));
         assert!(!reads(&asked, Want::Object).contains(&owners[1]), "{asked:?}");
         let actions = read.on_event(value(owners[2], ReplicaValue::Object(object.encode())), ms(3));
-        assert_eq!(read_answer(&actions).unwrap().unwrap().object, object);
+        assert_eq!(read_answer(&actions).unwrap().unwrap().object.as_ref(), &object);
     }
 }
 
@@ -205,7 +219,7 @@ fn at_least_asks_everybody_before_it_gives_up() {
         let last = if reached { &newer } else { &older };
         let actions = read.on_event(value(owners[2], ReplicaValue::Object(last.encode())), ms(3));
         let expected = if reached { Ok(newer.clone()) } else { Err(Failure::ContextNotReached) };
-        assert_eq!(read_answer(&actions).unwrap().map(|answer| answer.object), expected);
+        assert_eq!(read_answer(&actions).unwrap().map(|answer| *answer.object), expected);
     }
 }
 
@@ -249,7 +263,7 @@ fn a_key_that_never_was_is_an_answer() {
     let actions = read.on_event(value(owners[1], ReplicaValue::Missing), ms(2));
     assert_eq!(
         read_answer(&actions),
-        Some(Ok(ReadAnswer { object: Object::default(), acks: 2, n: 3, sloppy: false, store: Some(ms(1)) }))
+        Some(Ok(ReadAnswer { object: Box::new(Object::default()), acks: 2, n: 3, sloppy: false, store: Some(ms(1)) }))
     );
     assert!(read.is_finished());
 }

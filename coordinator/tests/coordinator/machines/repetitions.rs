@@ -18,11 +18,11 @@ fn with_receipts(view: &View) -> Arc<View> {
 }
 
 fn change_here(actions: &Actions) -> Option<&Change> {
-    actions.iter().find_map(|a| if let Action::UpdateHere { change, .. } = a { Some(change) } else { None })
+    actions.iter().find_map(|a| if let Action::UpdateHere { change, .. } = a { Some(&**change) } else { None })
 }
 
 fn found(object: Object) -> Event {
-    Event::CaughtUp(Box::new(Ok(ReadAnswer { object, acks: 2, n: 3, sloppy: false, store: None })))
+    Event::CaughtUp(Box::new(Ok(ReadAnswer { object: Box::new(object), acks: 2, n: 3, sloppy: false, store: None })))
 }
 
 #[test]

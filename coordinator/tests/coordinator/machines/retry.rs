@@ -169,7 +169,7 @@ fn a_read_waits_for_the_busy_owner_that_has_what_the_client_has_seen() {
     assert_eq!(read_answer(&read.on_event(busy(owners[2]), ms(3))), None);
     assert_eq!(reads(&read.on_event(Event::Wake, ms(103)), Want::Object), [owners[2]]);
     let actions = read.on_event(value(owners[2], ReplicaValue::Object(object.encode())), ms(104));
-    assert_eq!(read_answer(&actions).unwrap().unwrap().object, object);
+    assert_eq!(read_answer(&actions).unwrap().unwrap().object, Box::new(object));
 }
 
 /// Lets the disk of this node be too slow, and the two other owners be unreachable. Returns the last actions.

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
-use http::{Extensions, HeaderMap, HeaderValue, Request};
+use http::request::Parts;
+use http::{Extensions, HeaderMap, HeaderValue};
 use rondo_server::{Readiness, Scope, Sender, TokenRefused};
 
 use crate::admission::Class;
@@ -67,7 +68,7 @@ impl Client {
 }
 
 /// Checks the access token of a request, and notes its sender for [`Client::of`].
-pub(crate) fn check<B>(state: &HttpState, request: &mut Request<B>, found: Found) -> Result<Client, Problem> {
+pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Result<Client, Problem> {
     let need = found.need();
     if !state.service().access().requires_tokens()
         || need == Need::Nothing
@@ -75,19 +76,19 @@ pub(crate) fn check<B>(state: &HttpState, request: &mut Request<B>, found: Found
     {
         return Ok(Client::ANYONE);
     }
-    let sender = sender(state, request.headers()).map_err(|problem| match state.service().readiness() {
+    let sender = sender(state, &parts.headers).map_err(|problem| match state.service().readiness() {
         Readiness::Ready => problem,
         // This node may not know all tokens yet.
         _ => state.not_ready(),
     })?;
-    if let Some(audited) = request.extensions().get::<Arc<AuditedRequest>>() {
+    if let Some(audited) = parts.extensions.get::<Arc<AuditedRequest>>() {
         audited.set_sender(sender.clone());
     }
     match need {
         Need::Nothing | Need::Token | Need::Metrics => {}
         Need::Bucket(scopes) => {
             // The handler refuses a name that no bucket can have.
-            if let Ok(bucket) = path::bucket(found.rest(request.uri().path()).split('/').next().unwrap_or_default()) {
+            if let Ok(bucket) = path::bucket(found.rest(parts.uri.path()).split('/').next().unwrap_or_default()) {
                 scopes.iter().try_for_each(|scope| require(&sender, *scope, &bucket))?;
             }
         }
@@ -96,7 +97,7 @@ pub(crate) fn check<B>(state: &HttpState, request: &mut Request<B>, found: Found
         Need::Cluster if sender.grant.allows(Scope::Admin, None) => {}
         Need::Cluster => return Err(forbidden(&sender, Scope::Admin, "all buckets (*)")),
     }
-    request.extensions_mut().insert(sender.clone());
+    parts.extensions.insert(sender.clone());
     let client = Client(Some(sender));
     state.admit(Class::TokenRate, &client)?;
     Ok(client)

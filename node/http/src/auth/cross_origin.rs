@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use http::header::{CONTENT_TYPE, ORIGIN};
+use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer, ExposeHeaders};
@@ -31,12 +32,12 @@ pub(crate) fn allowing(origins: &[String]) -> Option<CorsLayer> {
 
 /// Refuses a POST that any web page can make a browser send, such as that of a form. The page could not read the response,
 /// but the request would have its effect. For other methods that change something, a browser always asks first.
-pub(crate) fn check_post<B>(allowed: &[String], request: &Request<B>) -> Result<(), Problem> {
-    if request.method() != Method::POST {
+pub(crate) fn check_post(allowed: &[String], parts: &Parts) -> Result<(), Problem> {
+    if parts.method != Method::POST {
         return Ok(());
     }
-    let Some(origin) = request.headers().get(ORIGIN) else { return Ok(()) };
-    let sent = String::from_utf8_lossy(request.headers().get(CONTENT_TYPE).map_or(&[], HeaderValue::as_bytes));
+    let Some(origin) = parts.headers.get(ORIGIN) else { return Ok(()) };
+    let sent = String::from_utf8_lossy(parts.headers.get(CONTENT_TYPE).map_or(&[], HeaderValue::as_bytes));
     let essence = sent.split(';').next().unwrap_or_default().trim();
     let was_asked = ASKED_FOR.iter().any(|asked_for| essence.eq_ignore_ascii_case(asked_for));
     if was_asked || allowed.iter().any(|allowed| allowed == "*" || origin == allowed) {

@@ -5,20 +5,20 @@
 
 use std::net::Ipv4Addr;
 
-use http::Request;
 use http::header::HOST;
+use http::request::Parts;
 use http::uri::Authority;
 
 use crate::problem::{Kind, Problem};
 
 /// Refuses a request for a name that is not allowed. An empty list allows all.
-pub(crate) fn check<B>(allowed: &[String], request: &Request<B>) -> Result<(), Problem> {
+pub(crate) fn check(allowed: &[String], parts: &Parts) -> Result<(), Problem> {
     if allowed.is_empty() {
         return Ok(());
     }
     // HTTP/2 has the name in the target.
-    let target = request.uri().authority().map(|authority| authority.as_str().as_bytes());
-    let mut sent = target.into_iter().chain(request.headers().get(HOST).map(|host| host.as_bytes()));
+    let target = parts.uri.authority().map(|authority| authority.as_str().as_bytes());
+    let mut sent = target.into_iter().chain(parts.headers.get(HOST).map(|host| host.as_bytes()));
     let is_known = |sent: &[u8]| Authority::try_from(sent).is_ok_and(|authority| is_allowed(allowed, authority.host()));
     let Some(unknown) = sent.find(|sent| !sent.is_empty() && !is_known(sent)) else { return Ok(()) };
     let host: String = String::from_utf8_lossy(unknown).chars().take(100).collect();
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn the_target_of_http_2_counts_like_a_host() {
-        let request = Request::get("https://b.example:7700/").body(()).unwrap();
+        let (request, ()) = http::Request::get("https://b.example:7700/").body(()).unwrap().into_parts();
         let is_served = |name: &str| check(&[name.into()], &request).is_ok();
         assert_eq!(["a.example", "B.example.", "*.example", "*"].map(is_served), [false, true, true, true]);
         assert!(check(&[], &request).is_ok());

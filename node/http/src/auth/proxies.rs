@@ -1,7 +1,8 @@
 //! What a node does about the caches and proxies between it and a client (`docs/guides/proxies.md`).
 
 use http::header::{CACHE_CONTROL, VARY};
-use http::{HeaderMap, HeaderName, HeaderValue, Request};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode;
 
 use crate::problem::{Kind, Problem};
@@ -19,10 +20,10 @@ pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
 }
 
 /// Refuses a request whose path a proxy has normalised. `a//b` and `x/../a/b` are other keys than `a/b`.
-pub(crate) fn check_path<B>(request: &Request<B>) -> Result<(), Problem> {
+pub(crate) fn check_path(parts: &Parts) -> Result<(), Problem> {
     let is_changed =
-        |sent: &&HeaderValue| percent_decode(sent.as_bytes()).ne(percent_decode(request.uri().path().as_bytes()));
-    let Some(sent) = request.headers().get(SENT_PATH).filter(is_changed) else { return Ok(()) };
+        |sent: &&HeaderValue| percent_decode(sent.as_bytes()).ne(percent_decode(parts.uri.path().as_bytes()));
+    let Some(sent) = parts.headers.get(SENT_PATH).filter(is_changed) else { return Ok(()) };
     let detail = "a proxy has changed the path, so that it names another key; let it pass paths on as they are";
     Err(Problem::new(Kind::BadRequest, detail).naming("X-Rondo-Path", &String::from_utf8_lossy(sent.as_bytes())))
 }

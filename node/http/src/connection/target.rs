@@ -6,10 +6,17 @@ use crate::connection::head::BadHead;
 
 /// Longest host and port of an absolute target. A DNS name has at most 255 bytes.
 const AUTHORITY_BYTES_MAX: usize = 300;
+/// Far below the length at which hyper refuses a target.
+const PLAIN_BYTES_MAX: usize = 4 << 10;
 
 /// Refuses a target that hyper would answer with a status without a body. Refuses a `#` too: hyper takes it for the
 /// start of a fragment and would silently drop the rest of the key.
 pub(crate) fn check(target: &str) -> Result<(), BadHead> {
+    // Every parser takes these bytes, and most paths have no others.
+    let is_plain = |byte: &u8| matches!(byte, b'-'..=b'9' | b'A'..=b'Z' | b'_' | b'a'..=b'z');
+    if target.starts_with('/') && target.len() <= PLAIN_BYTES_MAX && target.as_bytes().iter().all(is_plain) {
+        return Ok(());
+    }
     let uri = Uri::try_from(target).map_err(|_| BadHead::BadTarget)?;
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
     let is_short = uri.authority().is_none_or(|authority| authority.as_str().len() <= AUTHORITY_BYTES_MAX);

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, EXPECT};
-use http::{HeaderValue, Request, Response, StatusCode, Version};
+use http::request::Parts;
+use http::{HeaderValue, Response, StatusCode, Version};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
@@ -19,6 +20,7 @@ use tower::BoxError;
 
 use crate::problem::{Kind, Problem};
 use crate::request::digests::{Digests, is_digest};
+use crate::request::rare_headers::RareHeaders;
 
 /// Largest rest that is read before the response is sent, if it arrives within [`SMALL_MAX`].
 const SMALL_BYTES: u64 = 64 << 10;
@@ -54,12 +56,13 @@ pub(crate) struct UnreadBody {
 
 /// Wraps the body for a handler. The second value is `None` if the request has no body, or if its rest does not delay
 /// the next request, as in HTTP/2.
-pub(crate) fn wrap_body(request: Request<Incoming>) -> (Request<RequestBody>, Option<UnreadBody>) {
-    let delays_others = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
+pub(crate) fn wrap_body(parts: &Parts, rare: RareHeaders, body: Incoming) -> (RequestBody, Option<UnreadBody>) {
+    let delays_others = parts.version != Version::HTTP_2 && !body.is_end_stream();
     let slot = delays_others.then(BodySlot::default);
-    let waits_for_continue = request.headers().contains_key(EXPECT);
-    let unread = slot.clone().map(|slot| UnreadBody { slot, waits_for_continue });
-    (request.map(|body| RequestBody { body: Some(body), slot, was_read: false, digests: Digests::default() }), unread)
+    let unread = slot
+        .clone()
+        .map(|slot| UnreadBody { slot, waits_for_continue: rare.among(&parts.headers).contains_key(EXPECT) });
+    (RequestBody { body: Some(body), slot, was_read: false, digests: Digests::default() }, unread)
 }
 
 impl RequestBody {
@@ -116,13 +119,28 @@ impl Drop for RequestBody {
 }
 
 impl UnreadBody {
+    /// Returns what is left, after the [`RequestBody`] was dropped.
+    pub(crate) fn rest(self) -> Option<Rest> {
+        let ReturnedBody { body, was_read } = std::mem::take(&mut *self.slot.lock());
+        let body = body.filter(|body| !body.is_end_stream())?;
+        Some(Rest { body, is_sent: was_read || !self.waits_for_continue })
+    }
+}
+
+/// The part of a body that no handler has read.
+pub(crate) struct Rest {
+    body: Incoming,
+    /// False if the client still waits for `100 Continue`.
+    is_sent: bool,
+}
+
+impl Rest {
     /// Prepares the connection for the next request, or adds `Connection: close` to the response.
     pub(crate) async fn finish_request<B>(self, response: &mut Response<B>) {
-        let ReturnedBody { body, was_read } = std::mem::take(&mut *self.slot.lock());
-        let Some(mut body) = body.filter(|body| !body.is_end_stream()) else { return };
+        let Self { mut body, is_sent } = self;
         // Nothing arrives soon from a client that waits for `100 Continue`, or that has timed out.
         let is_late = [StatusCode::REQUEST_TIMEOUT, StatusCode::GATEWAY_TIMEOUT].contains(&response.status());
-        let is_coming = (was_read || !self.waits_for_continue) && !is_late;
+        let is_coming = is_sent && !is_late;
         let is_small = body.size_hint().lower() <= SMALL_BYTES;
         if is_coming && is_small && read_to_end(&mut body, SMALL_BYTES, SMALL_MAX).await {
             return;

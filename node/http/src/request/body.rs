@@ -1,10 +1,13 @@
 //! Reads request bodies, with limits for size and time and with one copy at most.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use hyper::body::Body;
+use hyper::body::{Body, Frame};
 use tokio::time::Instant;
 
 use crate::admission::Permit;
@@ -44,7 +47,7 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
     let mut over_at = Instant::now() + limits.stall * PAUSES_MAX;
-    while let Some(piece) = next(body, over_at.min(Instant::now() + limits.stall)).await? {
+    while let Some(piece) = next(body, over_at, limits.stall).await? {
         over_at += Duration::from_micros(piece.len() as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
         let bytes = first.len().max(all.len()) + piece.len();
         check_length(bytes, limits.bytes_max)?;
@@ -66,16 +69,36 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
 }
 
 /// The next piece that is not empty. Trailers are skipped.
-async fn next<B: Upload>(body: &mut B, until: Instant) -> Result<Option<Bytes>, Problem> {
+async fn next<B: Upload>(body: &mut B, over_at: Instant, stall: Duration) -> Result<Option<Bytes>, Problem> {
+    let mut until = None;
     while !body.is_end_stream() {
-        let Ok(frame) = tokio::time::timeout_at(until, body.frame()).await else { return Err(stalled()) };
-        match frame.transpose().map_err(|error| cut(&error))?.map(hyper::body::Frame::into_data) {
+        let frame = match frame_at_hand(body).await {
+            Poll::Ready(frame) => frame,
+            Poll::Pending => {
+                let until = *until.get_or_insert_with(|| over_at.min(Instant::now() + stall));
+                Box::pin(tokio::time::timeout_at(until, body.frame())).await.map_err(|_| stalled())?
+            }
+        };
+        match frame.transpose().map_err(|error| cut(&error))?.map(Frame::into_data) {
             None => return Ok(None),
             Some(Ok(piece)) if !piece.is_empty() => return Ok(Some(piece)),
             Some(_) => {}
         }
     }
     Ok(None)
+}
+
+/// Returns a frame that has arrived already, so that it needs no timer. hyper passes one on only after it was asked for it.
+async fn frame_at_hand<B: Upload>(body: &mut B) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    let mut has_asked = false;
+    poll_fn(|context| match Pin::new(&mut *body).poll_frame(context) {
+        Poll::Pending if !std::mem::replace(&mut has_asked, true) => {
+            context.waker().wake_by_ref();
+            Poll::Pending
+        }
+        frame => Poll::Ready(frame),
+    })
+    .await
 }
 
 fn stalled() -> Problem {

@@ -22,6 +22,9 @@ pub(crate) struct Preconditions<'a> {
 
 impl<'a> Preconditions<'a> {
     pub(crate) fn read(headers: &'a HeaderMap) -> Result<Self, Problem> {
+        if headers.is_empty() {
+            return Ok(Self::default());
+        }
         Ok(Self { if_match: texts(headers, &IF_MATCH)?, if_none_match: texts(headers, &IF_NONE_MATCH)? })
     }
 
@@ -38,7 +41,11 @@ impl<'a> Preconditions<'a> {
     /// The condition of a DELETE or a PATCH. `If-None-Match` is refused, because neither has an effect on a key that
     /// must be absent.
     pub(crate) fn of_change(&self) -> Result<Option<Condition>, Problem> {
-        refuse(&IF_NONE_MATCH, &self.if_none_match, "If-None-Match on PUT and reads, If-Match on DELETE and PATCH")?;
+        refuse(
+            &IF_NONE_MATCH,
+            &self.if_none_match,
+            "If-Match; a DELETE or a renewal has no effect on a key that must be absent",
+        )?;
         self.if_match()
     }
 

@@ -10,10 +10,11 @@ use smallvec::SmallVec;
 use crate::problem::{Kind, Problem};
 use crate::request::params;
 
-pub(crate) fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem> {
+/// `rare` are the headers in which to look for a [rare](super::rare_headers) one.
+pub(crate) fn metadata(headers: &HeaderMap, rare: &HeaderMap) -> Result<Metadata, Problem> {
     let content_type = content_type(single(headers, &CONTENT_TYPE)?)?;
-    let content_encoding = bounded(&CONTENT_ENCODING, single(headers, &CONTENT_ENCODING)?)?;
-    Ok(Metadata { content_type, content_encoding, user: user_metadata(headers)?, ..Metadata::default() })
+    let content_encoding = bounded(&CONTENT_ENCODING, single(rare, &CONTENT_ENCODING)?)?;
+    Ok(Metadata { content_type, content_encoding, user: user_metadata(rare)?, ..Metadata::default() })
 }
 
 /// The content type to store with a value.
@@ -66,6 +67,11 @@ fn user_metadata(headers: &HeaderMap) -> Result<SmallVec<[(Bytes, Bytes); 0]>, P
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::request::rare_headers::RareHeaders;
+
+    fn metadata(headers: &HeaderMap) -> Result<Metadata, Problem> {
+        super::metadata(headers, RareHeaders::of(headers).among(headers))
+    }
 
     fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
         let mut headers = HeaderMap::new();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::header::{CONTENT_RANGE, ETAG, IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODIFIED, RANGE};
 use http::{HeaderMap, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
+use http_body_util::Full;
 use http_range_header::{EndPosition, StartPosition, SyntacticallyCorrectRange};
 
 use crate::problem::{Kind, Problem};
@@ -12,14 +12,14 @@ use crate::routes::kv::objects::header_text;
 
 /// Cuts the response down to the part that the request asks for. The whole value is returned if the request has several
 /// ranges, an invalid range, or an `If-Range` or `If-Unmodified-Since` of another version.
-pub(crate) async fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> HandlerResult {
+pub(crate) fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> HandlerResult {
     let Some(range) = headers.get(RANGE).filter(|_| response.status() == StatusCode::OK) else { return Ok(response) };
     let agrees = |(sent, own)| headers.get(sent).is_none_or(|version| response.headers().get(own) == Some(version));
     let is_same = [(IF_RANGE, ETAG), (IF_UNMODIFIED_SINCE, LAST_MODIFIED)].into_iter().all(agrees);
     let asked = range.to_str().ok().and_then(|range| http_range_header::parse_range_header(range).ok());
     let Some(asked) = asked.filter(|asked| is_same && asked.ranges.len() == 1) else { return Ok(response) };
     let (mut head, body) = response.into_parts();
-    let Ok(value) = body.collect().await.map(http_body_util::Collected::to_bytes);
+    let value = body.into_inner().unwrap_or_default();
     if value.is_empty() {
         return Ok(Response::from_parts(head, Full::new(value)));
     }
@@ -53,38 +53,37 @@ mod tests {
     use super::*;
     use http::HeaderValue;
 
-    async fn asked(range: &'static str, if_range: Option<&'static str>) -> Result<(u16, Bytes), Kind> {
+    fn asked(range: &'static str, if_range: Option<&'static str>) -> Result<(u16, Bytes), Kind> {
         let mut headers = HeaderMap::new();
         headers.insert(RANGE, HeaderValue::from_static(range));
         headers.extend(if_range.map(|version| (IF_RANGE, HeaderValue::from_static(version))));
         let mut response = Response::new(Full::new(Bytes::from_static(b"0123456789")));
         response.headers_mut().insert(ETAG, HeaderValue::from_static("\"a-1\""));
-        let response = part(response, &headers).await.map_err(|problem| problem.kind())?;
+        let response = part(response, &headers).map_err(|problem| problem.kind())?;
         let status = response.status().as_u16();
-        let Ok(body) = response.into_body().collect().await;
-        Ok((status, body.to_bytes()))
+        Ok((status, response.into_body().into_inner().unwrap_or_default()))
     }
 
-    #[tokio::test]
-    async fn an_empty_value_is_the_whole() {
+    #[test]
+    fn an_empty_value_is_the_whole() {
         for range in ["bytes=0-", "bytes=0-0", "bytes=-1"] {
             let headers = [(RANGE, HeaderValue::from_static(range))].into_iter().collect();
-            assert_eq!(part(Response::default(), &headers).await.unwrap().status(), StatusCode::OK, "{range}");
+            assert_eq!(part(Response::default(), &headers).unwrap().status(), StatusCode::OK, "{range}");
         }
     }
 
-    #[tokio::test]
-    async fn one_range_is_cut_out_and_anything_else_is_the_whole() {
+    #[test]
+    fn one_range_is_cut_out_and_anything_else_is_the_whole() {
         let part = |text: &'static str| Ok((206, Bytes::from_static(text.as_bytes())));
-        assert_eq!(asked("bytes=2-4", None).await, part("234"));
-        assert_eq!(asked("bytes=7-", None).await, part("789"));
-        assert_eq!(asked("bytes=-2", None).await, part("89"));
-        assert_eq!(asked("bytes=2-4", Some("\"a-1\"")).await, part("234"));
-        assert_eq!(asked("bytes=-1024", None).await, part("0123456789"));
-        assert_eq!(asked("bytes=8-20", None).await, part("89"));
-        assert_eq!(asked("bytes=10-", None).await, Err(Kind::NoSuchRange));
+        assert_eq!(asked("bytes=2-4", None), part("234"));
+        assert_eq!(asked("bytes=7-", None), part("789"));
+        assert_eq!(asked("bytes=-2", None), part("89"));
+        assert_eq!(asked("bytes=2-4", Some("\"a-1\"")), part("234"));
+        assert_eq!(asked("bytes=-1024", None), part("0123456789"));
+        assert_eq!(asked("bytes=8-20", None), part("89"));
+        assert_eq!(asked("bytes=10-", None), Err(Kind::NoSuchRange));
         for (range, version) in [("bytes=0-1,4-5", None), ("lines=1-2", None), ("bytes=2-4", Some("\"a-2\""))] {
-            assert_eq!(asked(range, version).await.unwrap().0, 200, "{range}");
+            assert_eq!(asked(range, version).unwrap().0, 200, "{range}");
         }
     }
 }

@@ -2,7 +2,8 @@
 //! relies on it.
 
 use http::header::CONTENT_LENGTH;
-use http::{HeaderMap, Method, Request};
+use http::request::Parts;
+use http::{HeaderMap, Method};
 
 use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
@@ -11,11 +12,11 @@ use crate::request::params::title;
 use crate::router::OBJECTS;
 
 /// Refuses the headers that the handler of a write would not obey, and lets the body check its digests.
-pub(crate) fn check(request: &mut Request<RequestBody>) -> Result<(), Problem> {
-    if request.method().is_safe() {
+pub(crate) fn check(parts: &Parts, body: &mut RequestBody) -> Result<(), Problem> {
+    if parts.method.is_safe() {
         return Ok(());
     }
-    let (object, headers) = (request.uri().path().strip_prefix(OBJECTS), request.headers());
+    let (object, headers) = (parts.uri.path().strip_prefix(OBJECTS), &parts.headers);
     let has_key = object.is_some_and(|rest| rest.contains('/'));
     for (name, value) in headers {
         let text = || String::from_utf8_lossy(value.as_bytes());
@@ -27,7 +28,7 @@ pub(crate) fn check(request: &mut Request<RequestBody>) -> Result<(), Problem> {
                 "conditions on requests to /v1/kv/{bucket}/{key}"
             }
             // Only values are stored with their encoding.
-            "content-encoding" if object.is_none() && request.method() != Method::DELETE && is_coding(&text()) => {
+            "content-encoding" if object.is_none() && parts.method != Method::DELETE && is_coding(&text()) => {
                 let problem = Problem::new(Kind::MediaType, "Content-Encoding: this route takes no compressed body");
                 return Err(problem.naming("Content-Encoding", &text()).allowing("identity"));
             }
@@ -36,7 +37,7 @@ pub(crate) fn check(request: &mut Request<RequestBody>) -> Result<(), Problem> {
         return Err(Problem::parameter(&title(name), &text(), allowed));
     }
     let digests = Digests::read(headers)?;
-    request.body_mut().expect_digests(digests)
+    body.expect_digests(digests)
 }
 
 /// Whether the range is all of the body, as from `curl -C -`.

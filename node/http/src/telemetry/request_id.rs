@@ -47,7 +47,9 @@ impl RequestIds {
 
     /// A new request id: 16 hex digits.
     pub(crate) fn request_id(&self) -> String {
-        format!("{:016x}", self.number())
+        let mut id = String::with_capacity(16);
+        rondo_text::push_hex(&mut id, self.number(), 16);
+        id
     }
 
     /// The request's id: the client's `X-Request-Id`, or else the trace id, or else a new one.
@@ -70,8 +72,8 @@ impl IdempotencyKey {
     pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
         const NAME: &str = "Idempotency-Key";
         let mut values = headers.get_all(IDEMPOTENCY_KEY).iter().filter(|value| !value.is_empty());
-        let age = headers.get(IDEMPOTENCY_AGE).filter(|value| !value.is_empty());
         let Some(value) = values.next() else { return Ok(None) };
+        let age = headers.get(IDEMPOTENCY_AGE).filter(|value| !value.is_empty());
         let age = age.map(|age| {
             let milliseconds = age.to_str().ok().and_then(|text| text.parse().ok());
             milliseconds.ok_or_else(|| bad_age(age))

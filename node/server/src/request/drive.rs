@@ -4,10 +4,13 @@
 //! in its own task. So the remaining work (the third replica, a repair) is always completed.
 
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use rondo_coordinator::get::{Read, ReadRequest};
 use rondo_coordinator::put::{Write, WriteRequest};
 use rondo_coordinator::{
@@ -19,7 +22,7 @@ use rondo_ring::{Epoch, NodeId, View};
 use rondo_simulation::{reached, tell};
 use rondo_storage::Key;
 use rondo_storage::store::{KeyHints, StoreError};
-use smallvec::smallvec;
+use tokio::time::Sleep;
 
 use crate::catalogue::buckets::Buckets;
 use crate::request::local_store::LocalStore;
@@ -170,12 +173,16 @@ impl Driver {
         let read_p95 = |node| self.replicas.read_p95(node);
         let now = self.clock.now();
         let generation = self.local.store().buckets().generation_of(request.key.bucket());
-        let (machine, actions) = Read::start(request, view, read_p95, &self.options, now);
-        let reading = self.run(machine, actions, trace, now);
-        async move {
-            let Answered { result, steps } = reading.await;
-            Answered { result: result.and_then(|answer| answer.in_generation(generation)), steps }
+        let is_being_written = self.local.store().is_writing(&request.key);
+        let (machine, mut actions) = Read::start(request, view, read_p95, &self.options, now);
+        if is_being_written {
+            Read::expect_differences(&mut actions);
         }
+        let reading = self.run(machine, actions, trace, now);
+        reading.map(move |Answered { result, steps }| Answered {
+            result: result.and_then(|answer| answer.in_generation(generation)),
+            steps,
+        })
     }
 
     /// Returns the present owners of a partition, if the store has refused an operation because the partition has moved.
@@ -208,7 +215,7 @@ impl Driver {
         actions: Actions,
         trace: Option<Arc<Trace>>,
         began: Now,
-    ) -> impl Future<Output = Answered<M::Answer>> + Send + use<M> {
+    ) -> PendingAnswer<M> {
         let (driver, mailbox) = (self.clone(), Arc::default());
         let mut running = Box::new(RunningMachine {
             driver,
@@ -218,12 +225,13 @@ impl Driver {
             answer: None,
             has_answered: false,
             wake_at: None,
+            timer: None,
             began,
             now: began,
             steps: Steps::default(),
         });
         running.carry_out(actions);
-        PendingAnswer(Some(running)).answer()
+        PendingAnswer(Some(running))
     }
 }
 
@@ -232,16 +240,18 @@ impl Driver {
 /// The machine is boxed because hyper and tokio move the futures that contain it, at their maximum size.
 struct PendingAnswer<M: Machine>(Option<Box<RunningMachine<M>>>);
 
-impl<M: Machine> PendingAnswer<M> {
-    async fn answer(mut self) -> Answered<M::Answer> {
+impl<M: Machine> Future for PendingAnswer<M> {
+    type Output = Answered<M::Answer>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let running = self.0.as_mut().expect("invariant: the machine is present until this is dropped");
         loop {
             if let Some(result) = running.answer.take() {
                 running.has_answered = true;
                 let took = running.now.saturating_sub(running.began);
-                return Answered { result, steps: running.driver.slow_steps(&running.steps, took) };
+                return Poll::Ready(Answered { result, steps: running.driver.slow_steps(&running.steps, took) });
             }
-            running.step().await;
+            ready!(running.poll_step(context));
         }
     }
 }
@@ -265,6 +275,8 @@ struct RunningMachine<M: Machine> {
     answer: Option<Result<M::Answer, Failure>>,
     has_answered: bool,
     wake_at: Option<Now>,
+    /// Set for `wake_at` once the machine has to wait.
+    timer: Option<Pin<Box<Sleep>>>,
     began: Now,
     /// When the last event came.
     now: Now,
@@ -274,24 +286,26 @@ struct RunningMachine<M: Machine> {
 impl<M: Machine> RunningMachine<M> {
     async fn finish(mut self: Box<Self>) {
         while !self.machine.is_finished() {
-            self.step().await;
+            poll_fn(|context| self.poll_step(context)).await;
         }
     }
 
     /// Waits for events, or for the time at which the machine wants to be woken, and handles them.
-    async fn step(&mut self) {
-        let events = poll_fn(|context| self.mailbox.poll_take(context));
-        let events = match self.wake_at {
-            None => events.await,
-            Some(at) => match tokio::time::timeout_at(self.driver.clock.instant(at), events).await {
-                Ok(events) => events,
-                Err(_) => {
-                    self.wake_at = None;
-                    smallvec![Event::Wake]
-                }
-            },
-        };
-        events.into_iter().for_each(|event| self.on_event(event));
+    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Poll::Ready(events) = self.mailbox.poll_take(context) {
+            events.into_iter().for_each(|event| self.on_event(event));
+            return Poll::Ready(());
+        }
+        let (Some(at), clock) = (self.wake_at, self.driver.clock) else { return Poll::Pending };
+        ready!(
+            self.timer
+                .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(clock.instant(at))))
+                .as_mut()
+                .poll(context)
+        );
+        (self.wake_at, self.timer) = (None, None);
+        self.on_event(Event::Wake);
+        Poll::Ready(())
     }
 
     fn on_event(&mut self, event: Event) {
@@ -335,7 +349,7 @@ impl<M: Machine> RunningMachine<M> {
                 let in_time = self.in_time(begin_until);
                 let updated = self.deliver(self.store_event(&key, Event::Updated));
                 let durable = self.deliver_commit(Event::Durable);
-                local.update_hints(key, change, hint_for, planned, in_time, updated, durable);
+                local.update_hints(key, *change, hint_for, planned, in_time, updated, durable);
             }
             Action::HintHere { target, key, object, durability } => {
                 local.keep_hint(target, key, object, durability, self.deliver_commit(Event::Hinted));
@@ -367,7 +381,7 @@ impl<M: Machine> RunningMachine<M> {
                 self.driver.replicas.send(to, request, planned, self.trace.as_deref(), deadline, reply);
             }
             Action::MayHedge { late } => self.mailbox.put(Event::MayHedge(self.driver.may_hedge(late))),
-            Action::WakeAt(at) => self.wake_at = Some(at),
+            Action::WakeAt(at) => (self.wake_at, self.timer) = (Some(at), None),
             Action::UpdateHere { .. } | Action::AnswerWrite(_) | Action::AnswerRead(_) => {
                 unreachable!("`carry_out` handles updates and the machine's own kind of answer")
             }

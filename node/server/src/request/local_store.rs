@@ -48,7 +48,7 @@ impl LocalStore {
     pub(crate) fn update(
         &self,
         key: Key,
-        change: Change,
+        change: Box<Change>,
         hint_for: SmallVec<[NodeId; 1]>,
         planned: Epoch,
         may_begin: impl Fn() -> bool + Send + Sync + 'static,
@@ -65,7 +65,7 @@ impl LocalStore {
         match (result, durable) {
             (Err(StoreError::NeedsDisk), Some(durable)) => {
                 self.disk.submit(
-                    UpdateJob::new(key, change, hint_for, updated, durable).planned(planned).only_if(may_begin),
+                    UpdateJob::new(key, *change, hint_for, updated, durable).planned(planned).only_if(may_begin),
                 );
                 None
             }

@@ -140,5 +140,5 @@ pub(crate) async fn read(
         let read = get::fetch(state, &asked, &mut RequestTiming::of(trace.clone())).await;
         read.map_err(|failure| failed(state, failure, &asked, RequestKind::Read))
     });
-    Ok(read.await?.object)
+    Ok(*read.await?.object)
 }

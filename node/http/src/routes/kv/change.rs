@@ -35,7 +35,8 @@ const DELETE_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "qu
 
 /// `PUT /v1/kv/{bucket}/{key...}`
 pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
-    store(path::key(call.rest)?, Preconditions::read(&call.parts.headers)?.of_put()?, call).await
+    let storing = store(path::key(call.rest)?, Preconditions::read(call.rare)?.of_put()?, call)?;
+    storing.await
 }
 
 /// `POST /v1/kv/{bucket}`. The new key begins with the time, so that a listing has such keys in the order of their
@@ -43,35 +44,43 @@ pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     let bucket = &path::bucket(call.rest)?;
     let chosen = format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number());
-    let mut response = store(Key::new(bucket, &chosen).map_err(path::refused)?, None, call).await?;
+    let mut response = store(Key::new(bucket, &chosen).map_err(path::refused)?, None, call)?.await?;
     *response.status_mut() = StatusCode::CREATED;
     response.headers_mut().insert(LOCATION, header_text(format!("{OBJECTS}{bucket}/{chosen}")));
     Ok(response)
 }
 
-async fn store(key: Key, condition: Option<Condition>, call: Call<'_>) -> HandlerResult {
-    let Call { state, parts, incoming, timing, .. } = call;
-    let mut asked = ObjectRequest::new(state, key, parts, &Query::parse(parts.uri.query(), &PUT_PARAMS)?)?;
-    let (metadata, preferred) = (metadata(&parts.headers)?, PreferredReturn::read(&parts.headers));
+/// No `async fn`, which would keep a second copy of its arguments.
+fn store(
+    key: Key,
+    condition: Option<Condition>,
+    call: Call<'_>,
+) -> Result<impl Future<Output = HandlerResult>, Problem> {
+    let mut asked = ObjectRequest::new(&call, key, &Query::parse(call.parts.uri.query(), &PUT_PARAMS)?)?;
+    let Call { state, parts, rare, incoming, timing, .. } = call;
+    let (metadata, preferred) = (metadata(&parts.headers, rare)?, PreferredReturn::read(rare));
     let mut held = state.admit(Class::Upload, &asked.client)?;
-    let value = body::collect(incoming, body_limits(state, &asked), &mut held).await;
-    timing.body = Some(asked.elapsed(state));
-    let operation = Operation::Put(value?, metadata);
-    asked.client.confirm(state)?;
-    asked.restart_timeout(state);
-    let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
-    let write = Write { preferred, ..Write::new(state, &asked, operation, condition)? };
-    write::answer(state, write, timing).await
+    Ok(async move {
+        let value = body::collect(incoming, body_limits(state, &asked), &mut held).await;
+        timing.body = Some(asked.elapsed(state));
+        let value = value?;
+        asked.client.confirm(state)?;
+        asked.restart_timeout(state);
+        let condition = unmodified_since::condition(state, &mut asked, rare, condition, timing).await?;
+        let write = Write { preferred, ..Write::new(state, &asked, Operation::Put(value, metadata), condition)? };
+        write::answer(state, write, timing).await
+    })
 }
 
 /// `PATCH /v1/kv/{bucket}/{key...}`. With a body, it is a merge patch or a JSON Patch. Without one, the
 /// value gets a new lifetime.
-pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Call<'_>) -> HandlerResult {
+pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
+    let Call { state, parts, rest, .. } = call;
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PATCH_PARAMS)?;
     let (conditions, preferred) = (Preconditions::read(&parts.headers)?, PreferredReturn::read(&parts.headers));
     refuse_metadata(&parts.headers)?;
-    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    let (mut asked, Call { incoming, timing, .. }) = (ObjectRequest::new(&call, key, &query)?, call);
     let mut held = asked.can_edit().then(|| state.admit(Class::Upload, &asked.client)).transpose()?;
     let body = if let Some(held) = &mut held {
         Some(body::collect(incoming, body_limits(state, &asked), held).await?).filter(|body| !body.is_empty())
@@ -90,14 +99,15 @@ pub(crate) async fn patch(Call { state, parts, incoming, rest, timing, .. }: Cal
 }
 
 /// `POST /v1/kv/{bucket}/{key...}?add=N`
-pub(crate) async fn add(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
+pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
+    let Call { state, parts, rest, .. } = call;
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
     let [min, max] = ["min", "max"].map(|name| query.get(name).map(String::from));
     let operation = Operation::Add(Addition { amount: query.required("add")?.into(), min, max });
     let condition = Preconditions::read(&parts.headers)?.of_put()?;
     refuse_metadata(&parts.headers)?;
-    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    let (mut asked, timing) = (ObjectRequest::new(&call, key, &query)?, call.timing);
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
@@ -107,12 +117,13 @@ pub(crate) async fn add(Call { state, parts, rest, timing, .. }: Call<'_>) -> Ha
 }
 
 /// `DELETE /v1/kv/{bucket}/{key...}`. Answers 204 even if there was no value.
-pub(crate) async fn delete(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
+pub(crate) async fn delete(call: Call<'_>) -> HandlerResult {
+    let Call { state, parts, rest, .. } = call;
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &DELETE_PARAMS)?;
     let condition = Preconditions::read(&parts.headers)?.of_change()?;
     refuse_metadata(&parts.headers)?;
-    let mut asked = ObjectRequest::new(state, key, parts, &query)?;
+    let (mut asked, timing) = (ObjectRequest::new(&call, key, &query)?, call.timing);
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     write::answer(state, Write::new(state, &asked, Operation::Delete, condition)?, timing).await
 }

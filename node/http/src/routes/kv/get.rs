@@ -1,6 +1,7 @@
 //! GET and HEAD.
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
@@ -33,19 +34,22 @@ const PARAMS: SupportedParams =
     SupportedParams { values: &["r", "w", "quorum", "timeout", "siblings", "sibling", "field"], flags: &["conflicts"] };
 
 /// `GET | HEAD /v1/kv/{bucket}/{key...}`
-pub(crate) async fn get(Call { state, parts, rest, timing, .. }: Call<'_>) -> HandlerResult {
-    let key = path::key(rest)?;
-    let query = Query::parse(parts.uri.query(), &PARAMS)?;
-    let format = ResponseFormat::read(&parts.headers, &query)?;
-    let conditions = ReadConditions::read(&Preconditions::read(&parts.headers)?)?;
-    params::refuse_metadata(&parts.headers)?;
-    let asked = ObjectRequest::new(state, key, parts, &query)?;
+pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
+    // The block keeps the query out of the future.
+    let (asked, format, conditions) = {
+        let key = path::key(call.rest)?;
+        let query = Query::parse(call.parts.uri.query(), &PARAMS)?;
+        let format = ResponseFormat::read(&call.parts.headers, &query)?;
+        let conditions = ReadConditions::read(&Preconditions::read(call.rare)?)?;
+        params::refuse_metadata(call.rare)?;
+        (ObjectRequest::new(&call, key, &query)?, format, conditions)
+    };
+    let Call { state, parts, rare, timing, .. } = call;
     let _reading = state.admit(Class::Download, &asked.client)?;
-    let response = read(state, &asked, &format, &conditions, timing).await?;
-    let response = response.map(|body| body.into_inner().unwrap_or_default());
-    let sending = state.admit(Class::Response(response.body().len()), &asked.client)?;
-    let response = response.map(|value| Full::new(sending.attach(value)));
-    if parts.method == Method::GET { range::part(response, &parts.headers).await } else { Ok(response) }
+    let mut response = read(state, &asked, &format, &conditions, timing).await?;
+    let value = std::mem::take(response.body_mut()).into_inner().unwrap_or_default();
+    *response.body_mut() = Full::new(state.admit(Class::Response(value.len()), &asked.client)?.attach(value));
+    if parts.method == Method::GET { range::part(response, rare) } else { Ok(response) }
 }
 
 /// Reads a key, for a plain request or for a line of a batch, unless too many wait already.
@@ -81,7 +85,8 @@ pub(crate) async fn fetch(
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
     let mut read = if asked.bucket.is_linearizable() {
-        registers::read(state, asked, timing).await
+        // Boxed, so that the future of every other read stays small.
+        Box::pin(registers::read(state, asked, timing)).await
     } else {
         fetch_object(state, asked, timing).await
     };
@@ -96,11 +101,11 @@ fn live_values(read: &ReadAnswer, now_us: u64) -> impl Iterator<Item = &Bytes> {
     read.object.live(now_us).filter_map(|sibling| sibling.value.as_ref())
 }
 
-async fn fetch_object(
+fn fetch_object(
     state: &HttpState,
     asked: &ObjectRequest,
     timing: &mut RequestTiming,
-) -> Result<ReadAnswer, Failure> {
+) -> impl Future<Output = Result<ReadAnswer, Failure>> {
     let request = ReadRequest {
         key: asked.key.clone(),
         n: asked.bucket.first_n(),
@@ -110,11 +115,12 @@ async fn fetch_object(
         deadline: asked.deadline,
     };
     tracing::trace!(target: "rondo::step", "read {:?}", request.key);
-    let Answered { result: read, steps } = state.service().read(request, timing.trace.clone()).await;
-    timing.add_steps(steps);
-    timing.quorum = Some(asked.elapsed(state));
-    timing.store = read.as_ref().ok().and_then(|read| read.store);
-    read
+    state.service().read(request, timing.trace.clone()).map(|Answered { result: read, steps }| {
+        timing.add_steps(steps);
+        timing.quorum = Some(asked.elapsed(state));
+        timing.store = read.as_ref().ok().and_then(|read| read.store);
+        read
+    })
 }
 
 /// Returns the only version of a key. If there is none or more than one, returns the problem that a GET gets.
@@ -191,7 +197,8 @@ fn add_headers(
         response.headers_mut().insert(SIBLINGS, HeaderValue::from(versions));
     }
     objects::add_acks(&mut response, read.acks, read.n, read.sloppy);
-    response.headers_mut().extend([objects::quoted(etag.as_str())]);
+    let (name, value) = objects::quoted(etag.as_str());
+    response.headers_mut().insert(name, value);
     response.headers_mut().insert(CONTEXT, objects::header_text(token));
     response
 }
@@ -226,7 +233,7 @@ fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
 /// A 404 for a key without a value. Its context is empty if nothing is stored. Unlike a write without a context, one with
 /// this context does not replace what another client has written since.
 fn missing(asked: &ObjectRequest, read: &ReadAnswer) -> Problem {
-    let problem = if read.object == Object::default() {
+    let problem = if *read.object == Object::default() {
         Problem::new(Kind::NoSuchKey, "nothing was ever stored under this key, or nothing is left of it")
     } else {
         let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");

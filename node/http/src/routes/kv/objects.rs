@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ETAG, HeaderName};
-use http::request::Parts;
 use http::{HeaderValue, Method, Response};
 use http_body_util::Full;
 use rondo_coordinator::{Bucket, Failure, Now, Outcome};
@@ -19,6 +18,7 @@ use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::params::{RequestKind, RequestOptions, RondoHeaders};
 use crate::request::query::Query;
+use crate::routes::Call;
 use crate::routes::kv::absence;
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
@@ -56,7 +56,11 @@ pub(crate) struct ObjectRequest {
 
 impl ObjectRequest {
     /// Checks everything of a plain request that can be checked before the body is read.
-    pub(crate) fn new(state: &HttpState, key: Key, parts: &Parts, query: &Query<'_>) -> Result<Self, Problem> {
+    pub(crate) fn new(
+        Call { state, parts, rare, .. }: &Call<'_>,
+        key: Key,
+        query: &Query<'_>,
+    ) -> Result<Box<Self>, Problem> {
         let headers = RondoHeaders::read(&parts.headers)?;
         if !matches!(parts.method, Method::PUT | Method::POST | Method::PATCH) {
             headers.refuse_ttl()?;
@@ -65,7 +69,8 @@ impl ObjectRequest {
         let kind = if is_read { RequestKind::Read } else { RequestKind::Write };
         let mut asked = Self::with_options(state, Client::of(&parts.extensions), key, kind, &headers, query)?;
         asked.document.read(query)?;
-        Ok(Self { idempotency_key: IdempotencyKey::read(&parts.headers)?, ..asked })
+        asked.idempotency_key = IdempotencyKey::read(rare)?;
+        Ok(asked)
     }
 
     /// Checks the options of a plain request or of a line in a batch, and fills in the defaults.
@@ -76,7 +81,7 @@ impl ObjectRequest {
         kind: RequestKind,
         headers: &RondoHeaders<'_>,
         query: &Query<'_>,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Box<Self>, Problem> {
         let bucket = state.service().bucket(key.bucket());
         let options = headers.request_options(query, &bucket, state.limits())?;
         // Without a view the service would fail as busy. A node that is still starting answers `not-ready` instead.
@@ -89,7 +94,18 @@ impl ObjectRequest {
         let document = DocumentOptions { sight, sets_lifetime, ..DocumentOptions::default() };
         let rate = state.admit_to(key.bucket()).map_err(nothing_begun)?;
         let deadline = state.service().now() + options.timeout;
-        Ok(Self { key, bucket, tokens, options, context, idempotency_key: None, deadline, rate, client, document })
+        Ok(Box::new(Self {
+            key,
+            bucket,
+            tokens,
+            options,
+            context,
+            idempotency_key: None,
+            deadline,
+            rate,
+            client,
+            document,
+        }))
     }
 
     /// One of the operations of a request on many keys. Waits while the bucket or the access token is at its limits,
@@ -191,10 +207,9 @@ impl DocumentOptions {
     }
 
     pub(crate) fn set(&mut self, pointer: Option<&str>, keeps_lifetime: bool) -> Result<(), Problem> {
-        let pointer = pointer.unwrap_or_default();
-        let refused =
-            || Problem::parameter("field", pointer, "a JSON Pointer such as /items/tea, with ~1 for / and ~0 for ~");
-        (self.field, self.keeps_lifetime) = (Path::names_of(pointer).ok_or_else(refused)?, keeps_lifetime);
+        let allowed = "a JSON Pointer such as /items/tea, with ~1 for / and ~0 for ~";
+        let names = |pointer| Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed));
+        (self.field, self.keeps_lifetime) = (pointer.map(names).transpose()?.unwrap_or_default(), keeps_lifetime);
         Ok(())
     }
 }
@@ -350,7 +365,11 @@ pub(crate) fn kind(sloppy: bool) -> HeaderValue {
 
 /// The `ETag` header, with quotes around the value.
 pub(crate) fn quoted(etag: &str) -> (HeaderName, HeaderValue) {
-    (ETAG, header_text(["\"", etag, "\""].concat()))
+    let mut text = String::with_capacity(etag.len() + 2);
+    text.push('"');
+    text.push_str(etag);
+    text.push('"');
+    (ETAG, header_text(text))
 }
 
 #[cfg(test)]

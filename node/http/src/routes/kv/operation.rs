@@ -49,7 +49,7 @@ pub(crate) struct Write<'a> {
     pub(super) asked: &'a ObjectRequest,
     pub(super) kind: WriteKind,
     /// The value or the edit, with the context, the condition and the lifetime.
-    pub(super) change: Change,
+    pub(super) change: Box<Change>,
     pub(super) preferred: PreferredReturn,
 }
 
@@ -83,7 +83,7 @@ impl<'a> Write<'a> {
             Box::new(Edit { bytes_max, sight: asked.document.sight.clone(), ..edit })
         });
         let (value, metadata) = content.unzip();
-        let change = Change {
+        let change = Box::new(Change {
             context: asked.context.clone(),
             blind: bucket.blind_put,
             conflict: bucket.conflict,
@@ -95,7 +95,7 @@ impl<'a> Write<'a> {
             edit,
             attempt: Attempt::default(),
             durability: bucket.durability,
-        };
+        });
         Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })
     }
 }

@@ -36,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub(crate) struct Written {
     pub(crate) answer: WriteAnswer,
     /// The value that was sent to the owners, if the client asked for it.
-    content: Option<(Option<Bytes>, Metadata)>,
+    content: Option<Box<(Option<Bytes>, Metadata)>>,
 }
 
 /// Carries out a write, and returns the response for its client.
@@ -83,8 +83,8 @@ async fn attempt(
     let bytes = change.value.as_ref().map_or(0, Bytes::len);
     let turn = state.admit(Class::Write(bytes), &asked.client)?;
     asked.note_bytes(state, || bytes);
-    let content =
-        (preferred == PreferredReturn::Representation).then(|| (change.value.clone(), change.metadata.clone()));
+    let content = (preferred == PreferredReturn::Representation)
+        .then(|| Box::new((change.value.clone(), change.metadata.clone())));
     let named = asked.idempotency_key.map(|name| match kind {
         WriteKind::Renew => name.of_renewal(),
         _ => name.of(change.value.as_ref(), &change.metadata),
@@ -97,29 +97,34 @@ async fn attempt(
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {
         change.metadata.write_id = write_id.get();
-        registers::write(state, asked, Box::new(change), kind, timing).await
+        // Boxed, so that the future of every other write stays small.
+        Box::pin(registers::write(state, asked, change, kind, timing)).await
     } else {
         // A random id is stored only if the write is forwarded.
         change.metadata.write_id = named.map_or(0, NonZeroU64::get);
-        let request = WriteRequest {
-            key: asked.key.clone(),
-            change,
-            n: asked.bucket.first_n(),
-            w: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.w),
-            quorum: asked.options.quorum,
-            deadline: asked.deadline,
-            origin: Origin::Client { write_id },
-            locality: Default::default(),
-        };
-        tracing::trace!(target: "rondo::step", "write {:?}", request.key);
         let before = asked.elapsed(state);
-        let Answered { result, steps } = state.service().write(request, timing.trace.clone()).await;
+        let writing = state.service().write(request(state, asked, *change, write_id), timing.trace.clone());
+        let Answered { result, steps } = writing.await;
         timing.add_steps(steps);
         timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
         result
     };
     turn.complete(&result, state.service().now());
     Ok(result.map(|answer| Written { answer, content }))
+}
+
+fn request(state: &HttpState, asked: &ObjectRequest, change: Change, write_id: NonZeroU64) -> WriteRequest {
+    tracing::trace!(target: "rondo::step", "write {:?}", asked.key);
+    WriteRequest {
+        key: asked.key.clone(),
+        change,
+        n: asked.bucket.first_n(),
+        w: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.w),
+        quorum: asked.options.quorum,
+        deadline: asked.deadline,
+        origin: Origin::Client { write_id },
+        locality: Default::default(),
+    }
 }
 
 /// Reads the value, and has its version renewed on the condition that the key still shows only that one. If another write
@@ -160,7 +165,8 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
         held.grow_to(value.as_ref().map_or(0, Bytes::len))?;
         let metadata = Metadata { modified_us: 0, expires_us: 0, ..metadata };
         // The condition names the version that is replaced. A context could leave it as a sibling.
-        let change = Change { value, metadata, condition: Some(unchanged), context: None, ..write.change.clone() };
+        let change =
+            Box::new(Change { value, metadata, condition: Some(unchanged), context: None, ..*write.change.clone() });
         let keeps_name = change.renews();
         // The value of a later write is not what the first attempt has renewed.
         let is_same = earlier.is_none_or(|earlier| earlier.follows(version));
@@ -235,7 +241,7 @@ async fn read_back(
 fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Response<Full<Bytes>> {
     let WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum, .. } =
         written.answer;
-    let mut response = match (kind, written.content) {
+    let mut response = match (kind, written.content.map(|content| *content)) {
         (WriteKind::Put | WriteKind::Renew, Some((value, metadata))) => {
             let stored = Sibling { dot, value, metadata: Metadata { modified_us, expires_us, ..metadata } };
             represented(get::value(&stored, false))
@@ -254,7 +260,9 @@ fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u
     }
     headers.insert(CONTEXT, header_text(asked.tokens.seal_with_sight(&asked.key, &context, sight)));
     let leaves_value = kind != WriteKind::Delete;
-    headers.extend(ETag::of(leaves_value.then_some(dot)).map(|etag| objects::quoted(etag.as_str())));
+    if let Some((name, value)) = ETag::of(leaves_value.then_some(dot)).map(|etag| objects::quoted(etag.as_str())) {
+        headers.insert(name, value);
+    }
     if siblings > u32::from(leaves_value) && !matches!(kind, WriteKind::Add(..)) {
         headers.insert(SIBLINGS, HeaderValue::from(siblings));
     }

@@ -38,7 +38,13 @@ impl Driver {
         }
         let object = store.registers().read_leased(&request.key, n, planned)?;
         reached("reads with a lease");
-        Some(RegisterAnswer::Read(ReadAnswer { object, acks: 1, n: n.get(), sloppy: false, store: None }))
+        Some(RegisterAnswer::Read(ReadAnswer {
+            object: Box::new(object),
+            acks: 1,
+            n: n.get(),
+            sloppy: false,
+            store: None,
+        }))
     }
 
     /// Asks the other owners for a lease, unless that is under way. Only reads renew a lease, so a group without any costs

@@ -139,15 +139,15 @@ async fn carry_out(
     let operation = line.operation(state.value_bytes_max(&state.service().bucket(&line.bucket), client))?;
     refuse_ttl(&operation, &headers)?;
     let kind = if line.is_read() { RequestKind::Read } else { RequestKind::Write };
-    let asked = ObjectRequest::with_options(state, client.clone(), key, kind, &headers, &Query::default())?;
-    let mut asked = ObjectRequest { idempotency_key, ..asked };
+    let mut asked = ObjectRequest::with_options(state, client.clone(), key, kind, &headers, &Query::default())?;
+    asked.idempotency_key = idempotency_key;
     asked.document.set(options.field.as_deref(), options.keep_ttl)?;
     let (operation, condition) = match operation {
         LineOperation::Get => {
             let known = ReadConditions::read(&conditions)?;
             return get::read(state, &asked, &ResponseFormat::Value(None), &known, timing).await;
         }
-        LineOperation::Replace(versions) => return replace(state, asked, versions, timing).await,
+        LineOperation::Replace(versions) => return Box::pin(replace(state, *asked, versions, timing)).await,
         LineOperation::Put(Content { value, metadata, expiry }) => {
             let (condition, now_us) = (conditions.of_put()?, state.service().wall_us());
             if expiry.has_passed(now_us) {

@@ -1,0 +1,57 @@
+//! The memory allocator. A request makes a few dozen small allocations on one thread, and another thread frees some of them.
+//! glibc's allocator spends a tenth of a node's time on that.
+#![allow(unsafe_code, reason = "an allocator cannot be written in safe code")]
+
+use std::alloc::{GlobalAlloc, Layout};
+
+use mimalloc::MiMalloc;
+
+/// The alignment that every `malloc` gives to an allocation of at least that size.
+const MALLOC_ALIGNMENT: usize = 16;
+
+/// mimalloc. Its crate always asks for an aligned block, which takes three times the instructions of a plain one.
+pub(crate) struct Allocator;
+
+// SAFETY: every block comes from mimalloc, which frees and resizes plain and aligned ones alike. A plain one is used only if it has
+// the alignment anyway, by the rule of the standard library's own allocator.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let is_plain = layout.align() <= MALLOC_ALIGNMENT.min(layout.size());
+        unsafe { if is_plain { libmimalloc_sys::mi_malloc(layout.size()).cast() } else { MiMalloc.alloc(layout) } }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        unsafe { MiMalloc.realloc(block, layout, new_size) }
+    }
+}
+
+/// Returns freed memory to the operating system. mimalloc does so only during later large allocations. An idle node
+/// makes none and would keep half of its memory. Returning each page at once would cost a tenth of a PUT.
+pub(crate) fn give_back_memory() {
+    // SAFETY: `mi_collect` takes no pointer, and may be called from any thread at any time.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_block_has_its_alignment() {
+        for (size, align) in (1..2_100).flat_map(|size| [1, 8, 16, 32, 4_096].map(|align| (size, align))) {
+            let layout = Layout::from_size_align(size, align).unwrap();
+            // SAFETY: the size is not zero, and each block is freed once, with its layout.
+            let blocks: [_; 4] = std::array::from_fn(|_| unsafe { Allocator.alloc(layout) });
+            assert!(blocks.iter().all(|block| !block.is_null() && block.addr() % align == 0), "{layout:?}");
+            blocks.into_iter().for_each(|block| unsafe { Allocator.dealloc(block, layout) });
+        }
+    }
+}
