@@ -9,17 +9,17 @@ use super::row::{IoMode, ReadError, Row, Source};
 use super::table::{KeyHash, Table};
 use crate::engine::Order;
 
-/// Number of levels. Level 6 may hold 100,000 times as much as level 1.
+/// Number of levels. Level 6 may hold 3,125 times as much as level 1.
 pub(super) const LEVELS: usize = 7;
-/// Level 0 is merged into level 1 when it has this many tables.
-const FRESH_TABLES: usize = 4;
+/// Level 0 is merged into level 1 when it has this many tables. Each such merge rewrites all of level 1.
+const FRESH_TABLES: usize = 8;
 /// A level is merged when one in this many rows is a removal. Removals and the rows that they hide take space until
 /// they are merged.
 const REMOVALS: u64 = 4;
 /// Tables are small if this many of them fit into a merged table.
 const SMALL_PER_TABLE: u64 = 4;
 /// Size limit of a level, as a multiple of the limit of the level above it.
-const GROWTH: u64 = 10;
+const GROWTH: u64 = 5;
 /// Level 0 is merged into one table of its own while the tables below it are this many times as large.
 const LOPSIDED: u64 = 8;
 /// A scan reads the file in steps of this size. They are small because a scan may end soon.
@@ -220,7 +220,7 @@ impl Levels {
     }
 
     /// Merges the oldest tables of level 0. Flushes of references or of a few deletes are small, and rewriting level 1 for
-    /// every four of them would cost many times their size.
+    /// every few of them would cost many times their size.
     fn fresh_merge(&self, bytes_max: u64) -> Merge {
         let fresh = &self.0[0];
         let newer = (0..fresh.len()).find(|&newer| bytes(&fresh[newer..]) <= bytes_max).unwrap_or(fresh.len() - 1);
