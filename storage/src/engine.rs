@@ -18,6 +18,7 @@ pub mod memory;
 mod options;
 
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -183,6 +184,34 @@ pub enum Scanned {
 /// Returns a few bytes that stand for a large value in [`Engine::scan_summaries`], or `None` if it has to be read.
 pub type Summarize = fn(&Bytes) -> Option<Vec<u8>>;
 
+/// Saves something that follows from the rows whenever these are flushed, so that a start after a crash need not read them all.
+pub trait FlushObserver: Send + Sync {
+    /// The memtables are closed after the batch `published`. Its `done` and all earlier ones have been called, and no later one.
+    /// Runs on the writer's thread, so it must not block. The returned row is flushed with these memtables, and never logged.
+    fn closed(&self, published: u64) -> Option<Write>;
+
+    /// The tables of closed memtables are written, and are about to be named in the manifest. May wait for the disk.
+    fn flushing(&self);
+}
+
+/// What the commit log added to the tables when the engine was opened.
+pub struct Replay {
+    /// The tables had the batches up to this one.
+    pub flushed: u64,
+    /// The rows of [`Keyspace::Objects`] that later batches wrote. Each step may wait for the disk.
+    pub rows: Box<dyn Iterator<Item = ReplayedRow> + Send>,
+}
+
+/// A row that the commit log has changed.
+pub struct ReplayedRow {
+    /// The key of the row.
+    pub key: Bytes,
+    /// What the tables had.
+    pub before: Result<Option<Scanned>, EngineError>,
+    /// The last value in the log. `None` if the row was removed.
+    pub after: Option<Bytes>,
+}
+
 /// The order in which keys are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Order {
@@ -287,6 +316,16 @@ pub trait Engine: Send + Sync + 'static {
     ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
         let rows = self.scan(Keyspace::Objects, from, to, limit)?;
         Ok(rows.into_iter().map(|(key, value)| (key, Scanned::Value(value))).collect())
+    }
+
+    /// Sets the observer of all later flushes. Only the first call has an effect.
+    fn observe_flushes(&self, observer: Arc<dyn FlushObserver>) {
+        let _ = observer;
+    }
+
+    /// Returns the replay, once. The files of the tables that it reads take space until it is dropped.
+    fn take_replay(&self) -> Option<Replay> {
+        None
     }
 
     /// Lets the engine keep large values apart from their keys, also after a restart. Release f0c303f cannot read such files.

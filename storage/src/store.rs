@@ -123,7 +123,7 @@ pub type WriteCallback = Box<dyn FnOnce(Result<(), EngineError>) + Send>;
 
 /// State that exists only after the start has been judged.
 struct ServingState {
-    trees: Trees,
+    trees: Arc<Trees>,
     used_partitions: session::UsedPartitions,
     fences: fence::Fences,
     stable: stable::StableContexts,
@@ -138,7 +138,7 @@ impl ServingState {
         let stable = stable::StableContexts::load(engine, partitions);
         let fences = fence::Fences::new(partitions);
         let (rounds, forgotten) = rounds::Rounds::load(engine, partitions, now);
-        (Self { trees, used_partitions, fences, stable, rounds }, forgotten)
+        (Self { trees: Arc::new(trees), used_partitions, fences, stable, rounds }, forgotten)
     }
 }
 

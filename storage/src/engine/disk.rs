@@ -35,6 +35,7 @@ mod memtable;
 mod merge_iterator;
 mod record;
 mod recovery;
+mod replay;
 mod row;
 mod scrub;
 mod segment;
@@ -63,8 +64,8 @@ use self::row::{IoMode, ReadError};
 use self::scrub::Scrub;
 use self::writer::{Command, QueuedBatch, Writer};
 use super::{
-    Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, KEY_BYTES_MAX,
-    Keyspace, Order, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress, Summarize,
+    Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, FlushObserver,
+    KEY_BYTES_MAX, Keyspace, Order, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress, Summarize,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
@@ -72,6 +73,7 @@ pub struct DiskEngine {
     core: Arc<Core>,
     queue: Sender<Command>,
     scrub: Mutex<Scrub>,
+    replay: Mutex<Option<Replay>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -89,10 +91,11 @@ impl DiskEngine {
     /// [`EngineError::Unopenable`]: an option is out of range, or the disk returned an error. [`EngineError::Damaged`]:
     /// no manifest is intact, so it is unknown which tables exist.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
-        Self::open_with_summaries(dir, options, |_| None)
+        Self::open_with_summaries(dir, options, |_| None).inspect(|engine| drop(engine.take_replay()))
     }
 
     /// Like [`open`](Self::open). A value that is [kept apart](Engine::keep_values_apart) leaves its summary with its key.
+    /// The caller must [take the replay](Engine::take_replay).
     pub fn open_with_summaries(dir: &Path, options: &EngineOptions, summarize: Summarize) -> Result<Self, EngineError> {
         options.validate()?;
         std::fs::create_dir_all(dir).map_err(|error| unopenable(dir, &error))?;
@@ -105,11 +108,11 @@ impl DiskEngine {
         if recovered.is_damaged {
             catalogue.shared.damages.note_log();
         }
-        let published = recovered.end.last;
+        let (published, replay) = (recovered.end.last, replay::of(&catalogue.now(), flushed));
         let (wake_syncer, woken) = bounded(1);
         let log = Log::new(&log_dir(dir), options.log_segment_bytes, recovered.end, wake_syncer);
         let core = Arc::new(Core::new(options.clone(), catalogue, log.shared(), published, summarize));
-        Self::start(core, log, woken).map_err(|error| unopenable(dir, &error))
+        Self::start(core, log, woken, replay).map_err(|error| unopenable(dir, &error))
     }
 
     /// Creates an empty engine whose batches have the numbers after `sequence`. `dir` must not exist.
@@ -118,11 +121,11 @@ impl DiskEngine {
         Self::open(dir, options)
     }
 
-    fn start(core: Arc<Core>, log: Log, woken: Receiver<()>) -> std::io::Result<Self> {
+    fn start(core: Arc<Core>, log: Log, woken: Receiver<()>, replay: Replay) -> std::io::Result<Self> {
         let (queue, commands) = bounded(core.options.queue_len);
         let writer = Writer::new(Arc::clone(&core), log, commands);
-        let (scrub, threads) = (Mutex::default(), Mutex::default());
-        let engine = Self { core: Arc::clone(&core), queue: queue.clone(), scrub, threads };
+        let (scrub, replay, threads) = (Mutex::default(), Mutex::new(Some(replay)), Mutex::default());
+        let engine = Self { core: Arc::clone(&core), queue: queue.clone(), scrub, replay, threads };
         let last = StopBackgroundOnDrop(Arc::clone(&core));
         engine.spawn("engine-writer", move || {
             let _last = last;
@@ -262,6 +265,14 @@ impl Engine for DiskEngine {
     ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
         self.check_open()?;
         self.core.scan_summaries(from, to, ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: usize::MAX })
+    }
+
+    fn observe_flushes(&self, observer: Arc<dyn FlushObserver>) {
+        let _ = self.core.observer.set(observer);
+    }
+
+    fn take_replay(&self) -> Option<Replay> {
+        self.replay.lock().take()
     }
 
     fn keep_values_apart(&self) {

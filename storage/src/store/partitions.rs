@@ -2,6 +2,7 @@
 
 pub(super) mod digests;
 pub(super) mod fence;
+pub(super) mod flushed_trees;
 pub(super) mod merkle;
 pub(super) mod removal;
 pub(super) mod stable;

@@ -84,7 +84,7 @@ impl Store {
 
     /// See [`Merkle`].
     pub fn merkle(&self) -> Merkle<'_> {
-        Merkle { trees: self.inner.serving.get().map(|serving| &serving.trees) }
+        Merkle { trees: self.inner.serving.get().map(|serving| &*serving.trees) }
     }
 
     /// See [`Recovery`].

@@ -22,6 +22,7 @@ mod store_directory;
 mod store_disk;
 mod store_expiry;
 mod store_fences;
+mod store_flushed_trees;
 mod store_generations;
 mod store_hints;
 mod store_indexes;

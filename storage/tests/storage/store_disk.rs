@@ -33,7 +33,7 @@ fn open(path: &Path) -> Result<Store, DirectoryError> {
     )
 }
 
-fn start(path: &Path) -> Store {
+pub(crate) fn start(path: &Path) -> Store {
     let store = open(path).unwrap();
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     store
@@ -41,31 +41,28 @@ fn start(path: &Path) -> Store {
 
 const DIR: &str = "RONDO_CRASH_DIR";
 
-/// Runs an ignored test below in its own process, with the directory `data` in `dir`, until it aborts. Returns what it
+/// Runs an ignored test in its own process, with the directory `data` in `dir`, until it aborts. Returns what it
 /// wrote to the file `printed`. Copying the directory of a running store would not work, because its files change.
-fn crashed(child: &str, dir: &Path) -> String {
+pub(crate) fn crashed(child: &str, dir: &Path) -> String {
     let test = std::env::current_exe().unwrap();
-    let output = Command::new(test)
-        .args(["--exact", &format!("store_disk::{child}"), "--ignored", "--nocapture"])
-        .env(DIR, dir)
-        .output()
-        .unwrap();
+    let output =
+        Command::new(test).args(["--exact", child, "--ignored", "--nocapture"]).env(DIR, dir).output().unwrap();
     let printed = fs::read_to_string(dir.join("said"));
     printed.unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stderr)))
 }
 
 /// The directory for the child process.
-fn crash_dir() -> PathBuf {
+pub(crate) fn crash_dir() -> PathBuf {
     std::env::var(DIR).expect("started by a crash test").into()
 }
 
-fn crash(dir: &Path, say: &str) -> ! {
+pub(crate) fn crash(dir: &Path, say: &str) -> ! {
     fs::write(dir.join("said"), say).unwrap();
     std::process::abort()
 }
 
 /// Performs a write and waits for its acknowledgement.
-fn put_durably(store: &Store, name: &str, value: &str) {
+pub(crate) fn put_durably(store: &Store, name: &str, value: &str) {
     let (done, acked) = mpsc::channel();
     store
         .update(&key(name), &put(value), &[], ANY, IoMode::Blocking, || {
@@ -75,7 +72,7 @@ fn put_durably(store: &Store, name: &str, value: &str) {
     acked.recv().unwrap().unwrap();
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let (entry, to) = (entry.as_ref().unwrap().path(), to.join(entry.as_ref().unwrap().file_name()));
@@ -159,7 +156,7 @@ fn child_puts_500() {
 #[test]
 fn a_crash_loses_no_acknowledged_write_and_makes_another_instance() {
     let dir = tempfile::tempdir().unwrap();
-    let printed = crashed("child_puts_500", dir.path());
+    let printed = crashed("store_disk::child_puts_500", dir.path());
     let store = start(&dir.path().join("data"));
     let (actor, digests) = printed.split_once(' ').unwrap();
     assert_ne!(format!("{:?}", store.actor()), actor);
@@ -267,6 +264,6 @@ fn child_puts_siblings() {
 #[test]
 fn s1_siblings_of_many_threads_are_all_durable() {
     let dir = tempfile::tempdir().unwrap();
-    assert_eq!(crashed("child_puts_siblings", dir.path()), "160");
+    assert_eq!(crashed("store_disk::child_puts_siblings", dir.path()), "160");
     assert_eq!(values(&start(&dir.path().join("data")), &key("a")).len(), 160);
 }

@@ -49,6 +49,7 @@ fn flush(core: &Core) -> Result<(), EngineError> {
         let sources = waiting.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
         tables[keyspace as usize] = made.write(keyspace, codec, u64::MAX, MergeIterator::new(sources))?.pop();
     }
+    core.observer.get().inspect(|observer| observer.flushing());
     made.commit(|values| core.catalogue.flushed(waiting, tables, values))
 }
 

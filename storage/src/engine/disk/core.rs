@@ -1,7 +1,7 @@
 //! State shared by the writer, the background threads and readers.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,18 +15,18 @@ use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
 use super::space::{Room, Space};
-use crate::engine::{EngineError, EngineOptions, Keyspace, Order, ScanPart, Scanned, Summarize};
+use crate::engine::{EngineError, EngineOptions, FlushObserver, Keyspace, Order, ScanPart, Scanned, Summarize};
 
 /// Number of spins before a waiting reader yields its core to the writer.
 const SPINS: u32 = 64;
 /// Maximum number of memtable sets that wait for the flush.
 const WAITING_MAX: usize = 4;
 /// Writes slow down when level 0 of a keyspace has more tables than this.
-const FRESH_SLOW: usize = 10;
+const FRESH_SLOW: usize = 14;
 /// Pause before each group when level 0 has one table more than `FRESH_SLOW`.
 const PAUSE: Duration = Duration::from_micros(250);
 /// Writes wait for compaction when level 0 has this many tables. A read may have to search each of them.
-const FRESH_MAX: usize = 24;
+const FRESH_MAX: usize = 28;
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
@@ -65,6 +65,7 @@ pub(super) struct Core {
     pub(super) flushing_from: AtomicU64,
     pub(super) keeps_values_apart: AtomicBool,
     pub(super) summarize: Summarize,
+    pub(super) observer: OnceLock<Arc<dyn FlushObserver>>,
 }
 
 impl Core {
@@ -96,6 +97,7 @@ impl Core {
             flushing_from: AtomicU64::new(u64::MAX),
             keeps_values_apart,
             summarize,
+            observer: OnceLock::new(),
         }
     }
 

@@ -288,6 +288,11 @@ impl Writer {
 
     fn rotate(&mut self) {
         if !self.active.is_empty() {
+            let published = self.published();
+            if let Some(row) = self.core.observer.get().and_then(|observer| observer.closed(published)) {
+                let at = row.keyspace as usize;
+                self.active.insert(published, row, &self.core.snapshots.lock()[at]);
+            }
             self.active = self.core.catalogue.rotate();
             self.log_before = self.core.log.bytes_total.load(Ordering::Relaxed);
             self.core.signal.request();

@@ -14,6 +14,7 @@ use super::identity;
 use super::starts::StartVerdict;
 use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::partitions::digests;
+use crate::store::partitions::flushed_trees::FlushedTrees;
 use crate::store::partitions::merkle::Trees;
 use crate::store::recovery::quarantine::OpenEngine;
 use crate::store::recovery::read_eligibility::UntrustedPartitions;
@@ -22,6 +23,7 @@ use crate::versions::ActorId;
 
 pub(in crate::store) const MARK_FILE: &str = "mark";
 const DIGESTS_FILE: &str = "digests";
+const FLUSHED_TREES_FILE: &str = "digests-flushed";
 /// When a write of this row is durable, everything before it is too.
 const BARRIER_ROW: &[u8] = b"store/mark";
 
@@ -30,6 +32,7 @@ pub(in crate::store) struct Lifecycle {
     pub(in crate::store) directory: Arc<DataDirectory>,
     pub(in crate::store) open_engine: OpenEngine,
     pub(in crate::store) quarantined: usize,
+    pub(in crate::store) flushed_trees: Arc<FlushedTrees>,
     mark: Mutex<HighWaterMarkFile>,
     /// The mark found when the directory was opened. `None` if it is no longer valid.
     opened_mark: Option<HighWaterMark>,
@@ -89,7 +92,10 @@ impl Lifecycle {
         if is_lost && !is_gone && !is_aside {
             directory.declare_lost(None)?;
         }
+        let flushed_trees = Arc::new(FlushedTrees::new(directory.file(FLUSHED_TREES_FILE)));
+        engine.observe_flushes(flushed_trees.clone());
         let lifecycle = Self {
+            flushed_trees,
             quarantined: directory.quarantined()?,
             instance_is_new: is_lost || directory.instance_is_new(),
             directory,
@@ -130,9 +136,11 @@ impl Lifecycle {
         let barrier = engine.get(Keyspace::Meta, BARRIER_ROW);
         let same_engine =
             |mark: &HighWaterMark| matches!(&barrier, Ok(Some(row)) if row[..] == mark.published.to_le_bytes());
+        let replay = engine.take_replay();
         let trees = clean
             .filter(same_engine)
-            .and_then(|mark| digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark));
+            .and_then(|mark| digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark))
+            .or_else(|| self.flushed_trees.load(partitions, engine, replay?));
         let mark =
             HighWaterMark { published: self.durable.load(Ordering::Acquire), counter: self.counter(), clean: false };
         self.mark.lock().write(mark, SyncMode::Now)?;
@@ -187,6 +195,9 @@ impl Store {
     pub fn follow_cluster_version(&self, version: ClusterVersion) {
         if version >= ClusterVersion::VALUE_TABLES {
             self.inner.engine.keep_values_apart();
+        }
+        if let Some(lifecycle) = self.inner.lifecycle.as_ref().filter(|_| version >= ClusterVersion::EXACT_WRITES) {
+            lifecycle.flushed_trees.enable();
         }
         self.inner.has_exact_writes.fetch_or(version >= ClusterVersion::EXACT_WRITES, Ordering::Relaxed);
     }

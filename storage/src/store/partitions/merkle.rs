@@ -42,6 +42,8 @@ enum State {
     /// The leaves contain the rows up to `counted` (empty: none). While the next page is read, writes to rows after
     /// `counted` are noted with their order.
     Building { counted: Bytes, noted: Option<BTreeMap<Bytes, Noted>> },
+    /// The leaves were saved with a flush. They follow new writes, but lack some that the start has read from the commit log.
+    Replaying,
     /// Every published row is in the leaves.
     Ready,
     /// The scan failed. It is repeated after a pause, or after a repair in the partition.
@@ -61,6 +63,8 @@ struct Tree {
     /// The highest counter of each storage instance in any row that was counted, sorted. It covers all rows if the tree
     /// is ready.
     counters: Vec<(ActorId, u64)>,
+    /// A bit for each leaf that has changed since the tree was last exported. `None` if the next export must be whole.
+    changed: Option<Vec<u64>>,
 }
 
 /// A page of a partition's rows that was read but not yet counted.
@@ -130,7 +134,7 @@ impl Trees {
                 tree.forget();
                 false
             }
-            State::Ready => true,
+            State::Ready | State::Replaying => true,
             State::Building { counted, .. } if row <= counted => true,
             State::Building { noted: Some(noted), .. } => {
                 let last = noted.entry(row.clone()).or_default();
@@ -233,25 +237,41 @@ impl Trees {
         }
     }
 
-    /// The leaves and the counters of each tree, to be saved at a clean shutdown. `None` if the tree is not ready.
-    pub(in crate::store) fn export(&self) -> Vec<Option<SavedTree>> {
-        let saved = |tree: &Mutex<Tree>| {
-            let tree = tree.lock();
-            let saved = SavedTree { leaves: tree.leaves.clone(), counters: tree.counters.clone() };
-            matches!(tree.state, State::Ready).then_some(saved)
-        };
-        self.trees.iter().map(saved).collect()
+    /// Returns a tree, or only what has changed since its last export. `None` if it is not ready.
+    pub(in crate::store) fn export(&self, partition: PartitionId, needs_all: bool) -> Option<SavedTree> {
+        let tree = &mut *self.tree(partition).lock();
+        let changed = tree.changed.take().filter(|_| !needs_all);
+        matches!(tree.state, State::Ready).then_some(())?;
+        tree.changed = Some(vec![0; self.leaf_count() / 64]);
+        let is_saved =
+            |(at, leaf): &(usize, u64)| changed.as_ref().map_or(*leaf != 0, |bits| bits[at / 64] >> (at % 64) & 1 == 1);
+        let leaves = tree.leaves.iter().copied().enumerate().filter(is_saved).collect();
+        Some(SavedTree { is_whole: changed.is_none(), leaves, counters: tree.counters.clone() })
     }
 
-    /// Restores exported trees. Call this before any write.
-    pub(in crate::store) fn import(&self, trees: Vec<Option<SavedTree>>) {
-        let fits = |saved: &SavedTree| saved.leaves.is_empty() || saved.leaves.len() == self.leaf_count();
-        for (tree, saved) in self.trees.iter().zip(trees) {
-            if let Some(SavedTree { leaves, counters }) = saved.filter(fits) {
-                let root = leaves.iter().fold(0, |root, leaf| root ^ leaf);
-                *tree.lock() = Tree { state: State::Ready, root, leaves, counters, ..Tree::default() };
-            }
+    /// Restores an exported tree, or applies its changes. Call this before any write.
+    pub(in crate::store) fn import(&self, partition: PartitionId, saved: Option<SavedTree>) {
+        let tree = &mut *self.tree(partition).lock();
+        if saved.as_ref().is_none_or(|saved| saved.is_whole) {
+            *tree = Tree::default();
         }
+        let Some(SavedTree { leaves, counters, .. }) = saved else { return };
+        for (at, leaf) in leaves {
+            tree.toggle(at, leaf ^ tree.leaves.get(at).unwrap_or(&0), self.leaf_count());
+        }
+        (tree.state, tree.counters) = (State::Ready, counters);
+    }
+
+    /// Notes that the imported trees lack the writes of the commit log. Report those with [`written`](Self::written), in any order
+    /// among new writes, and then call [`end_replay`](Self::end_replay). No page may be scanned meanwhile.
+    pub(in crate::store) fn begin_replay(&self) {
+        let ready = self.trees.iter().map(Mutex::lock).filter(|tree| matches!(tree.state, State::Ready));
+        ready.for_each(|mut tree| tree.state = State::Replaying);
+    }
+
+    pub(in crate::store) fn end_replay(&self) {
+        let replaying = self.trees.iter().map(Mutex::lock).filter(|tree| matches!(tree.state, State::Replaying));
+        replaying.for_each(|mut tree| tree.state = State::Ready);
     }
 
     fn leaf_of(&self, token: Token) -> usize {
@@ -267,15 +287,17 @@ impl Trees {
 /// A tree as it is saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::store) struct SavedTree {
-    /// Empty if all are zero.
-    pub(in crate::store) leaves: Vec<u64>,
+    /// Whether all other leaves are zero. Otherwise they are as in the export before.
+    pub(in crate::store) is_whole: bool,
+    /// Leaves with their numbers, in order.
+    pub(in crate::store) leaves: Vec<(usize, u64)>,
     pub(in crate::store) counters: Vec<(ActorId, u64)>,
 }
 
 impl Default for Tree {
     fn default() -> Self {
         let (state, backoff) = (State::Unbuilt, Backoff::default());
-        Self { state, backoff, root: 0, leaves: Vec::new(), counters: Vec::new() }
+        Self { state, backoff, root: 0, leaves: Vec::new(), counters: Vec::new(), changed: None }
     }
 }
 
@@ -300,6 +322,9 @@ impl Tree {
         }
         self.leaves[leaf] ^= change;
         self.root ^= change;
+        if let Some(changed) = &mut self.changed {
+            changed[leaf / 64] |= 1 << (leaf % 64);
+        }
     }
 }
 

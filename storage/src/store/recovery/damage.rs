@@ -28,6 +28,7 @@ impl Inner {
             // Waits for writes that build on an old row or use the previous instance.
             self.stripes.pass();
             lost.iter().for_each(|&partition| serving.trees.forget(partition));
+            self.lifecycle.iter().try_for_each(|lifecycle| lifecycle.flushed_trees.discard())?;
         }
         for damage in found.iter().filter(|it| it.keyspace != Keyspace::Names && self.indexes.can_lose(it)) {
             self.counters.note_damage();

@@ -90,6 +90,9 @@ impl Recovery<'_> {
 impl Inner {
     fn digest_step(&self, waiting: &mut Option<PendingScan>) -> Rebuild {
         let Some(serving) = self.serving.get() else { return Rebuild::Waiting };
+        if self.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.flushed_trees.replay_step(&serving.trees)) {
+            return Rebuild::Advanced;
+        }
         if waiting.is_none() {
             let now = self.seconds.now();
             let Some((partition, after)) = serving.trees.begin_page(now) else { return Rebuild::Finished };

@@ -84,7 +84,8 @@ impl Inner {
         self.handle_damage(&serving)?;
         self.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.suspend(partition));
         // Of two concurrent calls the first one wins. Both used the same directory.
-        let _ = self.serving.set(serving);
+        let serving = self.serving.get_or_init(|| serving);
+        self.lifecycle.iter().for_each(|lifecycle| lifecycle.flushed_trees.follow(serving.trees.clone()));
         Ok(())
     }
 
