@@ -15,7 +15,7 @@ use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
 /// Maximum number of keys in a batch. A node writes them at the same time.
-const BATCH_KEYS_MAX: usize = 8;
+const BATCH_KEYS_MAX: usize = 32;
 /// A batch ends once its values have this many bytes.
 const BATCH_BYTES: u64 = 64 << 10;
 /// Number of refused keys that are named. Further ones are only counted.

@@ -34,7 +34,7 @@ pub(crate) struct BenchArgs {
     /// How long to send requests before the measurement; 0s: no warm-up
     #[arg(long, default_value = "2s", value_parser = duration)]
     pub(crate) warmup: Duration,
-    /// Operations to send: get, put, add (?add=1 in a linearizable bucket), list (1,000 keys), or shares such as get=80,put=20
+    /// Operations to send: get, put, patch (one field of a document), add (?add=1 in a linearizable bucket), list (1,000 keys), or shares such as get=80,put=20
     #[arg(long, default_value = "get=80,put=20")]
     pub(crate) mix: Mix,
     /// Number of different keys
