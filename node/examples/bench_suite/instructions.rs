@@ -10,7 +10,7 @@ use std::path::Path;
 
 use crate::process::{get, json, local, program, request, wait};
 use crate::{Result, Sizes};
-use callgrind::{Counted, LAYERS, Layers};
+use callgrind::{BUDGETS, Counted, LAYERS, Layers};
 use client::{Client, KEYS, Operation};
 
 const OPERATIONS: [Operation; 3] = [Operation::Get, Operation::Put, Operation::Patch];
@@ -38,12 +38,15 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     };
     let ours = all(&program("rondo")?, "rondo")?;
     let total = |column: &Column| column.layers.iter().sum::<f64>();
-    let mut table = "| instructions | GET | PUT | patch | three nodes: GET | PUT | patch |\n".to_string();
-    table.push_str("|---|---|---|---|---|---|---|");
+    let mut table =
+        "| instructions | GET | PUT | patch | three nodes: GET | PUT | patch | budget on one: GET | PUT |\n"
+            .to_string();
+    table.push_str("|---|---|---|---|---|---|---|---|---|");
     for (at, (layer, _)) in LAYERS.iter().enumerate() {
-        table.push_str(&row(layer, 0, ours.iter().map(|column| column.layers[at])));
+        table.push_str(&row(layer, 0, ours.iter().map(|column| column.layers[at]).chain(BUDGETS[at].map(f64::from))));
     }
-    table.push_str(&row("**all**", 0, ours.iter().map(total)));
+    let budgets = [0, 1].map(|at| BUDGETS.iter().map(|budget| f64::from(budget[at])).sum());
+    table.push_str(&row("**all**", 0, ours.iter().map(total).chain(budgets)));
     let bare = ours[..OPERATIONS.len()].iter().map(|column| bare_hyper(sizes, column)).collect::<Result<Vec<_>>>()?;
     table.push_str(&row("bare hyper", 0, bare.iter().chain(&bare).copied()));
     if let Some(other) = &sizes.other_binary {

@@ -49,8 +49,8 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let (mut head, mut rows) = ("| |".to_string(), ROWS.map(|row| format!("| {row} |")));
     let kinds = [(LARGE_BYTES, large_keys), (SMALL_BYTES, sizes.large_keys)];
     for (value_bytes, most) in kinds.into_iter().filter(|(_, keys)| *keys >= 100) {
-        for (keys, figures) in compare(sizes, value_bytes, most)? {
-            head += &format!(" {keys} × {value_bytes} B |");
+        for (name, figures) in compare(sizes, value_bytes, most)? {
+            head += &format!(" {name} × {value_bytes} B |");
             for (row, figure) in rows.iter_mut().zip(figures) {
                 *row += &if figure < 100.0 { format!(" {figure:.2} |") } else { format!(" {figure:.0} |") };
             }
@@ -59,20 +59,27 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     }
     let line = "|---".repeat(head.matches('|').count() - 1) + "|";
     let garbage = if large_keys < 100 { String::new() } else { overwritten(sizes, large_keys / 10)? };
-    Ok(format!("{head}\n{line}\n{}\n{garbage}", rows.join("\n")))
+    let rocksdb = if sizes.large_keys < 100 { String::new() } else { rocksdb(sizes)? };
+    Ok(format!("{head}\n{line}\n{}\n{garbage}{rocksdb}", rows.join("\n")))
 }
 
-/// Returns the number of keys and the figures of [`ROWS`], for a tenth of the keys and for all. Both nodes get a twentieth
-/// more, in turns.
-fn compare(sizes: &Sizes, value_bytes: u64, most: u64) -> Result<[(u64, [f64; ROWS.len()]); 2]> {
-    let mut both = [Filled::new(sizes, 0, value_bytes, most / 10)?, Filled::new(sizes, 1, value_bytes, most)?];
-    for _ in 0..TURNS {
-        both.iter_mut().try_for_each(|filled| filled.put_further(most / 20 / TURNS))?;
+/// Returns the figures of [`ROWS`] for a tenth of the keys, for all, and for all in the other binary, each with a name. All nodes
+/// get a twentieth more, in turns.
+fn compare(sizes: &Sizes, value_bytes: u64, most: u64) -> Result<Vec<(String, [f64; ROWS.len()])>> {
+    let mut kinds = vec![("", program("rondo")?, most / 10), ("", program("rondo")?, most)];
+    kinds.extend(sizes.other_binary.clone().map(|other| ("the other binary, ", other, most)));
+    let (mut names, mut nodes) = (Vec::new(), Vec::new());
+    for (number, (whose, binary, keys)) in (0..).zip(kinds) {
+        names.push(format!("{whose}{keys}"));
+        nodes.push(Filled::new(sizes, number, binary, value_bytes, keys)?);
     }
-    let costs = [both[0].further_costs()?, both[1].further_costs()?];
+    for _ in 0..TURNS {
+        nodes.iter_mut().try_for_each(|filled| filled.put_further(most / 20 / TURNS))?;
+    }
+    let costs = nodes.iter().map(Filled::further_costs).collect::<Result<Vec<_>>>()?;
     eprintln!("{:?}: {costs:.2?}", &ROWS[..4]);
-    let [few, many] = both;
-    Ok([(few.keys, few.crash(costs[0])?), (many.keys, many.crash(costs[1])?)])
+    let figures = nodes.into_iter().zip(costs).map(|(filled, costs)| filled.crash(costs));
+    names.into_iter().zip(figures).map(|(name, figures)| Ok((name, figures?))).collect()
 }
 
 /// A node with its data.
@@ -88,9 +95,9 @@ struct Filled<'a> {
 }
 
 impl<'a> Filled<'a> {
-    fn new(sizes: &'a Sizes, number: u16, value_bytes: u64, keys: u64) -> Result<Self> {
+    fn new(sizes: &'a Sizes, number: u16, binary: PathBuf, value_bytes: u64, keys: u64) -> Result<Self> {
         eprintln!("storing {keys} values of {value_bytes} bytes");
-        let site = Site::new(sizes, number)?;
+        let site = Site::new(sizes, number, binary)?;
         let node = site.start()?;
         site.fill(keys, value_bytes)?;
         site.settled_bytes()?;
@@ -99,7 +106,7 @@ impl<'a> Filled<'a> {
 
     fn put_further(&mut self, keys: u64) -> Result<()> {
         if self.turns.is_empty() {
-            self.before = (self.site.metric("process_cpu_seconds_total")?, io_bytes(&self.node, "write_bytes")?);
+            self.before = (self.site.metric("process_cpu_seconds_total")?, io_bytes(self.node.id(), "wchar")?);
         }
         let line = format!("--bucket further-{} --keys {keys} --value-size {}", self.turns.len(), self.value_bytes);
         self.turns.push(self.site.bench(keys, &format!("{line} --distribution sequential --mix put"))?);
@@ -109,7 +116,7 @@ impl<'a> Filled<'a> {
 
     /// Returns the first four figures. They include the flushes and merges between the turns.
     fn further_costs(&self) -> Result<[f64; 4]> {
-        let (cpu, written) = (self.site.metric("process_cpu_seconds_total")?, io_bytes(&self.node, "write_bytes")?);
+        let (cpu, written) = (self.site.metric("process_cpu_seconds_total")?, io_bytes(self.node.id(), "wchar")?);
         Ok([
             written / self.data_bytes(),
             bench::median(&self.turns).requests_per_second,
@@ -137,11 +144,11 @@ impl<'a> Filled<'a> {
             }
             sleep(Duration::from_millis(200));
         }
-        let (until_trees, read) = (began.elapsed(), io_bytes(&node, "read_bytes")?);
+        let (until_trees, read) = (began.elapsed(), io_bytes(node.id(), "read_bytes")?);
         let used = site.settled_bytes()?;
         let line = format!("--bucket {BUCKET} --keys {} --mix get --r 1", self.keys);
         site.bench(requests, &format!("{line} --seed 2"))?;
-        let (reads_before, bytes_before) = (disk_reads(site.directory.path())?, io_bytes(&node, "read_bytes")?);
+        let (reads_before, bytes_before) = (disk_reads(site.directory.path())?, io_bytes(node.id(), "read_bytes")?);
         let gets = site.bench(requests, &format!("{line} --seed 3"))?;
         Ok([
             amplification,
@@ -153,15 +160,35 @@ impl<'a> Filled<'a> {
             read / data,
             gets.requests_per_second,
             (disk_reads(site.directory.path())? - reads_before) / requests as f64,
-            (io_bytes(&node, "read_bytes")? - bytes_before) / KIB / requests as f64,
+            (io_bytes(node.id(), "read_bytes")? - bytes_before) / KIB / requests as f64,
             site.metric("process_resident_memory_bytes")? / MIB,
             used / data,
         ])
     }
 }
 
+/// Lets RocksDB store the same number of small values, once each and in random order, with filters and compression like Rondo's.
+fn rocksdb(sizes: &Sizes) -> Result<String> {
+    let (directory, keys) = (tempfile::tempdir_in(&sizes.directory)?, sizes.large_keys + sizes.large_keys / 20);
+    let line = format!(
+        "--benchmarks=filluniquerandom,waitforcompaction --num={keys} --key_size=16 --value_size={SMALL_BYTES} --bloom_bits=10 \
+         --compression_type=lz4 --compression_ratio=1 --batch_size=100 --db=."
+    );
+    // The counters of a process include those of its children that have ended.
+    let before = io_bytes(std::process::id(), "wchar")?;
+    let output = Command::new("db_bench").args(line.split(' ')).current_dir(&directory).output();
+    let output = output.map_err(|error| format!("db_bench is needed, which Debian has in rocksdb-tools: {error}"))?;
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let version = printed.lines().find_map(|line| line.strip_prefix("RocksDB:")).filter(|_| output.status.success());
+    let version = version.ok_or_else(|| format!("db_bench has failed: {printed}"))?.trim();
+    let written = (io_bytes(std::process::id(), "wchar")? - before) / (keys * SMALL_BYTES) as f64;
+    Ok(format!(
+        "\nFor {keys} values of {SMALL_BYTES} B, RocksDB ({version}) writes {written:.2} bytes for each byte stored."
+    ))
+}
+
 fn overwritten(sizes: &Sizes, keys: u64) -> Result<String> {
-    let site = Site::new(sizes, 0)?;
+    let site = Site::new(sizes, 0, program("rondo")?)?;
     let _node = site.start()?;
     site.fill(keys, LARGE_BYTES)?;
     site.bench(OVERWRITES * keys, &format!("--bucket {BUCKET} --keys {keys} --value-size {LARGE_BYTES} --mix put"))?;
@@ -176,22 +203,23 @@ fn overwritten(sizes: &Sizes, keys: u64) -> Result<String> {
 /// The directory and the control group of a node. Both are removed on drop.
 struct Site<'a> {
     sizes: &'a Sizes,
+    binary: PathBuf,
     client: SocketAddr,
     directory: tempfile::TempDir,
     group: Option<Group>,
 }
 
 impl<'a> Site<'a> {
-    fn new(sizes: &'a Sizes, number: u16) -> Result<Self> {
+    fn new(sizes: &'a Sizes, number: u16, binary: PathBuf) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("rondo-bench-").tempdir_in(&sizes.directory)?;
         let group = (sizes.large_memory_mib > 0).then(|| Group::new(number, sizes.large_memory_mib << 20));
-        Ok(Self { sizes, client: local(sizes.port + 10 * number), directory, group: group.transpose()? })
+        Ok(Self { sizes, binary, client: local(sizes.port + 10 * number), directory, group: group.transpose()? })
     }
 
     fn start(&self) -> Result<Running> {
         let members = self.group.as_ref().map_or_else(|| "/dev/null".into(), |group| group.0.join("cgroup.procs"));
         let mut command = Command::new("sh");
-        command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(members).arg(program("rondo")?);
+        command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(members).arg(&self.binary);
         command.args(["server", "--name", "n1", "--bootstrap-expect", "1", "--client-addr", &self.client.to_string()]);
         command
             .args(["--peer-addr", &local(self.client.port() + 1).to_string()])
@@ -258,9 +286,10 @@ impl Drop for Group {
     }
 }
 
-/// Returns a counter of what a process has read from the disk or written to it.
-fn io_bytes(node: &Running, name: &str) -> Result<f64> {
-    let counters = fs::read_to_string(format!("/proc/{}/io", node.id()))?;
+/// Returns a counter of what a process has read or written. `wchar` is what it has passed to `write` and its like: `write_bytes` is
+/// several times too high where the kernel counts a whole large folio for each small sync.
+fn io_bytes(process: u32, name: &str) -> Result<f64> {
+    let counters = fs::read_to_string(format!("/proc/{process}/io"))?;
     let found = counters.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok());
     found.ok_or_else(|| format!("the kernel does not count {name}").into())
 }

@@ -61,7 +61,10 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         table("CPU µs, all servers", &rows, 1, |figures| figures.cpu_us),
         table("p99 ms", &rows, 1, |figures| figures.p99_ms),
     ];
-    Ok(format!("{}\n\n{}\n{}\n{}", tables.join("\n\n"), etcd.version, nats.version, valkey.version))
+    let cpu_us = |name| rows.iter().find(|(row, _)| *row == name).map_or(f64::NAN, |(_, row)| row[0].cpu_us);
+    let mixed = 2.0 * cpu_us("YCSB A") / (cpu_us("GET R=2") + cpu_us("durable PUT"));
+    let (tables, versions) = (tables.join("\n\n"), [etcd.version.as_str(), &nats.version, &valkey.version].join("\n"));
+    Ok(format!("{tables}\n\nYCSB A takes Rondo {mixed:.2} times the mean CPU time of a GET and a PUT.\n\n{versions}"))
 }
 
 /// The same workload for `rondo bench`.

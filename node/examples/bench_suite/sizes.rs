@@ -46,7 +46,7 @@ pub(crate) struct Sizes {
     pub(crate) rows: String,
     /// `BENCH_REQUESTS`: number of requests of each kind in `instructions`.
     pub(crate) requests: u64,
-    /// `BENCH_OTHER`: another `rondo`, which `instructions` counts too.
+    /// `BENCH_OTHER`: another `rondo`, which `instructions` and `large` measure too.
     pub(crate) other_binary: Option<PathBuf>,
     /// `BENCH_PORT`: the first port. Ports up to 900 above it are used.
     pub(crate) port: u16,

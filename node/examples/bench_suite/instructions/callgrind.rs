@@ -19,6 +19,18 @@ pub(super) const LAYERS: [(&str, &[&str]); 9] = [
     ("allocator", &["mi_", "_mi_", "__rustc::", "mimalloc::"]),
     ("standard library, libc and the rest", &[]),
 ];
+/// What each layer may take of a GET and of a PUT on one node. The sums are half and 0.65 of what release 0.2.0 takes.
+pub(super) const BUDGETS: [[u32; 2]; LAYERS.len()] = [
+    [8_000, 11_000],
+    [2_000, 5_000],
+    [3_500, 5_500],
+    [3_000, 3_500],
+    [0, 0],
+    [2_000, 7_500],
+    [1_500, 3_500],
+    [1_000, 2_000],
+    [4_000, 12_000],
+];
 /// For how long a program is counted without requests.
 const IDLE: Duration = Duration::from_secs(3);
 
