@@ -3,9 +3,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use crate::engine_support::{commit, copy_dir, from_env, put, tiny};
+use crate::engine_support::{commit, copy_dir, eventually, from_env, put, tiny};
 use rondo_ring::Random;
 use rondo_storage::engine::{Batch, Damage, DiskEngine, Durability, Engine, EngineError, EngineOptions, Keyspace};
 
@@ -368,13 +367,5 @@ fn a_directory_whose_making_was_interrupted_is_made_again() {
         fs::write(dir.path().join("manifest-0000000000000001"), content).unwrap();
         let engine = DiskEngine::open(dir.path(), &tiny()).unwrap();
         assert_eq!(engine.damage(), []);
-    }
-}
-
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}: not within 20 s");
-        std::thread::yield_now();
     }
 }

@@ -4,9 +4,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use crate::engine_support::{commit, copy_dir, del, put, tiny};
+use crate::engine_support::{commit, copy_dir, del, eventually, put, tiny};
 use crate::small_disk::SmallDisk;
 use bytes::Bytes;
 use rondo_ring::Random;
@@ -87,14 +86,6 @@ fn a_checkpoint_opens_with_what_was_there_and_shares_nothing_that_changes() {
     fill(&engine, "last");
     assert_all(&engine, "last");
     assert_all(&DiskEngine::open(&copy, &tiny()).unwrap(), "before");
-}
-
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}: not within 20 s");
-        std::thread::yield_now();
-    }
 }
 
 #[test]

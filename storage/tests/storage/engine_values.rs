@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use crate::engine_support::{commit_with, copy_dir, from_env, tiny};
+use crate::engine_support::{commit_with, copy_dir, eventually, from_env, tiny};
 use crate::small_disk::SmallDisk;
 use bytes::Bytes;
 use rondo_ring::Random;
@@ -139,15 +138,6 @@ fn damage(dir: &Path, wanted: &[u8]) {
             bytes[at] ^= 1;
             fs::write(path, bytes).unwrap();
         }
-    }
-}
-
-#[track_caller]
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let (deadline, (_open, nothing)) = (Instant::now() + Duration::from_secs(60), std::sync::mpsc::channel::<()>());
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}: not within 60 s");
-        assert!(nothing.recv_timeout(Duration::from_millis(10)).is_err());
     }
 }
 

@@ -5,12 +5,12 @@
 use std::fs;
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
 use rondo_ring::{ClusterVersion, PartitionId, Random};
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{IoMode, PartitionSyncStatus, Rebuild, Store, WriteCallback};
 
+use crate::engine_support::eventually;
 use crate::store_disk::{copy, crash, crash_dir, crashed, put_durably, start};
 use crate::store_support::*;
 
@@ -55,17 +55,9 @@ fn scanned(path: &Path) -> Leaves {
     leaves
 }
 
-fn wait_for(what: &str, mut is_done: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_done() {
-        assert!(began.elapsed() < Duration::from_secs(60), "{what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// Ends the store without marking its shutdown as clean. After a long commit log, the next start would flush before it has trees.
 fn interrupt(store: Store) {
-    wait_for("the flushes end", || store.status().engine.memtable_bytes < 72 << 10);
+    eventually("the flushes end", || store.status().engine.memtable_bytes < 72 << 10);
 }
 
 #[test]
@@ -149,7 +141,7 @@ fn rows_that_were_given_up_are_not_in_the_trees_after_a_crash() {
     let tables = fs::read_dir(dir.path().join("engine/tables")).unwrap().map(|entry| entry.unwrap().path());
     fs::remove_file(tables.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()).unwrap();
     let store = upgraded(dir.path());
-    wait_for("the damaged table is replaced", || {
+    eventually("the damaged table is replaced", || {
         seconds(&store, 1);
         store.status().digests_ready == 8
     });

@@ -2,6 +2,7 @@
 #![allow(dead_code, reason = "each test file uses some of the helpers")]
 
 use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rondo_storage::engine::{Batch, Durability, Engine, EngineError, EngineOptions, Keyspace, Write};
@@ -15,6 +16,16 @@ pub(crate) fn tiny() -> EngineOptions {
         log_segment_bytes: 16 << 10,
         log_bytes_max: 256 << 10,
         ..EngineOptions::default()
+    }
+}
+
+/// Waits for the engine's background threads.
+#[track_caller]
+pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline, "{what}: not within 60 s");
+        std::thread::park_timeout(Duration::from_millis(1));
     }
 }
 
