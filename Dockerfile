@@ -1,7 +1,7 @@
 # An image with one Rondo node and the libraries that it needs: docs/guides/docker.md.
 #   docker build --build-arg BUILD_COMMIT=$(git rev-parse HEAD) -t rondo .
 # Both base images can be replaced, for a private registry or for the tests (tests/tests/deploy/containers):
-#   BUILDER needs Rust, a C compiler, and a C library that is not newer than the one in RUNTIME
+#   BUILDER needs Rust, bash, a C compiler, and a C library that is not newer than the one in RUNTIME
 #   RUNTIME needs that C library, libgcc_s and libm, but no shell
 ARG BUILDER=rust:1.95-slim-bookworm
 ARG RUNTIME=gcr.io/distroless/cc-debian12
@@ -11,7 +11,8 @@ WORKDIR /src
 COPY . .
 # The commit that `rondo --version` names. It may be left out.
 ARG BUILD_COMMIT
-RUN cargo build --profile dist --locked --package rondo-node --bin rondo \
+# Without LLVM's tools, the script says so and builds a slower program.
+RUN rustup component add llvm-tools; bash config/package/optimise.sh \
     && mkdir -p /image/empty \
     && cp target/dist/rondo /image/rondo
 

@@ -41,7 +41,7 @@ settings: ## copies config/rondo.toml into the manual
 	mv docs/reference/settings.md.new docs/reference/settings.md
 
 package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
-	$(if $(BINARY),,cargo build --profile dist --locked -p rondo-node --bin rondo)
+	$(if $(BINARY),,config/package/optimise.sh)
 	config/package/build.sh '$(or $(BINARY),$(or $(CARGO_TARGET_DIR),target)/dist/rondo)' target/package
 
 deny: ## checks dependencies: licences, sources, banned crates (needs cargo-deny)

@@ -1,5 +1,5 @@
 //! The image under test, built from the `Dockerfile` without a registry. Its two base images consist of files of this
-//! machine. One has a shell, and in the place of cargo a script that copies the binary that is already built.
+//! machine. One has a shell, and in the place of bash a script that copies the binary that is already built.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,12 +16,11 @@ const TOOLS: &str = "rondo-test-tools";
 const RUNTIME: &str = "rondo-test-runtime";
 const PROGRAMS: [&str; 6] = ["sh", "mkdir", "cp", "chmod", "chown", "cat"];
 
-/// The script in the place of cargo. It accepts only the command in the Dockerfile.
-const CARGO: &str = r#"#!/bin/sh
+/// The script in the place of bash. It accepts only the command in the Dockerfile.
+const BUILD: &str = r#"#!/bin/sh
 set -eu
-expected="build --profile dist --locked --package rondo-node --bin rondo"
-[ "$*" = "$expected" ] || { echo "cargo $*" >&2; exit 1; }
-for needed in Cargo.lock tests/Cargo.toml config/rondo.toml node/cli/fixtures/packages.jsonl node/src/main.rs; do
+[ "$*" = config/package/optimise.sh ] || { echo "bash $*" >&2; exit 1; }
+for needed in "$1" Cargo.lock tests/Cargo.toml config/rondo.toml node/cli/fixtures/packages.jsonl node/src/main.rs; do
     [ -f "$needed" ] || { echo "$needed is not in the build's context" >&2; exit 1; }
 done
 [ ! -e target ] || { echo "what was built before is in the build's context" >&2; exit 1; }
@@ -58,9 +57,9 @@ pub(crate) fn tools() -> String {
                 copy_libraries(&path, root);
             }
             fs::copy(binary(), root.join("rondo")).unwrap();
-            let cargo = root.join("bin/cargo");
-            fs::write(&cargo, CARGO).unwrap();
-            fs::set_permissions(&cargo, PermissionsExt::from_mode(0o755)).unwrap();
+            let bash = root.join("bin/bash");
+            fs::write(&bash, BUILD).unwrap();
+            fs::set_permissions(&bash, PermissionsExt::from_mode(0o755)).unwrap();
         });
     });
     TOOLS.into()
