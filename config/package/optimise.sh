@@ -34,9 +34,10 @@ export RONDO_ENDPOINT=127.0.0.1:$port,127.0.0.1:$((port + 10)),127.0.0.1:$((port
 RONDO_STORAGE__MEMTABLE_BYTES=2097152 "$rondo" dev --nodes 4 --base-port "$port" --data-dir "$work/data" >"$work/log" 2>&1 &
 cluster=$!
 trap 'kill $cluster 2>/dev/null || true' EXIT
+deadline=$((SECONDS + 120))
 for endpoint in ${RONDO_ENDPOINT//,/ }; do
     until "$rondo" status --ready --endpoint "$endpoint" >/dev/null 2>&1; do
-        kill -0 $cluster 2>/dev/null || { cat "$work/log" >&2; exit 1; }
+        kill -0 $cluster 2>/dev/null && ((SECONDS < deadline)) || { cat "$work/log" >&2; exit 1; }
         sleep 0.2
     done
 done
