@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::engine_support::{commit_with, copy_dir, eventually, from_env, tiny};
+use crate::engine_support::{commit_with, copy_dir, from_env, tiny, within};
 use crate::small_disk::SmallDisk;
 use bytes::Bytes;
 use rondo_ring::Random;
@@ -76,7 +76,7 @@ impl Subject {
         for len in [usize::try_from(self.options.memtable_bytes).unwrap(), 0] {
             commit_with(&self.engine, Batch::from_vec(vec![filler(len)]), Durability::Interval).unwrap();
         }
-        eventually("a flush", || self.engine.status().memtable_bytes < 1_000);
+        within(60, "a flush", || self.engine.status().memtable_bytes < 1_000);
     }
 
     fn reopen(&mut self, meanwhile: impl FnOnce(&Path)) {
@@ -93,7 +93,7 @@ impl Subject {
     fn shrinks_to(&self, factor: f64) {
         let limit = (self.data_bytes() as f64 * factor) as u64 + 2 * self.options.log_segment_bytes + (100 << 10);
         let bytes = |part| files(self.dir.path(), part).iter().flat_map(fs::metadata).map(|it| it.len()).sum::<u64>();
-        eventually("free space", || bytes("tables") + bytes("log") <= limit);
+        within(60, "free space", || bytes("tables") + bytes("log") <= limit);
         check(&self.engine, &self.model);
     }
 
@@ -104,7 +104,7 @@ impl Subject {
 
     /// Gives up all damage, as the store does, until every row can be read.
     fn give_up_damage(&self) {
-        eventually("tables without damage", || {
+        within(60, "tables without damage", || {
             self.engine.damage().iter().for_each(|damage| self.engine.give_up(damage));
             let is_whole = self.engine.scan(Keyspace::Objects, b"", None, usize::MAX).is_ok();
             is_whole && self.engine.scrub(u64::MAX).is_ok() && self.engine.status().trouble.is_none()
@@ -213,7 +213,7 @@ fn merges_do_not_copy_large_values() {
     };
     let first = files(subject.dir.path(), "tables").into_iter().find(|path| has(&subject.model[&key(0)], path));
     (20..300).for_each(|number| subject.write(number, Some(10_000)));
-    eventually("merges", || subject.engine.status().compactions_total > 3);
+    within(60, "merges", || subject.engine.status().compactions_total > 3);
     assert!(first.unwrap().exists());
 }
 
@@ -224,7 +224,7 @@ fn small_value_tables_become_larger_ones() {
         subject.write(number, Some(LARGE));
         subject.flush();
     }
-    eventually("few files", || files(subject.dir.path(), "tables").len() < 24);
+    within(60, "few files", || files(subject.dir.path(), "tables").len() < 24);
     check(&subject.engine, &subject.model);
 }
 
@@ -237,7 +237,7 @@ fn the_format_changes_only_on_request_and_merges_convert() {
     assert_eq!(subject.summaries(), 0);
     subject.engine.keep_values_apart();
     (200..3_000).for_each(|number| subject.write(number, Some(300)));
-    eventually("converted values", || subject.summaries() > 100);
+    within(60, "converted values", || subject.summaries() > 100);
     subject.reopen(|dir| assert_eq!(version(dir), 3));
     check(&subject.engine, &subject.model);
 }
@@ -276,7 +276,7 @@ fn any_lost_table_leaves_rows_that_were_written_or_none() {
         written.extend(subject.model.clone());
         subject.flush();
     }
-    eventually("collected values", || !subject.dir.path().join("tables/0000000000000000.table").exists());
+    within(60, "collected values", || !subject.dir.path().join("tables/0000000000000000.table").exists());
     subject.engine.close().unwrap();
     for table in files(subject.dir.path(), "tables") {
         let copy = tempfile::tempdir().unwrap();
@@ -314,7 +314,7 @@ fn a_full_volume_holds_its_share_and_is_emptied_by_deletes() {
         assert!(rows * len as u64 > VOLUME / 100 * 85, "{rows} values of {len} bytes");
         subject.model.clear();
         (0..rows).step_by(8).for_each(|number| subject.write(number, Some(20)));
-        eventually("room for writes", || fs4::available_space(disk.0.path()).unwrap() > VOLUME / 16);
+        within(60, "room for writes", || fs4::available_space(disk.0.path()).unwrap() > VOLUME / 16);
     }
 }
 
@@ -336,7 +336,7 @@ fn manual_write_fixture_with_values() {
         commit_with(&subject.engine, rows.into_iter().map(write).collect(), Durability::Fsync).unwrap();
         subject.flush();
     }
-    eventually("a rewrite", || !subject.dir.path().join("tables/0000000000000000.table").exists());
+    within(60, "a rewrite", || !subject.dir.path().join("tables/0000000000000000.table").exists());
     subject.engine.close().unwrap();
     copy_dir(subject.dir.path(), Path::new(&std::env::var("RONDO_FIXTURE").unwrap()));
 }

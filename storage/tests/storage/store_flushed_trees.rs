@@ -10,7 +10,7 @@ use rondo_ring::{ClusterVersion, PartitionId, Random};
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{IoMode, PartitionSyncStatus, Rebuild, Store, WriteCallback};
 
-use crate::engine_support::eventually;
+use crate::engine_support::within;
 use crate::store_disk::{copy, crash, crash_dir, crashed, put_durably, start};
 use crate::store_support::*;
 
@@ -57,7 +57,7 @@ fn scanned(path: &Path) -> Leaves {
 
 /// Ends the store without marking its shutdown as clean. After a long commit log, the next start would flush before it has trees.
 fn interrupt(store: Store) {
-    eventually("the flushes end", || store.status().engine.memtable_bytes < 72 << 10);
+    within(60, "the flushes end", || store.status().engine.memtable_bytes < 72 << 10);
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn rows_that_were_given_up_are_not_in_the_trees_after_a_crash() {
     let tables = fs::read_dir(dir.path().join("engine/tables")).unwrap().map(|entry| entry.unwrap().path());
     fs::remove_file(tables.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()).unwrap();
     let store = upgraded(dir.path());
-    eventually("the damaged table is replaced", || {
+    within(60, "the damaged table is replaced", || {
         seconds(&store, 1);
         store.status().digests_ready == 8
     });

@@ -21,10 +21,16 @@ pub(crate) fn tiny() -> EngineOptions {
 
 /// Waits for the engine's background threads.
 #[track_caller]
-pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
+pub(crate) fn eventually(what: &str, holds: impl FnMut() -> bool) {
+    within(20, what, holds);
+}
+
+/// Like [`eventually`], for work that takes longer.
+#[track_caller]
+pub(crate) fn within(seconds: u64, what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(seconds);
     while !holds() {
-        assert!(Instant::now() < deadline, "{what}: not within 60 s");
+        assert!(Instant::now() < deadline, "{what}: not within {seconds} s");
         std::thread::park_timeout(Duration::from_millis(1));
     }
 }
