@@ -176,7 +176,7 @@ fn two_of_three_members_are_lost_for_good() {
     };
     let losses = recover(&[]).expect(1).says(&["nothing has changed"]).text();
     assert!(losses.contains("0 of 16 partitions have no copy left"), "{losses}");
-    recover(&["--yes"]).expect(0);
+    recover(&["--yes"]).expect(0).says(&["rondo transfers --wait"]);
     // The survivor gives up the places of the others within seconds. Then its copies are enough for a write.
     eventually(SOON, "a cluster of one node that takes writes", || {
         let answer = cluster[2].object("PUT", "d", "alone").body("kept").try_send()?;

@@ -12,7 +12,7 @@ use crate::connection::client::call;
 use crate::operate::cluster::show;
 use crate::terminal::confirmation::agrees;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, say};
 
 /// The question at the terminal.
 const QUESTION: &str = "This cannot be undone. Type \"yes\" to continue without the lost members:";
@@ -32,7 +32,9 @@ pub(crate) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         return Err(Failure::Failed("nothing has changed; --yes continues without the lost members".into()));
     }
     let answer = send(args, true).await?;
-    show(&args.target, &answer, || format!("the cluster continues with {}", losses.survivors.join(", ")))
+    show(&args.target, &answer, || format!("the cluster continues with {}", losses.survivors.join(", ")))?;
+    say("requests for a key can fail until its partition has new owners; `rondo transfers --wait` waits for that");
+    Ok(())
 }
 
 async fn send(args: &RecoverArgs, confirm: bool) -> Result<Answer, Failure> {
