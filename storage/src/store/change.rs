@@ -78,14 +78,20 @@ impl Change {
         Some(self.metadata.write_id).filter(|&id| id != 0)
     }
 
-    /// Whether a renewal with this receipt is carried out once more, because it is not marked as a repetition and finds the same
-    /// version. Earlier releases ignored its `Idempotency-Key`, so a script may use one key for all its renewals.
-    pub(super) fn renews_again(&self, held: &Object, earlier: &Receipt) -> bool {
+    /// Whether a receipt may not keep this attempt from being carried out. That holds for a renewal that is not marked as a
+    /// repetition: earlier releases ignored its `Idempotency-Key`, so a script may use one key for all its renewals.
+    pub fn may_renew_again(&self) -> bool {
         let refreshes = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
         (refreshes || self.renews())
-            && Metadata::is_chosen_by_client(earlier.id)
+            && Metadata::is_chosen_by_client(self.metadata.write_id)
             && !self.attempt.is_repeated
-            && held.siblings.iter().all(|version| earlier.follows(version))
+    }
+
+    /// Whether a renewal with this receipt is carried out once more. It must find the same version, and it must not be a first
+    /// attempt that the client's own repetition has overtaken, which the series of the receipt shows.
+    pub(super) fn renews_again(&self, held: &Object, earlier: &Receipt) -> bool {
+        let is_overtaken = earlier.series.is_some_and(|it| it == Series::UNNAMED || Some(it) == self.attempt.series);
+        self.may_renew_again() && !is_overtaken && held.siblings.iter().all(|version| earlier.follows(version))
     }
 
     /// Whether the write only gives a version a new lifetime.

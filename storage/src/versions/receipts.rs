@@ -34,7 +34,7 @@ pub struct Receipt {
     pub is_repeated: bool,
     /// Whether another attempt has taken the place of this one. Its version is then gone, although no client has replaced it.
     pub is_superseded: bool,
-    /// The series of the request, if its client has named one.
+    /// The series of the request, if its client has named one or has marked the attempt as a repetition.
     pub series: Option<Series>,
 }
 

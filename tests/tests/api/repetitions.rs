@@ -39,3 +39,39 @@ fn a_late_attempt_changes_neither_a_later_value_nor_its_lifetime() {
         ask("GET", "").send().expect(404);
     }
 }
+
+#[test]
+fn a_renewal_that_its_repetition_has_overtaken_undoes_no_later_one() {
+    let cluster = Cluster::start(3);
+    cluster.make_linearizable("registers");
+    for bucket in ["siblings", "lww", "merge", "registers"] {
+        if bucket != "registers" {
+            cluster[0].set_bucket(bucket, &json!({"conflict": bucket})).expect(200);
+        }
+        let ask = |node: usize, method, query: &str| at(&cluster[node], method, &format!("{bucket}/k{query}"));
+        let expiry = || ask(0, "GET", "").send().expect(200).header("Rondo-Expires").map(String::from);
+        let renew = |node, ttl: &str, key: &str, series: &str| {
+            let request = ask(node, "PATCH", &format!("?ttl={ttl}"));
+            request.header("Idempotency-Key", key).header("Idempotency-Series", series)
+        };
+        ask(0, "PUT", "").body("1").send().expect(204);
+        for (key, series) in [("alone", ""), ("numbered", "ann:1")] {
+            renew(0, "1h", key, series).header("Idempotency-Age", "400").send().expect(204);
+            ask(1, "PATCH", "?ttl=7d").send().expect(204);
+            let later = expiry();
+            for node in 0..3 {
+                renew(node, "1h", key, series).send().expect(204);
+                assert_eq!(expiry(), later, "{bucket}, {key}");
+            }
+        }
+
+        // A program that uses one key for all its renewals gets each of them, through any node.
+        for series in [["", "", ""], ["bob:1", "bob:2", "bob:3"]] {
+            for (node, ttl) in ["1h", "2h", "3h"].into_iter().enumerate() {
+                let before = expiry();
+                renew(node, ttl, "always", series[node]).send().expect(204);
+                assert_ne!(expiry(), before, "{bucket}, {series:?}");
+            }
+        }
+    }
+}

@@ -35,9 +35,12 @@ impl Write {
 
     /// Whether a forwarded write may still begin after another owner was asked. Its read then finds the receipt of that attempt.
     /// Otherwise a read that takes longer than the forwarding node waits would fail the write on every owner.
+    ///
+    /// An attempt that the receipt would not stop keeps its time limit. It could undo what the client has done since.
     pub(crate) fn may_begin_late(&self) -> bool {
         let change = &self.request.change;
         change.request_id().is_some_and(|id| Metadata::is_chosen_by_client(id) || change.edit.is_some())
+            && (!change.may_renew_again() || mutant("renews late"))
             && self.reads_first()
             && self.needs_majority()
             && self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES

@@ -1,7 +1,7 @@
 //! C17: writes that another owner may have carried out.
 
 use rondo_ring::{ClusterVersion, Topology};
-use rondo_storage::versions::{Receipt, Receipts};
+use rondo_storage::versions::{ETag, Receipt, Receipts};
 
 use super::*;
 
@@ -108,4 +108,21 @@ fn after_two_attempts_only_a_marked_one_is_a_success() {
     let actions = write.on_event(done(), ms(450));
     assert_eq!((asked(&actions), write_answer(&actions)), (Some((owners[0], true)), None));
     assert_eq!(write_answer(&write.on_event(done(), ms(460))), Some(Ok(answer.clone())));
+}
+
+#[test]
+fn a_forwarded_write_may_begin_late_only_if_a_receipt_would_stop_it() {
+    let renewing = ETag::of([updated().dot]).map(Condition::Renewing);
+    let cases = [(None, false, DEADLINE), (renewing.clone(), true, DEADLINE), (renewing, false, ms(400))];
+    for (condition, is_repeated, expected) in cases {
+        let origin = Origin::Peer { exclusive_until: ms(400), begin_until: ms(400) };
+        let mut request = write_request(2, QuorumKind::Strict, origin);
+        let change = &mut request.change;
+        (change.metadata.write_id, change.condition, change.attempt.is_repeated) = (1 << 63, condition, is_repeated);
+        let (mut write, _) =
+            Write::start(request, &with_receipts(&views(0).0), &CoordinatorOptions::default(), Now::ZERO);
+        let actions = write.on_event(found(Object::default()), ms(500));
+        let limit = |a: &Action| if let Action::UpdateHere { begin_until, .. } = a { Some(*begin_until) } else { None };
+        assert_eq!(actions.iter().find_map(limit), Some(expected));
+    }
 }
