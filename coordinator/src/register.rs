@@ -19,6 +19,8 @@
 //! - **L4** `not-applied` is reported only if no owner can have the write.
 //! - **L5** While a partition is copied, the leader also asks a majority of its new owners. A receiver counts only together
 //!   with its sources. Otherwise copies could give a majority, and so readers, a version that the leader has passed over.
+//! - **L6** An owner gives a rival that has asked for promises the time to finish a request. Otherwise owners that are far
+//!   apart depose each other for ever, because an election is quicker than a request.
 
 mod agreement;
 mod election;

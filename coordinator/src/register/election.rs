@@ -12,7 +12,7 @@ use rondo_storage::store::{Group, StoreError};
 use rondo_storage::versions::Round;
 use smallvec::SmallVec;
 
-use super::{RegisterMessage, RegisterReply, awaits_only_suspects};
+use super::{RegisterMessage, RegisterReply, awaits_only_suspects, candidates};
 use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
@@ -23,6 +23,8 @@ use crate::timers::STEPS_MAX;
 
 /// How often a node asks for a higher round, if other nodes ask at the same time.
 const ROUNDS_MAX: u8 = 5;
+/// The round trips that a new leader needs for its first request: the promises, a consultation and the write.
+const LEADER_STEPS: u32 = 3;
 
 /// A task for the driver.
 #[derive(Clone, Debug)]
@@ -88,6 +90,13 @@ impl Election {
     /// [`PATIENCE`](Self::PATIENCE), and the time that the ballots travel.
     pub fn patience(&self) -> Now {
         Self::PATIENCE + STEPS_MAX * self.plan.farthest()
+    }
+
+    /// How long this node asks for no round after another one has asked it for a promise (L6). Each owner waits a round trip
+    /// longer than the one before it, so that they do not all begin again at the same moment.
+    pub fn restraint(&self) -> Now {
+        let place = candidates(&self.plan).iter().take_while(|node| **node != self.plan.this).count();
+        if mutant("deposes new leaders") { Now::ZERO } else { (LEADER_STEPS + place as u32) * self.plan.farthest() }
     }
 
     /// Begins an election. `above`: the highest round that this node knows of.

@@ -5,7 +5,8 @@ use rondo_sim::many::run_all;
 use rondo_sim::plan::geography::Geography;
 use rondo_sim::{Setup, kinds, starvation};
 
-use crate::scenes::ms;
+use crate::scenes::{ms, slow_requests, with_faults};
+use crate::seeds::{first, run_these};
 
 /// Quick clients of plain values, in two zones that are far apart.
 pub(crate) fn far_zones(seed: u64) -> Setup {
@@ -13,6 +14,21 @@ pub(crate) fn far_zones(seed: u64) -> Setup {
     let far = |drawn| Geography { round_trip: ms(200), jitter: ms(60), has_regional_conditions: false, ..drawn };
     let workload = Workload { regions: 2, ..Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 6), ms(20)) };
     Setup { kind: "scene", geography: drawn.geography.map(far), workload: Some(workload), heals_at: ms(5_000), ..drawn }
+}
+
+/// Many registers share a partition, and slow messages make owners in both regions take over.
+pub(crate) fn far_rivals(seed: u64) -> Setup {
+    let drawn = kinds::regions(2 * seed);
+    let far = |drawn| Geography { round_trip: ms(100), ..drawn };
+    let workload = Workload { regions: 2, ..Workload::new(vec![Bucket::of(Kind::Linearizable)], (10, 4), ms(200)) };
+    let (geography, workload) = (drawn.geography.map(far), Some(workload));
+    let setup = Setup { kind: "scene", partitions: 8, geography, workload, heals_at: ms(6_000), ..drawn };
+    with_faults(setup, &[], slow_requests(100))
+}
+
+#[test]
+fn owners_that_are_far_apart_stop_deposing_each_other() {
+    run_these([first(far_rivals, 2)]).check(&["leaders", "calls that wrote"]);
 }
 
 #[test]

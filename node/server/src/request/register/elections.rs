@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rondo_coordinator::Failure;
 use rondo_coordinator::register::{Election, ElectionAction, ElectionActions, ElectionEvent};
+use rondo_coordinator::{Failure, Now};
 use rondo_ring::{Epoch, PartitionId, ReplicationFactor, Token, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::engine::EngineError;
@@ -25,6 +25,8 @@ type Elected = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 pub(crate) struct Elections {
     /// The requests that wait for each of them.
     waiting: Mutex<HashMap<Group, Vec<Elected>>>,
+    /// When another node has last asked for a promise. There are at most seven groups for each partition.
+    pub(super) rivals: Mutex<HashMap<Group, Now>>,
     /// The groups for which this node asks for a lease.
     pub(super) leases: Mutex<HashSet<Group>>,
 }
@@ -95,12 +97,16 @@ impl Driver {
         let (mut election, mut actions) = start(group, above.max(store.registers().promised(group)), &view);
         let (events, mut received) = unbounded_channel();
         let (planned, deadline) = (election.planned(), self.clock.now() + election.patience());
+        let restraint = election.restraint();
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
         loop {
             for action in actions {
                 let (driver, events) = (self.clone(), events.clone());
                 match action {
                     ElectionAction::PromiseHere(round) => drop(rondo_host::spawn(async move {
+                        if !driver.let_rivals_finish(group, restraint, deadline).await {
+                            return;
+                        }
                         let promised = driver.promise(group, round, candidacy, planned).await;
                         drop(events.send(ElectionEvent::Promised(promised)));
                     })),
@@ -125,6 +131,17 @@ impl Driver {
                 Err(_) => ElectionEvent::TimedOut,
             };
             actions = election.on_event(event);
+        }
+    }
+
+    /// Waits until no other node has asked for a promise for the time `restraint` (L6). Returns false if that takes until the deadline.
+    async fn let_rivals_finish(&self, group: Group, restraint: Now, deadline: Now) -> bool {
+        loop {
+            let until = self.elections.rivals.lock().get(&group).map(|asked_at| *asked_at + restraint);
+            match until.filter(|until| *until > self.clock.now()) {
+                Some(until) if until < deadline => tokio::time::sleep_until(self.clock.instant(until)).await,
+                until => return until.is_none(),
+            }
         }
     }
 
