@@ -35,7 +35,7 @@ fn keeping() -> (Arc<MemoryEngine>, Arc<TestClock>, Store) {
 }
 
 fn question(after: u64) -> KeptQuestion {
-    KeptQuestion { bucket: "fruit".into(), began_us: 1, after, floor: 0, planned: ANY, copies: Vec::new() }
+    KeptQuestion { bucket: "fruit".into(), began_us: 1, after, floor: 0, agreed: 0, planned: ANY, copies: Vec::new() }
 }
 
 fn answer(store: &Store, question: &KeptQuestion) -> KeptPage {
@@ -188,6 +188,18 @@ fn no_stamp_is_below_a_page_after_a_power_loss_with_a_clock_that_is_set_back() {
     write(&store, &key("later"), put("1"));
     let later = page(&store, read);
     assert_eq!((keys(&later), later.since <= read), (vec!["later"], true));
+}
+
+#[test]
+fn stamps_follow_most_members_beyond_the_clock_and_give_up_earlier_entries() {
+    let (_, _, store) = keeping();
+    let (ahead, since) = (NOW_US + HOUR_US, page(&store, 0).since);
+    let one = answer(&store, &KeptQuestion { floor: ahead, ..question(0) });
+    assert_eq!((one.upto < ahead, one.since), (true, since), "one wrong clock does not spread");
+    for agreed in [ahead, ahead + SECOND_US] {
+        let most = answer(&store, &KeptQuestion { floor: agreed, agreed, ..question(0) });
+        assert_eq!((most.upto > agreed, most.since), (true, ahead));
+    }
 }
 
 #[test]

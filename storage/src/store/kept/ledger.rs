@@ -88,6 +88,10 @@ impl Ledger {
         }
     }
 
+    pub(super) fn last(&self) -> u64 {
+        self.last.load(Ordering::SeqCst)
+    }
+
     /// Returns a stamp above all earlier ones, and not below `at_least_us`.
     pub(super) fn next_stamp(&self, at_least_us: u64) -> u64 {
         if !self.has_stamps.load(Ordering::SeqCst) {
@@ -105,6 +109,12 @@ impl LedgerState {
         if stamp > self.stamps.promised {
             (self.stamps.promised, self.is_unsaved) = (stamp.saturating_add(PROMISED_AHEAD_US), true);
         }
+    }
+
+    /// Notes that the stamps jump ahead to those of the other members. Ids may have passed the earlier entries unread, so
+    /// these count as lost.
+    pub(super) fn skip_to(&mut self, stamp: u64) {
+        (self.stamps.damaged_upto, self.is_unsaved) = (self.stamps.damaged_upto.max(stamp), true);
     }
 
     /// The record of a bucket in its present period. Without one, the period begins now on this disk, which may have stored

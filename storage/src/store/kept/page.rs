@@ -29,6 +29,8 @@ pub struct KeptQuestion {
     pub after: u64,
     /// Later entries are to have stamps above this one.
     pub floor: u64,
+    /// A stamp that most members have reached, or nearly so. Unlike the floor, it counts however far it is ahead of the clock.
+    pub agreed: u64,
     /// The epoch of the topology that names the owners.
     pub planned: Epoch,
     /// The partitions whose copies are wanted too, sorted.
@@ -84,7 +86,10 @@ impl KeptChanges<'_> {
         state.save(inner)?;
         state.record(inner, &question.bucket, question.began_us)?;
         let now_us = inner.clock.now_us();
-        let floor = question.floor.min(now_us.saturating_add(DRIFT_US_MAX)).max(after_us);
+        let floor = question.floor.min(now_us.saturating_add(DRIFT_US_MAX)).max(question.agreed).max(after_us);
+        if question.agreed > inner.ledger.last().max(now_us).saturating_add(DRIFT_US_MAX) {
+            state.skip_to(question.agreed);
+        }
         let upto = inner.ledger.next_stamp(now_us.max(floor));
         state.promise(upto);
         let generation = state.save(inner)?;

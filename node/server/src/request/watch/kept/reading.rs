@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
-use rondo_simulation::reached;
+use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Ttl;
 use rondo_storage::store::kept::{DRIFT_US_MAX, KeptChange, KeptPage, KeptQuestion, write_span_us};
 use tokio::task::JoinSet;
@@ -45,6 +45,9 @@ pub(super) struct Reading {
     positions: BTreeMap<NodeId, u64>,
     /// The highest stamp of the members whose clocks agree. All are asked to go on above it, so that an id can reach it.
     floor: u64,
+    /// The same in the last round, if most members have answered. Otherwise 0. After most clocks were set back, the stamps are
+    /// ahead of the time, and only this brings them together again.
+    agreed: u64,
     /// The members that have not answered. Further rounds do not wait for them.
     silent: BTreeSet<NodeId>,
     /// The partitions whose copies the last round has needed.
@@ -54,7 +57,7 @@ pub(super) struct Reading {
 impl Reading {
     pub(super) fn new(watches: Arc<Watches>, name: String, began_us: u64) -> Self {
         let (positions, silent, copies) = Default::default();
-        Self { watches, name, began_us, stamp: 0, positions, floor: 0, silent, copies }
+        Self { watches, name, began_us, stamp: 0, positions, floor: 0, agreed: 0, silent, copies }
     }
 
     pub(super) fn progress(&self) -> Progress {
@@ -176,6 +179,7 @@ impl Reading {
                 began_us: self.began_us,
                 after: after(node),
                 floor: self.floor.max(self.stamp),
+                agreed: if mutant("follows only its clock") { 0 } else { self.agreed },
                 planned: view.topology().epoch(),
                 copies: self.copies.clone(),
             };
@@ -191,7 +195,9 @@ impl Reading {
         let mut stamps = Vec::from_iter(pages.values().map(|page| page.upto));
         stamps.sort_unstable();
         let median = stamps.get(stamps.len().saturating_sub(1) / 2).copied().unwrap_or_default();
-        self.floor = stamps.into_iter().filter(|stamp| *stamp <= median + DRIFT_US_MAX / 2).fold(self.floor, u64::max);
+        let highest = stamps.into_iter().filter(|stamp| *stamp <= median + DRIFT_US_MAX / 2).fold(0, u64::max);
+        self.floor = self.floor.max(highest);
+        self.agreed = if 2 * pages.len() > view.topology().members().len() { highest } else { 0 };
         pages
     }
 }
