@@ -267,3 +267,15 @@ fn a_key_that_never_was_is_an_answer() {
     );
     assert!(read.is_finished());
 }
+
+#[test]
+fn a_minority_withholds_an_expired_value_unless_the_client_has_seen_it() {
+    let mut object = written(&Object::default(), 2, 5);
+    object.siblings[0].metadata.expires_us = 1;
+    let (dot, seen) = (object.siblings[0].dot, object.context.clone());
+    for (acks, seen, is_covered) in [(2, None, true), (1, None, false), (1, Some(&seen), true)] {
+        let mut read = ReadAnswer { object: Box::new(object.clone()), acks, n: 3, sloppy: false, store: None };
+        read.withhold_expired(2, seen);
+        assert_eq!(read.object.context.contains(dot), is_covered);
+    }
+}

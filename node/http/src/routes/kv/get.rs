@@ -66,7 +66,7 @@ pub(crate) async fn read(
     turn.complete(&read, now);
     let mut read = read.map_err(|failure| objects::failed(state, failure, asked, params::RequestKind::Read))?;
     let now_us = state.service().wall_us();
-    read.withhold_expired(now_us);
+    read.withhold_expired(now_us, asked.context.as_ref());
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
     state.shared.in_flight.note_read(bytes, &asked.client, now);
     if !asked.document.field.is_empty() || asked.document.wants_conflicts {
