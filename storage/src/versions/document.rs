@@ -218,15 +218,14 @@ impl Object {
     }
 
     /// The context of a document without its earlier lives, if it has any. A reader has not seen them, and they may yet turn out
-    /// to have been renewed.
+    /// to have been renewed. It does have the removals since then: a PUT would otherwise take them for later than its read.
     pub(super) fn context_of_last_life(&self) -> Option<CausalContext> {
-        let life = Some(Life::of(self.document.as_ref()?.entries.iter())).filter(|life| !life.ended.is_empty())?;
+        let entries = &self.document.as_ref()?.entries;
+        let life = Some(Life::of(entries.iter())).filter(|life| !life.ended.is_empty())?;
         let mut context = life.writes_in(&self.context);
-        life.heads
-            .iter()
-            .map(|head| head.dot)
-            .filter(|dot| self.context.contains(*dot))
-            .for_each(|dot| context.insert(dot));
+        let removals = entries.iter().filter(|entry| entry.kind == Kind::Razed && !life.has_outlived(entry.dot));
+        let dots = life.heads.iter().map(|head| head.dot).chain(removals.map(|mark| mark.dot));
+        dots.filter(|dot| self.context.contains(*dot)).for_each(|dot| context.insert(dot));
         Some(context)
     }
 

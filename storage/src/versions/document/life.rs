@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use super::entries::{Entry, Kind};
 use super::head::{Head, Span};
-use crate::versions::CausalContext;
+use crate::versions::{CausalContext, Dot};
 
 /// The last life of a key.
 #[derive(Debug, Default)]
@@ -94,6 +94,11 @@ impl Life {
     /// Whether the entry was written in this life.
     pub(super) fn has(&self, entry: &Entry<'_>) -> bool {
         self.since.is_some_and(|since| entry.dot.counter >= since) || self.writes.contains(entry.dot)
+    }
+
+    /// Whether the write with this dot belongs to an earlier life.
+    pub(super) fn has_outlived(&self, dot: Dot) -> bool {
+        !self.writes.contains(dot) && self.ended.iter().flat_map(|ended| &ended.heads).any(|head| head.claims(dot))
     }
 
     /// Whether the entry is a field of this life.

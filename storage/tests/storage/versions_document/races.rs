@@ -300,3 +300,24 @@ fn a_save_brings_back_no_member_of_what_has_survived_a_delete() {
         assert_eq!(owners.json(1), json!({"n": 5, "m": 1}));
     }
 }
+
+/// D3. While the key has an expired life, a reader's context has only the present one.
+#[test]
+fn a_removal_before_the_present_life_brings_no_field_back() {
+    for is_in_the_expired_life in [true, false] {
+        let mut owners = Owners::after(&put(json!({"line": {"old": 1}, "tea": 1})).lasting(10));
+        if is_in_the_expired_life {
+            owners.write(0, &patch(json!({"line": null})));
+        }
+        owners.now_us += 20 * SECOND;
+        if !is_in_the_expired_life {
+            owners.write(0, &patch(json!({"jam": 1})));
+            owners.write(0, &request(Action::Delete).having(&owners.token(0)));
+        }
+        owners.write(0, &patch(json!({"line": {"a": 1, "b": 2}})));
+        let read = owners.token(0);
+        owners.write(0, &patch(json!({"line": {"b": null}})));
+        owners.write(0, &put(json!({"line": {"a": 1, "b": 2, "c": 3}})).having(&read));
+        assert_eq!(owners.healed(), json!({"line": {"a": 1, "c": 3}}), "{is_in_the_expired_life}");
+    }
+}

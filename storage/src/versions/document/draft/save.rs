@@ -91,8 +91,10 @@ impl<'a> Draft<'a> {
                 .get(unchanged.partition_point(|leaf| leaf.path < path))
                 .is_some_and(|it| it.path.starts_with(path))
         };
-        let is_razed =
-            |path| merge::is_razed(self.held, path, |dot| !self.author.has_seen(dot) && !self.twins.contains(dot));
+        // No reader's context has the removals of an expired life, but they came before all fields of the present one.
+        let is_earlier = |dot| self.is_alive && self.life.has_outlived(dot);
+        let is_unseen = |dot| !self.author.has_seen(dot) && !self.twins.contains(dot) && !is_earlier(dot);
+        let is_razed = |path| merge::is_razed(self.held, path, is_unseen);
         objects.retain(|path| {
             has_rest(path) && (is_razed(path) || self.has_lost_object(path) || !self.has_seen_any(path))
         });
