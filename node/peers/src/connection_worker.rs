@@ -26,6 +26,8 @@ use super::{ROUTE_OPS, backoff};
 pub(super) const TICK: Duration = Duration::from_millis(10);
 /// How many times `reconnect_patience` an attempt may take if the peer seems alive.
 const SLOW_CONNECT_FACTOR: u32 = 3;
+/// The round trips of a new connection: one for TCP, one for TLS, and two for the handshake.
+const CONNECT_TRIPS: u32 = 4;
 /// Maximum size of an answer in bytes.
 const ANSWER_BYTES_MAX: usize = OP_BYTES_MAX + (8 << 20) + BATCH_OPS_MAX * 64;
 
@@ -116,7 +118,7 @@ impl Channel {
             // An open connection may be idle.
             self.queue.wake_another();
         }
-        let patience = options.reconnect_patience + 2 * distance;
+        let patience = options.reconnect_patience + CONNECT_TRIPS * distance;
         let failed_before = self.queue.is_broken();
         let waiting = InFlightBatch::new(&self.stats, self.class);
         let (mut began, began_at) = (Instant::now(), self.stats.now());
