@@ -76,8 +76,9 @@ impl World {
         } else if let Some(name) = word_after(remedy, "rondo remove ").filter(|name| is_lost(name)) {
             self.command(node, "remove", json!({ "node": name })).await.map(|_| "advised: remove")
         } else if let Some(lost) = is(Presence::Gone).filter(|_| remedy.contains("an empty node with the same name")) {
-            let is_last = self.nodes[lost + 1..].iter().all(|later| later.name != self.nodes[lost].name);
-            is_last.then(|| self.start_namesake(lost, Default::default())).map(|()| "advised: replace")
+            let mut left = self.nodes.iter().filter(|machine| machine.presence != Presence::Gone);
+            let has_namesake = left.any(|machine| machine.name == self.nodes[lost].name);
+            (!has_namesake).then(|| self.start_namesake(lost, Default::default())).map(|()| "advised: replace")
         } else if remedy.starts_with("Add nodes") {
             (self.do_all_serve() && self.join()).then_some("advised: add a node")
         } else if remedy.starts_with("Synchronise the clocks") {

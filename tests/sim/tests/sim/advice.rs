@@ -1,6 +1,8 @@
 //! Faults meet, and the operator does only what the status advises.
 
-use rondo_sim::plan::incidents::Incident::{self, Join, Leave, LostDisk, LostMember, OldDisk, Partition};
+use rondo_sim::plan::incidents::Incident::{
+    self, Join, Leave, LostDirectory, LostDisk, LostMember, OldDisk, Partition,
+};
 use rondo_sim::plan::incidents::Step;
 use rondo_sim::{Setup, kinds};
 
@@ -47,6 +49,11 @@ fn a_member_that_is_lost_during_a_leave_is_replaced_if_too_few_would_remain() {
 #[test]
 fn a_member_that_dies_at_its_admission_can_be_removed() {
     check(first(death_at_the_admission, 2), &["advised: remove"]);
+}
+
+#[test]
+fn a_replacement_that_is_lost_before_its_admission_can_be_replaced() {
+    check(first(|seed| scene(seed, 3, &[(LostDirectory, 0, 1_200), (LostMember, 3, 0)]), 2), &["advised: replace"]);
 }
 
 #[test]
