@@ -90,9 +90,9 @@ pub(crate) const FAULT_NOT_MET: Exclusion = Exclusion("excused: a drawn fault ne
 pub(crate) const SECOND_LOSS: Exclusion = Exclusion("left to the kind advice: a loss beside another, or a move");
 /// Nodes are split into sides in one way at a time. Only a flapping link adds to that (the same section).
 pub(crate) const SECOND_PARTITION: Exclusion = Exclusion("not tried: two network partitions at once");
-/// With registers, an old disk starts only while it can reach all members, or with the setting `restored`
-/// (docs/start/linearizable.md, "Limits").
-pub(crate) const OLD_DISK_ALONE: Exclusion = Exclusion("not tried: an undeclared old disk with registers out of reach");
+/// With registers, or if a member has not heard from its node since the snapshot, an old disk starts only while it can reach
+/// all members, or with the setting `restored` (docs/start/guarantees.md, "If disks are lost or put back").
+pub(crate) const OLD_DISK_ALONE: Exclusion = Exclusion("not tried: an undeclared old disk without its witnesses");
 /// Resizes, registers and mixed runs draw no losses if a key may have a single owner (docs/start/consistency.md, "N, R and W").
 pub(crate) const SINGLE_OWNER: Exclusion = Exclusion("not tried: losses with N=1");
 /// Buckets and tokens do not change below the cluster version of the catalogue (docs/guides/upgrading.md).

@@ -2,7 +2,7 @@
 
 use super::Judge;
 use super::marks::{self, Mark};
-use crate::history::{Kind, Operation, Request};
+use crate::history::{Kind, Operation, Quorum, Request};
 
 impl Judge<'_> {
     /// Whether a write asks for the removal of the mark, if it has seen it.
@@ -43,7 +43,21 @@ impl Judge<'_> {
             (Some(source), Operation::Patch(_)) => follows && self.knows(source, origin),
             (Some(source), _) => self.knows(source, origin) && !self.may_miss_second_round(write, source, origin),
         };
-        has_seen && self.aims_at(write, mark) && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
+        has_seen
+            && self.aims_at(write, mark)
+            && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
+            && !self.may_write_beside(write, mark, origin)
+    }
+
+    /// Whether a write without a majority of all owners may have given the mark's field a value in a new document, because the
+    /// old one had expired. If that was renewed elsewhere, it stays whole (docs/start/documents.md, "Lifetimes").
+    fn may_write_beside(&self, write: usize, mark: &Mark, origin: usize) -> bool {
+        let call = &self.calls[write];
+        let is_edit = matches!(call.request.operation, Operation::Patch(_)) || self.source_of_save(write).is_some();
+        is_edit
+            && (!call.has_majority() || call.request.quorum == Quorum::Local)
+            && self.marks[write].iter().any(|written| written.path == mark.path)
+            && self.may_have_expired(origin, write)
     }
 
     /// Whether neither a write nor the call that its context is from must have met the last form of an overwrite.

@@ -57,6 +57,7 @@ impl World {
         for node in self.answering() {
             if self.nodes[node].old_disk.is_none() || self.random.chance(100) {
                 self.nodes[node].old_disk = Some(self.nodes[node].disk.snapshot());
+                self.nodes[node].old_progress = self.progress_of(node);
             }
         }
         if self.now < self.setup.writes_until.unwrap_or(self.setup.heals_at) {
@@ -202,8 +203,27 @@ impl World {
         !self.topology().members().iter().any(has_reported)
     }
 
-    /// Whether an old disk with registers has yet to hear from a member. Only the others can tell it from a restart, so the
-    /// operator keeps them within reach (docs/start/linearizable.md).
+    /// The start and the durable batch that a running node reports of its disk.
+    fn progress_of(&self, node: usize) -> Option<(u64, u64)> {
+        let disks = self.process(node).store.peer_disks();
+        let own = self.topology().members().iter().find_map(|member| disks.report_for(member.id).sender);
+        own.map(|own| (own.start.counter, own.durable))
+    }
+
+    /// Whether a node has written since its snapshot, and some member has not heard of that. To this member, the snapshot
+    /// looks like the present disk.
+    fn can_snapshot_deceive(&self, node: usize) -> bool {
+        let Node { id: Some(id), old_progress, .. } = self.nodes[node] else { return false };
+        let is_deceived = |member: &TopologyMember| {
+            let process = self.nodes[self.index_of(member.id)].process.as_ref();
+            let heard = process.and_then(|process| process.store.peer_disks().last_reported(id));
+            member.id != id && heard.map(|heard| (heard.start.counter, heard.durable)) <= old_progress
+        };
+        self.progress_of(node) > old_progress && self.topology().members().iter().any(is_deceived)
+    }
+
+    /// Whether an old disk that needs all members has yet to hear from one. Only the others can tell it from a restart, so
+    /// the operator keeps them within reach (docs/start/guarantees.md).
     pub(crate) fn an_old_disk_needs_witnesses(&mut self) -> bool {
         let waits = |&node: &usize| self.nodes[node].presence == Presence::Here && !self.has_heard_all(node);
         self.restored = self.restored.filter(waits);
@@ -248,18 +268,18 @@ impl World {
 
     /// Puts the disk back to an earlier state. The older copy looks healthy to the node.
     fn restore_disk(&mut self, node: usize) -> bool {
-        let has_registers = self.setup.has_registers();
+        let needs_all = self.setup.has_registers() || self.can_snapshot_deceive(node);
         let is_answering = |member: &TopologyMember| self.nodes[self.index_of(member.id)].is_answering(self.now);
         let is_whole = self.cuts.is_empty() && !self.is_stalled() && self.topology().members().iter().all(is_answering);
         if self.nodes[node].old_disk.is_none() {
             return false;
         }
-        let is_declared = exclusions::OLD_DISK_ALONE.applies_if(has_registers && !is_whole);
+        let is_declared = exclusions::OLD_DISK_ALONE.applies_if(needs_all && !is_whole);
         self.nodes[node].declared_restores.clear();
         if is_declared {
             self.declare_restore(node);
         }
-        self.restored = (has_registers && !is_declared).then_some(node);
+        self.restored = (needs_all && !is_declared).then_some(node);
         self.put_old_disk_back(node);
         true
     }

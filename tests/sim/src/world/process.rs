@@ -47,6 +47,8 @@ pub(crate) struct Node {
     pub(crate) disk: Disk,
     /// An earlier state of the disk.
     pub(crate) old_disk: Option<Disk>,
+    /// The start and the durable batch of that state.
+    pub(crate) old_progress: Option<(u64, u64)>,
     /// True if the disk has lost something, and may not have it back yet.
     pub(crate) has_loss: bool,
     /// True if that loss is a return to an earlier state.
@@ -111,6 +113,7 @@ impl World {
             wall: Wall::draw(self.created, self.setup.clock_error, &mut self.random),
             disk: Disk::default(),
             old_disk: None,
+            old_progress: None,
             has_loss: false,
             is_restored: false,
             may_exit: false,
