@@ -104,6 +104,8 @@ mutants! {
     writes_below_reaped_registers: "writes below reaped registers", reaped_registers 365, registers::NAME;
     keeps_no_changes_of_copies: "keeps no changes of copies", followed_moves 0, followers::NAME;
     reads_no_copies: "reads no copies", followed_moves 0, followers::NAME;
+    follows_only_its_clock: "follows only its clock", followed_jumps 6, followers::NAME;
+    deposes_new_leaders: "deposes new leaders", far_rivals 4, contract::NAME;
     reaps_kept_deletes: "reaps kept deletes", followed_moves 2, followers::NAME;
     gossips_the_catalogue: "gossips the catalogue", rival_operators 12, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
@@ -156,6 +158,7 @@ mutants! {
     hides_any_write: "hides any write", hot_key 0, overwrites::HIDDEN;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
     renews_as_a_new_version: "renews as a new version", renewals 0, contract::NAME;
+    renews_late: "renews late", late_renewals 14, contract::NAME;
     merges_no_lifetimes: "merges no lifetimes", renewals 9, contract::NAME;
     believes_entries: "believes the entries of an index", queried_edits 1, queries::NAME;
     searches_an_unfinished_index: "searches an unfinished index", queried_edits 29, queries::NAME;

@@ -11,7 +11,7 @@ use rondo_sim::plan::members::MemberChange::{
 use rondo_sim::{BucketPlan, Setup, kinds};
 
 pub(crate) use crate::advice::death_at_the_admission;
-pub(crate) use crate::distance::far_zones;
+pub(crate) use crate::distance::{far_rivals, far_zones};
 
 pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -67,6 +67,13 @@ pub(crate) fn followed_moves(seed: u64) -> Setup {
     setup
 }
 
+/// A client follows kept changes while the clocks of all nodes jump.
+pub(crate) fn followed_jumps(seed: u64) -> Setup {
+    let mut setup = with_faults(quiet(seed, 3, (3, 4), 20), &[Fault::ClockJump], Rates::default());
+    setup.buckets[0].followed_every = Some(ms(60_000));
+    setup
+}
+
 /// Many clients write one key, and nothing fails.
 pub(crate) fn hot_key(seed: u64) -> Setup {
     Setup { clients: 16, think: ms(5), writes: 700, deletes: 0, ..quiet(seed, 4, (3, 1), 1) }
@@ -87,6 +94,13 @@ pub(crate) fn guarded_edits(seed: u64) -> Setup {
 
 pub(crate) fn renewals(seed: u64) -> Setup {
     Setup { workload: Some(Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 2), ms(60))), ..edits(seed) }
+}
+
+/// The read before a forwarded renewal often takes so long that another owner is asked. No client numbers its writes.
+pub(crate) fn late_renewals(seed: u64) -> Setup {
+    let workload = Workload::new(vec![Bucket::of(Kind::Siblings)], (40, 0), ms(10));
+    let workload = Some(Workload { numbering: 0, pause_max: ms(100), ..workload });
+    with_faults(Setup { workload, ..edits(seed) }, &[], slow_requests(250))
 }
 
 /// Nodes start while another one is away, and a clock is wrong.
