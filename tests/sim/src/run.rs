@@ -224,7 +224,9 @@ impl World {
     /// Checks that the rows without a value go. Others may expire meanwhile.
     async fn judge_reaping(&mut self) {
         let is_dead = |world: &Self, (node, key): &(usize, Key)| {
-            Store::decode(&world.process(*node).store.stored(key)).is_some_and(|object| !object.has_value())
+            // A node that has left may exit meanwhile.
+            let stored = world.nodes[*node].process.as_ref().map(|process| process.store.stored(key));
+            stored.as_ref().and_then(Store::decode).is_some_and(|object| !object.has_value())
         };
         let keys = self.setup.buckets.iter().filter(|it| it.followed_every.is_none()).flat_map(|it| it.keys.clone());
         let keys = keys.chain(self.contract_keys().into_iter().filter(|_| self.setup.outlasts_receipts));
