@@ -96,9 +96,11 @@ impl Life {
         self.since.is_some_and(|since| entry.dot.counter >= since) || self.writes.contains(entry.dot)
     }
 
-    /// Whether the write with this dot belongs to an earlier life.
+    /// Whether the write with this dot belongs to an earlier life. A head without a lineage cannot tell, because it claims all
+    /// later writes too.
     pub(super) fn has_outlived(&self, dot: Dot) -> bool {
-        !self.writes.contains(dot) && self.ended.iter().flat_map(|ended| &ended.heads).any(|head| head.claims(dot))
+        let mut heads = self.ended.iter().flat_map(|ended| &ended.heads);
+        !self.writes.contains(dot) && heads.any(|head| head.lineage.is_some() && head.claims(dot))
     }
 
     /// Whether the entry is a field of this life.
