@@ -27,7 +27,7 @@ pub(super) use upkeep::{NoteExpiries, Tidy};
 
 /// The longest [`write_span_us`]. It is twice the longest request with the default settings.
 const WRITE_SPAN_US_MAX: u64 = 120_000_000;
-/// How far a disk lets its stamps be raised above its clock, in µs. So a wrong clock does not spread.
+/// How far a disk lets its stamps be raised above its clock, in µs, unless most members are further. So a wrong clock does not spread.
 pub const DRIFT_US_MAX: u64 = 60_000_000;
 
 /// Since when a bucket keeps its changes, in µs since 1970. Both times are 0 while it keeps none.
