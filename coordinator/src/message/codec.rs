@@ -269,11 +269,18 @@ const HAS_EDIT: u8 = 128;
 const REPEATED: u8 = 64;
 /// In the same byte: the change ends with its series.
 const IN_SERIES: u8 = 32;
+/// In the same byte: the client itself has repeated the request.
+const RESENT: u8 = 16;
 
 fn second_flags(change: &Change) -> u8 {
     let repeated = if change.attempt.is_repeated { REPEATED } else { 0 };
     let in_series = if change.attempt.series.is_some() { IN_SERIES } else { 0 };
-    durability_code(change.durability) | repeated | in_series | if change.edit.is_some() { HAS_EDIT } else { 0 }
+    let resent = if change.attempt.is_resent { RESENT } else { 0 };
+    durability_code(change.durability)
+        | repeated
+        | resent
+        | in_series
+        | if change.edit.is_some() { HAS_EDIT } else { 0 }
 }
 
 /// The flags of a change. The two highest bits are free for the message that contains it.
@@ -348,8 +355,8 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
     let conflict = if flags & LAST_WRITER != 0 { Conflict::Lww } else { Conflict::Siblings };
     let take_edit = || edit::take_edit(input, value.as_deref().unwrap_or_default()).map(Box::new);
     let edit = (second & HAS_EDIT != 0).then(take_edit).transpose()?;
-    let attempt = edit::take_attempt(input, second & REPEATED != 0, second & IN_SERIES != 0)?;
-    let durability = durability_of(second & !(HAS_EDIT | REPEATED | IN_SERIES))?;
+    let attempt = edit::take_attempt(input, second)?;
+    let durability = durability_of(second & !(HAS_EDIT | REPEATED | RESENT | IN_SERIES))?;
     Ok(Change { edit, context, blind, conflict, condition, value, metadata, ttl, siblings_max, durability, attempt })
 }
 

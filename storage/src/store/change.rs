@@ -56,6 +56,8 @@ pub struct Change {
 pub struct Attempt {
     /// Whether an earlier attempt may have been carried out. Only from cluster version 8 on.
     pub is_repeated: bool,
+    /// Whether the client has said so, and not only a node that forwards the request.
+    pub is_resent: bool,
     /// When the first attempt began, in µs since 1970, by the [slowest clock](super::ClusterClock::slowest_us).
     pub since_us: u64,
     /// The series of the request. Only from cluster version 8 on.
@@ -88,9 +90,9 @@ impl Change {
     }
 
     /// Whether a renewal with this receipt is carried out once more. It must find the same version, and it must not be a first
-    /// attempt that the client's own repetition has overtaken, which the series of the receipt shows.
+    /// attempt that the client's own repetition has overtaken. A series tells the requests apart even then.
     pub(super) fn renews_again(&self, held: &Object, earlier: &Receipt) -> bool {
-        let is_overtaken = earlier.series.is_some_and(|it| it == Series::UNNAMED || Some(it) == self.attempt.series);
+        let is_overtaken = earlier.series.zip(self.attempt.series).map_or(earlier.is_resent, |(its, own)| its == own);
         self.may_renew_again() && !is_overtaken && held.siblings.iter().all(|version| earlier.follows(version))
     }
 

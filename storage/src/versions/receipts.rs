@@ -32,9 +32,11 @@ pub struct Receipt {
     pub trace: u64,
     /// Whether the request is known to have had several attempts.
     pub is_repeated: bool,
+    /// Whether an attempt was carried out that the client itself had marked as a repetition.
+    pub is_resent: bool,
     /// Whether another attempt has taken the place of this one. Its version is then gone, although no client has replaced it.
     pub is_superseded: bool,
-    /// The series of the request, if its client has named one or has marked the attempt as a repetition.
+    /// The series of the request, if its client has named one.
     pub series: Option<Series>,
 }
 
@@ -49,6 +51,7 @@ impl Receipt {
             amount: None,
             trace: 0,
             is_repeated: false,
+            is_resent: false,
             is_superseded: false,
             series: None,
         }
@@ -215,12 +218,13 @@ impl Receipts {
         // The receipts of a request are forgotten together. One that stayed alone could be taken for a replaced attempt.
         let at_us = attempts.iter().fold(0, |latest, attempt| latest.max(attempt.at_us));
         let is_repeated = attempts.iter().any(|attempt| attempt.is_repeated || attempt.dot.actor != receipt.dot.actor);
+        let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
         // An instance carries out a request again only to replace its own earlier version.
         attempts.sort_unstable_by_key(|attempt| std::cmp::Reverse((attempt.dot, attempt.is_superseded, attempt.sum)));
         attempts.dedup_by_key(|attempt| attempt.dot.actor);
         let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
-        self.kept
-            .splice(place..place, attempts.into_iter().rev().map(|attempt| Receipt { at_us, is_repeated, ..attempt }));
+        let attempts = attempts.into_iter().rev().map(|attempt| Receipt { at_us, is_repeated, is_resent, ..attempt });
+        self.kept.splice(place..place, attempts);
     }
 
     fn drop_forgotten(&mut self) {

@@ -75,3 +75,29 @@ fn a_renewal_that_its_repetition_has_overtaken_undoes_no_later_one() {
         }
     }
 }
+
+/// Two nodes own the key, and the third forwards.
+#[test]
+fn an_overtaken_renewal_without_a_majority_undoes_no_later_one() {
+    let cluster = Cluster::start(3);
+    cluster[0].set_bucket("carts", &json!({"conflict": "merge", "n": 2})).expect(200);
+    let ask = |node: usize, method, query: &str| at(&cluster[node], method, &format!("carts/k{query}"));
+    let expiry = || ask(0, "GET", "?r=all").send().expect(200).header("Rondo-Expires").map(String::from);
+    ask(0, "PUT", "?w=all").body("1").send().expect(204);
+    for level in ["w=1", "quorum=sloppy"] {
+        for (first, series) in (0..3).flat_map(|node| [(node, String::new()), (node, format!("{level}{node}:1"))]) {
+            let key = format!("{level}-{first}-{series}");
+            let renew = |node| {
+                let request = ask(node, "PATCH", &format!("?ttl=1h&{level}"));
+                request.header("Idempotency-Key", &key).header("Idempotency-Series", &series)
+            };
+            renew(first).header("Idempotency-Age", "400").send().expect(204);
+            ask(1, "PATCH", "?ttl=7d&w=all").send().expect(204);
+            let later = expiry();
+            for node in 0..3 {
+                renew(node).send().expect(204);
+                assert_eq!(expiry(), later, "{level}, through {first} and {node}, series {series:?}");
+            }
+        }
+    }
+}

@@ -5,6 +5,7 @@ use rondo_storage::store::{Attempt, Condition};
 use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Mismatch, Path};
 use rondo_storage::versions::{ETag, Series};
 
+use super::{IN_SERIES, REPEATED, RESENT};
 use crate::wire::{
     TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
 };
@@ -145,9 +146,10 @@ pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
     attempt.series.iter().for_each(|series| out.extend_from_slice(&series.to_bits().to_le_bytes()));
 }
 
-pub(super) fn take_attempt(input: &mut Bytes, is_repeated: bool, has_series: bool) -> Result<Attempt, WireError> {
+pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, WireError> {
+    let [is_repeated, is_resent, has_series] = [REPEATED, RESENT, IN_SERIES].map(|flag| flags & flag != 0);
     let since_us = if is_repeated { take_u64(input)? } else { 0 };
     let series =
         has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
-    Ok(Attempt { is_repeated, since_us, series, ..Attempt::default() })
+    Ok(Attempt { is_repeated, is_resent, since_us, series, ..Attempt::default() })
 }

@@ -25,7 +25,7 @@ impl Service {
         let Some(age) = age else { return Attempt { series, ..Attempt::default() } };
         let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
         let since_us = self.driver.local.store().clock().slowest_us().saturating_sub(age_us);
-        Attempt { is_repeated: true, since_us, series: series.or(Some(Series::UNNAMED)), ..Attempt::default() }
+        Attempt { is_repeated: true, is_resent: true, since_us, series, ..Attempt::default() }
     }
 
     /// Carries out a client's write. The trace is sent with every operation to the peers.

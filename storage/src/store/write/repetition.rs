@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use rondo_simulation::{mutant, reached};
 
 use crate::Key;
-use crate::store::{Change, Inner, StoreError, Updated};
+use crate::store::{Attempt, Change, Inner, StoreError, Updated};
 use crate::versions::document::Action;
 use crate::versions::{Dot, Metadata, Object, Receipt, Receipts};
 
@@ -76,8 +76,13 @@ impl Memory {
     pub(super) fn keep(&mut self, change: &Change, receipt: Receipt) {
         if change.request_id().is_some() {
             self.receipts.supersede(receipt.id, receipt.dot);
-            let is_repeated = receipt.is_repeated || change.attempt.is_repeated;
-            self.receipts.add(Receipt { is_repeated, series: change.attempt.series, ..receipt });
+            let Attempt { is_repeated, is_resent, series, .. } = change.attempt;
+            self.receipts.add(Receipt {
+                is_repeated: is_repeated || receipt.is_repeated,
+                is_resent,
+                series,
+                ..receipt
+            });
         }
     }
 

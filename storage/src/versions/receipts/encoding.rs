@@ -13,8 +13,9 @@ const REPEATED: u64 = 1;
 const SUPERSEDED: u64 = 2;
 const SUM: u64 = 4;
 const TRACE: u64 = 8;
+const RESENT: u64 = 16;
 /// The index of the actor stands above the flags.
-const FLAG_BITS: u32 = 4;
+const FLAG_BITS: u32 = 5;
 /// The smallest receipt: flags, id, time, counter.
 const RECEIPT_BYTES_MIN: usize = 1 + 8 + 1 + 1;
 
@@ -48,10 +49,15 @@ impl Receipts {
         out.put_varint(self.settled_us);
         out.put_varint(self.kept.len() as u64);
         let (mut actors, mut before, mut last_sum) = (SmallVec::<[ActorId; 8]>::new(), (0, 0), 0);
-        for &Receipt { at_us, id, dot, sum, amount, trace, is_repeated, is_superseded, .. } in &self.kept {
+        for &Receipt { at_us, id, dot, sum, amount, trace, is_repeated, is_resent, is_superseded, .. } in &self.kept {
             let place = actors.iter().position(|actor| *actor == dot.actor).unwrap_or(actors.len());
-            let flags =
-                [(is_repeated, REPEATED), (is_superseded, SUPERSEDED), (sum.is_some(), SUM), (trace != 0, TRACE)];
+            let flags = [
+                (is_repeated, REPEATED),
+                (is_superseded, SUPERSEDED),
+                (sum.is_some(), SUM),
+                (trace != 0, TRACE),
+                (is_resent, RESENT),
+            ];
             out.put_varint(
                 flags.iter().fold((place as u64) << FLAG_BITS, |all, (has, flag)| all | if *has { *flag } else { 0 }),
             );
@@ -103,7 +109,6 @@ impl Receipts {
             let amount = number(sum.is_some() && actor != ActorId::REGISTER)?;
             last_sum = sum.unwrap_or(last_sum);
             let trace = if flags & TRACE != 0 { reader.varint()? } else { 0 };
-            let (is_repeated, is_superseded) = (flags & REPEATED != 0, flags & SUPERSEDED != 0);
             kept.push(Receipt {
                 at_us,
                 id,
@@ -111,8 +116,9 @@ impl Receipts {
                 sum,
                 amount,
                 trace,
-                is_repeated,
-                is_superseded,
+                is_repeated: flags & REPEATED != 0,
+                is_resent: flags & RESENT != 0,
+                is_superseded: flags & SUPERSEDED != 0,
                 series: None,
             });
         }

@@ -18,10 +18,6 @@ pub struct Series {
 }
 
 impl Series {
-    /// The series of every repetition that its client has marked without naming a series. It tells their receipts from those of
-    /// attempts that a node has repeated. No request passes another one in it.
-    pub const UNNAMED: Self = Self { name: 0, number: NonZeroU32::MIN };
-
     /// The form that is stored and travels: the number stands above the name.
     pub fn to_bits(self) -> u64 {
         u64::from(self.number.get()) << 32 | u64::from(self.name)
