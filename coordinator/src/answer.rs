@@ -54,15 +54,16 @@ pub struct ReadAnswer {
 
 impl ReadAnswer {
     /// Takes expired values out of the context, unless a majority of the owners has answered. Another owner may have renewed
-    /// them, and a write with this context would then replace a value that its client has never seen. So a plain value stays if
-    /// the context of the request, `seen`, has it already. Afterwards the object is only fit to be shown.
+    /// them, and a write with this context would then replace a value that its client has never seen. The context keeps all
+    /// that the request's own, `seen`, has. Afterwards the object is only fit to be shown.
     pub fn withhold_expired(&mut self, now_us: u64, seen: Option<&CausalContext>) {
         if (self.sloppy || self.acks <= self.n / 2) && self.object.register().is_none() {
             let mut context = std::mem::take(&mut self.object.context);
             let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
-            let seen = seen.filter(|_| !self.object.is_document());
-            let unseen = expired.filter(|version| seen.is_none_or(|seen| !seen.contains(version.dot)));
-            unseen.for_each(|version| self.object.withhold(version.dot, &mut context));
+            for version in expired {
+                self.object.withhold(version.dot, &mut context);
+                seen.into_iter().for_each(|seen| context.join(seen));
+            }
             self.object.context = context;
         }
     }

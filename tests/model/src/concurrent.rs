@@ -151,7 +151,8 @@ impl<'a> Judge<'a> {
         let may_be_stray = is_weak && self.calls[read].survey.is_none();
         let is_complete = |write| is_complete(write) && !(may_be_stray && self.circumstances.allows_stray_copies);
         let mut known = self.writes_until(read).filter(|&write| self.knows(read, write) && is_complete(write));
-        let removal = known.find(|&write| self.removes(write, mark, origin)).map(|it| format!("#{it} has removed"));
+        let ends_it = |write| self.removes(write, mark, origin) && !self.may_write_beside(write, mark, origin, read);
+        let removal = known.find(|&write| ends_it(write)).map(|it| format!("#{it} has removed"));
         removal.or_else(|| self.has_expired(origin, read).then(|| "has expired".into()))
     }
 

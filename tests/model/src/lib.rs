@@ -45,6 +45,8 @@ pub struct Circumstances {
     pub allows_stray_copies: bool,
     /// Whether an overwrite without an `Idempotency-Key` may outlast the write of a client that has read it before it was complete.
     pub allows_second_rounds: bool,
+    /// Whether the field of a renewed document may outlast a write by a minority that took the document for expired.
+    pub allows_renewed_fields: bool,
 }
 
 /// An answer that the contract does not allow.

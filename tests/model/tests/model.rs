@@ -90,6 +90,28 @@ fn a_write_at_a_stale_node_erases_nothing_that_was_renewed() {
 }
 
 #[test]
+fn a_read_that_has_missed_a_renewal_passes_on_only_what_its_client_has_seen() {
+    let renewed = Script::new(Kind::Siblings, Usage::Shared).then(Put(json!("a"))).ttl(2).then(Refresh).ttl(99);
+    let stale = renewed.then(Get).weak().returns(json!([]));
+    let write_after = |read: Script| read.then(Put(json!("b"))).context(2).then(Get);
+    write_after(stale.clone().context(0)).check(json!(["b"]), json!(["a", "b"]), RETURNS);
+    write_after(stale).check(json!(["a", "b"]), json!(["b"]), LOST);
+}
+
+#[test]
+fn a_renewed_field_outlasts_a_local_write_only_if_that_was_removed() {
+    let local = |region| move |call: &mut Call| (call.request.quorum, call.region) = (Quorum::Local, region);
+    let stored = Script::new(Kind::Merge, Usage::Shared).then(Put(json!({ "a": "x" }))).ttl(2).with(local(0));
+    let patched = stored.then(Refresh).ttl(99).with(local(1)).then(Patch(json!({ "a": "y" }))).with(local(0));
+    let deleted = patched.clone().then(Delete).context(2).with(local(0));
+    let may_return = |script: &Script, allows_renewed_fields| {
+        let read = script.clone().then(Get).with(local(0)).returns(json!([{ "a": "x" }]));
+        judge(&read.0, &Circumstances { allows_renewed_fields, ..Circumstances::default() }).is_ok()
+    };
+    assert!(may_return(&deleted, true) && !may_return(&deleted, false) && !may_return(&patched, true));
+}
+
+#[test]
 fn a_save_stores_a_deleted_document_whole_and_undoes_no_patch() {
     let (first, saved) = (json!({ "count": "x", "price": 1.5 }), json!({ "count": "y", "price": 1.5 }));
     let read = Script::new(Kind::Merge, Usage::Shared).then(Put(first.clone())).then(Get).returns(json!([first]));

@@ -1,5 +1,7 @@
 //! Reads, event by event.
 
+use rondo_storage::versions::document::{self, Author, Edit, Fields};
+
 use super::*;
 
 #[test]
@@ -277,5 +279,20 @@ fn a_minority_withholds_an_expired_value_unless_the_client_has_seen_it() {
         let mut read = ReadAnswer { object: Box::new(object.clone()), acks, n: 3, sloppy: false, store: None };
         read.withhold_expired(2, seen);
         assert_eq!(read.object.context.contains(dot), is_covered);
+    }
+}
+
+#[test]
+fn a_minority_keeps_of_an_expired_document_what_the_client_has_seen() {
+    let mut object = Object::default();
+    let [seen, _] = [(10, r#"{"a":1}"#), (20, r#"{"b":2}"#)].map(|(counter, json)| {
+        let (dot, metadata, stable) = (Dot { actor: ActorId(1), counter }, Default::default(), Default::default());
+        let patch = Edit::new(document::Action::Patch(Fields::of_patch(json.as_bytes()).unwrap()));
+        object.edit(&patch, &Author { expires_us: 100, ..Author::new(dot, &metadata, &stable) }).unwrap()
+    });
+    for seen in [None, Some(seen)] {
+        let mut read = ReadAnswer { object: Box::new(object.clone()), acks: 1, n: 3, sloppy: false, store: None };
+        read.withhold_expired(200, seen.as_ref());
+        assert_eq!(*read.object.seen(), seen.unwrap_or_default());
     }
 }

@@ -21,13 +21,22 @@ impl Judge<'_> {
             // The clocks decide a race.
             _ if self.bucket.kind == Kind::Lww => !self.knows(origin, write) && !call.precedes(&self.calls[origin]),
             None => began <= call.ended,
-            // The answer to a patch does not say which fields its context covers.
-            Some(source) if self.is_document() && self.calls[source].is_acknowledged() => {
-                began <= self.calls[source].ended
-            }
-            Some(source) => self.marks[source].contains(mark),
+            Some(source) => self.may_cover(source, mark, origin),
         };
         may_have_seen && self.aims_at(write, mark)
+    }
+
+    /// Whether the context from the answer to a call may cover the mark that `origin` wrote.
+    fn may_cover(&self, source: usize, mark: &Mark, origin: usize) -> bool {
+        let call = &self.calls[source];
+        // The answer to a patch does not say which fields its context covers.
+        if self.is_document() && call.is_acknowledged() {
+            return self.calls[origin].began <= call.ended;
+        }
+        // A read that takes a value for expired passes on that its client has seen it before.
+        let passes_on = |earlier| self.may_have_expired(origin, source) && self.may_cover(earlier, mark, origin);
+        self.marks[source].contains(mark)
+            || call.request.operation == Operation::Get && call.request.context.is_some_and(passes_on)
     }
 
     /// Whether a write has removed the mark that `origin` wrote, for every read that knows the write.
@@ -43,20 +52,21 @@ impl Judge<'_> {
             (Some(source), Operation::Patch(_)) => follows && self.knows(source, origin),
             (Some(source), _) => self.knows(source, origin) && !self.may_miss_second_round(write, source, origin),
         };
-        has_seen
-            && self.aims_at(write, mark)
-            && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
-            && !self.may_write_beside(write, mark, origin)
+        has_seen && self.aims_at(write, mark) && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
     }
 
     /// Whether a write without a majority of all owners may have given the mark's field a value in a new document, because the
-    /// old one had expired. If that was renewed elsewhere, it stays whole (docs/start/documents.md, "Lifetimes").
-    fn may_write_beside(&self, write: usize, mark: &Mark, origin: usize) -> bool {
+    /// old one had expired. If that was renewed elsewhere, it stays whole (docs/start/documents.md, "Lifetimes"). A read then
+    /// has the old value as a conflict, and shows it only if the new one was removed.
+    pub(super) fn may_write_beside(&self, write: usize, mark: &Mark, origin: usize, read: usize) -> bool {
         let call = &self.calls[write];
         let is_edit = matches!(call.request.operation, Operation::Patch(_)) || self.source_of_save(write).is_some();
-        is_edit
+        let is_hidden = || !marks::shown_by(&self.calls[read]).contains(mark);
+        let may_be_removed = |new| self.writes_until(read).any(|later| self.may_remove(later, new, write));
+        self.circumstances.allows_renewed_fields
+            && is_edit
             && (!call.has_majority() || call.request.quorum == Quorum::Local)
-            && self.marks[write].iter().any(|written| written.path == mark.path)
+            && self.marks[write].iter().any(|new| new.path == mark.path && (is_hidden() || may_be_removed(new)))
             && self.may_have_expired(origin, write)
     }
 

@@ -215,6 +215,10 @@ impl World {
         if exclusions::SECOND_ROUND.applies_if(judge(history, &circumstances).is_ok()) {
             return Ok(());
         }
+        circumstances.allows_renewed_fields = true;
+        if exclusions::RENEWED_FIELD.applies_if(judge(history, &circumstances).is_ok()) {
+            return Ok(());
+        }
         circumstances.lost_region = self.lost_region;
         if exclusions::LOST_REGION.applies_if(judge(history, &circumstances).is_ok()) {
             return Ok(());

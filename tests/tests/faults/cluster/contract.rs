@@ -124,6 +124,7 @@ fn the_model_allows_every_answer_while_nodes_are_cut_off_and_killed() {
         lost_region: None,
         allows_stray_copies: true,
         allows_second_rounds: true,
+        allows_renewed_fields: true,
     };
     let clients = driver.clients.into_inner().unwrap();
     let wrong = clients.histories().iter().filter_map(|it| Some(it.transcript(&judge(it, &circumstances).err()?)));
