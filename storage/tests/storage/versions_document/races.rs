@@ -301,6 +301,20 @@ fn a_save_brings_back_no_member_of_what_has_survived_a_delete() {
     }
 }
 
+/// D5. The head that release 0.2 wrote claims all later writes, but they are no part of its life.
+#[test]
+fn a_reader_has_seen_the_removals_after_an_expired_life_of_an_earlier_release() {
+    let mut owners = Owners::new();
+    owners.is_exact = false;
+    owners.write(0, &put(json!({"tea": 1})).lasting(10));
+    (owners.is_exact, owners.now_us) = (true, owners.now_us + 20 * SECOND);
+    owners.write(0, &patch(json!({"jam": 1})));
+    owners.write(0, &request(Action::Delete).having(&owners.token(0)));
+    let (actor, head) = owners.copies[0].context.actors().next().unwrap();
+    owners.write(0, &patch(json!({"egg": 1})));
+    assert!(owners.token(0).0.contains(super::Dot { actor, counter: head - 1 }));
+}
+
 /// D3. While the key has an expired life, a reader's context has only the present one.
 #[test]
 fn a_removal_before_the_present_life_brings_no_field_back() {
