@@ -137,7 +137,7 @@ impl<'a> Draft<'a> {
         earlier.sort_by_key(|mark| std::cmp::Reverse(mark.rank()));
         for (later, mark) in (objects.len()..).zip(earlier) {
             // What has survived the removal would tell a PUT with an old context that its object is still there.
-            let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path);
+            let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path, |_| true);
             if later >= RAZED_MAX || is_spent || objects.iter().any(|it| mark.path.starts_with(it)) {
                 self.discard(mark);
             }
@@ -148,7 +148,8 @@ impl<'a> Draft<'a> {
     /// Notes if the write has removed a field, and drops the marks of PUTs of which nothing is left.
     fn update_marks(&self, all: &mut Vec<Entry<'_>>) {
         let mut removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
-        if removed.any(|(entry, _)| !entries::has_field(all, entry.path)) {
+        let is_present = |entry: &Entry<'_>| entry.dot == self.author.dot || self.life.has(entry);
+        if removed.any(|(entry, _)| !entries::has_field(all, entry.path, is_present)) {
             let mark = Entry { path: &[], kind: Kind::Pruned, dot: self.author.dot, data: &[] };
             all.retain(|entry| entry.kind != Kind::Pruned);
             all.insert(all.partition_point(|entry| *entry < mark), mark);

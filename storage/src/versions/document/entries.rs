@@ -148,9 +148,9 @@ pub(super) fn here<'a, 'b>(entries: &'b [Entry<'a>], path: &[u8]) -> &'b [Entry<
     &entries[at(entries, path)]
 }
 
-/// Whether there is a field at a path or below it.
-pub(super) fn has_field(entries: &[Entry<'_>], path: &[u8]) -> bool {
-    entries[within(entries, path)].iter().any(|entry| entry.kind.is_field())
+/// Whether there is a field at a path or below it. `counts` can rule out those of expired lives.
+pub(super) fn has_field(entries: &[Entry<'_>], path: &[u8], counts: impl Fn(&Entry<'_>) -> bool) -> bool {
+    entries[within(entries, path)].iter().any(|entry| entry.kind.is_field() && counts(entry))
 }
 
 /// The data of an entry with these [numbers](Entry::numbers).

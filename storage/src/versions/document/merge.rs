@@ -3,6 +3,8 @@
 //! Two kinds of entries go although the other copy has not seen them: what it has replaced of their [twin](super::twins) (V11),
 //! and the fragment that a PUT would leave of an object that it has removed (D5). Such a loss spreads like any other removal.
 
+use std::cell::LazyCell;
+
 use rondo_simulation::{mutant, reached};
 
 use super::entries::{self, Entry, Kind};
@@ -102,10 +104,11 @@ impl<'a> Side<'a> {
         };
         let saved = saved_entries(self.entries, |it| !other.context.contains(it.dot) && !has_twin_there(it.dot));
         let is_gone = |entry: &Entry<'_>| entry.kind == Kind::Object && merged.binary_search(entry).is_err();
+        let is_present = in_last_life(self.entries, merged);
         let is_removed = |path: &[u8]| {
             entries::here(self.entries, path).iter().any(is_gone)
                 || is_razed(other.entries, path, |dot| !self.context.contains(dot))
-                || !entries::has_field(other.entries, path)
+                || !entries::has_field(other.entries, path, &is_present)
         };
         let torn = torn_objects(&saved, self.entries, merged, is_removed);
         if torn.is_empty() {
@@ -134,11 +137,13 @@ impl<'a> Side<'a> {
         let is_made = |it: &Entry<'_>| {
             it.kind == Kind::Object && saved.binary_search(it).is_err() && merged.binary_search(it).is_ok()
         };
+        let is_present = in_last_life(self.entries, merged);
         let is_lost = |it: &Entry<'_>| {
             it.kind.is_field()
+                && is_present(it)
                 && it.kind != Kind::Object
                 && path::parent(it.path) == Some(object)
-                && !entries::has_field(merged, it.path)
+                && !entries::has_field(merged, it.path, &is_present)
         };
         entries::here(self.entries, object).iter().any(is_made)
             && !self.entries[entries::within(self.entries, object)].iter().any(is_lost)
@@ -165,9 +170,16 @@ pub(super) fn torn_objects<'a>(
     after: &[Entry<'_>],
     is_removed: impl Fn(&[u8]) -> bool,
 ) -> Vec<&'a [u8]> {
-    let life = std::cell::LazyCell::new(|| Life::of(before.iter().copied()));
-    let is_lost = |entry: &Entry<'_>| life.shows(entry) && !entries::has_field(after, entry.path);
+    let (life, is_present) = (LazyCell::new(|| Life::of(before.iter().copied())), in_last_life(before, after));
+    let is_lost = |entry: &Entry<'_>| life.shows(entry) && !entries::has_field(after, entry.path, &is_present);
     let mut objects = path::enclosing(saved.iter().map(|entry| entry.path));
     objects.retain(|path| is_removed(path) && before[entries::within(before, path)].iter().any(is_lost));
     if mutant("keeps fragments") { Vec::new() } else { objects }
+}
+
+/// Tells whether an entry belongs to the last life before or after a change. A field of an expired life is still stored, but
+/// it does not make up for a member that an object loses.
+fn in_last_life(before: &[Entry<'_>], after: &[Entry<'_>]) -> impl Fn(&Entry<'_>) -> bool {
+    let lives = LazyCell::new(move || [Life::of(before.iter().copied()), Life::of(after.iter().copied())]);
+    move |entry| lives.iter().any(|life| life.has(entry))
 }

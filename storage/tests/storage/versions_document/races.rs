@@ -335,3 +335,21 @@ fn a_removal_before_the_present_life_brings_no_field_back() {
         assert_eq!(owners.healed(), json!({"line": {"a": 1, "c": 3}}), "{is_in_the_expired_life}");
     }
 }
+
+/// D5.
+#[test]
+fn the_fields_of_an_expired_life_make_no_object_whole() {
+    let cart = |count: u8| json!({"line": {"count": count, "price": 5}});
+    for (removal, without) in [(request(Action::Delete), json!(null)), (patch(json!({"line": null})), json!({}))] {
+        for (at, expected) in [(0, cart(3)), (1, without)] {
+            let mut owners = Owners::after(&put(cart(1)).lasting(10));
+            owners.now_us += 20 * SECOND;
+            owners.write(0, &patch(cart(2)));
+            owners.heal();
+            let read = owners.token(0);
+            owners.write(0, &put(cart(3)).having(&read));
+            owners.write(at, &removal.clone().having(&read));
+            assert_eq!(owners.healed(), expected, "{removal:?} at {at}");
+        }
+    }
+}
