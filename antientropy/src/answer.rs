@@ -62,7 +62,7 @@ pub fn reply_installed(pair: &Pair<'_>, installed: Epoch, question: Question) ->
         Question::Rows { spans, after, .. } => rows(pair, &spans, after, 1),
         Question::ManyRows { spans, after, .. } => rows(pair, &spans, after, LARGE_PAGE),
         Question::Offer(offered) => lacking(pair, &offered),
-        Question::Keep(rows) if rows.iter().all(|(row, _)| pair.owns_row(row)) => return Reply::Merge(rows),
+        Question::Keep(rows) if rows.iter().all(|(row, _)| pair.takes_row(row)) => return Reply::Merge(rows),
         Question::Keep(_) => Answer::Refused,
         Question::Compare { hash, .. } => {
             let roots = Roots::of(pair.store, &pair.partitions());
@@ -187,9 +187,10 @@ fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> 
     }
 }
 
-/// The offered rows that contain anything that is missing here. All of them must belong here.
+/// The offered rows that contain anything that is missing here. All of them must belong here, unless every owner gets the offer.
 fn lacking(pair: &Pair<'_>, offered: &[ValueRequest]) -> Answer {
-    if offered.len() > ROWS_MAX || !offered.iter().all(|offer| pair.owns_row(&offer.row)) {
+    let belongs = |offer: &ValueRequest| pair.takes_row(&offer.row);
+    if offered.len() > ROWS_MAX || !(pair.is_peer_forgotten() || offered.iter().all(belongs)) {
         return Answer::Refused;
     }
     let is_lacking = |offer: &ValueRequest| match pair.store.row(&offer.row) {
@@ -197,7 +198,8 @@ fn lacking(pair: &Pair<'_>, offered: &[ValueRequest]) -> Answer {
         // A row that cannot be read is replaced.
         Ok(None) | Err(_) => true,
     };
-    let indexes = offered.iter().zip(0..).filter(|(offer, _)| is_lacking(offer)).map(|(_, index)| index);
+    let indexes =
+        offered.iter().zip(0..).filter(|(offer, _)| belongs(offer) && is_lacking(offer)).map(|(_, index)| index);
     Answer::Lacking(indexes.collect())
 }
 

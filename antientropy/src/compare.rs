@@ -101,9 +101,16 @@ impl Pair<'_> {
         self.placement(row).is_some_and(|owners| owners.read_set().contains(&self.peer))
     }
 
-    /// Whether reads of this row ask this node.
-    pub(crate) fn owns_row(&self, row: &[u8]) -> bool {
-        self.placement(row).is_some_and(|owners| owners.read_set().contains(&self.view.this()))
+    /// Whether the cluster has forgotten the other node (G26). It offers its rows to all owners, also to those after a move.
+    pub(crate) fn is_peer_forgotten(&self) -> bool {
+        self.view.topology().is_stranger(self.peer)
+    }
+
+    /// Whether this node takes a row that the other one hands over.
+    pub(crate) fn takes_row(&self, row: &[u8]) -> bool {
+        let this = self.view.this();
+        self.placement(row)
+            .is_some_and(|it| it.read_set().contains(&this) || self.is_peer_forgotten() && it.takes_writes(this))
     }
 
     /// The owners of this row, by the N of its bucket. `None` if the row key is not valid.

@@ -25,6 +25,7 @@
 mod copying;
 mod exchange;
 mod leaving;
+mod leftover;
 pub(crate) mod pass;
 mod progress;
 mod receiving;
@@ -35,11 +36,12 @@ use std::time::Duration;
 
 use rondo_ring::topology::{Copied, ForeignBuckets, Role};
 use rondo_ring::view::Distances;
-use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, Phase, ReplicationFactor, Topology, View};
+use rondo_ring::{Epoch, NodeId, PartitionId, Phase, ReplicationFactor, Topology, View};
 use rondo_storage::store::Store;
 
 use exchange::Outcome;
 pub use exchange::{Action, Event, Exchange};
+use leftover::{Leftover, Stage};
 use progress::Arrived;
 pub use progress::{Obstacle, PartitionProgress, Progress};
 use receiving::Receiving;
@@ -51,8 +53,6 @@ const COPYING_MAX: usize = 8;
 const FAR_COPYING_MAX: usize = 32;
 /// Maximum number of partitions that a node leaves at a time.
 const LEAVING_MAX: usize = 2;
-/// How long a partition rests after no owner could take its rows.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// How long partitions are left alone at most, because other nodes still copy from this one.
 const POSTPONE_MAX: Duration = Duration::from_secs(60);
@@ -67,26 +67,6 @@ pub enum Step {
     Shed(PartitionId, ForeignBuckets),
     /// Run this exchange until it ends. [`Transfers::on_step`] must follow each of its steps.
     Run(Box<Exchange>),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// From this time on, the rows can be compared with those of an owner.
-    Due(Duration),
-    Comparing,
-    /// An owner has all rows.
-    Compared,
-}
-
-/// A partition that this node does not own, and whose rows it still has.
-#[derive(Debug)]
-struct Leaving {
-    since: Epoch,
-    /// The first owner that answers. The first of all owns the keys of every bucket.
-    owner: Option<NodeId>,
-    stage: Stage,
-    share: f64,
-    obstacle: Option<Obstacle>,
 }
 
 /// What the next topology demands.
@@ -112,7 +92,7 @@ pub struct Transfers {
     receiving: BTreeMap<PartitionId, Receiving>,
     /// The number of partitions that this node will receive later.
     waiting: usize,
-    leaving: BTreeMap<PartitionId, Leaving>,
+    leaving: BTreeMap<PartitionId, Leftover>,
     /// Whether `leaving` has every partition with leftovers. At the start some are not known yet.
     leftovers_are_known: bool,
     /// Whether `leaving` should wait, because other nodes copy from this one.
@@ -263,10 +243,9 @@ impl Transfers {
             let digest = store.merkle().root(partition);
             self.leftovers_are_known &= is_owner || digest.is_some();
             if !is_owner && !is_known && digest.is_some_and(|root| root != 0) {
-                let mut answering =
-                    placement.read_set().iter().filter(|owner| view.liveness(**owner) != Liveness::Down);
-                let leaving = before.remove(&partition).unwrap_or_else(|| Leaving::new(placement.since));
-                self.leaving.insert(partition, Leaving { owner: answering.next().copied(), ..leaving });
+                let mut leaving = before.remove(&partition).unwrap_or_else(|| Leftover::new(placement.since));
+                leaving.follow(view, &placement);
+                self.leaving.insert(partition, leaving);
             }
         }
     }
@@ -349,7 +328,7 @@ impl Transfers {
             return None;
         }
         let mut due = self.leaving.iter_mut().filter(|(_, l)| matches!(l.stage, Stage::Due(at) if at <= now));
-        let (partition, leaving, owner) = due.find_map(|(p, l)| l.owner.map(|owner| (*p, l, owner)))?;
+        let (partition, leaving, owner) = due.find_map(|(p, l)| l.owner().map(|owner| (*p, l, owner)))?;
         leaving.stage = Stage::Comparing;
         Some(Step::Run(Box::new(Exchange::leave(partition, owner, leaving.since))))
     }
@@ -372,12 +351,7 @@ impl Transfers {
         if exchange.is_copy() {
             self.on_copied(exchange, now);
         } else if let Some(leaving) = self.leaving.get_mut(&exchange.partition) {
-            (leaving.share, leaving.obstacle) = (exchange.share, exchange.obstacle);
-            leaving.stage = match exchange.outcome {
-                Outcome::Running | Outcome::Syncing => Stage::Comparing,
-                Outcome::Succeeded => Stage::Compared,
-                Outcome::Failed => Stage::Due(now + RETRY_AFTER),
-            };
+            leaving.on_step(exchange, now);
         }
     }
 
@@ -429,17 +403,6 @@ impl Transfers {
         progress.leaving.extend(self.shedding.progress());
         self.arrived.estimate(&mut progress, now);
         progress
-    }
-}
-
-impl Leaving {
-    fn new(since: Epoch) -> Self {
-        Self { since, owner: None, stage: Stage::Due(Duration::ZERO), share: 0.0, obstacle: None }
-    }
-
-    fn progress(&self, partition: PartitionId) -> PartitionProgress {
-        let Self { owner, share, obstacle, .. } = *self;
-        PartitionProgress { partition, peer: owner, bytes: 0, share, obstacle }
     }
 }
 

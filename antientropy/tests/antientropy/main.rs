@@ -2,6 +2,7 @@
 
 mod distance;
 mod failures;
+mod forgotten;
 mod handoff;
 mod moves;
 mod refill;
