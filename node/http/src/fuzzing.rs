@@ -117,7 +117,8 @@ pub fn new_token(body: &[u8], now_s: u64) -> Result<String, Box<Response<Full<By
 
 /// Makes the cursor of a listing.
 pub fn seal_cursor(bucket: &str, prefix: &str, key: &str) -> String {
-    cursor::Cursor { after: key.to_owned(), watch_id: None }.seal(bucket, &Selection::with_prefix(prefix))
+    cursor::Cursor { after: key.to_owned(), watch_id: None, began_us: None }
+        .seal(bucket, &Selection::with_prefix(prefix))
 }
 
 /// Returns the key in a cursor.

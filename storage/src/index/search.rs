@@ -21,6 +21,9 @@ pub struct Search {
     pub terms: u8,
     /// The positions, as ranges that do not overlap. The end of a range is not in it.
     pub ranges: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The time of the first page, in µs since 1970. The versions that were alive then decide on a key's position. Otherwise a
+    /// key would come again on a later page once its first sibling has expired. It does not travel to replicas.
+    pub began_us: Option<u64>,
 }
 
 /// One end of a range.
@@ -58,12 +61,24 @@ impl Search {
             stems.iter().flat_map(|stem| meanings.iter().map(move |value| format!("{stem}{}", value.0))).collect()
         };
         let terms = fields.all().len().saturating_sub(equal.len()) as u8;
-        Self { fields, stems: equal.iter().fold(vec![String::new()], longer), terms, ranges: range.parts(terms) }
+        Self {
+            fields,
+            stems: equal.iter().fold(vec![String::new()], longer),
+            terms,
+            ranges: range.parts(terms),
+            began_us: None,
+        }
     }
 
     /// Searches for the keys that exceed a limit of the index.
     pub fn skipped(fields: IndexFields) -> Self {
-        Self { fields, stems: vec![SKIPPED.into()], terms: 0, ranges: vec![(Vec::new(), vec![ABOVE_ALL])] }
+        Self {
+            fields,
+            stems: vec![SKIPPED.into()],
+            terms: 0,
+            ranges: vec![(Vec::new(), vec![ABOVE_ALL])],
+            began_us: None,
+        }
     }
 
     /// Whether it is a search for the keys that exceed a limit.
@@ -115,7 +130,10 @@ impl Search {
             true => self.terms_of(version.value.as_ref()?, order),
             false => version.summarized_note().strip_prefix(&[HIT]).map(<[u8]>::to_vec),
         };
-        let first = row.shown(now_us, conflict).filter_map(terms_of).min_by(|one, other| order.compare(one, other))?;
+        let placed = row.shown(self.began_us.unwrap_or(now_us), conflict);
+        let mut is_hit = false;
+        let terms = placed.filter_map(|version| terms_of(version).inspect(|_| is_hit |= version.is_live(now_us)));
+        let first = terms.min_by(|one, other| order.compare(one, other)).filter(|_| is_hit)?;
         let is_here = position.is_none_or(|it| self.terms_in(it).as_bytes() == first);
         is_here.then(|| if row.is_document() { row.summary() } else { row })
     }

@@ -43,6 +43,28 @@ fn hits(nodes: &[Node], query: &str) -> Vec<String> {
 }
 
 #[test]
+fn a_key_comes_once_although_its_first_sibling_expires_between_two_pages() {
+    let (cluster, query) = (cluster(), "expiring?index=whole&limit=1");
+    let node = &cluster[0];
+    node.set_bucket("expiring", &json!({"indexes": {"whole": [""]}})).expect(200);
+    page(node, query);
+    put(node, "expiring", "b", 2);
+    let missing = node.get("/v1/kv/expiring/a").expect(404);
+    for (value, ttl) in [("3", "1h"), ("1", "2s")] {
+        let write =
+            node.object("PUT", "expiring", "a").header("Rondo-Context", missing.header("Rondo-Context").unwrap());
+        write.header("Rondo-Ttl", ttl).body(value).send().expect(204);
+    }
+    let first = page(node, query);
+    eventually(BUILT, "the expiry", || holds(node.get("/v1/kv/expiring/a").status == 200, || "siblings".into()));
+    let rest = page(node, &format!("expiring?index=whole&cursor={}", first["next"].as_str().unwrap()));
+    let items = [&first, &rest].into_iter().flat_map(|page| page["items"].as_array().unwrap());
+    let mut keys = Vec::from_iter(items.map(|item| item["key"].as_str().unwrap()));
+    keys.sort_unstable();
+    assert_eq!(keys, ["a", "b"]);
+}
+
+#[test]
 fn every_kind_of_bucket_answers_the_same_queries() {
     let cluster = cluster();
     let orders = [

@@ -85,7 +85,7 @@ pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireE
     Ok(ListQuery { range, rows_max })
 }
 
-fn put_search(out: &mut Vec<u8>, Search { fields, stems, terms, ranges }: &Search) {
+fn put_search(out: &mut Vec<u8>, Search { fields, stems, terms, ranges, .. }: &Search) {
     out.extend_from_slice(&[SEARCHING_QUERY, *terms]);
     put_keys(out, &Vec::from(fields.clone()));
     put_keys(out, stems);
@@ -102,7 +102,7 @@ fn take_search(input: &mut Bytes) -> Result<Search, WireError> {
     }
     let mut end = || take_bytes(input, "range", Search::POSITION_BYTES_MAX).map(Vec::from);
     let ranges = (0..len).map(|_| Ok((end()?, end()?))).collect::<Result<_, WireError>>()?;
-    Ok(Search { fields, stems, terms, ranges })
+    Ok(Search { fields, stems, terms, ranges, began_us: None })
 }
 
 fn put_keys(out: &mut Vec<u8>, keys: &[String]) {

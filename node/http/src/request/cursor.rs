@@ -16,9 +16,11 @@ const FLAGGED: u8 = 2;
 const AFTER_FOLDER: u8 = 1;
 /// An id precedes the text.
 const HAS_WATCH_ID: u8 = 2;
+/// A time precedes the text, after the id.
+const HAS_TIME: u8 = 4;
 const SUM_BYTES: usize = 8;
 /// Longest cursor, in characters.
-const CHARS_MAX: usize = (2 + size_of::<u64>() + Search::POSITION_BYTES_MAX + SUM_BYTES) * 4 / 3 + 4;
+const CHARS_MAX: usize = (2 + 2 * size_of::<u64>() + Search::POSITION_BYTES_MAX + SUM_BYTES) * 4 / 3 + 4;
 
 /// Where a listing continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,15 +29,19 @@ pub(crate) struct Cursor {
     pub(crate) after: String,
     /// The id for a watch, from the first page.
     pub(crate) watch_id: Option<u64>,
+    /// In a query: the [time of the first page](Search::began_us).
+    pub(crate) began_us: Option<u64>,
 }
 
 impl Cursor {
     /// The text that a client gets.
     pub(crate) fn seal(&self, bucket: &str, selection: &Selection) -> String {
         let folder = selection.folder_of(&self.after).filter(|folder| selection.last_in(folder) == self.after);
-        let flags = folder.map_or(0, |_| AFTER_FOLDER) | self.watch_id.map_or(0, |_| HAS_WATCH_ID);
+        let flags = folder.map_or(0, |_| AFTER_FOLDER)
+            | self.watch_id.map_or(0, |_| HAS_WATCH_ID)
+            | self.began_us.map_or(0, |_| HAS_TIME);
         let mut bytes = if flags == 0 && is_plain(selection) { vec![PLAIN] } else { vec![FLAGGED, flags] };
-        bytes.extend(self.watch_id.into_iter().flat_map(u64::to_le_bytes));
+        bytes.extend(self.watch_id.into_iter().chain(self.began_us).flat_map(u64::to_le_bytes));
         bytes.extend_from_slice(folder.unwrap_or(&self.after).as_bytes());
         bytes.extend_from_slice(&sum(bucket, selection, &bytes).to_le_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
@@ -52,15 +58,21 @@ impl Cursor {
             [FLAGGED, flags, rest @ ..] => (*flags, rest),
             _ => return None,
         };
-        let (watch_id, name) = match flags & HAS_WATCH_ID {
-            0 => (None, rest),
-            _ => rest.split_first_chunk().map(|(id, name)| (Some(u64::from_le_bytes(*id)), name))?,
-        };
+        let (watch_id, rest) = number(flags & HAS_WATCH_ID, rest)?;
+        let (began_us, name) = number(flags & HAS_TIME, rest)?;
         let name = std::str::from_utf8(name).ok().filter(|name| name.starts_with(&selection.prefix))?;
         let after = if flags & AFTER_FOLDER == 0 { name.to_owned() } else { selection.last_in(name) };
         let is_valid = Key::new(bucket, selection.key_of(name)).is_ok()
             && sum(bucket, selection, content).to_le_bytes() == *claimed;
-        is_valid.then_some(Self { after, watch_id })
+        is_valid.then_some(Self { after, watch_id, began_us })
+    }
+}
+
+/// Splits a number off the bytes, unless its flag is 0.
+fn number(flag: u8, bytes: &[u8]) -> Option<(Option<u64>, &[u8])> {
+    match flag {
+        0 => Some((None, bytes)),
+        _ => bytes.split_first_chunk().map(|(number, rest)| (Some(u64::from_le_bytes(*number)), rest)),
     }
 }
 
@@ -87,7 +99,7 @@ mod tests {
     use super::*;
 
     fn seal(bucket: &str, prefix: &str, key: &str) -> String {
-        Cursor { after: key.into(), watch_id: None }.seal(bucket, &Selection::with_prefix(prefix))
+        Cursor { after: key.into(), watch_id: None, began_us: None }.seal(bucket, &Selection::with_prefix(prefix))
     }
 
     fn open(bucket: &str, prefix: &str, text: &str) -> Option<String> {
@@ -102,7 +114,7 @@ mod tests {
         let all: Vec<_> = orders.iter().flat_map(|order| ["", "/", ":"].map(|it| selection(*order, it))).collect();
         for (selection, watch_id) in all.iter().flat_map(|one| [(one, None), (one, Some(u64::MAX))]) {
             for after in ["a/".into(), "a/b".into(), selection.last_in("a/"), "k".repeat(1_024)] {
-                let cursor = Cursor { after, watch_id };
+                let cursor = Cursor { began_us: after.starts_with('k').then_some(7), after, watch_id };
                 let text = cursor.seal("b", selection);
                 assert!(selection.delimiter != "/" || cursor.after.starts_with('k') || text.len() < 30, "{text}");
                 for other in &all {

@@ -166,7 +166,8 @@ impl ListingRequest {
     ) -> Result<Self, Problem> {
         let properties = state.service().bucket(&bucket);
         let options = headers.request_options(query, &properties, state.limits())?;
-        let (scope, limit) = (Scope::read(&bucket, &properties, query)?, query.get("limit").map(limit).transpose()?);
+        let scope = Scope::read(&bucket, &properties, query, state.service().wall_us())?;
+        let limit = query.get("limit").map(limit).transpose()?;
         check_upgraded(&*state.view()?, query, "reverse")?;
         Ok(Self { bucket, scope, limit, with_values: query.has("values"), options, trace, client })
     }

@@ -21,7 +21,7 @@ operations:
       - name: cursor
         in: query
         description: The `next` of an earlier page of the same bucket, prefix, delimiter, query and order.
-        schema: {type: string, pattern: '^[A-Za-z0-9_-]+$', maxLength: 3469}
+        schema: {type: string, pattern: '^[A-Za-z0-9_-]+$', maxLength: 3480}
       - name: after
         in: query
         description: Lists only keys after this one, which begins with the prefix. Not together with `cursor`.

@@ -23,29 +23,31 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Checks the parameters. Those that a route does not support are absent.
-    pub(super) fn read(bucket: &str, properties: &Bucket, query: &Query<'_>) -> Result<Self, Problem> {
+    pub(super) fn read(bucket: &str, properties: &Bucket, query: &Query<'_>, now_us: u64) -> Result<Self, Problem> {
         let search = search::read(properties, query)?.map(Box::new);
-        let selection = Selection {
+        let mut selection = Selection {
             prefix: text(query, "prefix")?.filter(|_| search.is_none()).unwrap_or_default(),
             search,
             delimiter: text(query, "delimiter")?.unwrap_or_default(),
             order: if query.has("reverse") { Order::Descending } else { Order::Ascending },
             end: text(query, "end")?,
         };
-        let (after, watch_id) = match (query.get("cursor"), query.get("after")) {
+        let (after, watch_id, began_us) = match (query.get("cursor"), query.get("after")) {
             (Some(_), Some(key)) => return Err(Problem::parameter("after", key, "cursor or after, not both")),
             (Some(cursor), None) => {
-                continued(bucket, &selection, cursor, query).map(|it| (Some(it.after), it.watch_id))?
+                continued(bucket, &selection, cursor, query).map(|it| (Some(it.after), it.watch_id, it.began_us))?
             }
-            (None, Some(key)) => (Some(position_after(bucket, &selection, key)?), None),
-            (None, None) => (None, None),
+            (None, Some(key)) => (Some(position_after(bucket, &selection, key)?), None, None),
+            (None, None) => (None, None, None),
         };
+        selection.search.iter_mut().for_each(|search| search.began_us = began_us.or(Some(now_us)));
         Ok(Self { selection, only_siblings: query.has("siblings"), after, watch_id })
     }
 
     /// The cursor for the keys after this one.
     pub(super) fn cursor(&self, bucket: &str, after: &str) -> String {
-        Cursor { after: after.to_owned(), watch_id: self.watch_id }.seal(bucket, &self.selection)
+        let began_us = self.selection.search.as_ref().and_then(|search| search.began_us);
+        Cursor { after: after.to_owned(), watch_id: self.watch_id, began_us }.seal(bucket, &self.selection)
     }
 }
 
