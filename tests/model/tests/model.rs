@@ -99,6 +99,17 @@ fn a_read_that_has_missed_a_renewal_passes_on_only_what_its_client_has_seen() {
 }
 
 #[test]
+fn only_a_local_read_leaves_an_expired_value_out_of_its_context() {
+    let may_stay = |quorum| {
+        let stored = Script::new(Kind::Siblings, Usage::Shared).then(Put(json!("a"))).ttl(1);
+        let read = stored.with(|it| it.request.quorum = Quorum::Each).then(Get).with(|it| it.request.quorum = quorum);
+        let again = read.returns(json!([])).then(Put(json!("b"))).context(1).then(Get).returns(json!(["a", "b"]));
+        judge(&again.0, &Circumstances { clock_error: Duration::from_secs(2), ..Circumstances::default() }).is_ok()
+    };
+    assert!(may_stay(Quorum::Local) && !may_stay(Quorum::Majority));
+}
+
+#[test]
 fn a_renewed_field_outlasts_a_local_write_only_if_that_was_removed() {
     let local = |region| move |call: &mut Call| (call.request.quorum, call.region) = (Quorum::Local, region);
     let stored = Script::new(Kind::Merge, Usage::Shared).then(Put(json!({ "a": "x" }))).ttl(2).with(local(0));

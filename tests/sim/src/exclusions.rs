@@ -64,7 +64,7 @@ pub(crate) const KEPT_GAP: Exclusion = Exclusion("excused: kept changes had a ga
 pub(crate) const VANISHED_WRITE: Exclusion = Exclusion("excused: a follower kept a write that was lost");
 /// Moves, leaves, hints and reaping wait for a member that stays away (docs/internals/deletes.md, docs/guides/membership.md).
 pub(crate) const ABSENT_MEMBER: Exclusion = Exclusion("excused: work waits for an absent member");
-/// A deleted key that remembers requests stays until the clocks have passed their times (docs/internals/deletes.md).
+/// A key that has expired, or that remembers requests, stays until all clocks have passed those times (docs/internals/deletes.md).
 pub(crate) const REAPING_WAITS: Exclusion = Exclusion("excused: reaping waits for a wrong clock");
 /// After a restart, a node may keep rows of a bucket with a small N in a partition that it still owns for other buckets
 /// (docs/decisions/0048).
@@ -79,6 +79,9 @@ pub(crate) const FORGOTTEN_DECISION: Exclusion = Exclusion("excused: old disks d
 /// Two undeclared old disks that are cut off from their witnesses are a second majority. A register may fall back if they have
 /// a version of it, or if it is written meanwhile (docs/start/linearizable.md, "Limits").
 pub(crate) const SPLIT_REGISTER: Exclusion = Exclusion("excused: a register beside two unnoticed old disks");
+/// The two majorities do not know of each other's overwrites. If two are closer than the clocks can tell, the earlier one may
+/// hide the later one (docs/start/guarantees.md, "If disks are lost or put back").
+pub(crate) const SPLIT_OVERWRITE: Exclusion = Exclusion("excused: the clocks ordered overwrites of two majorities");
 /// The search for an order of a register's requests gives up, and tries the first half of them (docs/guides/checking.md).
 pub(crate) const UNDECIDED: Exclusion = Exclusion("excused: half of an undecided history");
 /// A mixed run, one with sites, or one in which members or releases change, ends before a fault that it has drawn was possible

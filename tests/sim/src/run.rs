@@ -15,7 +15,7 @@ use rondo_ring::Random;
 use rondo_server::Readiness;
 use rondo_simulation::{self as simulation, Simulation};
 use rondo_storage::Key;
-use rondo_storage::store::{Store, Stored};
+use rondo_storage::store::{Store, Stored, WallClock};
 
 use crate::exclusions;
 use crate::history::{History, Violation};
@@ -235,12 +235,14 @@ impl World {
         let patience = 2 * SETTLING + if self.setup.outlasts_receipts { RECEIPT_AGE_MAX } else { Duration::ZERO };
         self.run_until(patience, |world| !dead.iter().any(|row| is_dead(world, row))).await;
         dead.retain(|row| is_dead(self, row));
-        let has_receipts = |(node, key): &(usize, Key)| {
+        let slowest_us = self.running().map(|(node, _)| self.nodes[node].wall.now_us()).min().unwrap_or(0);
+        let agreed_us = slowest_us.saturating_sub(SETTLING.as_micros() as u64);
+        let awaits_clocks = |(node, key): &(usize, Key)| {
             Store::decode(&self.process(*node).store.stored(key))
-                .is_some_and(|it| it.receipts().iter().next().is_some())
+                .is_some_and(|it| it.receipts().iter().next().is_some() || !it.is_dead(agreed_us))
         };
         let has_jumped = self.history.times("clock jumps") > 0;
-        dead.retain(|row| !exclusions::REAPING_WAITS.applies_if(has_jumped && has_receipts(row)));
+        dead.retain(|row| !exclusions::REAPING_WAITS.applies_if(has_jumped && awaits_clocks(row)));
         reaping::in_the_end(&mut self.history, &dead, self.now);
     }
 }

@@ -52,7 +52,21 @@ impl Judge<'_> {
             (Some(source), Operation::Patch(_)) => follows && self.knows(source, origin),
             (Some(source), _) => self.knows(source, origin) && !self.may_miss_second_round(write, source, origin),
         };
-        has_seen && self.aims_at(write, mark) && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
+        has_seen
+            && !call.request.context.is_some_and(|source| self.may_withhold(source, origin))
+            && self.aims_at(write, mark)
+            && !(self.removes_object(write, mark) && self.has_missed_a_save(write))
+    }
+
+    /// Whether the context from a call may lack a write that its client has never seen. A local read leaves out what it takes
+    /// for expired, because another site may have renewed it (docs/start/consistency.md, "Values that expire").
+    fn may_withhold(&self, source: usize, origin: usize) -> bool {
+        let Request { operation, quorum, context, .. } = &self.calls[source].request;
+        let is_local = *quorum == Quorum::Local && self.may_have_expired(origin, source);
+        let is_met = *operation == Operation::Get && !is_local && self.calls[origin].precedes(&self.calls[source]);
+        let inherits = |earlier| self.knows(earlier, origin) && !self.may_withhold(earlier, origin);
+        let is_shown = source == origin || self.marks[source].iter().any(|shown| self.origin(shown) == Some(origin));
+        !is_shown && !is_met && !context.is_some_and(inherits)
     }
 
     /// Whether a write without a majority of all owners may have given the mark's field a value in a new document, because the

@@ -47,6 +47,9 @@ struct Entry {
     at_loss: Option<(u64, u64)>,
     /// Whether it is a register on which two unnoticed old disks may have decided.
     is_split: bool,
+    sent_at: Duration,
+    /// Whether the clocks alone had to put the last write after the one before it, and were not exact enough.
+    is_unordered: bool,
 }
 
 fn path(key: &Key) -> String {
@@ -92,6 +95,7 @@ impl World {
         let bucket = [EVENTUAL, LINEARIZABLE, LATE][self.random.index(2 + usize::from(has_mode))];
         let key = key_in(bucket, &format!("k{}", self.now.as_secs() + self.random.below(6)));
         let is_split = bucket != EVENTUAL && self.have_old_disks_lost_their_witnesses();
+        let has_two_majorities = bucket == EVENTUAL && self.may_have_two_majorities();
         let entry = self.ledger.keys.entry(key.clone()).or_default();
         // A write without an acknowledgement may take effect after the next one.
         if entry.sent > entry.acknowledged {
@@ -99,6 +103,8 @@ impl World {
         }
         entry.sent += 1;
         entry.is_split |= is_split;
+        entry.is_unordered = has_two_majorities && self.now < entry.sent_at + 2 * self.setup.clock_error;
+        entry.sent_at = self.now;
         let number = entry.sent;
         self.send_http(node, put(&key, number), move |world, HttpResponse { status, .. }| {
             world.trace.event(world.now, node, "wrote", status.into(), || format!("{} {number}: {status}", path(&key)));
@@ -154,6 +160,11 @@ impl World {
             self.violated(USABLE, failure(key, response.as_ref()));
             let found = response.map_or(0, |response| highest_number(&response.body));
             if found >= entry.acknowledged || exclusions::SPLIT_REGISTER.applies_if(entry.is_split) {
+                continue;
+            }
+            let is_stored = |owner: usize| number_on_disk(&self.nodes[owner], key) >= entry.acknowledged;
+            let is_hidden = found + 1 == entry.acknowledged && self.owners(key).into_iter().any(is_stored);
+            if exclusions::SPLIT_OVERWRITE.applies_if(entry.is_unordered && is_hidden) {
                 continue;
             }
             let was_destroyed = entry.at_loss.is_some_and(|(sent, left)| entry.acknowledged <= sent && found >= left);

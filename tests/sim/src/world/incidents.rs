@@ -53,8 +53,17 @@ impl World {
 
     /// Whether several undeclared old disks are cut off from members that could tell them so.
     pub(crate) fn have_old_disks_lost_their_witnesses(&self) -> bool {
-        !self.cuts.is_empty()
-            && self.incidents.iter().filter(|(incident, _)| *incident == Incident::OldDisk).count() > 1
+        !self.cuts.is_empty() && self.has_several_old_disks()
+    }
+
+    /// Whether nodes may go by different branches of the topology. After the cut, that lasts until all have the same members.
+    pub(crate) fn may_have_two_majorities(&self) -> bool {
+        let mut views = self.running().filter_map(|(_, process)| process.service.view());
+        self.has_several_old_disks() && views.any(|view| view.topology().members() != self.topology().members())
+    }
+
+    fn has_several_old_disks(&self) -> bool {
+        self.incidents.iter().filter(|(incident, _)| *incident == Incident::OldDisk).count() > 1
     }
 
     fn can_strike(&self, incident: Incident, node: usize) -> bool {
