@@ -48,16 +48,27 @@ pub struct ReadAnswer {
     pub n: u8,
     /// True if one of the votes came from a fallback.
     pub sloppy: bool,
+    /// True if all voters held the same.
+    pub is_unanimous: bool,
     /// The time until this node's own store had answered, if it was asked and has answered.
     pub store: Option<Duration>,
 }
 
 impl ReadAnswer {
+    fn has_majority(&self) -> bool {
+        !self.sloppy && self.acks > self.n / 2
+    }
+
+    /// The [citations](Object::citations) for the client's token. None are needed if a majority has the receipts.
+    pub fn citations(&self, now_us: u64) -> Vec<u8> {
+        if self.is_unanimous && self.has_majority() { Vec::new() } else { self.object.citations(now_us) }
+    }
+
     /// Takes expired values out of the context, unless a majority of the owners has answered. Another owner may have renewed
     /// them, and a write with this context would then replace a value that its client has never seen. The context keeps all
     /// that the request's own, `seen`, has. Afterwards the object is only fit to be shown.
     pub fn withhold_expired(&mut self, now_us: u64, seen: Option<&CausalContext>) {
-        if (self.sloppy || self.acks <= self.n / 2) && self.object.register().is_none() {
+        if !self.has_majority() && self.object.register().is_none() {
             let mut context = std::mem::take(&mut self.object.context);
             let expired = self.object.siblings.iter().filter(|version| version.has_expired(now_us));
             for version in expired {

@@ -442,7 +442,9 @@ impl Read {
 
     fn read_answer(&mut self) -> ReadAnswer {
         let (acks, n, sloppy) = (self.plan.quorum.acked(), self.plan.quorum.n(), self.plan.quorum.counts_fallbacks());
-        ReadAnswer { object: self.merged.take_object(), acks, n, sloppy, store: self.store_took }
+        let mut held = self.replicas.iter().map(|r| r.holds).filter(|it| !matches!(it, Held::NoReply | Held::Failed));
+        let is_unanimous = held.next().is_some_and(|first| held.all(|other| other == first));
+        ReadAnswer { object: self.merged.take_object(), acks, n, sloppy, is_unanimous, store: self.store_took }
     }
 
     /// Answers at the deadline. If there are R votes, only silent owners could have what the client has seen.

@@ -271,16 +271,19 @@ const REPEATED: u8 = 64;
 const IN_SERIES: u8 = 32;
 /// In the same byte: the client itself has repeated the request.
 const RESENT: u8 = 16;
+/// In the same byte: the change has the receipts that its context cites.
+const CITING: u8 = 8;
 
 fn second_flags(change: &Change) -> u8 {
-    let repeated = if change.attempt.is_repeated { REPEATED } else { 0 };
-    let in_series = if change.attempt.series.is_some() { IN_SERIES } else { 0 };
-    let resent = if change.attempt.is_resent { RESENT } else { 0 };
-    durability_code(change.durability)
-        | repeated
-        | resent
-        | in_series
-        | if change.edit.is_some() { HAS_EDIT } else { 0 }
+    let attempt = &change.attempt;
+    let flags = [
+        (HAS_EDIT, change.edit.is_some()),
+        (REPEATED, attempt.is_repeated),
+        (IN_SERIES, attempt.series.is_some()),
+        (RESENT, attempt.is_resent),
+        (CITING, !attempt.citations.is_empty()),
+    ];
+    flags.iter().filter(|(_, is_set)| *is_set).fold(durability_code(change.durability), |all, (flag, _)| all | flag)
 }
 
 /// The flags of a change. The two highest bits are free for the message that contains it.
@@ -356,7 +359,7 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
     let take_edit = || edit::take_edit(input, value.as_deref().unwrap_or_default()).map(Box::new);
     let edit = (second & HAS_EDIT != 0).then(take_edit).transpose()?;
     let attempt = edit::take_attempt(input, second)?;
-    let durability = durability_of(second & !(HAS_EDIT | REPEATED | RESENT | IN_SERIES))?;
+    let durability = durability_of(second & !(HAS_EDIT | REPEATED | RESENT | CITING | IN_SERIES))?;
     Ok(Change { edit, context, blind, conflict, condition, value, metadata, ttl, siblings_max, durability, attempt })
 }
 

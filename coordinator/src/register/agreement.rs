@@ -196,8 +196,14 @@ impl Register {
         if let Some(version) = object.register() {
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: Round(0) });
         }
-        let answer =
-            ReadAnswer { object: Box::new(object), acks: votes.acked(), n: votes.n(), sloppy: false, store: None };
+        let answer = ReadAnswer {
+            object: Box::new(object),
+            acks: votes.acked(),
+            n: votes.n(),
+            sloppy: false,
+            is_unanimous: true,
+            store: None,
+        };
         self.answer(Ok(RegisterAnswer::Read(answer)), actions);
     }
 }

@@ -364,9 +364,14 @@ impl Register {
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: proposed.round });
         }
         let answer = match &proposed.judgement {
-            Judgement::Read => {
-                Ok(RegisterAnswer::Read(ReadAnswer { object: Box::new(object), acks, n, sloppy: false, store: None }))
-            }
+            Judgement::Read => Ok(RegisterAnswer::Read(ReadAnswer {
+                object: Box::new(object),
+                acks,
+                n,
+                sloppy: false,
+                is_unanimous: true,
+                store: None,
+            })),
             Judgement::Refused { etag, context } => {
                 Err(Failure::ConditionFailed { etag: etag.clone(), context: context.clone() })
             }

@@ -15,11 +15,12 @@ use rondo_storage::Key;
 use rondo_storage::engine::{Durability, Order};
 use rondo_storage::index::Search;
 use rondo_storage::store::{
-    BlindPut, Change, Condition, Group, IndexState, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl,
+    Attempt, BlindPut, Change, Condition, Group, IndexState, Lifetime, ListPage, ListRange, Listed, Operation,
+    Selection, Ttl,
 };
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{
-    ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Sibling,
+    ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Series, Sibling,
 };
 
 fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -57,15 +58,28 @@ fn metadata() -> impl Strategy<Value = Metadata> {
     })
 }
 
+fn attempt() -> impl Strategy<Value = Attempt> {
+    any::<(Option<u64>, bool, Option<u64>, Option<[u8; 24]>)>().prop_map(|(since_us, is_resent, series, cited)| {
+        Attempt {
+            is_repeated: since_us.is_some(),
+            is_resent,
+            since_us: since_us.unwrap_or(0),
+            series: series.and_then(Series::from_bits),
+            citations: cited.into_iter().flatten().collect(),
+            ..Attempt::default()
+        }
+    })
+}
+
 fn change() -> impl Strategy<Value = Change> {
     let blind = prop_oneof![Just(BlindPut::Overwrite), Just(BlindPut::Sibling)];
     let value = proptest::option::of(bytes(200));
     let conflict = prop_oneof![Just(Conflict::Siblings), Just(Conflict::Lww)];
     let ttl = (0..=u64::from(Ttl::SECONDS_MAX), prop_oneof![Just(0), any::<u64>()])
         .prop_map(|(seconds, until_us)| Ttl::new(seconds).ok().map(|ttl| Lifetime { ttl, until_us }));
-    let options = (blind, conflict, proptest::option::of(condition()), ttl);
+    let options = (blind, conflict, proptest::option::of(condition()), ttl, attempt());
     (proptest::option::of(context()), options, value, metadata(), any::<u16>(), durability()).prop_map(
-        |(context, (blind, conflict, condition, ttl), value, metadata, siblings_max, durability)| Change {
+        |(context, (blind, conflict, condition, ttl, attempt), value, metadata, siblings_max, durability)| Change {
             context,
             blind,
             conflict,
@@ -75,7 +89,7 @@ fn change() -> impl Strategy<Value = Change> {
             ttl,
             siblings_max,
             edit: None,
-            attempt: Default::default(),
+            attempt,
             durability,
         },
     )
@@ -116,7 +130,7 @@ fn partitions() -> impl Strategy<Value = PartitionSet> {
 fn search() -> impl Strategy<Value = Box<Search>> {
     let ranges = vec((vec(any::<u8>(), 0..9), vec(any::<u8>(), 0..9)), 0..3);
     ("/[a-z]{0,9}", vec("\\PC{0,9}", 0..3), 0..4_u8, ranges).prop_map(|(pointer, stems, terms, ranges)| {
-        Box::new(Search { fields: vec![pointer].try_into().unwrap(), stems, terms, ranges })
+        Box::new(Search { fields: vec![pointer].try_into().unwrap(), stems, terms, ranges, began_us: None })
     })
 }
 
@@ -206,7 +220,9 @@ fn register_message() -> impl Strategy<Value = RegisterMessage> {
 }
 
 fn register_reply() -> impl Strategy<Value = RegisterReply> {
-    let read = |object| RegisterAnswer::Read(ReadAnswer { object, acks: 2, n: 3, sloppy: false, store: None });
+    let read = |object| {
+        RegisterAnswer::Read(ReadAnswer { object, acks: 2, n: 3, sloppy: false, is_unanimous: true, store: None })
+    };
     prop_oneof![
         Just(RegisterReply::Promised),
         any::<u32>().prop_map(|round| RegisterReply::Outvoted(Round(round))),

@@ -62,6 +62,8 @@ pub struct Attempt {
     pub since_us: u64,
     /// The series of the request. Only from cluster version 8 on.
     pub series: Option<Series>,
+    /// The [citations](Object::citations) that came with the client's context. Only from cluster version 8 on.
+    pub citations: Bytes,
     /// What other owners hold, as far as they have told the coordinator. It does not travel.
     pub learnt: Option<Arc<Object>>,
     /// Whether the attempt goes on without having read a majority of the owners. It does not travel.

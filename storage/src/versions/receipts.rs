@@ -8,6 +8,7 @@
 //! - **V12** A row keeps a bounded number of receipts, and knows up to which time it has forgotten some. Those of a repeated
 //!   request stay until every owner has seen them, because an absent owner may hold another attempt.
 
+mod citations;
 mod encoding;
 mod series;
 
@@ -41,6 +42,8 @@ pub struct Receipt {
 }
 
 impl Receipt {
+    const CLIENT_WINDOW_US: u64 = 60_000_000;
+
     /// The receipt of a first attempt.
     pub fn new(id: u64, dot: Dot, at_us: u64) -> Self {
         Self {
@@ -60,7 +63,7 @@ impl Receipt {
     /// For how long after its first attempt a request is recognised, in µs, unless its key is busy. Nodes repeat a write much
     /// sooner than clients do.
     pub fn window_us(id: u64) -> u64 {
-        if Metadata::is_chosen_by_client(id) { 60_000_000 } else { 5_000_000 }
+        if Metadata::is_chosen_by_client(id) { Self::CLIENT_WINDOW_US } else { 5_000_000 }
     }
 
     /// Whether the version was written no later than this attempt.
@@ -219,8 +222,8 @@ impl Receipts {
         let at_us = attempts.iter().fold(0, |latest, attempt| latest.max(attempt.at_us));
         let is_repeated = attempts.iter().any(|attempt| attempt.is_repeated || attempt.dot.actor != receipt.dot.actor);
         let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
-        // An instance carries out a request again only to replace its own earlier version.
-        attempts.sort_unstable_by_key(|attempt| std::cmp::Reverse((attempt.dot, attempt.is_superseded, attempt.sum)));
+        // An instance carries out a request again only to replace its own earlier version. A cited receipt lacks its series.
+        attempts.sort_unstable_by_key(|it| std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series)));
         attempts.dedup_by_key(|attempt| attempt.dot.actor);
         let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
         let attempts = attempts.into_iter().rev().map(|attempt| Receipt { at_us, is_repeated, is_resent, ..attempt });

@@ -23,7 +23,8 @@ pub enum TokenError {
 
 /// The format of a token with only a context.
 const VERSION: u8 = 1;
-/// The format in which the [sight](super::Object::sight) of a document precedes the context, with its length.
+/// The format in which the [sight](super::Object::sight) of a document, or the [citations](super::Object::citations) of
+/// another object, precede the context, with their length.
 const VERSION_WITH_SIGHT: u8 = 2;
 const KEY_HASH_BYTES: usize = 8;
 /// Room for a token with a few ranges. A longer one makes its buffer grow.

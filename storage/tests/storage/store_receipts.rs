@@ -1,4 +1,4 @@
-//! V10 to V13: a request is one write, however often and wherever it is attempted.
+//! V10 to V14: a request is one write, however often and wherever it is attempted.
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
@@ -65,6 +65,28 @@ fn a_repetition_gets_the_first_answer_and_undoes_nothing() {
         assert_eq!((again.dot, again.context.contains(later.dot)), (answer.dot, false));
         write(&stale, &key("a"), keyed(1, first));
         assert_eq!(heal(&[&stale, &a, &b]), expected);
+    }
+}
+
+#[test]
+fn an_attempt_that_was_read_at_one_owner_and_replaced_at_another_is_not_carried_out_again() {
+    for conflict in [Conflict::Siblings, Conflict::Lww] {
+        for (is_repeated_first, is_replaced_there) in [(false, false), (true, false), (false, true), (true, true)] {
+            let ([absent, b, _], _) = owners();
+            let first = || in_series(1, 1, Change { conflict, ..put("first") });
+            write(&absent, &key("a"), first());
+            if is_replaced_there {
+                write(&absent, &key("a"), put("between"));
+            }
+            let read = held(&absent);
+            let attempt = Attempt { citations: read.citations(NOW_US).into(), ..Attempt::default() };
+            let later = Change { conflict, context: Some(read.context), attempt, ..put("later") };
+            let mut writes = [later, marked(NOW_US, first())];
+            writes.rotate_left(is_repeated_first.into());
+            writes.into_iter().for_each(|change| drop(write(&b, &key("a"), change)));
+            assert_eq!(values_of(&held(&b)), ["later"]);
+            assert_eq!(heal(&[&absent, &b]), ["later"]);
+        }
     }
 }
 

@@ -120,7 +120,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     };
     let rows = [("apple", Some(several.clone().summary())), ("fig", None)];
     let rows = rows.map(|(key, summary)| Listed { key: key.into(), summary }).into();
-    let read = ReadAnswer { object: Box::new(register), acks: 2, n: 3, sloppy: false, store: None };
+    let read = ReadAnswer { object: Box::new(register), acks: 2, n: 3, sloppy: false, is_unanimous: true, store: None };
     let moved = Box::new(MovedOwners::new(view(), own_key().token(), Epoch(1)));
     let failures = [
         Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::Unknown },

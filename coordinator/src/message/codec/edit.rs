@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use rondo_storage::store::{Attempt, Condition};
 use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Mismatch, Path};
-use rondo_storage::versions::{ETag, Series};
+use rondo_storage::versions::{ContextTokens, ETag, Series};
 
-use super::{IN_SERIES, REPEATED, RESENT};
+use super::{CITING, IN_SERIES, REPEATED, RESENT};
 use crate::wire::{
     TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
 };
@@ -138,10 +138,13 @@ pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
     etag.ok_or(WireError::Value("ETag"))
 }
 
-/// A first attempt outside of a series takes no byte, so earlier releases can read it.
+/// A first attempt without a series and citations takes no byte, so earlier releases can read it.
 pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
     if attempt.is_repeated {
         out.extend_from_slice(&attempt.since_us.to_le_bytes());
+    }
+    if !attempt.citations.is_empty() {
+        put_bytes(out, &attempt.citations);
     }
     attempt.series.iter().for_each(|series| out.extend_from_slice(&series.to_bits().to_le_bytes()));
 }
@@ -149,7 +152,12 @@ pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
 pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, WireError> {
     let [is_repeated, is_resent, has_series] = [REPEATED, RESENT, IN_SERIES].map(|flag| flags & flag != 0);
     let since_us = if is_repeated { take_u64(input)? } else { 0 };
+    let citations =
+        if flags & CITING != 0 { take_bytes(input, "citations", ContextTokens::CHARS_MAX)? } else { Bytes::new() };
+    if flags & CITING != 0 && citations.is_empty() {
+        return Err(WireError::Value("citations"));
+    }
     let series =
         has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
-    Ok(Attempt { is_repeated, is_resent, since_us, series, ..Attempt::default() })
+    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, ..Attempt::default() })
 }

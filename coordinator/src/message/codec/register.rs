@@ -199,6 +199,7 @@ pub(super) fn take_reply(input: &mut Bytes) -> Result<RegisterReply, WireError> 
                 acks,
                 n,
                 sloppy: false,
+                is_unanimous: true,
                 store: None,
             })))
         }

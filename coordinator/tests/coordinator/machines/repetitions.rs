@@ -22,7 +22,14 @@ fn change_here(actions: &Actions) -> Option<&Change> {
 }
 
 fn found(object: Object) -> Event {
-    Event::CaughtUp(Box::new(Ok(ReadAnswer { object: Box::new(object), acks: 2, n: 3, sloppy: false, store: None })))
+    Event::CaughtUp(Box::new(Ok(ReadAnswer {
+        object: Box::new(object),
+        acks: 2,
+        n: 3,
+        sloppy: false,
+        is_unanimous: true,
+        store: None,
+    })))
 }
 
 #[test]

@@ -38,7 +38,9 @@ impl Inner {
 
     /// Like [`memory`](Self::memory), but `None` for a write that has nothing to do with receipts.
     pub(super) fn memory_for(&self, key: &Key, held: &Object, change: &Change, now_us: u64) -> Option<Memory> {
-        let is_needed = held.has_receipts() || change.request_id().is_some() && self.keeps_receipts(held);
+        let is_needed = held.has_receipts()
+            || !change.attempt.citations.is_empty()
+            || change.request_id().is_some() && self.keeps_receipts(held);
         is_needed.then(|| self.memory(key, held, now_us))
     }
 }

@@ -1,12 +1,12 @@
 //! A client's write of a plain value.
 
-use rondo_simulation::mutant;
+use rondo_simulation::{mutant, reached};
 
 use super::Writing;
 use super::size::ALONE_BYTES_MAX;
 use crate::store::status::add_one;
 use crate::store::{Condition, Inner, StoreError, Updated};
-use crate::versions::{CausalContext, Dot, Metadata, Object, Sibling};
+use crate::versions::{CausalContext, Dot, Metadata, Object, Receipt, Sibling};
 
 /// How many expired versions a row keeps beyond its siblings, while no quorum can confirm that they have expired.
 const EXPIRED_MAX: usize = 100;
@@ -16,6 +16,7 @@ impl Inner {
     pub(super) fn change_value(&self, held: &mut Object, mut writing: Writing<'_>) -> Result<Updated, StoreError> {
         let Writing { change, session, now_us, .. } = writing;
         let mut seen = change.seen(held);
+        writing.keep_cited(held, &mut seen);
         let covered = writing.with_expired(held, seen.clone())?;
         let dot = self.fresh_dot(session, held, &seen, now_us)?;
         let expires_us = change.expires_us(self.clock.latest_us(now_us));
@@ -59,6 +60,18 @@ impl Inner {
 }
 
 impl Writing<'_> {
+    /// Keeps the receipts of the attempts that the write replaces without having them (V14). Their twins count as seen (V11).
+    fn keep_cited(&mut self, held: &Object, seen: &mut CausalContext) {
+        let Some(memory) = self.memory.as_mut().filter(|_| !mutant("keeps no cited receipts")) else { return };
+        for cited in Receipt::cited(&self.change.attempt.citations, self.now_us) {
+            if seen.contains(cited.dot) && !held.context.contains(cited.dot) && !self.stable.seen.contains(cited.dot) {
+                reached("cited receipts");
+                held.written_as(cited.id).into_iter().for_each(|twin| seen.insert(twin.dot));
+                memory.receipts.add(cited);
+            }
+        }
+    }
+
     /// Adds the expired versions that the write removes, so that they do not pile up. This node's copy alone never decides
     /// that: it may have missed a renewal.
     fn with_expired(&self, held: &Object, mut covered: CausalContext) -> Result<CausalContext, StoreError> {

@@ -39,6 +39,16 @@ fn a_client_that_stays_in_its_zone_sees_a_single_copy() {
 }
 
 #[test]
+fn a_renewal_does_not_wait_until_two_clocks_agree_on_an_expiry() {
+    let skewed = |seed| {
+        let bucket = Bucket { ttl: Some(ms(1_000)), ..Bucket::of(Kind::Siblings) };
+        let workload = Workload { regions: 2, ..Workload::new(vec![bucket], (120, 0), ms(600)) };
+        Setup { clock_error: ms(490), workload: Some(workload), ..far_zones(seed) }
+    };
+    run_all((0..2).map(skewed), |_| {}).check(&["local calls judged", "calls refused"]);
+}
+
+#[test]
 fn a_region_that_is_cut_off_serves_its_clients() {
     let summary = run_all((0..2).map(kinds::regions), |_| {});
     summary.check(&["local calls judged", "calls that wrote", "forwards"]);

@@ -103,6 +103,13 @@ pub(crate) fn late_renewals(seed: u64) -> Setup {
     with_faults(Setup { workload, ..edits(seed) }, &[], slow_requests(250))
 }
 
+/// Clients read and replace forwarded writes whose first owner is slow to reach the others.
+pub(crate) fn read_attempts(seed: u64) -> Setup {
+    let workload = Workload::new(vec![Bucket::of(Kind::Lww)], (0, 60), ms(10));
+    let workload = Some(Workload { has_sessions: true, pause_max: ms(100), ..workload });
+    with_faults(Setup { nodes: 6, workload, ..edits(seed) }, &[], slow_requests(200))
+}
+
 /// Nodes start while another one is away, and a clock is wrong.
 pub(crate) fn starting_clocks(seed: u64) -> Setup {
     let mut setup =

@@ -64,7 +64,7 @@ pub(crate) fn read(tokens: &ContextTokens, key: &Key, answer: &Answer) -> Result
         _ => return Err(failure(answer)),
     };
     let (acks, n) = acks(answer);
-    Ok(ReadAnswer { object: Box::new(object), acks, n, sloppy: is_sloppy(answer), store: None })
+    Ok(ReadAnswer { object: Box::new(object), acks, n, sloppy: is_sloppy(answer), is_unanimous: true, store: None })
 }
 
 /// Translates the answer to a listing.

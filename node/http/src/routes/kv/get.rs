@@ -132,10 +132,8 @@ pub(crate) fn only_version<'a>(
     let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
     match (live.as_slice(), ETag::of(live.iter().map(|sibling| sibling.name()))) {
         ([one], _) => Ok(one),
-        (several, Some(etag)) => {
-            Err(conflict(&etag, asked.tokens.seal(&asked.key, &read.object.seen()), several, read))
-        }
-        (_, None) => Err(missing(asked, read)),
+        (several, Some(etag)) => Err(conflict(&etag, seal(asked, read, &read.object.seen(), now_us), several, read)),
+        (_, None) => Err(missing(asked, read, now_us)),
     }
 }
 
@@ -148,9 +146,9 @@ fn answer(
 ) -> HandlerResult {
     let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
     let Some(etag) = ETag::of(live.iter().map(|sibling| sibling.name())) else {
-        return Err(missing(asked, read));
+        return Err(missing(asked, read, now_us));
     };
-    let token = |context: &CausalContext| asked.tokens.seal(&asked.key, context);
+    let token = |context: &CausalContext| seal(asked, read, context, now_us);
     let (etag, response, token) = match (format, live.as_slice()) {
         (ResponseFormat::Version(wanted), several) => {
             let Some(one) = find_version(wanted, several) else {
@@ -183,6 +181,11 @@ fn answer(
         return Err(objects::condition_failed(Some(&etag), &read.object.seen(), asked));
     }
     Ok(add_headers(response, &etag, token, live.len(), read))
+}
+
+/// The token for a context from this read.
+fn seal(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
+    asked.tokens.seal_with_sight(&asked.key, context, &read.citations(now_us))
 }
 
 /// Adds the headers that all successful reads have.
@@ -232,14 +235,14 @@ fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
 
 /// A 404 for a key without a value. Its context is empty if nothing is stored. Unlike a write without a context, one with
 /// this context does not replace what another client has written since.
-fn missing(asked: &ObjectRequest, read: &ReadAnswer) -> Problem {
+fn missing(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
     let problem = if *read.object == Object::default() {
         Problem::new(Kind::NoSuchKey, "nothing was ever stored under this key, or nothing is left of it")
     } else {
         let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");
         problem.header(DELETED, HeaderValue::from_static("true"))
     };
-    add_acks(problem, read).header(CONTEXT, objects::header_text(asked.tokens.seal(&asked.key, &read.object.seen())))
+    add_acks(problem, read).header(CONTEXT, objects::header_text(seal(asked, read, &read.object.seen(), now_us)))
 }
 
 /// A 409, so that a script that does not expect siblings stops instead of using one at random.

@@ -12,7 +12,7 @@ use rondo_ring::ClusterVersion;
 use rondo_server::Answered;
 use rondo_storage::store::{Change, Condition};
 use rondo_storage::versions::document::{self, Action};
-use rondo_storage::versions::{ETag, Metadata, Receipt, Sibling};
+use rondo_storage::versions::{CausalContext, ETag, Metadata, Receipt, Sibling};
 
 use crate::admission::Class;
 use crate::problem::{Kind, Problem};
@@ -57,7 +57,18 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     if written.answer.has_counters {
         document::note_counters(&mut sight);
     }
+    if written.answer.sloppy || written.answer.acks <= written.answer.n / 2 {
+        // A majority may still lack the cited receipts.
+        sight.extend_from_slice(&citations(state, asked));
+    }
     Ok(response(asked, kind, written, &sight))
+}
+
+/// The receipts that the client's token cites (V14). They stand in the place of a document's sight.
+fn citations(state: &HttpState, asked: &ObjectRequest) -> Bytes {
+    let has_receipts = || state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::EXACT_WRITES);
+    let cites = !asked.document.sight.is_empty() && !asked.bucket.holds_documents() && has_receipts();
+    if cites { asked.document.sight.clone() } else { Bytes::new() }
 }
 
 /// Carries out a write.
@@ -102,6 +113,7 @@ async fn attempt(
     } else {
         // A random id is stored only if the write is forwarded.
         change.metadata.write_id = named.map_or(0, NonZeroU64::get);
+        change.attempt.citations = citations(state, asked);
         let before = asked.elapsed(state);
         let writing = state.service().write(request(state, asked, *change, write_id), timing.trace.clone());
         let Answered { result, steps } = writing.await;
@@ -177,7 +189,10 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
                 return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content });
             }
             Ok(written) => return Ok(written),
-            Err(Failure::ConditionFailed { context, .. }) => {
+            Err(Failure::ConditionFailed { etag, context }) => {
+                if let Some(owners_us) = time_of_judge(&asked, &read, etag.as_ref(), &context) {
+                    judge(&asked, &read, write.change.condition.as_ref(), owners_us)?;
+                }
                 // Otherwise the next read could miss what the coordinator of the write has.
                 let mut newer = read.object.context.clone();
                 newer.join(&context);
@@ -225,6 +240,14 @@ fn judge<'a>(
         return Err(objects::condition_failed(etag.as_ref(), &context, asked));
     }
     Ok(version)
+}
+
+/// A time at which the object has the ETag that an owner has found without knowing further writes. The two clocks then disagree
+/// on an expiry. The owner's counts, or the renewal would be attempted again and again until they agree.
+fn time_of_judge(asked: &ObjectRequest, read: &ReadAnswer, etag: Option<&ETag>, known: &CausalContext) -> Option<u64> {
+    let mut times_us = read.object.expiries_us().flat_map(|expires_us| [expires_us - 1, expires_us]);
+    let found = times_us.find(|time_us| read.object.etag(*time_us, asked.bucket.conflict).as_ref() == etag);
+    found.filter(|_| read.object.context == *known)
 }
 
 /// Reads the result of a patch.

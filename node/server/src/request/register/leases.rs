@@ -43,6 +43,7 @@ impl Driver {
             acks: 1,
             n: n.get(),
             sloppy: false,
+            is_unanimous: true,
             store: None,
         }))
     }
