@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rondo_coordinator::{ReplicaError, ReplicaReply};
@@ -98,6 +98,19 @@ async fn a_client_finds_its_connection_open() {
     eventually(|| connects() == 1).await;
     assert!(one.ask(&peers, two.id(), read(1), FAR).await.unwrap().is_ok());
     assert_eq!(connects(), 1);
+}
+
+#[tokio::test]
+async fn after_a_failure_an_operation_waits_for_all_round_trips_of_a_new_connection() {
+    let without_pause = |it: &mut PeerOptions| (it.backoff_min, it.backoff_max) = (Duration::ZERO, Duration::ZERO);
+    let (one, mut two, peers, _relay) = apart(3 * ROUND_TRIP, without_pause).await;
+    two.stop().await;
+    assert!(one.ask(&peers, two.id(), read(0), FAR).await.unwrap().is_err());
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    one.knows(two.id(), silent.local_addr().unwrap());
+    let (began, distance) = (Instant::now(), one.network.distance(two.id()));
+    assert!(matches!(one.ask(&peers, two.id(), read(1), FAR).await, Ok(Err(ReplicaError::NotSent))));
+    assert!(distance > ROUND_TRIP && began.elapsed() >= 4 * distance, "{:?} at {distance:?}", began.elapsed());
 }
 
 /// [`TRICKLED_BYTES`] need longer than this on a slow link.
