@@ -130,8 +130,9 @@ impl HintAccount {
     pub(super) fn take_back(&self, hint: &QueuedHint) {
         let mut ledger = self.ledger.lock();
         ledger.end();
-        hint.adds.into_iter().for_each(|entry| ledger.remove(entry));
+        // In the other order, the slice could seem empty in between, and forget the age of another hint (H5).
         hint.removes.into_iter().for_each(|entry| ledger.add(entry));
+        hint.adds.into_iter().for_each(|entry| ledger.remove(entry));
     }
 
     pub(in crate::store) fn counts(&self) -> Vec<(NodeId, HintCount)> {

@@ -44,6 +44,7 @@ struct TargetTotals {
 /// The hints in one slice of the ring. After a removal `oldest_us` may be too early, but never too late.
 #[derive(Debug, Default)]
 struct Slice {
+    /// It may be negative for a moment, like those by age.
     count: i64,
     oldest_us: u64,
 }
@@ -87,14 +88,17 @@ impl Ledger {
         let slice = self.slices.entry(slice_of(entry.token)).or_default();
         slice.oldest_us = if slice.count <= 0 { entry.since_us } else { slice.oldest_us.min(entry.since_us) };
         slice.count += 1;
+        if slice.count == 0 {
+            self.slices.remove(&slice_of(entry.token));
+        }
     }
 
     pub(super) fn remove(&mut self, entry: HintEntry) {
         self.change(entry, -1);
         let slice = slice_of(entry.token);
-        let Some(left) = self.slices.get_mut(&slice) else { return };
+        let left = self.slices.entry(slice).or_default();
         left.count -= 1;
-        if left.count <= 0 {
+        if left.count == 0 {
             self.slices.remove(&slice);
         }
     }
@@ -195,7 +199,7 @@ mod tests {
         ledger.remove(first);
         ledger.remove(second);
         ledger.add(first);
-        assert!(ledger.targets.is_empty() && ledger.bytes() == 0, "{ledger:?}");
+        assert!(ledger.targets.is_empty() && ledger.slices.is_empty() && ledger.bytes() == 0, "{ledger:?}");
     }
 
     #[test]
