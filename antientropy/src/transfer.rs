@@ -147,6 +147,11 @@ impl Transfers {
         may_install
     }
 
+    /// Whether this node has ever got ready for a topology, also in an earlier process.
+    pub fn has_prepared(&self) -> bool {
+        self.prepared > Epoch(0)
+    }
+
     fn prepare(&mut self, topology: &Topology, n_min: ReplicationFactor) {
         let will_own = |p: &PartitionId| topology.placement(*p, topology.n()).takes_writes(self.this);
         let will_own: BTreeSet<PartitionId> = partitions(topology).filter(will_own).collect();

@@ -140,6 +140,12 @@ impl Catalogue {
         self.informants.len() >= topology.members().len() / 2
     }
 
+    /// Whether this node has the edition that another member has told this process, or a later one.
+    pub fn has_learnt(&self) -> bool {
+        let others = self.informants.iter().filter(|node| **node != self.this);
+        others.filter_map(|node| self.heard.get(node)).any(|epoch| *epoch <= self.known().epoch())
+    }
+
     /// Whether most voters have named their edition to this process, and this node has those editions.
     pub fn has_caught_up(&self, topology: &Topology) -> bool {
         let not_ahead = self.heard.iter().filter(|(_, epoch)| **epoch <= self.known().epoch());

@@ -8,6 +8,7 @@ mod lifecycle;
 mod lost_member;
 mod members;
 mod moving;
+mod newcomers;
 mod one_cluster;
 mod regions;
 mod resize;

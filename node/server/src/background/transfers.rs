@@ -59,6 +59,11 @@ impl TransferTable {
         }
     }
 
+    /// False if this node has never served.
+    pub(crate) fn has_prepared(&self) -> bool {
+        self.machine.lock().has_prepared()
+    }
+
     /// Looks for new work soon.
     pub(crate) fn wake(&self) {
         self.work.notify_one();

@@ -157,6 +157,13 @@ impl Member {
         self.store::<StoredCatalogue>();
     }
 
+    /// Whether this node has joined the cluster, and has yet to get the catalogue for the first time (G27). Its own is empty.
+    pub(super) fn lacks_catalogue(&self) -> bool {
+        let is_founder = || self.founding.members.iter().any(|founder| founder.id == self.task.this.id);
+        let has_learnt = |catalogue: &CatalogueChain| catalogue.machine.has_learnt() && catalogue.is_up_to_date();
+        !(self.task.transfers.has_prepared() || is_founder() || self.catalogue.as_ref().is_none_or(has_learnt))
+    }
+
     /// Takes the edit of a client.
     pub(super) fn edit(&mut self, edit: PendingEdit) {
         let Some(catalogue) = &mut self.catalogue else { return self.edit_registry(edit) };
@@ -206,7 +213,8 @@ impl Member {
         request: Request,
         then: impl FnOnce(&mut Self, Message) + Send + 'static,
     ) {
-        let Some(catalogue) = &mut self.catalogue else {
+        let would_mislead = matches!(request, Request::Decision(decisions::Request::Ask)) && self.lacks_catalogue();
+        let Some(catalogue) = self.catalogue.as_mut().filter(|_| !would_mislead) else {
             return then(self, Message::Declined("this node does not know of a catalogue yet".into()));
         };
         let only_reads = !matches!(&request, Request::Decision(asked) if *asked != decisions::Request::Ask);

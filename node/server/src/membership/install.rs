@@ -26,6 +26,7 @@ const LAST_REPLIES: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Installation {
     is_preparing: bool,
+    has_logged_wait: bool,
     next_attempt: Duration,
     /// The writes that step 4 waits for.
     earlier: Option<(Epoch, EarlierWrites)>,
@@ -43,7 +44,7 @@ impl Member {
         let has_catalogue = self.catalogue.as_ref().is_none_or(|catalogue| self.chain.has_waited_for(catalogue, now));
         let has_time = !self.seeks_time() || self.chain.has_waited_for_answers(now);
         let is_informed = self.chain.is_informed(self.task.this.id, now) && has_catalogue && has_time;
-        if !self.serving && !is_informed {
+        if !self.serving && (!is_informed || self.waits_for_catalogue()) {
             if let Some(latest) = latest {
                 let before = std::mem::replace(&mut self.chain.in_force, latest);
                 self.announce_topology();
@@ -58,6 +59,14 @@ impl Member {
             self.chain.installation.is_preparing = true;
             self.prepare(topology);
         }
+    }
+
+    fn waits_for_catalogue(&mut self) -> bool {
+        let waits = self.lacks_catalogue();
+        if waits && !std::mem::replace(&mut self.chain.installation.has_logged_wait, true) {
+            tracing::info!("waiting for the buckets and tokens: a member that has them must answer this new node");
+        }
+        waits
     }
 
     fn prepare(&self, topology: Arc<Topology>) {
