@@ -32,6 +32,7 @@ fn a_late_attempt_changes_neither_a_later_value_nor_its_lifetime() {
         for age in ["", "100", "200"] {
             let repeated = renew("3h").header("Idempotency-Age", age).send().expect(204);
             assert_ne!(repeated.header("ETag"), later.header("ETag"), "{bucket}");
+            assert_eq!(repeated.header("Rondo-Expires"), None, "{bucket}");
             assert_eq!((expiry(), ask("GET", "").send().json()), (None, json!(3)), "{bucket}");
         }
         ask("DELETE", "").send().expect(204);

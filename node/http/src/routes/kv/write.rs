@@ -183,7 +183,10 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
         // The value of a later write is not what the first attempt has renewed.
         let is_same = earlier.is_none_or(|earlier| earlier.follows(version));
         match attempt(state, Write { asked: &asked, change, ..write }, timing).await? {
-            Ok(written) if !is_same => return Ok(Written { content: None, ..written }),
+            // The lifetime that the first attempt has set is gone with its version.
+            Ok(Written { answer, .. }) if !is_same => {
+                return Ok(Written { answer: WriteAnswer { expires_us: 0, ..answer }, content: None });
+            }
             // An owner that recognises the renewal of a version that is replaced by now no longer knows its name.
             Ok(Written { answer, content }) if keeps_name => {
                 return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content });
