@@ -442,7 +442,7 @@ impl Read {
 
     fn read_answer(&mut self) -> ReadAnswer {
         let (acks, n, sloppy) = (self.plan.quorum.acked(), self.plan.quorum.n(), self.plan.quorum.counts_fallbacks());
-        let mut held = self.replicas.iter().map(|r| r.holds).filter(|it| !matches!(it, Held::NoReply | Held::Failed));
+        let mut held = self.replicas.iter().map(|r| r.holds).filter(|it| self.merged.accounts_for(*it));
         let is_unanimous = held.next().is_some_and(|first| held.all(|other| other == first));
         ReadAnswer { object: self.merged.take_object(), acks, n, sloppy, is_unanimous, store: self.store_took }
     }
