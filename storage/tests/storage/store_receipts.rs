@@ -91,6 +91,18 @@ fn an_attempt_that_was_read_at_one_owner_and_replaced_at_another_is_not_carried_
 }
 
 #[test]
+fn a_forwarded_overwrite_that_a_repetition_has_finished_is_not_written_again() {
+    let ([a, b, _], _) = owners();
+    let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("first") };
+    write(&b, &key("a"), put("rival"));
+    let answer = write(&a, &key("a"), marked(NOW_US, forwarded.clone()));
+    send(&a, &b);
+    write(&b, &key("a"), marked(NOW_US, forwarded));
+    write(&a, &key("a"), Change { context: Some(answer.context), ..put("next") });
+    assert_eq!(heal(&[&a, &b]), ["next", "rival"]);
+}
+
+#[test]
 fn an_attempt_on_an_absent_owner_stays_replaced_after_a_day_and_thousands_of_writes() {
     let ([absent, b, _], clock) = owners();
     write(&absent, &key("a"), keyed(1, put("old")));

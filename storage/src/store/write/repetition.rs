@@ -118,6 +118,9 @@ impl Memory {
 
 /// Whether a forwarded overwrite has yet to replace versions that its first attempt missed. That attempt is the only kind
 /// with an id that does not read the owners first. So it may need a second round, or its node may have failed before that.
+///
+/// Once a repetition has finished the write, its answer may be with the client. No further attempt may then take its place,
+/// because the client's next write would not replace that one.
 fn is_unfinished(earlier: &Receipt, held: &Object, change: &Change) -> bool {
     if Metadata::is_chosen_by_client(earlier.id) || change.edit.is_some() || change.condition.is_some() {
         return false;
@@ -125,5 +128,8 @@ fn is_unfinished(earlier: &Receipt, held: &Object, change: &Change) -> bool {
     let is_second_round = change.context.as_ref().is_some_and(|context| context.contains(earlier.dot));
     let seen = change.seen(held);
     let mut others = held.siblings.iter().filter(|version| version.metadata.write_id != earlier.id);
-    is_second_round || held.written_as(earlier.id).is_some() && others.any(|version| seen.contains(version.dot))
+    is_second_round
+        || !earlier.is_repeated
+            && held.written_as(earlier.id).is_some()
+            && others.any(|version| seen.contains(version.dot))
 }
