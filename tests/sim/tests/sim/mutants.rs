@@ -153,7 +153,7 @@ mutants! {
     trusts_its_own_expiry: "trusts its own expiry", expiring 20, contract::NAME;
     recalls_no_request: "recalls no request", renewals 11, contract::NAME;
     keeps_replaced_twins: "keeps replaced twins", split 10, contract::NAME;
-    keeps_no_cited_receipts: "keeps no cited receipts", read_attempts 0, contract::NAME;
+    keeps_no_cited_receipts: "keeps no cited receipts", read_attempts 111, contract::NAME;
     answers_with_what_others_replaced: "answers with what others replaced", split 12, contract::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     hides_any_write: "hides any write", hot_key 0, overwrites::HIDDEN;
