@@ -193,3 +193,8 @@ fn merges(actions: &Actions) -> Vec<(NodeId, Object)> {
 fn unavailable(acked: u8, outcome: Outcome) -> Option<Result<WriteAnswer, Failure>> {
     Some(Err(Failure::Unavailable { required: 2, acked, n: 3, outcome }))
 }
+
+/// The answer to a read whose voters all hold this object.
+fn voted(object: Object, acks: u8, n: u8) -> ReadAnswer {
+    ReadAnswer { object: Box::new(object), acks, n, sloppy: false, is_unanimous: true, store: None }
+}

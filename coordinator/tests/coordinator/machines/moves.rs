@@ -299,14 +299,7 @@ fn a_condition_is_judged_by_a_present_owner() {
     let view = moving.view(judge(0), 0);
     let (mut write, actions) = put_if(&view, 2, client(), Some(Condition::Absent));
     assert!(matches!(actions.last(), Some(Action::CatchUp(_))), "{actions:?}");
-    let read = ReadAnswer {
-        object: Box::new(Object::default()),
-        acks: 2,
-        n: 3,
-        sloppy: false,
-        is_unanimous: true,
-        store: None,
-    };
+    let read = voted(Object::default(), 2, 3);
     write.on_event(Event::CaughtUp(Box::new(Ok(read))), ms(1));
     let others: Vec<ZonedNode> =
         [moving.receiver, moving.outsider].map(|node| ZonedNode { node, zone: "z".into() }).into();

@@ -13,17 +13,7 @@ fn equal_digests_are_votes() {
     assert_eq!((reads(&actions, Want::Digest), reads(&actions, Want::Object)), (vec![owners[1]], vec![]));
     assert_eq!(read_answer(&read.on_event(value(owners[1], digest(&object)), ms(1))), None);
     let actions = read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(2));
-    assert_eq!(
-        read_answer(&actions),
-        Some(Ok(ReadAnswer {
-            object: Box::new(object),
-            acks: 2,
-            n: 3,
-            sloppy: false,
-            is_unanimous: true,
-            store: Some(ms(2))
-        }))
-    );
+    assert_eq!(read_answer(&actions), Some(Ok(ReadAnswer { store: Some(ms(2)), ..voted(object, 2, 3) })));
     assert!(read.is_finished());
 }
 
@@ -100,14 +90,7 @@ fn what_is_not_trusted_is_repaired_from_and_not_answered() {
     let actions = read.on_event(Event::ReadHere(Stored::Unknown(Some(old.encode()))), ms(1));
     assert_eq!(reads(&actions, Want::Object), vec![owners[1]]);
     let actions = read.on_event(value(owners[1], ReplicaValue::Missing), ms(2));
-    let answer = ReadAnswer {
-        object: Box::new(Object::default()),
-        acks: 1,
-        n: 3,
-        sloppy: false,
-        is_unanimous: true,
-        store: Some(ms(1)),
-    };
+    let answer = ReadAnswer { store: Some(ms(1)), ..voted(Object::default(), 1, 3) };
     assert_eq!(read_answer(&actions), Some(Ok(answer)));
     assert_eq!(merges(&actions), vec![(owners[1], old)]);
 }
@@ -277,17 +260,7 @@ fn a_key_that_never_was_is_an_answer() {
     let (mut read, _) = get(&view, 2, None);
     read.on_event(Event::ReadHere(Stored::Missing), ms(1));
     let actions = read.on_event(value(owners[1], ReplicaValue::Missing), ms(2));
-    assert_eq!(
-        read_answer(&actions),
-        Some(Ok(ReadAnswer {
-            object: Box::new(Object::default()),
-            acks: 2,
-            n: 3,
-            sloppy: false,
-            is_unanimous: true,
-            store: Some(ms(1))
-        }))
-    );
+    assert_eq!(read_answer(&actions), Some(Ok(ReadAnswer { store: Some(ms(1)), ..voted(Object::default(), 2, 3) })));
     assert!(read.is_finished());
 }
 
@@ -297,8 +270,7 @@ fn a_minority_withholds_an_expired_value_unless_the_client_has_seen_it() {
     object.siblings[0].metadata.expires_us = 1;
     let (dot, seen) = (object.siblings[0].dot, object.context.clone());
     for (acks, seen, is_covered) in [(2, None, true), (1, None, false), (1, Some(&seen), true)] {
-        let mut read =
-            ReadAnswer { object: Box::new(object.clone()), acks, n: 3, sloppy: false, is_unanimous: true, store: None };
+        let mut read = voted(object.clone(), acks, 3);
         read.withhold_expired(2, seen);
         assert_eq!(read.object.context.contains(dot), is_covered);
     }
@@ -313,14 +285,7 @@ fn a_minority_keeps_of_an_expired_document_what_the_client_has_seen() {
         object.edit(&patch, &Author { expires_us: 100, ..Author::new(dot, &metadata, &stable) }).unwrap()
     });
     for seen in [None, Some(seen)] {
-        let mut read = ReadAnswer {
-            object: Box::new(object.clone()),
-            acks: 1,
-            n: 3,
-            sloppy: false,
-            is_unanimous: true,
-            store: None,
-        };
+        let mut read = voted(object.clone(), 1, 3);
         read.withhold_expired(200, seen.as_ref());
         assert_eq!(*read.object.seen(), seen.unwrap_or_default());
     }

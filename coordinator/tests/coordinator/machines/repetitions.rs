@@ -22,14 +22,7 @@ fn change_here(actions: &Actions) -> Option<&Change> {
 }
 
 fn found(object: Object) -> Event {
-    Event::CaughtUp(Box::new(Ok(ReadAnswer {
-        object: Box::new(object),
-        acks: 2,
-        n: 3,
-        sloppy: false,
-        is_unanimous: true,
-        store: None,
-    })))
+    Event::CaughtUp(Box::new(Ok(voted(object, 2, 3))))
 }
 
 #[test]

@@ -50,14 +50,7 @@ fn start(view: &Arc<View>, change: impl FnOnce(&mut WriteRequest)) -> (Write, Ac
 fn catch_up(write: &mut Write, mut actions: Actions) -> (Vec<NodeId>, Change) {
     let Some(Action::CatchUp(mut read)) = actions.pop() else { panic!("no read in {actions:?}") };
     let asked = sends(&read.begin(Now::ZERO)).into_iter().map(|(to, _)| to).collect();
-    let answer = ReadAnswer {
-        object: Box::new(Object::default()),
-        acks: 2,
-        n: 6,
-        sloppy: false,
-        is_unanimous: true,
-        store: None,
-    };
+    let answer = voted(Object::default(), 2, 6);
     let mut actions = write.on_event(Event::CaughtUp(Box::new(Ok(answer))), ms(1));
     let Some(Action::UpdateHere { change, .. }) = actions.pop() else { panic!("no update in {actions:?}") };
     (asked, *change)
