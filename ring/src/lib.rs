@@ -26,7 +26,7 @@
 //!   smaller N uses only those.
 //! - **R5** A change of members moves few replicas. If nothing changes, nothing moves. If all nodes have equal weight
 //!   and are in one zone, or each in its own, a join or leave moves only the share of that node. Otherwise the number
-//!   of copies is close to what the nodes gain (tested: at most 1.5 times that, plus one partition per member).
+//!   of copies is close to the least possible (tested: at most 1.5 times that, plus one partition per member).
 //! - **R6** A founding layout depends only on the set of members, Q and N. A successor depends only on its predecessor
 //!   and the set of members. So every node computes the same layout.
 //! - **R7** Few pairs of nodes share a partition. In a founding layout with N = 3 and more than 4 N equal nodes, a node

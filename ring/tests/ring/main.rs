@@ -1,6 +1,7 @@
 //! Tests of the ring.
 
 mod common;
+mod fewest_copies;
 mod figure_8;
 mod invariants;
 mod moves;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::common::{any_members, any_partition_count, equal_members, member, n, node, partitions, q};
+use crate::fewest_copies::fewest_copies;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence::Direct;
 use rondo_ring::{Layout, Member, NodeId};
@@ -59,6 +60,17 @@ fn replacing_a_node_by_an_equal_one_moves_its_share_only() {
     assert_eq!(layout.moves(&next).count(), layout.owned_partitions(node(4)));
 }
 
+#[test]
+fn zones_can_force_many_more_copies_than_the_nodes_gain() {
+    let places = [(0, 1_000), (0, 1), (1, 1), (2, 1_000), (1, 1), (1, 2), (2, 1), (0, 1)].into_iter().enumerate();
+    let members =
+        Vec::from_iter(places.map(|(i, (zone, weight))| Member { weight, ..member(i, &format!("zone-{zone}")) }));
+    let all = Layout::found(members.clone(), q(128), n(5)).unwrap();
+    let left = all.successor(members[..7].to_vec()).unwrap();
+    assert_eq!((gains(&all, &left), fewest_copies(&all, &left), copies(&all, &left)), (55, 91, 91));
+    assert_eq!(fewest_copies(&all, &all), 0);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_failure_persistence(Direct("tests/ring/moves.proptest-regressions")))]
 
@@ -73,9 +85,9 @@ proptest! {
     }
 
     /// Uneven zones and weights can force chains: a node hands a partition to another node, which hands one on. Even
-    /// then the number of copies stays close to the gains, which are the lower bound for every assignment.
+    /// then the number of copies stays close to the fewest that any layout needs.
     #[test]
-    fn one_change_never_moves_much_more_than_the_gains(
+    fn one_change_never_moves_much_more_than_it_must(
         members in any_members().prop_filter("at least one member must stay", |m| m.len() > 1),
         partitions in any_partition_count(),
     ) {
@@ -86,9 +98,11 @@ proptest! {
             let few = Layout::found(fewer.clone(), partitions, n(replicas)).unwrap();
             let joined = few.successor(members.clone()).unwrap();
             for (what, before, after) in [("leave", &all, &left), ("join", &few, &joined)] {
-                let (copies, gains) = (copies(before, after), gains(before, after));
-                let allowed = gains + gains / 2 + members.len();
-                prop_assert!(copies <= allowed, "N={}, {}: {} copies for {} gained", replicas, what, copies, gains);
+                let copies = copies(before, after);
+                let is_close_to = |least: usize| copies <= least + least / 2 + members.len();
+                // The gains are never more than the fewest copies, and far quicker to find.
+                let is_close = is_close_to(gains(before, after)) || is_close_to(fewest_copies(before, after));
+                prop_assert!(is_close, "N={}, {}: {} copies", replicas, what, copies);
             }
         }
     }
