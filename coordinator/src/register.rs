@@ -21,6 +21,8 @@
 //!   with its sources. Otherwise copies could give a majority, and so readers, a version that the leader has passed over.
 //! - **L6** An owner gives a rival that has asked for promises the time to finish a request. Otherwise owners that are far
 //!   apart depose each other for ever, because an election is quicker than a request.
+//! - **L7** An owner follows one leader in each round. Owners with old disks can elect a second one, whose versions may be lower
+//!   than those of the first. An owner that served both would acknowledge such a version, and not keep it.
 
 mod agreement;
 mod election;
@@ -54,6 +56,7 @@ use leading::Leading;
 pub use crate::message::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 pub use election::{Election, ElectionAction, ElectionActions, ElectionEvent};
 pub use lease::{LeaseVotes, is_first};
+pub use witnesses::can_have_leader;
 
 /// The pause before a request is planned anew.
 const PAUSE: Now = Now::from_millis(10);

@@ -1,9 +1,9 @@
 //! The owners whose copies of a key a new leader must see (L2, L5).
 
-use rondo_ring::topology::Handover;
-use rondo_ring::{NodeId, Phase};
+use rondo_ring::topology::{Handover, Placement};
+use rondo_ring::{NodeId, PartitionId, Phase, Replication, View};
 
-use crate::consistency_level::ConsistencyLevel;
+use crate::consistency_level::{ConsistencyLevel, LevelUse};
 use crate::plan::{Plan, Purpose, Scope};
 use crate::quorum::{Decision, Quorum};
 
@@ -19,21 +19,16 @@ impl Witnesses {
     pub(super) fn of(request: &Plan) -> Self {
         let Scope { view, token, n, .. } = &request.scope;
         let placement = view.placement(*token, *n);
-        if placement.phase != Phase::Filling {
-            return Self { plan: request.anew(Purpose::Read(ConsistencyLevel::Quorum)), handovers: Vec::new() };
-        }
-        // A source for buckets with another N sends the rows of this one too.
-        let mut handovers = view.topology().handovers(view.partition_of(*token));
-        handovers.retain(|handover| placement.may_fill_old_owners() || !request.reads_from(handover.receiver));
-        handovers.iter_mut().for_each(|handover| handover.sources.retain(|source| request.takes_writes(*source)));
-        Self { plan: request.anew(Purpose::Write(ConsistencyLevel::Quorum)), handovers }
+        let purpose = if placement.phase == Phase::Filling { Purpose::Write } else { Purpose::Read };
+        let handovers = handovers(view, view.partition_of(*token), &placement);
+        Self { plan: request.anew(purpose(ConsistencyLevel::Quorum)), handovers }
     }
 
     /// Whether these answers show every version that a majority has, or may get by copies.
     pub(super) fn decision(&self, answers: &Quorum) -> Decision {
         let mut votes = self.plan.quorum.clone();
         for owner in self.plan.write_set() {
-            let origins = self.origins(owner.node);
+            let origins = origins(&self.handovers, owner.node);
             if origins.iter().any(|&node| answers.has_failed(node)) {
                 votes.fail(owner.node);
             } else if !origins.iter().any(|&node| answers.is_asked(node)) {
@@ -42,16 +37,36 @@ impl Witnesses {
         }
         votes.decision()
     }
+}
 
-    /// An owner, its sources, and theirs.
-    fn origins(&self, owner: NodeId) -> Vec<NodeId> {
-        let mut origins = vec![owner];
-        loop {
-            let copies = self.handovers.iter().filter(|handover| origins.contains(&handover.receiver));
-            match copies.flat_map(|handover| &handover.sources).find(|source| !origins.contains(source)) {
-                Some(&source) => origins.push(source),
-                None => return origins,
-            }
+/// Whether the owners that `vote` suffice to elect a leader, and to let it serve any key of the partition.
+pub fn can_have_leader(view: &View, partition: PartitionId, n: Replication, vote: impl Fn(NodeId) -> bool) -> bool {
+    let placement = view.placement_of(partition, n);
+    let handovers = handovers(view, partition, &placement);
+    Quorum::of(view.topology(), &placement, (LevelUse::Write, ConsistencyLevel::Quorum), "")
+        .is_met_by(|owner| origins(&handovers, owner).into_iter().all(&vote))
+}
+
+/// The copies that are under way.
+fn handovers(view: &View, partition: PartitionId, placement: &Placement<'_>) -> Vec<Handover> {
+    if placement.phase != Phase::Filling {
+        return Vec::new();
+    }
+    // A source for buckets with another N sends the rows of this one too.
+    let mut handovers = view.topology().handovers(partition);
+    handovers.retain(|handover| placement.may_fill_old_owners() || !placement.read_set().contains(&handover.receiver));
+    handovers.iter_mut().for_each(|handover| handover.sources.retain(|source| placement.takes_writes(*source)));
+    handovers
+}
+
+/// An owner, its sources, and theirs.
+fn origins(handovers: &[Handover], owner: NodeId) -> Vec<NodeId> {
+    let mut origins = vec![owner];
+    loop {
+        let copies = handovers.iter().filter(|handover| origins.contains(&handover.receiver));
+        match copies.flat_map(|handover| &handover.sources).find(|source| !origins.contains(source)) {
+            Some(&source) => origins.push(source),
+            None => return origins,
         }
     }
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use rondo_ring::{Epoch, PartitionCount, PartitionId, ReplicationFactor, Token};
-use rondo_simulation::mutant;
+use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
+use rondo_simulation::{mutant, reached};
 use smallvec::smallvec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -65,6 +65,8 @@ struct GroupRounds {
     /// No new version gets a counter up to this one ([`Registers::seal`]).
     sealed: u64,
     leading: Option<Leading>,
+    /// The other node that has acted as the leader of the highest round. A restart forgets it.
+    leader: Option<(Round, NodeId)>,
     granted: Granted,
 }
 
@@ -242,6 +244,24 @@ impl Registers<'_> {
         self.inner.write_promises(group.partition, &groups, done)?;
         drop((groups, entered));
         Ok(self.inner.in_flight.earlier())
+    }
+
+    /// Notes that another node acts as the leader of a round (L7).
+    ///
+    /// # Errors
+    /// [`StoreError::Outvoted`] if the round has a different leader. It names the next round, so that the node holds an election.
+    pub fn note_leader(&self, group: Group, round: Round, node: NodeId) -> Result<(), StoreError> {
+        let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
+        serving.rounds.token(group)?;
+        let rounds = &mut serving.rounds.of(group.partition)[place(group)];
+        let has_rival = rounds.leading.is_some_and(|own| own.round == round)
+            || rounds.leader.is_some_and(|(led, leader)| led == round && leader != node);
+        if has_rival && !mutant("follows two leaders") {
+            reached("second leaders of a round");
+            return Err(StoreError::Outvoted(rounds.promised.max(Round(round.0.saturating_add(1)))));
+        }
+        rounds.leader = rounds.leader.max(Some((round, node)));
+        Ok(())
     }
 
     /// The rounds that this node has promised in a partition, one for each N.

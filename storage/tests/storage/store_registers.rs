@@ -9,7 +9,7 @@ use crate::store_support::{
     ANY, Machine, NOW_US, TestClock, WriteResults, delete, key, put, seconds, store_at, store_over, values,
 };
 use bytes::Bytes;
-use rondo_ring::{ClusterVersion, ReplicationFactor};
+use rondo_ring::{ClusterVersion, NodeId, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
@@ -247,4 +247,16 @@ fn a_round_that_repeats_after_a_restore_has_other_versions() {
     };
     assert!(first(1, NOW_US).abs_diff(first(2, NOW_US)) > 100_000, "in a new cluster");
     assert!(first(1, NOW_US).abs_diff(first(1, NOW_US + 1)) > 100_000, "on a snapshot of the disk");
+}
+
+/// L7.
+#[test]
+fn an_owner_follows_one_leader_in_each_round() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    let follow = |round, node| store.registers().note_leader(group(&store, &pear), Round(round), NodeId(node));
+    let outvoted = |round| Err(StoreError::Outvoted(Round(round)));
+    assert_eq!([follow(4, 2), follow(4, 1), follow(4, 3), follow(4, 2)], [Ok(()), outvoted(5), outvoted(5), Ok(())]);
+    assert_eq!([follow(5, 1), follow(5, 2)], [Ok(()), outvoted(6)]);
+    lead(&store, &pear, 6);
+    assert_eq!(follow(6, 1), outvoted(7));
 }

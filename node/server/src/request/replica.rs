@@ -170,7 +170,9 @@ fn serve(
         ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
         ReplicaRequest::List(query) => listed(driver.clone(), *query, planned, reply),
         ReplicaRequest::Forward(write) => forwarded(driver, &view, from, *write, age, trace, reply),
-        ReplicaRequest::Register(message) => register::serve(driver, view, *message, age, planned, trace, reply),
+        ReplicaRequest::Register(message) => {
+            register::serve(driver, view, (from, *message), age, planned, trace, reply)
+        }
     }
 }
 

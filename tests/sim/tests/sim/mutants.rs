@@ -126,6 +126,7 @@ mutants! {
     marks_no_local_overwrite: "marks no local overwrite", far_zones 3, overwrites::NAME;
     counts_generations: "counts generations", forks 2, ledger::NAME;
     gives_up_forgotten_members: "gives up forgotten members", forks 2, ledger::NAME;
+    follows_two_leaders: "follows two leaders", forks 380_394_171, ledger::NAME;
     awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
     awaits_earlier_refills: "awaits earlier refills", two_damages 1, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 1, moves::NAME;

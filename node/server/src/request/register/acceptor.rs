@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rondo_coordinator::register::{RegisterMessage, RegisterReply};
 use rondo_coordinator::{MovedOwners, Now, ReplicaReply, ReplicaValue, ReplyTo, Trace, Want};
-use rondo_ring::{Epoch, ReplicationFactor, Token, View};
+use rondo_ring::{Epoch, NodeId, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Candidacy, StoreError, Stored};
 use rondo_storage::versions::{Object, Round};
@@ -17,12 +17,15 @@ use crate::request::drive::Driver;
 pub(crate) fn serve(
     driver: &Arc<Driver>,
     view: Arc<View>,
-    message: RegisterMessage,
+    (from, message): (NodeId, RegisterMessage),
     age: Now,
     planned: Epoch,
     trace: Option<Arc<Trace>>,
     reply: ReplyTo,
 ) {
+    if let Err(error) = note_leader(driver, from, &message) {
+        return reply(Ok(RegisterReply::refused(&error)));
+    }
     let driver = driver.clone();
     match message {
         RegisterMessage::Promise { group, round, .. } => drop(rondo_host::spawn(async move {
@@ -82,6 +85,18 @@ pub(crate) fn serve(
                 reply(Ok(ReplicaReply::Register(RegisterReply::Answered(answer))));
             })),
         },
+    }
+}
+
+/// Refuses the message of a round's second leader (L7).
+fn note_leader(driver: &Driver, from: NodeId, message: &RegisterMessage) -> Result<(), StoreError> {
+    let registers = driver.local.store().registers();
+    match message {
+        RegisterMessage::Lease { group, round } => registers.note_leader(*group, *round, from),
+        RegisterMessage::Consult { key, n, round, .. } | RegisterMessage::Accept { key, n, round, .. } => {
+            registers.note_leader(registers.group(key.token(), *n).ok_or(StoreError::NotBegun)?, *round, from)
+        }
+        RegisterMessage::Promise { .. } | RegisterMessage::Learn { .. } | RegisterMessage::Propose(_) => Ok(()),
     }
 }
 
