@@ -66,3 +66,9 @@ fn a_recovery_names_the_writes_that_a_lost_member_shared_with_a_wiped_disk() {
 fn nodes_that_are_starting_make_no_cluster_healthy() {
     check(first(|seed| scene(seed, 3, &[(OldDisk, 0, 0), (LostDisk, 2, 0)]), 6), &["met: LostDisk + OldDisk"]);
 }
+
+/// One owner is down and another one waits for its refill, in sets of owners that only a leader needs together.
+#[test]
+fn the_status_knows_what_registers_need_during_a_move() {
+    check([380_394_543, 380_395_749].map(kinds::advice).to_vec(), &["advised: start"]);
+}

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondo_api::reports::Findings;
 use rondo_api::{Advice, Check, Partitions};
 use rondo_coordinator::quorum::Quorum;
+use rondo_coordinator::register::can_have_leader;
 use rondo_coordinator::sites::sites;
 use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind};
 use rondo_ring::{NodeId, PartitionId, Replication, View};
@@ -22,6 +23,8 @@ struct Needs {
     r: ConsistencyLevel,
     /// `None` if writes need no owner.
     w: Option<ConsistencyLevel>,
+    /// Whether they are registers during a move. Only then does a leader need more owners than R and W say.
+    has_moving_registers: bool,
 }
 
 impl Needs {
@@ -42,7 +45,8 @@ impl Needs {
             ConsistencyLevel::Count(count) if usize::from(count) > owners => ConsistencyLevel::All,
             level => level,
         };
-        Self { n, r: level(bucket.r), w: Some(level(bucket.w)) }
+        let has_moving_registers = bucket.is_linearizable() && view.topology().is_changing();
+        Self { n, r: level(bucket.r), w: Some(level(bucket.w)), has_moving_registers }
     }
 
     /// The sites whose clients can fare differently. A site without a member that is there has no clients.
@@ -59,6 +63,9 @@ impl Needs {
         partition: u16,
         votes: impl Fn(NodeId) -> bool,
     ) -> bool {
+        if self.has_moving_registers && usage == LevelUse::Write {
+            return can_have_leader(view, PartitionId(partition), self.n, votes);
+        }
         let placement = view.placement_of(PartitionId(partition), self.n);
         let level = if usage == LevelUse::Read { Some(self.r) } else { self.w };
         level.is_none_or(|level| Quorum::of(view.topology(), &placement, (usage, level), site).is_met_by(votes))
@@ -129,7 +136,8 @@ fn shortfall(view: &View, needs: Needs, serving: &BTreeMap<NodeId, &[u16]>) -> O
     let sites = needs.sites(view, |node| serving.contains_key(&node));
     [(LevelUse::Read, "read"), (LevelUse::Write, "written")].into_iter().find_map(|(usage, what)| {
         let fails = |site: &str, partition: u16| {
-            let counts = |untrusted: &&[u16]| usage == LevelUse::Write || untrusted.binary_search(&partition).is_err();
+            let needs_no_data = usage == LevelUse::Write && !needs.has_moving_registers;
+            let counts = |untrusted: &&[u16]| needs_no_data || untrusted.binary_search(&partition).is_err();
             !needs.are_met(view, (usage, site), partition, |owner| serving.get(&owner).is_some_and(counts))
         };
         let partitions = || 0..view.partitions().get();
@@ -156,7 +164,8 @@ mod tests {
 
     #[test]
     fn an_owner_that_waits_for_its_refill_is_no_reader() {
-        let (view, needs) = (view(3, 3, &[]), Needs { n: bucket(3).n.into(), r: bucket(3).r, w: Some(bucket(3).w) });
+        let (view, Bucket { n, r, w, .. }) = (view(3, 3, &[]), bucket(3));
+        let needs = Needs { n: n.into(), r, w: Some(w), has_moving_registers: false };
         let with = |untrusted: &[u16]| shortfall(&view, needs, &[(NodeId(1), &[][..]), (NodeId(2), untrusted)].into());
         assert_eq!((with(&[]), with(&[3, 9])), (None, Some((2, "read".into()))));
     }

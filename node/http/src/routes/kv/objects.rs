@@ -231,7 +231,10 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
     match failure {
         Failure::Unavailable { required, acked, n, outcome } => {
             let why = missing_owners(state, asked, kind).unwrap_or_else(|| "the others cannot be reached".into());
-            let detail = format!("{acked} of the {required} owners needed have answered: {why}");
+            let detail = match acked < required {
+                true => format!("{acked} of the {required} owners needed have answered: {why}"),
+                false => format!("{acked} owners have answered, but further ones are needed, as during a move: {why}"),
+            };
             telling(Problem::new(Kind::Unavailable, detail).counting(required, acked, n), outcome)
         }
         Failure::TimedOut { required, acked, n, outcome } => {
