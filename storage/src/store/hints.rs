@@ -128,12 +128,10 @@ impl Hints<'_> {
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let mut held = Object::empty(access.gate.generation());
         kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
-        tell(|| held.clone());
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         // No owner can be asked for what the hints lack.
         let change = &Change { attempt: Attempt { is_final: true, ..change.attempt.clone() }, ..change.clone() };
-        let (mut updated, _) = inner.change(key, standing_in, held, change)?;
-        tell(|| (key.clone(), change.clone(), updated.clone()));
+        let (mut updated, _) = inner.change(key, standing_in, held.clone(), change)?;
         let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
         for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {
             match inner.hint(target, key, &updated.object, None, hint) {
@@ -146,6 +144,8 @@ impl Hints<'_> {
         }
         updated.hinted = u8::try_from(rows.len()).unwrap_or(u8::MAX);
         inner.queue_hints(access, key, rows, change.durability, done)?;
+        tell(|| held);
+        tell(|| (key.clone(), change.clone(), updated.clone()));
         add_one(&inner.counters.updates);
         Ok(updated)
     }
