@@ -238,6 +238,7 @@ impl Inner {
         change: &Change,
     ) -> Result<(Updated, IndexEntries), StoreError> {
         let now_us = self.clock.now_us();
+        let now_us = change.edit.as_ref().map_or(now_us, |edit| edit.time(&held, now_us));
         let mut memory = self.memory_for(key, &held, change, now_us);
         if let Some(memory) = &mut memory
             && let Some(repeated) = memory.repeat(&mut held, change)?

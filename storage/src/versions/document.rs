@@ -179,6 +179,12 @@ impl Object {
         sight::of_entries(&self.entries().to_vec())
     }
 
+    /// The [sight](Self::sight) for a client that gets a 404, if the object is a document that has expired.
+    pub fn sight_of_expiry(&self, now_us: u64) -> Option<Vec<u8>> {
+        let expired = self.siblings.first().filter(|version| self.is_document() && version.has_expired(now_us))?;
+        Some(sight::of_expiry(expired.metadata.expires_us))
+    }
+
     /// The whole number that a document shows at this path, if any.
     pub fn number_at(&self, path: &Path) -> Option<i128> {
         shown::number_at(&self.entries().to_vec(), path).ok().flatten()

@@ -1,5 +1,6 @@
 //! Documents without a store: the laws of the merge, lifetimes, and the size after many writes.
 
+mod expiry;
 mod histories;
 mod owners;
 mod races;

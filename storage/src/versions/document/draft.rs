@@ -37,6 +37,8 @@ pub(super) struct Draft<'a> {
     pub(super) is_behind: bool,
     /// The objects in which the write removes nothing.
     spared: Vec<&'a [u8]>,
+    /// The same for expired lives.
+    spared_expired: Vec<&'a [u8]>,
     /// Whether each of `held` stays.
     kept: Vec<bool>,
     added: Entries,
@@ -69,6 +71,7 @@ impl<'a> Draft<'a> {
             is_alive: held.iter().any(|entry| life.shows(entry)),
             is_behind: !object.context.covers(&unsettled),
             spared: Vec::new(),
+            spared_expired: Vec::new(),
             kept: vec![true; held.len()],
             added: Entries::default(),
             trace: Trace::default(),
@@ -80,9 +83,15 @@ impl<'a> Draft<'a> {
         Self { spared, ..self }
     }
 
+    /// Whether the write has left an object alone that it was to remove.
+    pub(super) fn has_spared(&self) -> bool {
+        !self.spared.is_empty() || !self.spared_expired.is_empty()
+    }
+
     /// Returns the entries after the write. `context` is that of the object before it.
     pub(super) fn finish(&mut self, context: &CausalContext) -> Result<Entries, DocumentError> {
         self.clear_past();
+        self.spared_expired = self.torn_in_expired_lives();
         self.tidy_counters();
         match &self.edit.action {
             Action::Replace(fields) if self.author.seen.is_some() => self.save(fields)?,
@@ -127,7 +136,7 @@ impl<'a> Draft<'a> {
         let removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
         let mut objects = path::enclosing(removed.map(|(entry, _)| entry.path));
         // A delete also removes what has yet to arrive.
-        if self.is_behind && self.spared.is_empty() && matches!(self.edit.action, Action::Delete) {
+        if self.is_behind && !self.has_spared() && matches!(self.edit.action, Action::Delete) {
             objects = vec![&[]];
         }
         objects.retain(|object| self.edit.action.removes_object(object));
@@ -260,7 +269,8 @@ impl<'a> Draft<'a> {
         // A value at the path of an object is its rival, and no part of it.
         let is_part_of =
             |object: &&[u8]| entry.path.starts_with(object) && (entry.path != *object || entry.kind <= Kind::Object);
-        if !self.kept[place] || !entry.is_replaceable() || self.spared.iter().any(is_part_of) {
+        let mut spared = self.spared.iter().chain(self.spared_expired.iter().filter(|_| !self.life.has(&entry)));
+        if !self.kept[place] || !entry.is_replaceable() || spared.any(is_part_of) {
             return Ok(());
         }
         if let (Kind::Tally, Some(seen)) = (entry.kind, self.author.seen) {

@@ -7,8 +7,12 @@ use rondo_simulation::mutant;
 
 use super::entries::{self, Entry, Kind};
 use super::head::Head;
+use super::sight::Sight;
 use super::{Author, DocumentError, Fields, JsonPatch, Path, path, shown};
 use crate::versions::{ActorId, CausalContext, Dot, Metadata, Object};
+
+/// How far apart two clocks can be that are both right to a second.
+const CLOCKS_APART_US_MAX: u64 = 2_000_000;
 
 /// What a write does to a document.
 #[derive(Clone, Debug)]
@@ -66,6 +70,14 @@ impl Edit {
             Action::Add(path, _) => shown::number_at(&held.entries().to_vec(), path).is_err(),
             Action::Replace(_) | Action::Patch(_) | Action::JsonPatch(_) | Action::Delete => false,
         }
+    }
+
+    /// The time at which the edit happens. If a node with a faster clock has told its client that the document has expired, it
+    /// has expired here too. Otherwise the fields would live on beside those of a client that has begun anew (D4).
+    pub fn time(&self, held: &Object, now_us: u64) -> u64 {
+        let expires_us = held.siblings.first().map_or(0, |version| version.metadata.expires_us);
+        let is_near = (now_us..=now_us.saturating_add(CLOCKS_APART_US_MAX)).contains(&expires_us);
+        if is_near && Sight::read(&self.sight).has_expired(expires_us) { expires_us } else { now_us }
     }
 
     /// Whether a blind write would have replaced something of `other`. `written` is the object with that write.

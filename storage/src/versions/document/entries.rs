@@ -161,7 +161,7 @@ pub(super) fn varints<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
 }
 
 /// Entries in two allocations. Those of a document are sorted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Entries {
     /// The path and the data of each entry.
     bytes: Vec<u8>,
@@ -302,5 +302,16 @@ impl<'a> FromIterator<Entry<'a>> for Entries {
         let mut entries = Self { bytes, slots: Vec::with_capacity(all.len()) };
         all.into_iter().for_each(|entry| entries.push(entry));
         entries
+    }
+}
+
+impl std::fmt::Debug for Entries {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.iter().try_for_each(|entry| match entry {
+            _ if entry.kind.is_head() => write!(f, "{:?}; ", Head::read(entry)),
+            Entry { path, kind, dot, data } => {
+                write!(f, "{kind:?} /{} {dot:?} {}; ", path.escape_ascii(), data.escape_ascii())
+            }
+        })
     }
 }

@@ -111,6 +111,14 @@ impl Head {
         self.lineage.as_ref().map_or(dot.counter >= self.span.since, |lineage| lineage.writes.contains(dot))
     }
 
+    /// Whether the lineages of the two heads have a write in common.
+    pub(super) fn shares_writes_with(&self, other: &Self) -> bool {
+        let (Some(own), Some(other)) = (&self.lineage, &other.lineage) else { return false };
+        let mut apart = own.writes.clone();
+        apart.subtract(&other.writes);
+        apart != own.writes
+    }
+
     /// Whether `knows` holds for all earlier requests that the head's instance has carried out, in one of their attempts.
     pub(super) fn follows(&self, receipts: &Receipts, knows: impl Fn(Dot) -> bool) -> bool {
         let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };

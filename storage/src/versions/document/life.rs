@@ -136,8 +136,22 @@ fn heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
 
 /// The head that decides when the first life ends. The heads are sorted by birth.
 fn deciding_head(heads: &[Head]) -> Option<&Head> {
-    heads.iter().reduce(|deciding, next| {
+    let last_set = heads.iter().reduce(|deciding, next| {
         let takes_over = !deciding.span.has_ended(next.span.born_us) && next.precedence() > deciding.precedence();
         if takes_over { next } else { deciding }
-    })
+    });
+    std::iter::successors(last_set, |deciding| outlasting_head(heads, deciding.span)).last()
+}
+
+/// A write after the end of this span that has continued its document, under a longer lifetime that was set concurrently. If it
+/// began another life, that would have the old fields except for those that the first life has replaced (D5).
+fn outlasting_head(heads: &[Head], span: Span) -> Option<&Head> {
+    let is_later = |head: &&Head| span.has_ended(head.written_us());
+    let continues = |later: &&Head| {
+        !later.is_orphan
+            && !span.has_ended(later.span.born_us)
+            && !later.span.has_ended(span.expires_us)
+            && heads.iter().any(|head| !is_later(&head) && head.shares_writes_with(later))
+    };
+    heads.iter().filter(is_later).filter(continues).max_by_key(|head| head.precedence())
 }

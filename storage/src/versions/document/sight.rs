@@ -25,6 +25,8 @@ const VALUES: u64 = 1 << 63;
 const COMPLETE: u64 = VALUES + 1;
 /// This one says that the context covers increments, or their removal, of runs that have no note.
 const FURTHER_RUNS: u64 = VALUES + 2;
+/// This one has the expiry time of a document that the client was told has expired.
+const EXPIRED: u64 = VALUES + 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Sight {
@@ -45,6 +47,11 @@ pub fn note_counters(sight: &mut Vec<u8>) {
     }
     sight.put_u64(FURTHER_RUNS);
     sight.put_varint(0);
+}
+
+/// Encodes the sight of a client that has got a 404 because of this expiry time.
+pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
+    encode(&[], std::iter::once((EXPIRED, expires_us as i64)))
 }
 
 /// Encodes the sight of a client that has read these entries.
@@ -123,6 +130,11 @@ impl Sight {
 
     pub(super) fn note(&self, id: u64) -> Option<i64> {
         self.notes.iter().find(|(other, _)| *other == id).map(|(_, number)| *number)
+    }
+
+    /// Whether the client was told that a document with this expiry time has expired.
+    pub(super) fn has_expired(&self, expires_us: u64) -> bool {
+        self.note(EXPIRED) == Some(expires_us as i64)
     }
 
     /// The ids of the runs whose totals it has.

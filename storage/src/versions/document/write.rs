@@ -33,8 +33,7 @@ impl Object {
         // The PUT of an object comes before a removal that has not seen it (D5).
         let saved = merge::saved_entries(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&saved, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
-        let is_spared = !torn.is_empty();
-        if is_spared {
+        if !torn.is_empty() {
             draft = Draft::new(self, &held, &life, edit, author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
         }
@@ -45,6 +44,7 @@ impl Object {
         }
         check_growth(&entries, &held, edit)?;
         let receipt = Receipt::new(author.metadata.write_id, author.head, author.now_us);
+        let is_spared = draft.has_spared();
         let (amount, sum) = draft.counted.unzip();
         let receipt = Receipt { amount, sum, trace: draft.trace.encode(), ..receipt };
         let seen = author.seen.map(|seen| self.with_own_write(seen.clone(), author));

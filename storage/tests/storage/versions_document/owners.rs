@@ -90,6 +90,7 @@ impl Owners {
     pub(super) fn try_write(&mut self, at: usize, request: &Request) -> Result<Token, DocumentError> {
         self.now_us += 10_000;
         let (copy, now_us, id) = (&mut self.copies[at], self.now_us + 3_000 * at as u64, request.metadata.write_id);
+        let now_us = request.edit.time(copy, now_us);
         let mut sight = if let Action::Replace(fields) = &request.edit.action { fields.sight() } else { Vec::new() };
         let mut receipts = copy.receipts();
         if let Some(earlier) = receipts.of(id) {
@@ -159,6 +160,7 @@ impl Owners {
     /// What a GET at this owner gives a client beside the document.
     pub(super) fn token(&self, at: usize) -> Token {
         let copy = &self.copies[at];
-        (copy.seen().into_owned(), if self.json(at).is_null() { Vec::new() } else { copy.sight() })
+        let expiry = copy.sight_of_expiry(self.now_us).unwrap_or_default();
+        (copy.seen().into_owned(), if self.json(at).is_null() { expiry } else { copy.sight() })
     }
 }

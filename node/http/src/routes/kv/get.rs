@@ -185,7 +185,8 @@ fn answer(
 
 /// The token for a context from this read.
 fn seal(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
-    asked.tokens.seal_with_sight(&asked.key, context, &read.citations(now_us))
+    let notes = read.object.sight_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us));
+    asked.tokens.seal_with_sight(&asked.key, context, &notes)
 }
 
 /// Adds the headers that all successful reads have.

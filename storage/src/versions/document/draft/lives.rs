@@ -3,10 +3,10 @@
 use rondo_simulation::mutant;
 
 use super::Draft;
-use crate::versions::document::Action;
-use crate::versions::document::entries::{Entry, Kind};
+use crate::versions::document::entries::{self, Entry, Kind};
 use crate::versions::document::head::{Head, Lineage, Span};
 use crate::versions::document::life::Ended;
+use crate::versions::document::{Action, merge, path};
 use crate::versions::{CausalContext, Dot};
 
 /// How many ended lives a node keeps that cannot read a quorum. They are the oldest: only those can be known elsewhere.
@@ -58,6 +58,17 @@ impl<'a> Draft<'a> {
         };
         let is_uncertain = self.footing.is_exact && !self.footing.has_quorum && !self.life.has(entry);
         is_uncertain && entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
+    }
+
+    /// The expired objects of which the write would leave only what an unseen PUT has changed. An absent owner may have renewed
+    /// them, so they must stay whole like any other (D5).
+    pub(super) fn torn_in_expired_lives(&self) -> Vec<&'a [u8]> {
+        let is_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
+        let saved = merge::saved_entries(self.held, |mark| !self.life.has(mark) && !self.has_seen(mark));
+        let mut objects = path::enclosing(saved.into_iter().filter(is_expired).map(|entry| entry.path));
+        let is_lost = |entry: &Entry<'_>| is_expired(entry) && self.has_seen(entry);
+        objects.retain(|path| self.edit.action.removes_object(path) && entries::has_field(self.held, path, is_lost));
+        objects
     }
 
     /// Adds the head of the write. `context` is that of the object before it.
