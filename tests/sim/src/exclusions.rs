@@ -74,6 +74,9 @@ pub(crate) const LOST_VOTERS: Exclusion = Exclusion("excused: a change of the ca
 /// Several disks were wiped or put back, and no other owner had the write, not even a lost member (docs/start/consistency.md,
 /// "N, R and W").
 pub(crate) const NO_COPY_LEFT: Exclusion = Exclusion("excused: faults wiped every copy of a write");
+/// All members that are left have undeclared old disks. Nothing tells that from a restart, so they give up a lost member without
+/// a warning (docs/start/guarantees.md, "If disks are lost or put back").
+pub(crate) const NO_WITNESS: Exclusion = Exclusion("excused: only old disks were left to name a loss");
 /// Voters with old disks may decide on an epoch a second time. All nodes must still end with one topology (docs/guides/membership.md).
 pub(crate) const FORGOTTEN_DECISION: Exclusion = Exclusion("excused: old disks decided an epoch again");
 /// Two undeclared old disks that are cut off from their witnesses are a second majority. A register may fall back if they have

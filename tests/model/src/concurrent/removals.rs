@@ -59,11 +59,13 @@ impl Judge<'_> {
     }
 
     /// Whether the context from a call may lack a write that its client has never seen. A local read leaves out what it takes
-    /// for expired, because another site may have renewed it (docs/start/consistency.md, "Values that expire").
+    /// for expired, because another site may have renewed it (docs/start/consistency.md, "Values that expire"). So does
+    /// the read of a document that was made anew: if the old one turns out to be renewed, its fields are unseen writes.
     fn may_withhold(&self, source: usize, origin: usize) -> bool {
         let Request { operation, quorum, context, .. } = &self.calls[source].request;
-        let is_local = *quorum == Quorum::Local && self.may_have_expired(origin, source);
-        let is_met = *operation == Operation::Get && !is_local && self.calls[origin].precedes(&self.calls[source]);
+        let may_be_anew = self.is_document() && !self.calls[source].versions().is_empty();
+        let is_hidden = (*quorum == Quorum::Local || may_be_anew) && self.may_have_expired(origin, source);
+        let is_met = *operation == Operation::Get && !is_hidden && self.calls[origin].precedes(&self.calls[source]);
         let inherits = |earlier| self.knows(earlier, origin) && !self.may_withhold(earlier, origin);
         let is_shown = source == origin || self.marks[source].iter().any(|shown| self.origin(shown) == Some(origin));
         !is_shown && !is_met && !context.is_some_and(inherits)

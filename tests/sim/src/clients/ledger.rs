@@ -36,6 +36,8 @@ pub(crate) struct Ledger {
     pub(crate) is_closed: bool,
     /// The number of partitions in which the operator has confirmed a loss.
     pub(crate) confirmed_partitions: u64,
+    /// Whether faults have left only undeclared old disks, none of which had been noticed.
+    has_no_witness: bool,
 }
 
 /// The numbers of one key. They begin at 1.
@@ -129,6 +131,7 @@ impl World {
 
     /// Notes what the owners still have after a loss. The leftovers of former owners do not count: they have missed deletes.
     pub(crate) fn note_destroyed_writes(&mut self) {
+        self.ledger.has_no_witness |= self.are_only_old_disks_left();
         let are_unnoticed = self.have_old_disks_lost_their_witnesses();
         let owners = Vec::from_iter(self.ledger.keys.keys().map(|key| self.owners(key)));
         for ((key, entry), owners) in self.ledger.keys.iter_mut().zip(owners) {
@@ -179,7 +182,8 @@ impl World {
         }
         self.history.add("partitions with a confirmed loss", given_up.len());
         let confirmed = self.ledger.confirmed_partitions;
-        let is_more = given_up.len() as u64 > confirmed;
+        let is_more =
+            given_up.len() as u64 > confirmed && !exclusions::NO_WITNESS.applies_if(self.ledger.has_no_witness);
         self.violated(NAME, is_more.then(|| format!("{given_up:?} have lost writes, but {confirmed} were named")));
         let writes = self.call_all(node, keys.keys().map(|key| put(key, 0))).await;
         self.violated(USABLE, keys.keys().zip(writes).filter_map(|(key, response)| failure(key, response.as_ref())));

@@ -62,6 +62,12 @@ impl World {
         self.has_several_old_disks() && views.any(|view| view.topology().members() != self.topology().members())
     }
 
+    /// Whether each machine is destroyed, or has an undeclared old disk and has not served with it yet.
+    pub(crate) fn are_only_old_disks_left(&self) -> bool {
+        let mut left = self.nodes.iter().enumerate().filter(|(_, node)| node.presence != Presence::Gone);
+        left.all(|(index, node)| self.incidents.contains(&(Incident::OldDisk, index)) && !node.is_answering(self.now))
+    }
+
     fn has_several_old_disks(&self) -> bool {
         self.incidents.iter().filter(|(incident, _)| *incident == Incident::OldDisk).count() > 1
     }
