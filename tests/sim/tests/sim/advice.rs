@@ -4,7 +4,7 @@ use rondo_sim::plan::incidents::Incident::{
     self, Join, Leave, LostDirectory, LostDisk, LostMember, OldDisk, Partition,
 };
 use rondo_sim::plan::incidents::Step;
-use rondo_sim::{Setup, kinds};
+use rondo_sim::{Setup, kinds, run};
 
 use crate::scenes::ms;
 use crate::seeds::{first, run_these};
@@ -70,5 +70,9 @@ fn nodes_that_are_starting_make_no_cluster_healthy() {
 /// One owner is down and another one waits for its refill, in sets of owners that only a leader needs together.
 #[test]
 fn the_status_knows_what_registers_need_during_a_move() {
-    check([380_394_543, 380_395_749].map(kinds::advice).to_vec(), &["advised: start"]);
+    for seed in [380_394_543, 380_395_749] {
+        let report = run(Setup { is_readable: true, ..kinds::advice(seed) });
+        assert!(report.violations.is_empty(), "{}", report.complaint());
+        assert!(report.lines.iter().any(|line| line.contains("of bucket locks cannot be written")), "{seed}");
+    }
 }
