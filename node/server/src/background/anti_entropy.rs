@@ -19,6 +19,7 @@ use rondo_antientropy::{Answer, AntiEntropyOptions, Pair, PairState, Question, R
 use rondo_host::spawn_blocking;
 use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, ReplicationFactor, View};
 use rondo_simulation::{mutant, reached};
+use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{PartitionSyncStatus, Store};
 use tokio::sync::Notify;
@@ -309,11 +310,19 @@ impl AntiEntropy {
                     tokio::time::sleep(pause).await;
                     Event::Waited
                 }
+                Action::Merge(rows) if self.has_given_up_any(view, &rows) => Event::Failed,
                 Action::Merge(rows) => self.merge(rows, Sender::Any).await.map_or(Event::Failed, Event::Merged),
                 Action::Copy(rows) => self.merge(rows, Sender::Source).await.map_or(Event::Failed, Event::Merged),
                 Action::Finish(outcome) => return outcome,
             };
         }
+    }
+
+    /// Whether a move has taken one of these rows from this node since that view. It may have removed its copy already.
+    fn has_given_up_any(&self, before: &View, rows: &[(Bytes, Bytes)]) -> bool {
+        let mut keys = rows.iter().filter_map(|(row, _)| Key::from_row(row.clone()).ok());
+        let later = self.view().filter(|view| view.topology().epoch() != before.topology().epoch());
+        later.is_some_and(|view| keys.any(|key| !view.may_hold(key.bucket(), key.token())))
     }
 
     /// Runs work that reads the disk on a blocking thread.
