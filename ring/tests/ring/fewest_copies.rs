@@ -26,9 +26,9 @@ pub(crate) fn fewest_copies(before: &Layout, after: &Layout) -> usize {
         connect(vertex, SINK, after.owned_partitions(member.id), 0);
     }
     for partition in partitions(after) {
-        let (width, spare) = (after.owners(partition).len(), vertices.next().unwrap());
+        let (width, spare) = (after.owners(partition).len(), vertices.next().expect("the range has no end"));
         let filled = |level| zones.values().map(|zone| zone.len().min(level)).sum::<usize>();
-        let level = (0..=width).rfind(|level| filled(*level) <= width).unwrap();
+        let level = (0..=width).rfind(|level| filled(*level) <= width).expect("level 0 always fits");
         connect(SOURCE, spare, width - filled(level), 0);
         for (members, zone) in zones.values().zip(&mut vertices) {
             connect(SOURCE, zone, members.len().min(level), 0);
