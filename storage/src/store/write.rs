@@ -224,7 +224,8 @@ impl Inner {
             return Ok(Verdict::AlreadyWritten(earlier));
         }
         add_one(&self.counters.conditions_failed);
-        let (etag, context) = (held.etag(now_us, change.conflict), held.seen().into_owned());
+        let (etag, context) =
+            (held.etag(now_us, change.conflict), held.seen_after(change.context.as_ref()).into_owned());
         Err(StoreError::ConditionFailed { etag, context })
     }
 

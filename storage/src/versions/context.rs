@@ -88,6 +88,14 @@ impl CausalContext {
         other.ranges.iter().for_each(|range| self.cut(*range));
     }
 
+    /// The writes that both contexts cover.
+    pub(super) fn shared_with(&self, other: &Self) -> Self {
+        let (mut shared, mut only_here) = (self.clone(), self.clone());
+        only_here.subtract(other);
+        shared.subtract(&only_here);
+        shared
+    }
+
     fn cut(&mut self, gap: Range) {
         while let Some(&whole) = self.range_at(gap.actor, gap.after + 1).filter(|range| range.after < gap.upto) {
             let at = self.position(gap.actor, gap.after + 1);

@@ -213,7 +213,14 @@ impl Object {
     /// The context for a client that got all versions of the object, cut to the size of a token. The ranges that cover
     /// the versions are kept first, so that the client's next write replaces them.
     pub fn seen(&self) -> Cow<'_, CausalContext> {
-        if let Some(context) = self.context_of_last_life() {
+        self.seen_after(None)
+    }
+
+    /// Like [`seen`](Self::seen), for a client that has sent the context `earlier`. It has seen that much even of a document's
+    /// ended lives. If one of them turns out to be renewed, the client's next write must still replace those fields (D1).
+    pub fn seen_after(&self, earlier: Option<&CausalContext>) -> Cow<'_, CausalContext> {
+        if let Some(mut context) = self.context_of_last_life() {
+            earlier.into_iter().for_each(|earlier| context.join(&self.context.shared_with(earlier)));
             return Cow::Owned(context.fitted(self.all_dots()));
         }
         if self.context.fits() {

@@ -216,7 +216,7 @@ impl<'a> Draft<'a> {
         let (upto, taken) = self.counter_at(entry.path).taken_of(run);
         // The counter that follows a tally is that of its head.
         let first_left = run.origin.max(upto.saturating_add(2));
-        let may_have_any = self.sight.note(run.id()).map_or(!self.sight.is_complete(), |total| total != taken);
+        let may_have_any = self.sight.note(run.id()).map_or(!self.sight.has_all_runs(), |total| total != taken);
         // The answer to an increment may cover that one alone, in the middle of its run.
         may_have_any && self.author.seen.is_none_or(|seen| seen.has_any(first_left, entry.dot))
     }
@@ -240,7 +240,7 @@ impl<'a> Draft<'a> {
         let mut folded =
             self.due_for_fold(&counter).into_iter().map(|it| it.entry).chain(counter.carries.iter().map(|it| it.entry));
         let may_have_seen_folded =
-            || if self.sight.is_complete() { self.has_seen_other_runs() } else { !seen.is_empty() };
+            || if self.sight.has_all_runs() { self.has_seen_other_runs() } else { !seen.is_empty() };
         let splits_fold = folded.any(|it| !self.has_seen(&it)) && (is_seen || is_partly_seen || may_have_seen_folded());
         let is_taken_over = !is_seen && self.sight.runs().any(|id| counter.has_receipt(id));
         if self.life.has(&entry) && (splits_fold || is_taken_over || is_partly_seen && total.is_none()) {

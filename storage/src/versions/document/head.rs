@@ -114,9 +114,7 @@ impl Head {
     /// Whether the lineages of the two heads have a write in common.
     pub(super) fn shares_writes_with(&self, other: &Self) -> bool {
         let (Some(own), Some(other)) = (&self.lineage, &other.lineage) else { return false };
-        let mut apart = own.writes.clone();
-        apart.subtract(&other.writes);
-        apart != own.writes
+        !own.writes.shared_with(&other.writes).is_empty()
     }
 
     /// Whether `knows` holds for all earlier requests that the head's instance has carried out, in one of their attempts.

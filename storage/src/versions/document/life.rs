@@ -110,12 +110,10 @@ impl Life {
 
     /// The part of an object's context that was written in this life.
     pub(super) fn writes_in(&self, context: &CausalContext) -> CausalContext {
-        let (mut writes, mut others) = (context.clone(), context.clone());
-        others.subtract(&self.writes);
+        let mut writes = context.shared_with(&self.writes);
         if let Some(since) = self.since {
-            others.subtract(&context.above(since.saturating_sub(1)));
+            writes.join(&context.above(since.saturating_sub(1)));
         }
-        writes.subtract(&others);
         writes
     }
 }

@@ -27,6 +27,8 @@ const COMPLETE: u64 = VALUES + 1;
 const FURTHER_RUNS: u64 = VALUES + 2;
 /// This one has the expiry time of a document that the client was told has expired.
 const EXPIRED: u64 = VALUES + 3;
+/// This one says that an ended life has counters. The client may have seen some of their increments in an earlier read.
+const HIDDEN_RUNS: u64 = VALUES + 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Sight {
@@ -57,14 +59,15 @@ pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
 /// Encodes the sight of a client that has read these entries.
 pub(super) fn of_entries(entries: &[Entry<'_>]) -> Vec<u8> {
     let (life, nodes) = (Life::of(entries.iter().copied()), shown::nodes(entries));
-    let tallies = entries.iter().filter(|it| it.kind == Kind::Tally && life.has(it)).map(|it| Tally::of(*it));
+    let tallies = entries.iter().filter(|it| it.kind == Kind::Tally);
     let count = |path| entries::here(entries, path).iter().filter(|it| it.kind == Kind::Object && life.has(it)).count();
     let objects = path::enclosing(nodes.iter().map(|node| node.path));
     let unusual =
         objects.into_iter().map(|path| (object_id(path), count(path) as i64)).filter(|(_, count)| *count != 1);
     let further = counter::has_removed_runs(entries).then_some((FURTHER_RUNS, 0));
-    let totals = tallies.map(|tally| (tally.run.id(), tally.total));
-    encode(&nodes, further.into_iter().chain(totals).chain(unusual).chain([(COMPLETE, 0)]))
+    let hidden = tallies.clone().any(|it| !life.has(it)).then_some((HIDDEN_RUNS, 0));
+    let totals = tallies.filter(|it| life.has(it)).map(|it| Tally::of(*it)).map(|tally| (tally.run.id(), tally.total));
+    encode(&nodes, further.into_iter().chain(hidden).chain(totals).chain(unusual).chain([(COMPLETE, 0)]))
 }
 
 fn encode(nodes: &[Node<'_>], notes: impl Iterator<Item = (u64, i64)>) -> Vec<u8> {
@@ -144,10 +147,16 @@ impl Sight {
 
     /// Whether the context is known to cover more of the counters than the totals tell.
     pub(super) fn has_further_runs(&self) -> bool {
-        self.note(FURTHER_RUNS).is_some() || !self.is_complete() && self.runs().next().is_some()
+        self.note(FURTHER_RUNS).or(self.note(HIDDEN_RUNS)).is_some()
+            || !self.is_complete() && self.runs().next().is_some()
     }
 
     /// Whether the client has seen no other runs.
+    pub(super) fn has_all_runs(&self) -> bool {
+        self.is_complete() && self.note(HIDDEN_RUNS).is_none()
+    }
+
+    /// Whether it comes from a read, and no note was left out.
     pub(super) fn is_complete(&self) -> bool {
         self.note(COMPLETE).is_some()
     }

@@ -78,7 +78,7 @@ impl Object {
         if unseen.peek().is_some() && !mutant("answers with what others replaced") {
             return seen.fitted([dot]);
         }
-        let mut context = self.seen().into_owned();
+        let mut context = self.seen_after(Some(&seen)).into_owned();
         unseen.for_each(|dot| context.remove(dot));
         context
     }

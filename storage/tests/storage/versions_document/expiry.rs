@@ -1,10 +1,10 @@
 //! Owners that disagree on whether a document has expired.
 
 use rondo_storage::versions::CausalContext;
-use rondo_storage::versions::document::Action;
+use rondo_storage::versions::document::{Action, DocumentError};
 use serde_json::json;
 
-use super::owners::{Owners, SECOND, patch, put, request};
+use super::owners::{Owners, SECOND, Token, add, patch, put, request};
 
 /// D5.
 #[test]
@@ -59,5 +59,55 @@ fn a_client_that_was_told_of_the_expiry_begins_anew_at_a_slower_clock() {
             assert_eq!(owners.healed(), expected);
             assert_eq!(owners.copies[0].conflicts().count(), usize::from(is_renewed));
         }
+    }
+}
+
+/// Lets the first owner renew the document unnoticed, and a client with this context meet the third one after the old expiry.
+/// Returns the context of that answer, once the owners have exchanged their data.
+fn meet_a_new_life(owners: &mut Owners, earlier: &Token, makes_it: bool) -> Token {
+    owners.heal();
+    owners.write(0, &request(Action::Refresh).lasting(1_000));
+    owners.now_us += 20 * SECOND;
+    let anew = patch(json!({"new": true}));
+    let written = owners.write(2, &if makes_it { anew.having(earlier) } else { anew });
+    assert_eq!(owners.json(2), json!({"new": true}));
+    let token = if makes_it { written } else { owners.token_after(2, Some(earlier)) };
+    owners.heal();
+    token
+}
+
+/// D1.
+#[test]
+fn a_context_keeps_what_its_client_has_seen_before_the_document_was_made_anew() {
+    let removals = [
+        (patch(json!({"seen": null, "unseen": null})), json!({"new": true, "unseen": 2})),
+        (put(json!({"new": true})), json!({"new": true, "unseen": 2})),
+        (request(Action::Delete), json!({"unseen": 2})),
+    ];
+    for (removal, expected) in removals {
+        for makes_it in [false, true] {
+            let mut owners = Owners::after(&put(json!({"seen": 1})).lasting(10));
+            let earlier = owners.token(0);
+            owners.write(1, &patch(json!({"unseen": 2})));
+            let token = meet_a_new_life(&mut owners, &earlier, makes_it);
+            owners.write(1, &removal.clone().having(&token));
+            assert_eq!(owners.healed(), expected, "{removal:?}, {makes_it}");
+        }
+    }
+}
+
+/// D2. The context has no totals of the earlier life.
+#[test]
+fn a_counter_from_before_the_document_was_made_anew_is_reset_exactly_or_not_at_all() {
+    for (has_grown, makes_it) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut owners = Owners::after(&add("views", 10).lasting(10));
+        let earlier = owners.token(0);
+        if has_grown {
+            owners.write(0, &add("views", 1));
+        }
+        let token = meet_a_new_life(&mut owners, &earlier, makes_it);
+        let refusal = owners.try_write(1, &patch(json!({"views": 0})).having(&token)).err();
+        let expected = if has_grown { (Some(DocumentError::ContextTooOld), json!(11)) } else { (None, json!(0)) };
+        assert_eq!((refusal, owners.healed()["views"].take()), expected, "{has_grown}, {makes_it}");
     }
 }

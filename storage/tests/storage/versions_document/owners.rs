@@ -159,8 +159,14 @@ impl Owners {
 
     /// What a GET at this owner gives a client beside the document.
     pub(super) fn token(&self, at: usize) -> Token {
+        self.token_after(at, None)
+    }
+
+    /// The same for a GET that may have a context.
+    pub(super) fn token_after(&self, at: usize, earlier: Option<&Token>) -> Token {
         let copy = &self.copies[at];
         let expiry = copy.sight_of_expiry(self.now_us).unwrap_or_default();
-        (copy.seen().into_owned(), if self.json(at).is_null() { expiry } else { copy.sight() })
+        let context = copy.seen_after(earlier.map(|(context, _)| context)).into_owned();
+        (context, if self.json(at).is_null() { expiry } else { copy.sight() })
     }
 }

@@ -46,7 +46,7 @@ fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
 /// The context for a client that has read the object.
 fn token(asked: &ObjectRequest, object: &Object) -> String {
     let sight = if object.is_document() { object.sight() } else { Vec::new() };
-    asked.tokens.seal_with_sight(&asked.key, &object.seen(), &sight)
+    asked.tokens.seal_with_sight(&asked.key, &asked.seen(object), &sight)
 }
 
 /// Adds the headers that only the read of a document has.

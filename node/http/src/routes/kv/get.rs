@@ -132,7 +132,9 @@ pub(crate) fn only_version<'a>(
     let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
     match (live.as_slice(), ETag::of(live.iter().map(|sibling| sibling.name()))) {
         ([one], _) => Ok(one),
-        (several, Some(etag)) => Err(conflict(&etag, seal(asked, read, &read.object.seen(), now_us), several, read)),
+        (several, Some(etag)) => {
+            Err(conflict(&etag, seal(asked, read, &asked.seen(&read.object), now_us), several, read))
+        }
         (_, None) => Err(missing(asked, read, now_us)),
     }
 }
@@ -155,18 +157,18 @@ fn answer(
                 let nothing_seen = objects::header_text(token(&CausalContext::default()));
                 return Err(no_such_version(wanted, several, read).header(CONTEXT, nothing_seen));
             };
-            let context = if several.len() == 1 { read.object.seen().into_owned() } else { covering(one.dot) };
+            let context = if several.len() == 1 { asked.seen(&read.object).into_owned() } else { covering(one.dot) };
             (wanted.clone(), value(one, conditions.knows(wanted.as_str())), token(&context))
         }
         (ResponseFormat::Value(_), [one]) => {
             let response = value(one, conditions.knows(etag.as_str()));
-            (etag, response, token(&read.object.seen()))
+            (etag, response, token(&asked.seen(&read.object)))
         }
         (ResponseFormat::Value(None), several) => {
-            return Err(conflict(&etag, token(&read.object.seen()), several, read));
+            return Err(conflict(&etag, token(&asked.seen(&read.object)), several, read));
         }
         (ResponseFormat::List(form) | ResponseFormat::Value(Some(form)), all) => {
-            let token = token(&read.object.seen());
+            let token = token(&asked.seen(&read.object));
             let response =
                 if conditions.knows(etag.as_str()) { not_modified() } else { list(*form, &etag, &token, all) };
             (etag, response, token)
@@ -178,7 +180,7 @@ fn answer(
         _ => condition.holds(&read.object, now_us, asked.bucket.conflict),
     };
     if !conditions.if_match.as_ref().is_none_or(holds) {
-        return Err(objects::condition_failed(Some(&etag), &read.object.seen(), asked));
+        return Err(objects::condition_failed(Some(&etag), &asked.seen(&read.object), asked));
     }
     Ok(add_headers(response, &etag, token, live.len(), read))
 }
@@ -243,7 +245,7 @@ fn missing(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
         let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");
         problem.header(DELETED, HeaderValue::from_static("true"))
     };
-    add_acks(problem, read).header(CONTEXT, objects::header_text(seal(asked, read, &read.object.seen(), now_us)))
+    add_acks(problem, read).header(CONTEXT, objects::header_text(seal(asked, read, &asked.seen(&read.object), now_us)))
 }
 
 /// A 409, so that a script that does not expect siblings stops instead of using one at random.

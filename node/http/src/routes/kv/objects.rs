@@ -1,5 +1,6 @@
 //! Code that the requests on single objects under `/v1/kv` share.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use rondo_coordinator::{Bucket, Failure, Now, Outcome};
 use rondo_server::RateLimits;
 use rondo_storage::Key;
 use rondo_storage::versions::document::{DocumentError, Path};
-use rondo_storage::versions::{CausalContext, ContextTokens, ETag};
+use rondo_storage::versions::{CausalContext, ContextTokens, ETag, Object};
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
@@ -106,6 +107,11 @@ impl ObjectRequest {
             client,
             document,
         }))
+    }
+
+    /// What the client has seen once it has read the object.
+    pub(crate) fn seen<'a>(&self, object: &'a Object) -> Cow<'a, CausalContext> {
+        object.seen_after(self.context.as_ref())
     }
 
     /// One of the operations of a request on many keys. Waits while the bucket or the access token is at its limits,

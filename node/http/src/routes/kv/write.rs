@@ -239,7 +239,7 @@ fn judge<'a>(
     let conflict = asked.bucket.conflict;
     let etag = read.object.etag(now_us, conflict);
     if condition.is_some_and(|condition| !condition.holds(&read.object, now_us, conflict)) {
-        let context = read.object.seen().into_owned();
+        let context = asked.seen(&read.object).into_owned();
         return Err(objects::condition_failed(etag.as_ref(), &context, asked));
     }
     Ok(version)
