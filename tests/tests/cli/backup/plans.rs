@@ -1,9 +1,9 @@
 //! What a restore does with a cluster that has data.
 
-use rondo_tests::{Cluster, request};
+use rondo_tests::{Cluster, eventually, holds, request};
 use serde_json::{Value, json};
 
-use super::{backup, fill, listed, put, restore, single, small, value};
+use super::{SOON, backup, fill, listed, put, restore, single, small, value};
 
 fn properties(cluster: &Cluster, bucket: &str) -> Value {
     cluster[0].get(&format!("/v1/buckets/{bucket}")).json()
@@ -37,6 +37,32 @@ fn a_dry_run_shows_the_plan_and_an_odd_bucket_stops_no_other() {
     assert_eq!(values, ["mine", "saved", "saved"]);
     let limited = properties(&new, "limited");
     assert!(limited["mode"] == "linearizable" && limited["limits"]["requests_per_second"] == 2000, "{limited}");
+}
+
+#[test]
+fn a_dry_run_counts_expired_keys_as_the_restore_does() {
+    let (cluster, folder) = single();
+    put(&cluster, "b/lasting", "v");
+    // A backup leaves out what has expired before it, so a slow one is repeated with a longer lifetime.
+    let is_saved = [2, 8, 32].into_iter().any(|seconds| {
+        cluster[0].object("PUT", "b", "brief").header("Rondo-Ttl", &format!("{seconds}s")).body("v").send().expect(204);
+        backup(&cluster, &folder, &[]).expect(0);
+        value(&cluster, "b/brief").is_some()
+    });
+    assert!(is_saved);
+    eventually(SOON, "the expiry", || holds(value(&cluster, "b/brief").is_none(), String::new));
+    for (bucket, new, equal) in [("b", 0, 1), ("empty", 1, 0)] {
+        let run = |more: &[&str]| {
+            restore(&cluster, &folder, &[&["--bucket", "b", "--as", bucket], more].concat()).expect(0).text()
+        };
+        assert!(run(&["--dry-run"]).contains("would be restored; 1 have expired"));
+        let [plan, done] = [&["--dry-run", "--output", "json"][..], &["--output", "json"]]
+            .map(|more| serde_json::from_str::<Value>(&run(more)).unwrap());
+        assert_eq!(plan["buckets"][0]["comparison"], json!({"new": new, "replaced": 0, "equal": equal}));
+        for report in [plan, done] {
+            assert_eq!((&report["keys"], &report["expired"]), (&json!(1), &json!(1)), "{report}");
+        }
+    }
 }
 
 #[test]

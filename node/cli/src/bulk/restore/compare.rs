@@ -38,7 +38,7 @@ pub(super) async fn all(
     // The name in the cluster and the R of each bucket that has to be read.
     let mut read = BTreeMap::new();
     for (name, bucket) in buckets.iter_mut().filter(|(_, bucket)| bucket.failure.is_none() && is_wanted(bucket)) {
-        let new = if bucket.holds_keys { 0 } else { bucket.content.keys };
+        let new = if bucket.holds_keys { 0 } else { bucket.content.keys - bucket.content.expired };
         bucket.comparison = Some(Comparison { new, ..Comparison::default() });
         let r = (!bucket.properties.before.is_linearizable()).then_some("quorum");
         read.extend(bucket.holds_keys.then(|| (name.clone(), (bucket.name.clone(), r))));

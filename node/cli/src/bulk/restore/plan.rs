@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
+use jiff::Timestamp;
 use rondo_api::Cluster;
 use rondo_backup::{BackupName, Damage};
 use rondo_client::{Request, encoded};
@@ -53,6 +54,8 @@ pub(super) struct BucketPlan {
 #[derive(Debug, Default)]
 pub(super) struct Content {
     pub(super) keys: u64,
+    /// How many of them have expired, by the clock of this machine.
+    pub(super) expired: u64,
     pub(super) bytes: u64,
     /// At most this many further keys are lost to damage. Only known of whole buckets.
     pub(super) lost: u64,
@@ -125,11 +128,12 @@ impl Plan {
             let content = Content { lost: saved.live.keys, ..Content::default() };
             buckets.insert(saved_as.clone(), BucketPlan { name, content, ..BucketPlan::default() });
         }
-        let (mut entries, finished) = (selection.entries(), manifest.finished_at());
+        let (mut entries, finished, now) = (selection.entries(), manifest.finished_at(), Timestamp::now());
         let (mut progress, mut keys) = (Progress::new(None, "keys checked"), 0);
         while let Some(entry) = entries.next().await? {
             let content = &mut buckets.get_mut(entry.key.bucket()).expect("invariant: the bucket is selected").content;
             content.keys += 1;
+            content.expired += u64::from(!entry.is_live(now));
             content.bytes += entry.sizes().sum::<u64>();
             content.lost = content.lost.saturating_sub(entry.is_live(finished).into());
             content.value_bytes_max = entry.sizes().fold(content.value_bytes_max, u64::max);
@@ -146,9 +150,14 @@ impl Plan {
         Ok(Self { backup: manifest.name.clone(), buckets, tokens: Tokens::default(), damage, is_succession: false })
     }
 
-    /// The number of keys to restore.
+    /// The number of keys to send to the nodes, which leave out those that have expired.
     pub(super) fn keys(&self) -> u64 {
-        self.buckets.values().filter(|bucket| bucket.obstacle().is_none()).map(|bucket| bucket.content.keys).sum()
+        self.contents().map(|content| content.keys).sum()
+    }
+
+    /// What the backup has of the buckets that are restored.
+    pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
+        self.buckets.values().filter(|bucket| bucket.obstacle().is_none()).map(|bucket| &bucket.content)
     }
 
     /// Says what the damage costs.

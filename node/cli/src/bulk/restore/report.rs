@@ -51,17 +51,22 @@ pub(super) fn warnings(plan: &Plan) -> impl Iterator<Item = String> {
 
 pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let tokens: Vec<_> = plan.tokens.new.iter().map(|token| token.name.as_str()).collect();
+    let expired: u64 = plan.contents().map(|content| content.expired).sum();
+    let (keys, name) = (plan.keys() - expired, &plan.backup);
     let printed = match args.target.output {
         Output::Table => {
             let rows: Vec<_> = plan.buckets.values().map(row).collect();
             let table = table(&["bucket", "keys", "size", "new", "replaced", "equal", "properties to set"], &rows);
             let tokens = if tokens.is_empty() { String::new() } else { format!("tokens: {}\n", tokens.join(", ")) };
-            let (keys, name) = (plan.keys(), &plan.backup);
-            print(&format!("{table}\n{tokens}{keys} keys of the backup {name} would be restored; nothing was written"))
+            let expired = mention_expired(expired);
+            print(&format!(
+                "{table}\n{tokens}{keys} keys of the backup {name} would be restored{expired}; nothing was written"
+            ))
         }
         Output::Json => print_json(&json!({
-            "name": plan.backup,
-            "keys": plan.keys(),
+            "name": name,
+            "keys": keys,
+            "expired": expired,
             "buckets": Value::from_iter(plan.buckets.values().map(bucket_json)),
             "tokens": tokens,
             "damaged": plan.damage.files,
@@ -74,6 +79,10 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let refusals =
         tight.map(|bucket| format!("bucket {} refuses keys: raise limits.value_bytes or max_siblings", bucket.name));
     verdict(plan, refusals.collect()).and(printed)
+}
+
+fn mention_expired(keys: u64) -> String {
+    if keys > 0 { format!("; {keys} have expired") } else { String::new() }
 }
 
 fn row(bucket: &BucketPlan) -> Vec<String> {
@@ -107,8 +116,7 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
     let printed = match args.target.output {
         Output::Table => {
             let tokens = if args.tokens { format!(" and {tokens} tokens") } else { String::new() };
-            let expired = if expired > 0 { format!("; {expired} have expired") } else { String::new() };
-            let size = bytes(size);
+            let (expired, size) = (mention_expired(expired), bytes(size));
             print(&format!(
                 "{keys} keys ({size}){tokens} of the backup {name} are restored after {seconds:.1} s{expired}"
             ))
