@@ -45,7 +45,7 @@ fn a_dry_run_counts_expired_keys_as_the_restore_does() {
     put(&cluster, "b/lasting", "v");
     // A backup leaves out what has expired before it, so a slow one is repeated with a longer lifetime.
     let is_saved = [2, 8, 32].into_iter().any(|seconds| {
-        cluster[0].object("PUT", "b", "brief").header("Rondo-Ttl", &format!("{seconds}s")).body("v").send().expect(204);
+        cluster[0].object("PUT", "b", "brief").header("Rondo-Ttl", format!("{seconds}s")).body("v").send().expect(204);
         backup(&cluster, &folder, &[]).expect(0);
         value(&cluster, "b/brief").is_some()
     });
