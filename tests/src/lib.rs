@@ -38,6 +38,6 @@ pub use names::Names;
 pub use node::{Node, metric_in};
 pub use raw::{RawAnswer, RawClient};
 pub use records::{Record, records};
-pub use share::{admit, heavy, heavy_on};
+pub use share::{admit, heavy, heavy_on, open_files_max};
 pub use shared::Shared;
 pub use wait::{eventually, for_a_while, holds, ticks, turns};

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 use crate::wait::ticks;
 
 /// The load is measured so many times, at this interval.
@@ -12,6 +14,7 @@ const SAMPLES: usize = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(25);
 /// A test begins after so many measurements in any case, because those that run may be waiting for it.
 const MEASUREMENTS_MAX: usize = 100;
+const FILES_MAX: u64 = 1 << 20;
 
 static ADMITTED: AtomicUsize = AtomicUsize::new(0);
 static HEAVY: Mutex<usize> = Mutex::new(0);
@@ -58,6 +61,16 @@ impl Drop for Admission {
 pub fn admit() {
     thread_local!(static ADMISSION: Admission = Admission::wait());
     ADMISSION.with(|_| ());
+    open_files_max();
+}
+
+/// Raises this process's limit of open files as far as it may, and returns that limit. The usual 1,024 are too few for the proxies
+/// between nodes, which hold every connection that is attempted during a cut.
+pub fn open_files_max() -> u64 {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // Always the same limit, because the tests share it. A sandbox may refuse it.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(maximum.unwrap_or(FILES_MAX).min(FILES_MAX)), maximum });
+    getrlimit(Resource::Nofile).current.unwrap_or(FILES_MAX)
 }
 
 /// The number of cores that a test keeps busy.

@@ -7,8 +7,7 @@ use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Cluster, Node, RawClient, eventually, holds, metric_in, own_ip};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rondo_tests::{Cluster, Node, RawClient, eventually, holds, metric_in, open_files_max, own_ip};
 
 /// The node closes a connection to make room only after it has been idle for a second.
 const ROOM: Duration = Duration::from_secs(30);
@@ -16,24 +15,19 @@ const NEWCOMERS: usize = 50;
 const WATCHERS: u64 = 10_000;
 /// Files besides the connections of one test: the logs of the nodes, and the sockets of the other test.
 const OTHER_FILES: u64 = 1_000;
-const FILES_MAX: u64 = 1 << 20;
 
 fn wanted() -> u64 {
     std::env::var("RONDO_IDLE_CONNECTIONS")
         .map_or(200, |text| text.parse().expect("RONDO_IDLE_CONNECTIONS is a number"))
 }
 
-/// Raises the limit of open files. Returns how many of the wanted connections the limit allows.
+/// Returns how many of the wanted connections the limit of open files allows.
 fn affordable(wanted: u64) -> u64 {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    // Always the same limit, because the tests share it.
-    let current = maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(current), maximum });
-    let allowed = raised.map_or_else(|_| getrlimit(Resource::Nofile).current.unwrap_or(wanted), |()| current);
+    let allowed = open_files_max();
     // A node keeps up to half of its limit for tables and peers.
     let affordable = wanted.min((allowed - (allowed / 2).min(8_448)).saturating_sub(OTHER_FILES));
     if affordable < wanted {
-        eprintln!("only {affordable} of {wanted} connections: the hard limit of open files is {maximum:?}");
+        eprintln!("only {affordable} of {wanted} connections: the limit of open files is {allowed}");
     }
     affordable
 }

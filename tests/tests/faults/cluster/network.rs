@@ -135,8 +135,8 @@ impl Shared {
 }
 
 fn serve(listener: &TcpListener, to: usize, shared: &Arc<Shared>) {
-    for client in listener.incoming().map_while(Result::ok) {
-        let shared = shared.clone();
+    for client in listener.incoming() {
+        let (client, shared) = (client.expect("the proxy can accept a connection"), shared.clone());
         std::thread::spawn(move || connection(client, to, &shared));
     }
 }
