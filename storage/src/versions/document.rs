@@ -174,9 +174,13 @@ impl Object {
         Conflicts::of(&shown::nodes(&self.entries().to_vec()))
     }
 
-    /// What a client that reads the document must send back beside its context (D3).
-    pub fn sight(&self) -> Vec<u8> {
-        sight::of_entries(&self.entries().to_vec())
+    /// What a client that reads the document must send back beside its context `seen` (D3). Empty for a plain value.
+    pub fn sight(&self, seen: &CausalContext) -> Vec<u8> {
+        if !self.is_document() {
+            return Vec::new();
+        }
+        let has_seen_ended_life = || self.context_of_last_life().is_some_and(|last| !last.covers(seen));
+        sight::of_entries(&self.entries().to_vec(), has_seen_ended_life)
     }
 
     /// The [sight](Self::sight) for a client that gets a 404, if the object is a document that has expired.

@@ -27,7 +27,7 @@ const COMPLETE: u64 = VALUES + 1;
 const FURTHER_RUNS: u64 = VALUES + 2;
 /// This one has the expiry time of a document that the client was told has expired.
 const EXPIRED: u64 = VALUES + 3;
-/// This one says that an ended life has counters. The client may have seen some of their increments in an earlier read.
+/// This one says that the context has writes of an ended life with counters. The totals of those are not known.
 const HIDDEN_RUNS: u64 = VALUES + 4;
 
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
 }
 
 /// Encodes the sight of a client that has read these entries.
-pub(super) fn of_entries(entries: &[Entry<'_>]) -> Vec<u8> {
+pub(super) fn of_entries(entries: &[Entry<'_>], has_seen_ended_life: impl FnOnce() -> bool) -> Vec<u8> {
     let (life, nodes) = (Life::of(entries.iter().copied()), shown::nodes(entries));
     let tallies = entries.iter().filter(|it| it.kind == Kind::Tally);
     let count = |path| entries::here(entries, path).iter().filter(|it| it.kind == Kind::Object && life.has(it)).count();
@@ -65,7 +65,7 @@ pub(super) fn of_entries(entries: &[Entry<'_>]) -> Vec<u8> {
     let unusual =
         objects.into_iter().map(|path| (object_id(path), count(path) as i64)).filter(|(_, count)| *count != 1);
     let further = counter::has_removed_runs(entries).then_some((FURTHER_RUNS, 0));
-    let hidden = tallies.clone().any(|it| !life.has(it)).then_some((HIDDEN_RUNS, 0));
+    let hidden = (tallies.clone().any(|it| !life.has(it)) && has_seen_ended_life()).then_some((HIDDEN_RUNS, 0));
     let totals = tallies.filter(|it| life.has(it)).map(|it| Tally::of(*it)).map(|tally| (tally.run.id(), tally.total));
     encode(&nodes, further.into_iter().chain(hidden).chain(totals).chain(unusual).chain([(COMPLETE, 0)]))
 }

@@ -111,3 +111,19 @@ fn a_counter_from_before_the_document_was_made_anew_is_reset_exactly_or_not_at_a
         assert_eq!((refusal, owners.healed()["views"].take()), expected, "{has_grown}, {makes_it}");
     }
 }
+
+#[test]
+fn a_counter_that_the_client_has_never_seen_makes_no_owner_refuse_its_write() {
+    let writes =
+        [(patch(json!({"stock": 5})), json!({"stock": 5, "late": true})), (request(Action::Delete), json!(null))];
+    for (write, expected) in writes {
+        let mut owners = Owners::after(&add("views", 10).lasting(10));
+        owners.now_us += 20 * SECOND;
+        owners.write(2, &patch(json!({"stock": 1})));
+        owners.heal();
+        owners.write(2, &patch(json!({"late": true})));
+        let token = owners.token(2);
+        owners.write(1, &write.clone().having(&token));
+        assert_eq!(owners.healed(), expected, "{write:?}");
+    }
+}

@@ -167,6 +167,7 @@ impl Owners {
         let copy = &self.copies[at];
         let expiry = copy.sight_of_expiry(self.now_us).unwrap_or_default();
         let context = copy.seen_after(earlier.map(|(context, _)| context)).into_owned();
-        (context, if self.json(at).is_null() { expiry } else { copy.sight() })
+        let sight = if self.json(at).is_null() { expiry } else { copy.sight(&context) };
+        (context, sight)
     }
 }

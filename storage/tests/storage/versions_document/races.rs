@@ -155,7 +155,8 @@ fn another_spelling_is_no_change() {
         let others = String::from_iter((0..others).map(|name| format!(r#""{name}":0,"#)));
         for [stored, sent] in pairs {
             let mut owners = Owners::after(&put(format!(r#"{{{others}"v":{stored},"note":1}}"#)));
-            let token = (owners.copies[0].context.clone(), owners.copies[0].sight());
+            let copy = &owners.copies[0];
+            let token = (copy.context.clone(), copy.sight(&copy.context));
             owners.write(0, &patch(json!({"v": null})));
             owners.write(0, &put(format!(r#"{{{others}"v":{sent},"note":2}}"#)).having(&token));
             assert_eq!(owners.json(0)["v"].is_null(), is_same, "{stored} and {sent}");

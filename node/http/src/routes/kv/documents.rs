@@ -45,8 +45,8 @@ fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
 
 /// The context for a client that has read the object.
 fn token(asked: &ObjectRequest, object: &Object) -> String {
-    let sight = if object.is_document() { object.sight() } else { Vec::new() };
-    asked.tokens.seal_with_sight(&asked.key, &asked.seen(object), &sight)
+    let seen = asked.seen(object);
+    asked.tokens.seal_with_sight(&asked.key, &seen, &object.sight(&seen))
 }
 
 /// Adds the headers that only the read of a document has.

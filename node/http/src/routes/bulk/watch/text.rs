@@ -42,8 +42,9 @@ pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object
     let now_us = service.wall_us().max(event.expired_us.unwrap_or_default());
     let conflict = service.bucket(bucket).conflict;
     let (key, tokens) = (Key::new(bucket, &event.key), service.tokens());
-    let sight = if matches!(extra, Extra::Values) && object.is_document() { object.sight() } else { Vec::new() };
-    let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_sight(&key, &object.seen(), &sight));
+    let seen = object.seen();
+    let sight = if matches!(extra, Extra::Values) { object.sight(&seen) } else { Vec::new() };
+    let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_sight(&key, &seen, &sight));
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
         _ if event.expired_us.is_some() => "expire",
