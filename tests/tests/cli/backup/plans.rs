@@ -63,6 +63,10 @@ fn a_dry_run_counts_expired_keys_as_the_restore_does() {
             assert_eq!((&report["keys"], &report["expired"]), (&json!(1), &json!(1)), "{report}");
         }
     }
+    for more in [&["--dry-run"][..], &[]] {
+        let arguments = [&["--key", "b/brief"], more].concat();
+        restore(&cluster, &folder, &arguments).expect(5).says(&["has expired"]);
+    }
 }
 
 #[test]

@@ -52,6 +52,7 @@ pub(super) fn warnings(plan: &Plan) -> impl Iterator<Item = String> {
 pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let tokens: Vec<_> = plan.tokens.new.iter().map(|token| token.name.as_str()).collect();
     let expired: u64 = plan.contents().map(|content| content.expired).sum();
+    require_live_key(args, plan, expired)?;
     let (keys, name) = (plan.keys() - expired, &plan.backup);
     let printed = match args.target.output {
         Output::Table => {
@@ -79,6 +80,12 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let refusals =
         tight.map(|bucket| format!("bucket {} refuses keys: raise limits.value_bytes or max_siblings", bucket.name));
     verdict(plan, refusals.collect()).and(printed)
+}
+
+/// Fails if the one key that `--key` asks for has expired.
+fn require_live_key(args: &RestoreArgs, plan: &Plan, expired: u64) -> Result<(), Failure> {
+    let Some(key) = args.key.as_ref().filter(|_| expired > 0) else { return Ok(()) };
+    Err(Failure::NotFound(format!("the value of {key:?} in the backup {} has expired", plan.backup)))
 }
 
 fn mention_expired(keys: u64) -> String {
@@ -110,9 +117,7 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
     let Done { written, tokens, mut problems, retries, took } = done;
     let Written { keys, bytes: size, expired, refused, named, given_up } = written;
     let (name, seconds) = (&plan.backup, took.as_secs_f64());
-    if let Some(key) = args.key.as_ref().filter(|_| expired > 0) {
-        return Err(Failure::NotFound(format!("the value of {key:?} in the backup {name} has expired")));
-    }
+    require_live_key(args, plan, expired)?;
     let printed = match args.target.output {
         Output::Table => {
             let tokens = if args.tokens { format!(" and {tokens} tokens") } else { String::new() };
