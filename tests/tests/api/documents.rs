@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 use std::thread::scope;
+use std::time::Duration;
 
-use rondo_tests::{Answer, Cluster, Node, Request, Shared, request, rondo};
+use rondo_tests::{Answer, Cluster, Node, Request, Shared, eventually, holds, request, rondo};
 use serde_json::{Value, json};
 
 /// `docs` merges, and `exact` is linearizable.
@@ -141,6 +142,45 @@ fn a_reset_is_exact_or_refused() {
     }
     reset(&cluster[1], &read).send().expect(204);
     assert_eq!(get(&cluster[2], path).json(), counters(4));
+}
+
+/// D1. The two owners run in turns, so that one renews the documents while the other lets them expire.
+#[test]
+fn every_answer_passes_on_what_its_client_saw_before_a_document_was_made_anew() {
+    let mut cluster = Cluster::start(2);
+    cluster[0].set_bucket("docs", &json!({"conflict": "merge", "n": 2})).expect(200);
+    let ask = |node: &Node, method, key: &str, query: &str| at(node, method, &format!("docs/{key}?{query}"));
+    let keys = ["read", "refusal", "write"];
+    let first = keys.map(|key| {
+        ask(&cluster[0], "PUT", key, "ttl=1h&w=all").body(r#"{"seen":1}"#).send().expect(204);
+        let context = get(&cluster[0], &format!("docs/{key}")).context();
+        ask(&cluster[0], "PATCH", key, "w=all").body(r#"{"unseen":2}"#).send().expect(204);
+        context
+    });
+    cluster[1].terminate();
+    keys.iter().for_each(|key| drop(ask(&cluster[0], "PATCH", key, "ttl=7d&w=1").send().expect(204)));
+    cluster[0].terminate();
+    cluster[1].start();
+    let anew = |key| ask(&cluster[1], "PATCH", key, "w=1").body(r#"{"new":true}"#);
+    for key in keys {
+        ask(&cluster[1], "PATCH", key, "ttl=1s&w=1").send().expect(204);
+        let is_gone = || holds(ask(&cluster[1], "GET", key, "r=1").send().status == 404, String::new);
+        eventually(Duration::from_secs(30), "the expiry", is_gone);
+        anew(key).send().expect(204);
+    }
+    let read = |key, context: &str| ask(&cluster[1], "GET", key, "r=1").context(context);
+    let answers = [
+        read("read", &first[0]).send().expect(200),
+        read("refusal", &first[1]).header("If-Match", r#""another""#).send().expect(412),
+        anew("write").context(&first[2]).send().expect(204),
+    ];
+    cluster[0].start();
+    cluster.settled(&[0, 1], "healthy");
+    for (key, answer) in keys.into_iter().zip(answers) {
+        let removal = ask(&cluster[0], "PATCH", key, "w=all").body(r#"{"seen":null,"unseen":null}"#);
+        removal.context(&answer.context()).send().expect(204);
+        assert_eq!(get(&cluster[1], &format!("docs/{key}?r=all")).json(), json!({"new": true, "unseen": 2}), "{key}");
+    }
 }
 
 #[test]
