@@ -17,7 +17,7 @@
 //!   and none whose majority was that of another site.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
 //!
-//! V10 to V13 are about repeated requests ([`receipts`]).
+//! V10 to V15 are about repeated requests ([`receipts`]).
 
 pub mod conflict;
 pub mod context;

@@ -38,6 +38,7 @@ use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
 use crate::lifecycle::files::{FileWriter, Files};
 use crate::observe::events::EventLog;
+use crate::request::transit::Transit;
 use crate::time::Clock;
 use crate::{ChangeError, ServerError};
 use durable::Writes;
@@ -111,6 +112,8 @@ pub(crate) struct Membership {
     events: mpsc::UnboundedSender<MembershipEvent>,
     published: Arc<ArcSwap<Published>>,
     changes: watch::Receiver<()>,
+    /// The task notes there that the process runs.
+    pub(crate) transit: Arc<Transit>,
 }
 
 /// The state that the membership task publishes. It is replaced as a whole.
@@ -292,6 +295,7 @@ pub(crate) fn start(
     let (events, received) = mpsc::unbounded_channel();
     let (changed, changes) = watch::channel(());
     let published = Arc::new(ArcSwap::from_pointee(Published::default()));
+    let transit = Arc::new(Transit::default());
     let task = Task {
         this: config.this,
         seeds: config.seeds,
@@ -305,6 +309,7 @@ pub(crate) fn start(
         transfers: config.transfers,
         history: config.history,
         clock,
+        transit: transit.clone(),
         published: published.clone(),
         changed,
         events: events.clone(),
@@ -312,7 +317,7 @@ pub(crate) fn start(
     let forming = Forming { task, options: config.options, upgrade, votes, remembered, catalogue, registry };
     forming.publish();
     rondo_host::spawn(State::of(Box::new(forming)).run(received));
-    Ok(Membership { events, published, changes })
+    Ok(Membership { events, published, changes, transit })
 }
 
 /// The two states of the task. There is no way back: a node that has left begins anew in another process.

@@ -12,4 +12,5 @@ pub(crate) mod recent_size;
 pub(crate) mod register;
 pub(crate) mod replica;
 pub(crate) mod steps;
+pub(crate) mod transit;
 pub(crate) mod watch;

@@ -58,7 +58,7 @@ pub struct Attempt {
     pub is_repeated: bool,
     /// Whether the client has said so, and not only a node that forwards the request.
     pub is_resent: bool,
-    /// When the first attempt began, in µs since 1970, by the [slowest clock](super::ClusterClock::slowest_us).
+    /// When the first attempt began at the earliest, in µs since 1970, by the [slowest clock](super::ClusterClock::slowest_us).
     pub since_us: u64,
     /// The series of the request. Only from cluster version 8 on.
     pub series: Option<Series>,

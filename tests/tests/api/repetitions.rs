@@ -1,6 +1,8 @@
 //! Attempts that arrive after later writes, in every kind of bucket.
 
-use rondo_tests::Cluster;
+use std::time::{Duration, Instant};
+
+use rondo_tests::{Cluster, Node, Request, for_a_while};
 use serde_json::json;
 
 use super::documents::at;
@@ -100,5 +102,65 @@ fn an_overtaken_renewal_without_a_majority_undoes_no_later_one() {
                 assert_eq!(expiry(), later, "{level}, through {first} and {node}, series {series:?}");
             }
         }
+    }
+}
+
+const BUSY: [&str; 4] = ["siblings", "lww", "merge", "registers"];
+/// More writes than a key remembers.
+const CROWD: usize = 140;
+
+/// The write with this number, from 0 on. After it the value is the next number.
+fn busy_write(node: &Node, bucket: &str, key: usize) -> Request {
+    let request = match bucket {
+        "siblings" | "lww" => at(node, "PUT", &format!("{bucket}/k")).body((key + 1).to_string()),
+        _ => at(node, "POST", &format!("{bucket}/k?add=1")),
+    };
+    request.header("Idempotency-Key", key)
+}
+
+fn busy_cluster(nodes: usize) -> Cluster {
+    let cluster = Cluster::start(nodes);
+    cluster.make_linearizable("registers");
+    for bucket in ["lww", "merge"] {
+        cluster[0].set_bucket(bucket, &json!({"conflict": bucket})).expect(200);
+    }
+    cluster
+}
+
+/// V15.
+#[test]
+fn a_repetition_that_was_delayed_on_its_way_is_not_carried_out_again() {
+    let cluster = busy_cluster(1);
+    for bucket in BUSY {
+        let began = Instant::now();
+        (0..=CROWD).for_each(|key| drop(busy_write(&cluster[0], bucket, key).send().expect_any(&[200, 204])));
+        let age = began.elapsed().saturating_sub(Duration::from_secs(5));
+        let refusal = busy_write(&cluster[0], bucket, 0).header("Idempotency-Age", age.as_millis()).send().problem(503);
+        assert_eq!(refusal["type"], "urn:rondo:problem:outcome-forgotten", "{bucket}");
+        assert_eq!(at(&cluster[0], "GET", &format!("{bucket}/k")).send().json(), json!(CROWD + 1), "{bucket}");
+    }
+}
+
+/// V15.
+#[test]
+fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
+    let (cluster, began) = (busy_cluster(3), Instant::now());
+    BUSY.iter().for_each(|bucket| drop(busy_write(&cluster[1], bucket, 0).send().expect_any(&[200, 204])));
+    cluster[0].pause();
+    std::thread::scope(|scope| {
+        for bucket in BUSY {
+            let again = busy_write(&cluster[0], bucket, 0).header("Idempotency-Age", began.elapsed().as_millis() + 1);
+            scope.spawn(|| again.patience(Duration::from_secs(300)).send().expect_any(&[200, 204, 503]));
+        }
+        cluster.settled(&[1, 2], "degraded");
+        for bucket in BUSY {
+            (1..=CROWD).for_each(|key| drop(busy_write(&cluster[1], bucket, key).send().expect_any(&[200, 204])));
+        }
+        for_a_while(Duration::from_secs(11), "the requests wait for longer than their way to a running node may take");
+        cluster[0].resume();
+    });
+    cluster.settled(&[0, 1, 2], "healthy");
+    for bucket in BUSY {
+        assert_eq!(at(&cluster[1], "GET", &format!("{bucket}/k?r=all")).send().json(), json!(CROWD + 1), "{bucket}");
     }
 }

@@ -127,6 +127,7 @@ impl Member {
 
     fn tick(&mut self) {
         let now = self.now();
+        self.task.transit.note_running(now);
         if self.gossip.members().this().peer_socket != self.task.this.peer_socket {
             self.gossip.set_socket(self.task.this.peer_socket);
         }

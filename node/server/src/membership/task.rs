@@ -18,6 +18,7 @@ use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
 use crate::lifecycle::files::{FileWriter, Files};
 use crate::observe::events::EventLog;
+use crate::request::transit::Transit;
 use crate::time::Clock;
 
 pub(super) struct Task {
@@ -33,6 +34,7 @@ pub(super) struct Task {
     pub(super) transfers: Arc<TransferTable>,
     pub(super) history: EventLog,
     pub(super) clock: Clock,
+    pub(super) transit: Arc<Transit>,
     pub(super) published: Arc<ArcSwap<Published>>,
     pub(super) changed: watch::Sender<()>,
     pub(super) events: mpsc::UnboundedSender<MembershipEvent>,

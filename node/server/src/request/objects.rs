@@ -7,6 +7,7 @@ use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::put::WriteRequest;
 use rondo_coordinator::{Failure, ReadAnswer, Trace, WriteAnswer};
 use rondo_ring::ClusterVersion;
+use rondo_simulation::mutant;
 use rondo_storage::store::Attempt;
 use rondo_storage::versions::Series;
 
@@ -16,6 +17,14 @@ use crate::request::steps::Answered;
 use crate::service::{Service, SharedServices};
 
 impl Service {
+    /// How old the first attempt of a request may be, if its client has sent this age (V15).
+    pub fn age_on_arrival(&self, sent: Duration) -> Duration {
+        if mutant("takes a repetition for instant") {
+            return sent;
+        }
+        sent.saturating_add(self.shared.membership.transit.longest(self.now()))
+    }
+
     /// The attempt of a client. With an age, it says that it first sent its request that long ago. During an upgrade it counts
     /// as a first attempt without a series, because no row has receipts yet.
     pub fn attempt(&self, age: Option<Duration>, series: Option<Series>) -> Attempt {

@@ -150,6 +150,11 @@ pub(crate) fn busy_counter(kind: Kind, numbering: usize, seed: u64) -> Setup {
     with_faults(Setup { clients: 1, workload, ..quiet(seed, 3, (3, 1), 8) }, &[Fault::Pause], Rates::default())
 }
 
+/// The same without series, so that the key forgets attempts while their repetitions wait in a frozen node.
+pub(crate) fn forgetful_counter(seed: u64) -> Setup {
+    busy_counter(Kind::Merge, 0, seed)
+}
+
 pub(crate) fn edits_and_failing_commits(seed: u64) -> Setup {
     with_faults(edits(seed), &[Fault::Crash], Rates { disk: 100, slow_commits: 300, ..slow_requests(50) })
 }

@@ -101,8 +101,9 @@ async fn attempt(
         _ => name.of(change.value.as_ref(), &change.metadata),
     });
     if let Some(name) = asked.idempotency_key {
+        let age = name.age().map(|sent| state.service().age_on_arrival(sent));
         // With `repeats`, the context says since when the first attempt must be remembered.
-        let age = name.age().or(asked.document.repeats.as_ref().map(|_| Duration::ZERO));
+        let age = age.or(asked.document.repeats.as_ref().map(|_| Duration::ZERO));
         change.attempt = state.service().attempt(age, name.series());
     }
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
