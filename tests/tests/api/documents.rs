@@ -144,7 +144,7 @@ fn a_reset_is_exact_or_refused() {
     assert_eq!(get(&cluster[2], path).json(), counters(4));
 }
 
-/// D1. The two owners run in turns, so that one renews the documents while the other lets them expire.
+/// D1. The two owners run in turns, so that one lets the documents expire and the other renews them.
 #[test]
 fn every_answer_passes_on_what_its_client_saw_before_a_document_was_made_anew() {
     let mut cluster = Cluster::start(2);
@@ -157,15 +157,15 @@ fn every_answer_passes_on_what_its_client_saw_before_a_document_was_made_anew() 
         ask(&cluster[0], "PATCH", key, "w=all").body(r#"{"unseen":2}"#).send().expect(204);
         context
     });
-    cluster[1].terminate();
-    keys.iter().for_each(|key| drop(ask(&cluster[0], "PATCH", key, "ttl=7d&w=1").send().expect(204)));
+    let await_status = |node: &Node, key, status| {
+        let has_it = || holds(ask(node, "GET", key, "r=1").send().status == status, String::new);
+        eventually(Duration::from_secs(30), &format!("the status {status} of {key}"), has_it);
+    };
     cluster[0].terminate();
-    cluster[1].start();
     let anew = |key| ask(&cluster[1], "PATCH", key, "w=1").body(r#"{"new":true}"#);
     for key in keys {
         ask(&cluster[1], "PATCH", key, "ttl=1s&w=1").send().expect(204);
-        let is_gone = || holds(ask(&cluster[1], "GET", key, "r=1").send().status == 404, String::new);
-        eventually(Duration::from_secs(30), "the expiry", is_gone);
+        await_status(&cluster[1], key, 404);
         anew(key).send().expect(204);
     }
     let read = |key, context: &str| ask(&cluster[1], "GET", key, "r=1").context(context);
@@ -174,9 +174,19 @@ fn every_answer_passes_on_what_its_client_saw_before_a_document_was_made_anew() 
         read("refusal", &first[1]).header("If-Match", r#""another""#).send().expect(412),
         anew("write").context(&first[2]).send().expect(204),
     ];
+    cluster[1].terminate();
     cluster[0].start();
-    cluster.settled(&[0, 1], "healthy");
+    for key in keys {
+        await_status(&cluster[0], key, 200);
+        ask(&cluster[0], "PATCH", key, "ttl=7d&w=1").send().expect(204);
+    }
+    cluster[1].start();
+    cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
     for (key, answer) in keys.into_iter().zip(answers) {
+        eventually(Duration::from_secs(30), "the renewed fields", || {
+            let shown = ask(&cluster[0], "GET", key, "r=all").send().json();
+            holds(shown == json!({"new": true, "seen": 1, "unseen": 2}), || shown.to_string())
+        });
         let removal = ask(&cluster[0], "PATCH", key, "w=all").body(r#"{"seen":null,"unseen":null}"#);
         removal.context(&answer.context()).send().expect(204);
         assert_eq!(get(&cluster[1], &format!("docs/{key}?r=all")).json(), json!({"new": true, "unseen": 2}), "{key}");

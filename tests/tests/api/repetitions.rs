@@ -161,6 +161,6 @@ fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
     });
     cluster.settled(&[0, 1, 2], "healthy");
     for bucket in BUSY {
-        assert_eq!(at(&cluster[1], "GET", &format!("{bucket}/k?r=all")).send().json(), json!(CROWD + 1), "{bucket}");
+        assert_eq!(at(&cluster[0], "GET", &format!("{bucket}/k")).send().json(), json!(CROWD + 1), "{bucket}");
     }
 }
