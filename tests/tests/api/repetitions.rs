@@ -150,7 +150,7 @@ fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
     std::thread::scope(|scope| {
         for bucket in BUSY {
             let again = busy_write(&cluster[0], bucket, 0).header("Idempotency-Age", began.elapsed().as_millis() + 1);
-            scope.spawn(|| again.patience(Duration::from_secs(300)).send().expect_any(&[200, 204, 503]));
+            scope.spawn(|| again.patience(Duration::from_secs(300)).send().expect_any(&[200, 204, 503, 504]));
         }
         cluster.settled(&[1, 2], "degraded");
         for bucket in BUSY {

@@ -146,7 +146,7 @@ mutants! {
     notes_nothing_taken: "notes nothing taken", edits 5, contract::NAME;
     forgets_receipts_at_once: "forgets receipts at once", upgraded_counters 0, contract::NAME;
     repeats_increments: "repeats increments", upgraded_counters 4, contract::NAME;
-    takes_a_repetition_for_instant: "takes a repetition for instant", forgetful_counter 0, contract::NAME;
+    takes_a_repetition_for_instant: "takes a repetition for instant", forgetful_counter 8, contract::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 3, contract::NAME;
     counts_twins_twice: "counts twins twice", edits 31, contract::NAME;
     restores_no_objects: "restores no objects", edits 7, contract::NAME;
