@@ -99,11 +99,12 @@ fn catching_up_costs_what_has_changed_also_after_lost_disks_joins_and_leaves() {
         eventually(3 * SOON, "a refilled disk", || holds(untrusted() == 0.0, || "partitions are left".into()));
         cluster.settled(&[0, 1, 2], "healthy");
     };
-    wipe(&mut cluster, 0);
-    assert_eq!(follower.clone().distinct(&cluster[0]), expected, "the copies are not read");
+    // This node has coordinated no write. One that has would fetch its last ones again, and they would count as changes.
+    wipe(&mut cluster, 1);
+    assert_eq!(follower.clone().distinct(&cluster[1]), expected, "the copies are not read");
 
     // Now no disk that has stored the changes stays.
-    wipe(&mut cluster, 1);
+    wipe(&mut cluster, 0);
     cluster.add(&[]);
     cluster.settled(&[0, 1, 2, 3], "healthy");
     request("POST", &cluster[0].url("/v1/admin/leave")).body(r#"{"node":"n3"}"#).send().expect(202);
