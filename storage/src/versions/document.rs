@@ -179,8 +179,10 @@ impl Object {
         if !self.is_document() {
             return Vec::new();
         }
-        let has_seen_ended_life = || self.context_of_last_life().is_some_and(|last| !last.covers(seen));
-        sight::of_entries(&self.entries().to_vec(), has_seen_ended_life)
+        sight::of_entries(
+            &self.entries().to_vec(),
+            self.context_of_last_life().filter(|last| !last.covers(seen)).as_ref(),
+        )
     }
 
     /// The [sight](Self::sight) for a client that gets a 404, if the object is a document that has expired.

@@ -27,7 +27,7 @@ pub(super) struct Draft<'a> {
     pub(super) author: &'a Author<'a>,
     pub(super) footing: Footing,
     edit: &'a Edit,
-    pub(super) sight: Sight,
+    pub(super) sight: &'a Sight,
     receipts: Receipts,
     /// The other attempts of the requests that the client has seen.
     twins: CausalContext,
@@ -52,7 +52,7 @@ impl<'a> Draft<'a> {
         object: &Object,
         held: &'a [Entry<'a>],
         life: &'a Life,
-        edit: &'a Edit,
+        (edit, sight): (&'a Edit, &'a Sight),
         author: &'a Author<'a>,
         footing: Footing,
     ) -> Self {
@@ -65,7 +65,7 @@ impl<'a> Draft<'a> {
             author,
             footing,
             edit,
-            sight: Sight::read(&edit.sight),
+            sight,
             twins: author.seen.map(|seen| twins::of_seen(seen, &receipts)).unwrap_or_default(),
             receipts,
             is_alive: held.iter().any(|entry| life.shows(entry)),

@@ -103,21 +103,46 @@ impl<'a> Side<'a> {
             attempts.any(|attempt| other.context.contains(attempt.dot))
         };
         let saved = saved_entries(self.entries, |it| !other.context.contains(it.dot) && !has_twin_there(it.dot));
-        let is_gone = |entry: &Entry<'_>| entry.kind == Kind::Object && merged.binary_search(entry).is_err();
+        if saved.is_empty() {
+            return Vec::new();
+        }
+        let mut lost = self.shown_fragments(other, &saved, merged);
+        lost.extend(self.hidden_fragments(other, &saved, merged));
+        lost.sort_unstable();
+        lost
+    }
+
+    /// The fragments in ended lives. Such a life may turn out to be renewed, and no later merge could tell that it is torn.
+    fn hidden_fragments(self, other: Side<'_>, saved: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
+        let (life, mut lost) = (Life::of(self.entries.iter().copied()), Vec::new());
+        for ended in &life.ended {
+            let has = |it: &Entry<'_>| !life.has(it) && ended.heads.iter().any(|head| head.claims(it.dot));
+            let is_lost = |it: &Entry<'_>| it.kind.is_field() && has(it) && !entries::has_field(merged, it.path, has);
+            let saved = || saved.iter().copied().filter(has);
+            let mut torn = path::enclosing(saved().map(|entry| entry.path));
+            torn.retain(|object| {
+                self.is_removed(object, other, merged, has)
+                    && self.entries[entries::within(self.entries, object)].iter().any(is_lost)
+            });
+            lost.extend(saved().filter(|entry| torn.iter().any(|object| entry.path.starts_with(object))));
+        }
+        lost
+    }
+
+    /// The fragments among the `saved` entries, if an object of the last life is torn.
+    fn shown_fragments(self, other: Side<'_>, saved: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let is_present = in_last_life(self.entries, merged);
         let is_removed = |path: &[u8]| {
-            entries::here(self.entries, path).iter().any(is_gone)
-                || is_razed(other.entries, path, |dot| !self.context.contains(dot))
-                || !entries::has_field(other.entries, path, &is_present)
+            self.is_removed(path, other, merged, |_| true) || !entries::has_field(other.entries, path, &is_present)
         };
-        let torn = torn_objects(&saved, self.entries, merged, is_removed);
+        let torn = torn_objects(saved, self.entries, merged, is_removed);
         if torn.is_empty() {
             return Vec::new();
         }
         reached("dropped fragments");
         let is_torn = |path: &[u8]| torn.iter().any(|object| path.starts_with(object));
         let mut intact = path::enclosing(saved.iter().map(|entry| entry.path));
-        intact.retain(|object| self.is_intact(object, &saved, merged));
+        intact.retain(|object| self.is_intact(object, saved, merged));
         let is_kept = |entry: &Entry<'_>| path::parent(entry.path).is_some_and(|it| intact.binary_search(&it).is_ok());
         let mut lost = Vec::from_iter(saved.iter().copied().filter(|entry| is_torn(entry.path) && !is_kept(entry)));
         // An object whose last members go is not left empty.
@@ -130,6 +155,19 @@ impl<'a> Side<'a> {
             }
         }
         lost
+    }
+
+    /// Whether the other side has removed an object. `counts` can rule out the entries of other lives.
+    fn is_removed(
+        self,
+        object: &[u8],
+        other: Side<'_>,
+        merged: &[Entry<'_>],
+        counts: impl Fn(&Entry<'_>) -> bool,
+    ) -> bool {
+        let is_gone = |it: &Entry<'_>| it.kind == Kind::Object && counts(it) && merged.binary_search(it).is_err();
+        entries::here(self.entries, object).iter().any(is_gone)
+            || is_razed(other.entries, object, |dot| !self.context.contains(dot))
     }
 
     /// Whether a write that the removal has not seen has made the object too, and it has lost none of its own values.

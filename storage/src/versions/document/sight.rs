@@ -3,6 +3,7 @@
 //! A context says which writes the client has seen, but not their values, and the coordinator has lost those that were
 //! replaced since. Without the hashes it could not tell a field that the client adds from one that another has removed.
 
+use rondo_simulation::mutant;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::counter::{self, Tally};
@@ -10,7 +11,8 @@ use super::entries::{self, Entry, Kind};
 use super::life::Life;
 use super::shown::{self, Node, leaves};
 use super::{path, spelling};
-use crate::versions::wire::{Reader, Sink, from_zigzag, zigzag};
+use crate::versions::CausalContext;
+use crate::versions::wire::{self, Reader, Sink, from_zigzag, zigzag};
 
 /// With this many values or more, a hash stands for a group of them.
 const GROUPS: usize = 256;
@@ -29,17 +31,21 @@ const FURTHER_RUNS: u64 = VALUES + 2;
 const EXPIRED: u64 = VALUES + 3;
 /// This one says that the context has writes of an ended life with counters. The totals of those are not known.
 const HIDDEN_RUNS: u64 = VALUES + 4;
+/// This one is the last. A context follows it: the writes of the document that the client got, without those of ended lives.
+const LAST_LIFE: u64 = VALUES + 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Sight {
     /// Sorted if there are fewer than [`GROUPS`]. Otherwise the sum for each group.
     hashes: Vec<u32>,
     notes: Vec<(u64, i64)>,
+    /// See [`LAST_LIFE`]. `None` if the client's context has no more than that.
+    last_life: Option<CausalContext>,
 }
 
 /// Encodes the sight of a client that has sent these fields.
 pub(super) fn of_fields(fields: &[Entry<'_>]) -> Vec<u8> {
-    encode(&shown::nodes(fields), std::iter::empty())
+    encode(&shown::nodes(fields), std::iter::empty(), BYTES_MAX)
 }
 
 /// Completes the sight for the answer to a write, if the document [has counters](crate::versions::Object::has_counters).
@@ -53,11 +59,12 @@ pub fn note_counters(sight: &mut Vec<u8>) {
 
 /// Encodes the sight of a client that has got a 404 because of this expiry time.
 pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
-    encode(&[], std::iter::once((EXPIRED, expires_us as i64)))
+    encode(&[], std::iter::once((EXPIRED, expires_us as i64)), BYTES_MAX)
 }
 
-/// Encodes the sight of a client that has read these entries.
-pub(super) fn of_entries(entries: &[Entry<'_>], has_seen_ended_life: impl FnOnce() -> bool) -> Vec<u8> {
+/// Encodes the sight of a client that has read these entries. `last_life` has the writes of their last life, if the client has
+/// also seen an ended one.
+pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext>) -> Vec<u8> {
     let (life, nodes) = (Life::of(entries.iter().copied()), shown::nodes(entries));
     let tallies = entries.iter().filter(|it| it.kind == Kind::Tally);
     let count = |path| entries::here(entries, path).iter().filter(|it| it.kind == Kind::Object && life.has(it)).count();
@@ -65,12 +72,18 @@ pub(super) fn of_entries(entries: &[Entry<'_>], has_seen_ended_life: impl FnOnce
     let unusual =
         objects.into_iter().map(|path| (object_id(path), count(path) as i64)).filter(|(_, count)| *count != 1);
     let further = counter::has_removed_runs(entries).then_some((FURTHER_RUNS, 0));
-    let hidden = (tallies.clone().any(|it| !life.has(it)) && has_seen_ended_life()).then_some((HIDDEN_RUNS, 0));
+    let hidden = (tallies.clone().any(|it| !life.has(it)) && last_life.is_some()).then_some((HIDDEN_RUNS, 0));
     let totals = tallies.filter(|it| life.has(it)).map(|it| Tally::of(*it)).map(|tally| (tally.run.id(), tally.total));
-    encode(&nodes, further.into_iter().chain(hidden).chain(totals).chain(unusual).chain([(COMPLETE, 0)]))
+    let notes = further.into_iter().chain(hidden).chain(totals).chain(unusual).chain([(COMPLETE, 0)]);
+    let mut sight = encode(&nodes, notes, BYTES_MAX.saturating_sub(last_life.map_or(0, CausalContext::encoded_len)));
+    if let Some(last_life) = last_life {
+        sight.put_u64(LAST_LIFE);
+        last_life.encode_into(&mut sight);
+    }
+    sight
 }
 
-fn encode(nodes: &[Node<'_>], notes: impl Iterator<Item = (u64, i64)>) -> Vec<u8> {
+fn encode(nodes: &[Node<'_>], notes: impl Iterator<Item = (u64, i64)>, bytes_max: usize) -> Vec<u8> {
     let mut hashes: Vec<u32> = leaves(nodes).map(hash).collect();
     let values = hashes.len();
     if values >= GROUPS {
@@ -84,7 +97,7 @@ fn encode(nodes: &[Node<'_>], notes: impl Iterator<Item = (u64, i64)>) -> Vec<u8
     out.put_varint(hashes.len() as u64);
     hashes.iter().for_each(|hash| out.put(&hash.to_le_bytes()));
     for (id, number) in notes.chain([(VALUES, values as i64)]) {
-        if out.len() <= BYTES_MAX || id == VALUES {
+        if out.len() <= bytes_max || id == VALUES {
             out.put_u64(id);
             out.put_varint(zigzag(number));
         }
@@ -121,10 +134,18 @@ impl Sight {
         let read = |mut reader: Reader<'_>| {
             let count = reader.count(4).ok().filter(|count| *count <= GROUPS)?;
             let hashes = reader.take(4 * count).ok()?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
-            let note = || Some((reader.u64().ok()?, from_zigzag(reader.varint().ok()?)));
-            Some(Self { hashes, notes: std::iter::from_fn(note).collect() })
+            let note = || Some((reader.u64().ok().filter(|id| *id != LAST_LIFE)?, from_zigzag(reader.varint().ok()?)));
+            let notes = std::iter::from_fn(note).collect();
+            Some(Self { hashes, notes, last_life: wire::read_context(&mut reader).ok() })
         };
         read(Reader::new(bytes)).unwrap_or_default()
+    }
+
+    /// Forgets the ended lives that the client has seen. Returns what is left of its context, if it has seen any.
+    pub(super) fn leave_ended_lives(&mut self) -> Option<CausalContext> {
+        let last_life = self.last_life.take().filter(|_| !mutant("saves over ended lives"))?;
+        self.notes.retain(|(id, _)| *id != HIDDEN_RUNS);
+        Some(last_life)
     }
 
     pub(super) fn is_empty(&self) -> bool {

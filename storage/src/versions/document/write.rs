@@ -6,6 +6,7 @@ use super::draft::Draft;
 use super::entries::{Entries, Entry, Kind};
 use super::head::fields_dot;
 use super::life::Life;
+use super::sight::Sight;
 use super::{Action, Author, Document, DocumentError, Edit, FIELDS_MAX, Footing, merge, shown, twins};
 use crate::versions::wire::Length;
 use crate::versions::{CausalContext, Dot, Object, Receipt};
@@ -25,16 +26,21 @@ impl Object {
         footing: Footing,
     ) -> Result<(CausalContext, Receipt), DocumentError> {
         debug_assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
+        let mut sight = Sight::read(&edit.sight);
+        // A PUT removes what its client has taken out of the document that it got. The fields of an ended life were not in that.
+        // If they went one by one, a renewal could bring back only the member that another PUT has changed (D5).
+        let got = if matches!(edit.action, Action::Replace(_)) { sight.leave_ended_lives() } else { None };
+        let author = &Author { seen: author.seen.map(|seen| got.as_ref().unwrap_or(seen)), ..*author };
         let held = self.counted_entries(author.dot);
         let held = held.to_vec();
         let life = Life::of(held.iter().copied()).at(author.now_us);
-        let mut draft = Draft::new(self, &held, &life, edit, author, footing);
+        let mut draft = Draft::new(self, &held, &life, (edit, &sight), author, footing);
         let mut entries = draft.finish(&self.context)?;
         // The PUT of an object comes before a removal that has not seen it (D5).
         let saved = merge::saved_entries(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&saved, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
-            draft = Draft::new(self, &held, &life, edit, author, footing).sparing(torn);
+            draft = Draft::new(self, &held, &life, (edit, &sight), author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
         }
         // What a PUT leaves out may have gone with its whole object, by a write that has not arrived.

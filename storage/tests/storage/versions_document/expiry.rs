@@ -81,7 +81,6 @@ fn meet_a_new_life(owners: &mut Owners, earlier: &Token, makes_it: bool) -> Toke
 fn a_context_keeps_what_its_client_has_seen_before_the_document_was_made_anew() {
     let removals = [
         (patch(json!({"seen": null, "unseen": null})), json!({"new": true, "unseen": 2})),
-        (put(json!({"new": true})), json!({"new": true, "unseen": 2})),
         (request(Action::Delete), json!({"unseen": 2})),
     ];
     for (removal, expected) in removals {
@@ -126,4 +125,67 @@ fn a_counter_that_the_client_has_never_seen_makes_no_owner_refuse_its_write() {
         owners.write(1, &write.clone().having(&token));
         assert_eq!(owners.healed(), expected, "{write:?}");
     }
+}
+
+/// D5. The client has never had the old fields in the document that it has edited.
+#[test]
+fn a_put_of_a_document_that_was_made_anew_leaves_the_old_one_whole() {
+    let cart = |count: u8| json!({"count": count, "price": 5, "line": {"count": count, "price": 5}, "views": 0});
+    for knows_renewal in [false, true] {
+        let mut owners = Owners::after(&put(cart(1)).lasting(10));
+        owners.write(0, &add("views", 3));
+        owners.heal();
+        let earlier = owners.token(0);
+        owners.write(1, &request(Action::Refresh).lasting(1_000));
+        let change = put(json!({"count": 2, "price": 5, "line": {"count": 2, "price": 5}, "views": 3}));
+        owners.write(0, &change.having(&earlier));
+        owners.now_us += 20 * SECOND;
+        owners.write(2, &patch(json!({"new": 1, "gone": 1})));
+        let mut token = owners.token_after(2, Some(&earlier));
+        if knows_renewal {
+            owners.send(1, 2);
+        }
+        for new in [2, 3] {
+            token = owners.write(2, &put(json!({"new": new})).having(&token));
+        }
+        let mut expected = cart(2);
+        (expected["new"], expected["views"]) = (json!(3), json!(3));
+        assert_eq!(owners.healed(), expected, "{knows_renewal}");
+    }
+}
+
+/// D5.
+#[test]
+fn an_object_is_not_torn_while_its_life_seems_to_have_ended() {
+    let cart = |count: u8| json!({"line": {"count": count, "price": 5}, "tea": 1});
+    for (from, to) in [(1, 2), (2, 1)] {
+        let mut owners = Owners::after(&put(cart(1)).lasting(10));
+        let read = owners.token(0);
+        owners.write(1, &put(cart(2)).having(&read).lasting(10));
+        owners.write(0, &request(Action::Refresh).lasting(1_000));
+        owners.write(2, &patch(json!({"line": null})).having(&read));
+        owners.now_us += 20 * SECOND;
+        owners.write(1, &patch(json!({"new": true})));
+        owners.send(from, to);
+        owners.send(to, from);
+        assert_eq!(owners.healed(), json!({"new": true, "tea": 1}), "{from}");
+    }
+}
+
+/// D5. A majority replaces the old members in a new life, and then removes the object there.
+#[test]
+fn an_object_that_was_removed_in_a_later_life_does_not_return_in_part() {
+    let line = |count: u8, price: u8| json!({"line": {"count": count, "price": price}});
+    let mut owners = Owners::after(&put(line(1, 5)).lasting(10));
+    let read = owners.token(0);
+    owners.write(1, &put(line(2, 5)).having(&read).lasting(30));
+    owners.now_us += 20 * SECOND;
+    owners.has_quorum = true;
+    owners.write(2, &patch(line(3, 6)).having(&read));
+    owners.write(2, &put(json!({"tea": 1})).having(&owners.token(2)));
+    owners.now_us += 20 * SECOND;
+    owners.has_quorum = false;
+    owners.write(1, &patch(json!({"new": true})));
+    let healed = owners.healed();
+    assert!(healed["line"].get("count").is_none(), "{healed}");
 }
