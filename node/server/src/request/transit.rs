@@ -23,7 +23,8 @@ impl Transit {
     pub(crate) fn note_running(&self, now: Now) {
         let mut moments = self.0.lock();
         if moments.back().is_none_or(|&last| now >= last + SECOND) {
-            if moments.len() == SECONDS_MAX {
+            // There is one more moment than there are seconds between them.
+            if moments.len() > SECONDS_MAX {
                 moments.pop_front();
             }
             moments.push_back(now);
@@ -49,11 +50,11 @@ mod tests {
         assert_eq!(longest(0), 10);
         run(0, 100);
         assert_eq!(longest(100), 10);
-        assert_eq!(longest(160), 69, "a request is handled before the first tick");
+        assert_eq!(longest(160), 70, "a request is handled before the first tick");
         run(160, 162);
-        assert_eq!(longest(162), 68);
+        assert_eq!(longest(162), 69);
         run(200, 201);
-        assert_eq!(longest(201), 105, "two pauses add up");
+        assert_eq!(longest(201), 106, "two pauses add up");
         run(201, 210);
         assert_eq!(longest(210), 10);
     }
