@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_storage::versions::document::DocumentError;
-use rondo_storage::versions::{CausalContext, Dot, ETag, Generation, Object};
+use rondo_storage::versions::{CausalContext, Citations, Dot, ETag, Generation, Object};
 
 use crate::owners::MovedOwners;
 use crate::quorum::Quorum;
@@ -31,6 +31,8 @@ pub struct WriteAnswer {
     pub sloppy: bool,
     /// Whether the document [has counters](Object::has_counters).
     pub has_counters: bool,
+    /// The receipts that the client's token must cite (V14).
+    pub citations: Citations,
     /// The total after an increment.
     pub sum: Option<i64>,
 }
@@ -59,9 +61,13 @@ impl ReadAnswer {
         !self.sloppy && self.acks > self.n / 2
     }
 
-    /// The [citations](Object::citations) for the client's token. None are needed if a majority has the receipts.
-    pub fn citations(&self, now_us: u64) -> Vec<u8> {
-        if self.is_unanimous && self.has_majority() { Vec::new() } else { self.object.citations(now_us) }
+    /// The [citations](Object::citations) for the client's token. Fewer are needed if a majority has the receipts.
+    pub fn citations(&self, now_us: u64) -> Citations {
+        if self.is_unanimous && self.has_majority() {
+            self.object.citations()
+        } else {
+            self.object.weak_citations(now_us)
+        }
     }
 
     /// Takes expired values out of the context, unless a majority of the owners has answered. Another owner may have renewed
@@ -148,6 +154,8 @@ pub enum Failure {
         etag: Option<ETag>,
         /// The causal context of the key, deleted versions included.
         context: CausalContext,
+        /// The receipts that the client's token must cite (V14).
+        citations: Citations,
     },
     /// The client gave the same name to an earlier write of the key with another value (422). Nothing was written.
     IdempotencyKeyReused,

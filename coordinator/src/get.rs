@@ -187,7 +187,7 @@ impl Read {
             Event::Reply { from, result } => self.on_reply(from, result, now),
             Event::Moved(owners) => self.on_moved(self.plan.this, &owners, now),
             // These are events of a write.
-            Event::CaughtUp(_) | Event::Updated(_) | Event::Durable(_) | Event::Hinted(_) => {}
+            Event::CaughtUp(_) | Event::Updated(_) | Event::Durable(_) | Event::Hinted(_) | Event::OtherN(_) => {}
         }
         self.advance(now, mode, &mut actions);
         self.schedule_wake(&mut actions);

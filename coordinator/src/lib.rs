@@ -84,7 +84,7 @@ pub use visibility::Visibility;
 pub use wire::WireError;
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, NodeId};
+use rondo_ring::{Epoch, NodeId, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{Change, StoreError, Stored, Updated};
@@ -108,6 +108,8 @@ pub enum Action {
         key: Key,
         /// The client's write.
         change: Box<Change>,
+        /// The N that the write was planned for. If the bucket has got another one, the event is [`Event::OtherN`].
+        n: ReplicationFactor,
         /// Owners that are down. A hint for each is kept here, in the same batch. Mostly empty.
         hint_for: SmallVec<[NodeId; 1]>,
         /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`].
@@ -208,6 +210,8 @@ pub enum Event {
     /// This node's store refused `UpdateHere`, `UpdateHints`, `MergeHere`, `ReadHere` or `ReadHintsHere`, because the
     /// partition has these owners now. Nothing was done.
     Moved(Box<MovedOwners>),
+    /// `UpdateHere` was refused, because the bucket was empty and has got this N meanwhile. Nothing was done.
+    OtherN(ReplicationFactor),
     /// The time of `WakeAt` has come.
     Wake,
     /// The answer to `MayHedge`.

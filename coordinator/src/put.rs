@@ -59,6 +59,15 @@ pub struct WriteRequest {
     pub locality: Locality,
 }
 
+impl WriteRequest {
+    /// Adapts the request to the N that its bucket has now. An empty bucket can get another one at any time.
+    pub fn follow_n(&mut self, n: ReplicationFactor) {
+        if n != self.n {
+            (self.n, self.w) = (n, self.w.for_any_n(self.n));
+        }
+    }
+}
+
 impl ForwardedWrite {
     /// Turns a forwarded write into the request that this node coordinates. `age` is the time since the write was sent,
     /// as far as this node knows. The deadline is a little before the client's, so that this node's report of a failure
@@ -182,7 +191,7 @@ impl Write {
         let begin_until = self.begin_until();
         let (key, change) = (self.request.key.clone(), Box::new(self.request.change.clone()));
         tracing::trace!(target: "rondo::step", "update {key:?} here");
-        actions.push(Action::UpdateHere { key, change, hint_for, begin_until });
+        actions.push(Action::UpdateHere { key, change, n: self.request.n, hint_for, begin_until });
     }
 
     /// Returns the latest time at which this node may begin to write.
@@ -227,6 +236,7 @@ impl Write {
             }
             (_, Event::MergedHere(result)) => self.on_committed(result.is_ok(), now, &mut actions),
             (_, Event::Moved(owners)) => self.on_moved_here(&owners, now, &mut actions),
+            (_, Event::OtherN(n)) => self.on_other_n(n, now, &mut actions),
             // These are events of a read.
             (_, Event::ReadHere(_) | Event::NotReadHere | Event::MayHedge(_)) => {}
         }
@@ -323,6 +333,7 @@ impl Write {
                     modified_us: updated.modified_us,
                     expires_us: updated.expires_us,
                     has_counters: updated.has_counters,
+                    citations: updated.citations.clone(),
                     acks: self.plan.quorum.acked(),
                     n: self.plan.quorum.n(),
                     hinted: self.coordination().hint_count(),
@@ -356,7 +367,9 @@ impl Write {
             StoreError::TooManySiblings { count, max, context } => {
                 Failure::TooManySiblings { count: u32::try_from(count).unwrap_or(u32::MAX), max, context }
             }
-            StoreError::ConditionFailed { etag, context } => Failure::ConditionFailed { etag, context },
+            StoreError::ConditionFailed { etag, context, citations } => {
+                Failure::ConditionFailed { etag, context, citations }
+            }
             StoreError::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
             StoreError::OutcomeForgotten => Failure::OutcomeForgotten,
             StoreError::Document(error) => Failure::Document(error),
@@ -367,12 +380,15 @@ impl Write {
             _ => {
                 let not_applied = self.coordination().outcome() == Outcome::NotApplied;
                 let is_from_client = matches!(self.request.origin, Origin::Client { .. });
-                let was_slow = refused == StoreError::GivenUp;
-                if !self.answered && !self.is_fallback() && is_from_client && not_applied {
-                    return self.forward(self.other_coordinators(), was_slow, now, actions);
+                // The fence of a bucket is lifted in a moment, and a node that is behind soon has the new generation.
+                let will_pass = matches!(refused, StoreError::GivenUp | StoreError::OtherGeneration);
+                if !self.answered && is_from_client && not_applied && (will_pass || !self.is_fallback()) {
+                    // A fallback coordinates only after all owners were asked.
+                    let others = if self.is_fallback() { SmallVec::new() } else { self.other_coordinators() };
+                    return self.forward(others, will_pass, now, actions);
                 }
                 // The sender learns that it may ask again.
-                if was_slow && !is_from_client {
+                if will_pass && !is_from_client {
                     self.plan.quorum.timed_out(Outcome::NotApplied)
                 } else {
                     self.plan.quorum.unavailable(Outcome::NotApplied)

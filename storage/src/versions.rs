@@ -40,7 +40,7 @@ pub use envelope::EnvelopeError;
 pub use etag::{ETag, ETagError};
 pub use generation::Generation;
 pub use object::{Concurrent, ConcurrentDots, Object};
-pub use receipts::{Receipt, Receipts, Series};
+pub use receipts::{Citations, Receipt, Receipts, Series};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};
 pub use token::{ContextTokens, TokenError};

@@ -262,5 +262,6 @@ fn updated() -> Updated {
         expires_us: 0,
         hinted: 0,
         has_counters: false,
+        citations: Default::default(),
     }
 }

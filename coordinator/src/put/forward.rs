@@ -9,8 +9,8 @@
 //! written since. So an owner begins within a short time or refuses, and the client is answered only once no other
 //! owner can still begin.
 //!
-//! If no node has begun the write and a disk was too slow, the write begins again after a pause, for as long as its client
-//! certainly waits.
+//! If no node has begun the write, and a disk was too slow or the bucket was fenced, the write begins again after a pause,
+//! for as long as its client certainly waits.
 //!
 //! In a sloppy quorum the fallbacks are asked after the owners, in the order of the preference list. This node may be
 //! one of them (`hints.rs`). Nodes that seem to be cut off are left out (`forward/probes.rs`).
@@ -102,11 +102,11 @@ impl Write {
     }
 
     /// Forwards the write to one of the candidates, or fails if there are none. A write from another node is refused
-    /// with the present owners. `was_slow` is true if this node's disk did not begin it in time.
+    /// with the present owners. `will_pass` is true if this node has refused it for a reason that does not last.
     pub(crate) fn forward(
         &mut self,
         candidates: SmallVec<[NodeId; 7]>,
-        was_slow: bool,
+        will_pass: bool,
         now: Now,
         actions: &mut Actions,
     ) {
@@ -117,7 +117,7 @@ impl Write {
         self.request.change.metadata.write_id = write_id.get();
         let begun_max = if is_repeatable(&self.request.change) { BEGUN_MAX } else { 1 };
         let mut forwarding = Forwarding::new(self.plan.this, candidates, begun_max);
-        forwarding.was_slow = was_slow;
+        forwarding.will_pass = will_pass;
         self.role = Role::Forwarding(Box::new(forwarding));
         self.with_forwarding(now, actions, Forwarding::ask_next);
     }

@@ -9,14 +9,14 @@
 //! coordinator would give the write a second dot (C1).
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{Epoch, NodeId, Phase};
+use rondo_ring::{Epoch, NodeId, Phase, ReplicationFactor};
 use rondo_storage::store::StoreError;
 use smallvec::SmallVec;
 
 use super::{Coordination, LocalState, Role, Write};
 use crate::answer::Outcome;
 use crate::message::{MovedOwners, Refusal, ReplicaError, ReplicaReply};
-use crate::plan::{Fallbacks, Owner, Plan};
+use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::{Actions, Now};
 
 impl Write {
@@ -38,6 +38,18 @@ impl Write {
         } else {
             self.on_store_error(StoreError::Moved, now, actions);
         }
+    }
+
+    /// Begins anew for the N that the bucket has got. The owners for the old N may not be those that reads ask.
+    pub(crate) fn on_other_n(&mut self, n: ReplicationFactor, now: Now, actions: &mut Actions) {
+        if self.answered || self.coordination().updated.is_some() {
+            return self.on_store_error(StoreError::GivenUp, now, actions);
+        }
+        self.request.follow_n(n);
+        let (key, scope) = (&self.request.key, &self.plan.scope);
+        let n = scope.view.replication(key.bucket(), n);
+        self.plan = Plan::for_client_of(scope.entry, &scope.view, key.token(), n, Purpose::Write(self.request.w));
+        self.begin_anew(now, actions);
     }
 
     /// Repeats the operation that this node's own store has refused.

@@ -372,9 +372,11 @@ impl Register {
                 is_unanimous: true,
                 store: None,
             })),
-            Judgement::Refused { etag, context } => {
-                Err(Failure::ConditionFailed { etag: etag.clone(), context: context.clone() })
-            }
+            Judgement::Refused { etag, context } => Err(Failure::ConditionFailed {
+                etag: etag.clone(),
+                context: context.clone(),
+                citations: Default::default(),
+            }),
             Judgement::NotANumber => Err(Failure::NotANumber),
             Judgement::Invalid(error) => Err(Failure::Document(error.clone())),
             Judgement::Written { dot, sum } => {
@@ -395,6 +397,7 @@ impl Register {
                     sloppy: false,
                     sum: None,
                     has_counters: false,
+                    citations: Default::default(),
                 };
                 Ok(RegisterAnswer::Written { write, sum: *sum })
             }

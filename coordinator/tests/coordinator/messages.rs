@@ -20,7 +20,7 @@ use rondo_storage::store::{
 };
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{
-    ActorId, CausalContext, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Series, Sibling,
+    ActorId, CausalContext, Citations, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Series, Sibling,
 };
 
 fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -292,8 +292,9 @@ fn failure() -> impl Strategy<Value = Failure> {
             max,
             context
         }),
-        (proptest::option::of(etag()), context())
-            .prop_map(|(etag, context)| Failure::ConditionFailed { etag, context }),
+        (proptest::option::of(etag()), context(), 0..3_usize).prop_map(|(etag, context, cited)| {
+            Failure::ConditionFailed { etag, context, citations: Citations(vec![1; 24 * cited].into()) }
+        }),
         proptest::sample::select(vec![
             Failure::ContextNotReached,
             Failure::LowDisk,
@@ -319,6 +320,7 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
             sloppy,
             sum: None,
             has_counters: hinted % 2 == 1,
+            citations: Citations(vec![n; 24 * usize::from(acks % 3)].into()),
         },
     );
     let value = prop_oneof![

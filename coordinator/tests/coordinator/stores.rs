@@ -337,7 +337,11 @@ fn what_has_expired_may_be_created_again() {
         ..change(Some(value))
     };
     let first = cluster.write(1, create("first")).unwrap();
-    let taken = Err(Failure::ConditionFailed { etag: ETag::of([first.dot]), context: first.context.clone() });
+    let taken = Err(Failure::ConditionFailed {
+        etag: ETag::of([first.dot]),
+        context: first.context.clone(),
+        citations: Default::default(),
+    });
     assert_eq!(cluster.write(2, create("second")), taken);
     cluster.clocks.iter().for_each(|clock| clock.step(60_000_000));
     let second = cluster.write(2, create("second")).unwrap();

@@ -9,7 +9,7 @@ use rondo_simulation::mutant;
 use super::{Condition, Lifetime};
 use crate::engine::Durability;
 use crate::versions::document::{Action, Edit};
-use crate::versions::{CausalContext, Conflict, Dot, Metadata, Object, Receipt, Series, Sibling};
+use crate::versions::{CausalContext, Citations, Conflict, Dot, Metadata, Object, Receipt, Series, Sibling};
 
 /// What a bucket does with writes without a context.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -207,6 +207,7 @@ impl Change {
             expires_us: earlier.metadata.expires_us,
             hinted: 0,
             has_counters: held.has_counters(),
+            citations: held.citations(),
         }
     }
 }
@@ -232,6 +233,8 @@ pub struct Updated {
     pub hinted: u8,
     /// Whether the document [has counters](Object::has_counters).
     pub has_counters: bool,
+    /// The receipts that the client's token must cite (V14).
+    pub citations: Citations,
 }
 
 impl Updated {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::engine::EngineError;
 use crate::versions::document::DocumentError;
-use crate::versions::{CausalContext, ETag, Round};
+use crate::versions::{CausalContext, Citations, ETag, Round};
 
 /// The reason why the store refused a call. Nothing was written unless the message says otherwise.
 #[derive(Clone, Debug, thiserror::Error, PartialEq)]
@@ -19,7 +19,7 @@ pub enum StoreError {
     )]
     TooManySiblings { count: usize, max: u16, context: CausalContext },
     #[error("the write's condition does not hold")]
-    ConditionFailed { etag: Option<ETag>, context: CausalContext },
+    ConditionFailed { etag: Option<ETag>, context: CausalContext, citations: Citations },
     #[error(transparent)]
     Document(#[from] DocumentError),
     #[error("the write needs what the other owners hold of the key, at least this context; nothing was written")]

@@ -13,6 +13,7 @@ mod citations;
 mod encoding;
 mod series;
 
+pub use citations::Citations;
 pub use series::Series;
 
 use super::{ActorId, Dot, Metadata, PastWrite, Sibling};

@@ -36,7 +36,7 @@ fn etag(updated: &Updated) -> ETag {
 /// Performs a write whose condition must fail, and returns the current ETag and context. Nothing may be written.
 fn failed(store: &Store, key: &Key, change: Change) -> (Option<ETag>, CausalContext) {
     let before = store.stored(key);
-    let StoreError::ConditionFailed { etag, context } = refused(store, key, change) else {
+    let StoreError::ConditionFailed { etag, context, .. } = refused(store, key, change) else {
         panic!("the write was not refused because of its condition");
     };
     assert_eq!(store.stored(key), before);

@@ -79,7 +79,7 @@ fn an_attempt_that_was_read_at_one_owner_and_replaced_at_another_is_not_carried_
                 write(&absent, &key("a"), put("between"));
             }
             let read = held(&absent);
-            let attempt = Attempt { citations: read.citations(NOW_US).into(), ..Attempt::default() };
+            let attempt = Attempt { citations: read.weak_citations(NOW_US).0.into(), ..Attempt::default() };
             let later = Change { conflict, context: Some(read.context), attempt, ..put("later") };
             let mut writes = [later, marked(NOW_US, first())];
             writes.rotate_left(is_repeated_first.into());
@@ -88,6 +88,20 @@ fn an_attempt_that_was_read_at_one_owner_and_replaced_at_another_is_not_carried_
             assert_eq!(heal(&[&absent, &b]), ["later"]);
         }
     }
+}
+
+#[test]
+fn a_write_at_an_absent_owner_replaces_the_attempt_that_only_this_owner_has() {
+    let ([absent, b, _], clock) = owners();
+    write(&absent, &key("a"), keyed(1, put("first")));
+    write(&b, &key("a"), marked(NOW_US, keyed(1, put("first"))));
+    clock.set(NOW_US + 3_600 * SECOND_US);
+    let answer = (2..200).map(|request| write(&b, &key("a"), keyed(request, put("between")))).last().unwrap();
+    assert_eq!(answer.citations, held(&b).citations());
+    let attempt = Attempt { citations: answer.citations.0.into(), ..Attempt::default() };
+    write(&absent, &key("a"), Change { context: Some(answer.context), attempt, ..put("later") });
+    assert_eq!(values_of(&held(&absent)), ["later"]);
+    assert_eq!(heal(&[&absent, &b]), ["later"]);
 }
 
 #[test]

@@ -212,6 +212,7 @@ fn updated() -> Updated {
         expires_us,
         hinted: 0,
         has_counters: false,
+        citations: Default::default(),
     }
 }
 

@@ -117,6 +117,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         hinted: 1,
         sloppy: true,
         has_counters: false,
+        citations: Default::default(),
     };
     let rows = [("apple", Some(several.clone().summary())), ("fig", None)];
     let rows = rows.map(|(key, summary)| Listed { key: key.into(), summary }).into();
@@ -125,7 +126,11 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     let failures = [
         Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::Unknown },
         Failure::TooManySiblings { count: 9, max: 8, context: context.clone() },
-        Failure::ConditionFailed { etag: object.etag(1, Default::default()), context: context.clone() },
+        Failure::ConditionFailed {
+            etag: object.etag(1, Default::default()),
+            context: context.clone(),
+            citations: Default::default(),
+        },
         Failure::Moved(moved.clone()),
         Failure::Document(DocumentError::OutOfBounds(-1)),
         Failure::Document(DocumentError::PatchFailed(2, Mismatch::Test)),

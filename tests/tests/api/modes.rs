@@ -58,6 +58,21 @@ fn a_write_that_races_with_a_change_is_refused_or_stays() {
 }
 
 #[test]
+fn a_write_that_races_with_another_n_succeeds() {
+    let cluster = Cluster::start(3);
+    for round in 0..24 {
+        let (bucket, (before, after)) = (format!("b{round}"), [(1, 3), (3, 1)][round as usize % 2]);
+        cluster[0].set_bucket(&bucket, &json!({"n": before})).expect(200);
+        scope(|scope| {
+            scope.spawn(|| cluster[0].set_bucket(&bucket, &json!({"n": after})).expect(200));
+            for_a_while(Duration::from_millis(round), "the change gets further in each round");
+            cluster[1].object("PUT", &bucket, "k").body("v").send().expect(204);
+        });
+        cluster.nodes().iter().for_each(|node| drop(node.object("GET", &bucket, "k").send().expect(200)));
+    }
+}
+
+#[test]
 fn an_upload_that_began_before_a_change_of_n_reaches_the_new_owners() {
     let cluster = Cluster::start(3);
     cluster[0].set_bucket("b", &json!({"n": 1})).expect(200);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Cluster, Node, Request, for_a_while};
+use rondo_tests::{Cluster, Node, Request, eventually, for_a_while, holds};
 use serde_json::json;
 
 use super::documents::at;
@@ -162,5 +162,43 @@ fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
     cluster.settled(&[0, 1, 2], "healthy");
     for bucket in BUSY {
         assert_eq!(at(&cluster[0], "GET", &format!("{bucket}/k")).send().json(), json!(CROWD + 1), "{bucket}");
+    }
+}
+
+/// V14. The first owner and the two others run in turns, so that only the first one has the first attempts.
+#[test]
+fn every_context_lets_a_write_replace_the_attempt_on_an_owner_that_is_cut_off() {
+    let mut cluster = Cluster::start(3);
+    let ask = |node: &Node, method, key: &str, query: &str| at(node, method, &format!("b/{key}?{query}"));
+    let first = |node: &Node, key, w| ask(node, "PUT", key, w).header("Idempotency-Key", "first").body("first");
+    let keys = ["repetition", "read", "write", "refused-read", "refused-write"];
+    let began = Instant::now();
+    cluster[1].terminate();
+    cluster[2].terminate();
+    keys.iter().for_each(|key| drop(first(&cluster[0], key, "w=1").send().expect(204)));
+    cluster[0].terminate();
+    [1, 2].into_iter().for_each(|node| cluster[node].start());
+    let [repetition, ..] = keys.map(|key| {
+        eventually(Duration::from_secs(30), "a majority for the repetition", || {
+            let age = began.elapsed().as_millis().to_string();
+            let answer = first(&cluster[1], key, "w=2").header("Idempotency-Age", age.as_str()).send();
+            if answer.status == 204 { Ok(answer) } else { Err(answer.text().to_owned()) }
+        })
+    });
+    let answers = [
+        repetition,
+        ask(&cluster[2], "GET", "read", "r=2").send().expect(200),
+        ask(&cluster[2], "PUT", "write", "w=2").body("between").send().expect(204),
+        ask(&cluster[2], "GET", "refused-read", "r=2").header("If-Match", r#""another""#).send().expect(412),
+        ask(&cluster[2], "PUT", "refused-write", "w=2").header("If-None-Match", "*").body("no").send().expect(412),
+    ];
+    cluster[1].terminate();
+    cluster[2].terminate();
+    cluster[0].start();
+    for (key, answer) in keys.into_iter().zip(answers) {
+        let is_served = || holds(ask(&cluster[0], "GET", key, "r=1").send().status == 200, String::new);
+        eventually(Duration::from_secs(30), "the first attempt", is_served);
+        ask(&cluster[0], "PUT", key, "w=1").context(&answer.context()).body("later").send().expect(204);
+        assert_eq!(ask(&cluster[0], "GET", key, "r=1").send().text(), "later", "{key}");
     }
 }

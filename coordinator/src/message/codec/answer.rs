@@ -1,7 +1,7 @@
 //! Encoding of the answer to a forwarded write, and of its failures.
 
 use bytes::Bytes;
-use rondo_storage::versions::{ActorId, Dot};
+use rondo_storage::versions::{ActorId, Citations, Dot};
 
 use super::edit::{self, take_etag};
 use super::{moved, put_context, take_context};
@@ -9,6 +9,7 @@ use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::wire::{WireError, put_bytes, take_u8, take_u16, take_u32, take_u64};
 
 pub(super) fn put_answer(out: &mut Vec<u8>, answer: &WriteAnswer) {
+    let is_citing = !answer.citations.0.is_empty();
     out.extend_from_slice(&answer.dot.actor.0.to_le_bytes());
     out.extend_from_slice(&answer.dot.counter.to_le_bytes());
     out.extend_from_slice(&answer.siblings.to_le_bytes());
@@ -18,9 +19,14 @@ pub(super) fn put_answer(out: &mut Vec<u8>, answer: &WriteAnswer) {
         answer.acks,
         answer.n,
         answer.hinted,
-        u8::from(answer.sloppy) | u8::from(answer.has_counters) << 1,
+        u8::from(answer.sloppy) | u8::from(answer.has_counters) << 1 | u8::from(is_citing) << 2,
     ]);
     put_context(out, &answer.context);
+    edit::put_citations(out, &answer.citations.0);
+}
+
+fn take_citations(input: &mut Bytes, is_citing: bool) -> Result<Citations, WireError> {
+    Ok(Citations(edit::take_citations(input, is_citing)?[..].into()))
 }
 
 pub(super) fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
@@ -28,8 +34,8 @@ pub(super) fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
     let siblings = take_u32(input)?;
     let (modified_us, expires_us) = (take_u64(input)?, take_u64(input)?);
     let (acks, n, hinted) = (take_u8(input)?, take_u8(input)?, take_u8(input)?);
-    let (sloppy, has_counters) = match take_u8(input)? {
-        flags @ 0..4 => (flags & 1 != 0, flags & 2 != 0),
+    let (sloppy, has_counters, is_citing) = match take_u8(input)? {
+        flags @ 0..8 => (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0),
         _ => return Err(WireError::Value("kind of quorum")),
     };
     let context = take_context(input)?;
@@ -44,6 +50,7 @@ pub(super) fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
         hinted,
         sloppy,
         has_counters,
+        citations: take_citations(input, is_citing)?,
         sum: None,
     })
 }
@@ -72,10 +79,11 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
             out.push(11);
             edit::put_error(out, error);
         }
-        Failure::ConditionFailed { etag, context } => {
-            out.push(7);
+        Failure::ConditionFailed { etag, context, citations } => {
+            out.push(if citations.0.is_empty() { 7 } else { 13 });
             put_bytes(out, etag.as_ref().map_or(&[], |etag| etag.as_str().as_bytes()));
             put_context(out, context);
+            edit::put_citations(out, &citations.0);
         }
         Failure::Moved(owners) => {
             out.push(9);
@@ -105,9 +113,13 @@ pub(super) fn take_failure(input: &mut Bytes) -> Result<Failure, WireError> {
         }
         5 => Ok(Failure::LowDisk),
         6 => Ok(Failure::Busy),
-        7 => {
+        kind @ (7 | 13) => {
             let etag = if input.first() == Some(&0) { take_u8(input).map(|_| None)? } else { Some(take_etag(input)?) };
-            Ok(Failure::ConditionFailed { etag, context: take_context(input)? })
+            Ok(Failure::ConditionFailed {
+                etag,
+                context: take_context(input)?,
+                citations: take_citations(input, kind == 13)?,
+            })
         }
         8 => Ok(Failure::IdempotencyKeyReused),
         9 => Ok(Failure::Moved(Box::new(moved::take_owners(input)?))),

@@ -143,21 +143,30 @@ pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
     if attempt.is_repeated {
         out.extend_from_slice(&attempt.since_us.to_le_bytes());
     }
-    if !attempt.citations.is_empty() {
-        put_bytes(out, &attempt.citations);
-    }
+    put_citations(out, &attempt.citations);
     attempt.series.iter().for_each(|series| out.extend_from_slice(&series.to_bits().to_le_bytes()));
 }
 
 pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, WireError> {
     let [is_repeated, is_resent, has_series] = [REPEATED, RESENT, IN_SERIES].map(|flag| flags & flag != 0);
     let since_us = if is_repeated { take_u64(input)? } else { 0 };
-    let citations =
-        if flags & CITING != 0 { take_bytes(input, "citations", ContextTokens::CHARS_MAX)? } else { Bytes::new() };
-    if flags & CITING != 0 && citations.is_empty() {
-        return Err(WireError::Value("citations"));
-    }
+    let citations = take_citations(input, flags & CITING != 0)?;
     let series =
         has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
     Ok(Attempt { is_repeated, is_resent, since_us, series, citations, ..Attempt::default() })
+}
+
+/// Without citations this takes no byte, so earlier releases can read the message. A flag says whether there are any.
+pub(super) fn put_citations(out: &mut Vec<u8>, citations: &[u8]) {
+    if !citations.is_empty() {
+        put_bytes(out, citations);
+    }
+}
+
+pub(super) fn take_citations(input: &mut Bytes, is_citing: bool) -> Result<Bytes, WireError> {
+    if !is_citing {
+        return Ok(Bytes::new());
+    }
+    let citations = take_bytes(input, "citations", ContextTokens::CHARS_MAX)?;
+    if citations.is_empty() { Err(WireError::Value("citations")) } else { Ok(citations) }
 }

@@ -56,8 +56,8 @@ pub(crate) struct Forwarding {
     begun_max: usize,
     /// True once it is this node's turn to coordinate the write.
     pub(super) is_own_turn: bool,
-    /// True if a node has refused because its disk was too slow.
-    pub(super) was_slow: bool,
+    /// True if a node has refused for a reason that does not last: a slow disk, or the fence of the bucket.
+    pub(super) will_pass: bool,
     /// True if all nodes have refused, and the write begins again at `next_ask_at`.
     pub(super) is_pausing: bool,
 }
@@ -72,7 +72,7 @@ impl Forwarding {
             this,
             begun_max,
             is_own_turn: false,
-            was_slow: false,
+            will_pass: false,
             is_pausing: false,
             nodes,
             expired: SmallVec::new(),
@@ -227,7 +227,7 @@ impl Forwarding {
                 self.last_refusal = Some(failure)
             }
             Failure::TimedOut { outcome: Outcome::NotApplied, .. } => {
-                self.was_slow = true;
+                self.will_pass = true;
                 self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
             }
             Failure::TooManySiblings { .. }
@@ -310,14 +310,14 @@ impl Forwarding {
         actions.push(Action::WakeAt(if has_next_step { self.nodes.next_ask_at.min(deadline) } else { deadline }));
     }
 
-    /// Answers with a failure, because no node is left to ask or to wait for. After a slow disk it pauses instead.
+    /// Answers with a failure, because no node is left to ask or to wait for. It pauses instead if a refusal will pass.
     fn give_up(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
         if let Some(answer) = self.unconfirmed.take_if(|_| self.lost_replies == 0) {
             // No other attempt was carried out after all.
             return actions.push(Action::AnswerWrite(Ok(answer)));
         }
         let again_at = context.now + context.timers.retry_pause();
-        self.is_pausing = self.was_slow
+        self.is_pausing = self.will_pass
             && self.final_failure.is_none()
             && self.outcome() == Outcome::NotApplied
             && again_at < context.exclusive_until.min(context.request.deadline);

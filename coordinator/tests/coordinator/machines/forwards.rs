@@ -31,6 +31,7 @@ fn a_write_is_forwarded_to_the_next_owner_only_where_that_is_safe() {
         sloppy: false,
         sum: None,
         has_counters: false,
+        citations: Default::default(),
     };
     let actions = write.on_event(reply(third, ReplicaReply::Forwarded(Ok(answer.clone()))), ms(500));
     assert_eq!(write_answer(&actions), Some(Ok(answer.clone())));
@@ -102,6 +103,7 @@ fn owners_to_whom_it_came_too_late_are_asked_again() {
         sloppy: false,
         sum: None,
         has_counters: false,
+        citations: Default::default(),
     };
     let actions = write.on_event(reply(owners[1], ReplicaReply::Forwarded(Ok(answer.clone()))), ms(at + 110));
     assert_eq!(write_answer(&actions), Some(Ok(answer)));
@@ -155,7 +157,7 @@ fn a_refusal_after_a_lost_owner_is_unknown() {
     let (_, view, owners) = views(0);
     let context = CausalContext::default();
     let too_many = Failure::TooManySiblings { count: 9, max: 8, context: context.clone() };
-    for refusal in [too_many, Failure::ConditionFailed { etag: None, context }] {
+    for refusal in [too_many, Failure::ConditionFailed { etag: None, context, citations: Default::default() }] {
         let (mut write, _) = put(&view, 2, client());
         let actions = write.on_event(reply(owners[0], ReplicaReply::Forwarded(Err(refusal.clone()))), ms(1));
         assert_eq!(write_answer(&actions), Some(Err(refusal.clone())));
@@ -175,7 +177,8 @@ fn a_refusal_after_a_failed_quorum_is_unknown() {
     write.on_event(Event::Wake, ms(400));
     let failed = Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::Unknown };
     write.on_event(reply(owners[1], ReplicaReply::Forwarded(Err(failed))), ms(410));
-    let refusal = Failure::ConditionFailed { etag: None, context: CausalContext::default() };
+    let refusal =
+        Failure::ConditionFailed { etag: None, context: CausalContext::default(), citations: Default::default() };
     let actions = write.on_event(reply(owners[0], ReplicaReply::Forwarded(Err(refusal))), ms(420));
     assert_eq!(write_answer(&actions), unavailable(0, Outcome::Unknown));
 }
@@ -185,7 +188,8 @@ fn a_refusal_after_a_failed_quorum_is_unknown() {
 fn a_refusal_beside_a_silent_owner_is_unknown_before_long() {
     let (_, view, owners) = views(0);
     let refused = || {
-        let failure = Failure::ConditionFailed { etag: None, context: CausalContext::default() };
+        let failure =
+            Failure::ConditionFailed { etag: None, context: CausalContext::default(), citations: Default::default() };
         reply(owners[1], ReplicaReply::Forwarded(Err(failure)))
     };
     let begin = || {

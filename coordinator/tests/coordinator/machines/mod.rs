@@ -85,6 +85,7 @@ fn updated() -> Updated {
         expires_us: 9,
         hinted: 0,
         has_counters: false,
+        citations: Default::default(),
     }
 }
 

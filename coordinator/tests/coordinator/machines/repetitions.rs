@@ -103,6 +103,7 @@ fn after_two_attempts_only_a_marked_one_is_a_success() {
         sloppy: false,
         sum: None,
         has_counters: false,
+        citations: Default::default(),
     };
     let done = || reply(owners[0], ReplicaReply::Forwarded(Ok(answer.clone())));
     let actions = write.on_event(done(), ms(450));

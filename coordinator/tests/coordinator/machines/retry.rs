@@ -198,3 +198,25 @@ fn a_write_begins_again_only_while_its_client_certainly_waits() {
     let actions = write.on_event(Event::Wake, ms(300));
     assert!(!updates_here(&actions) && write.is_finished(), "{actions:?}");
 }
+
+#[test]
+fn a_write_waits_for_the_fence_of_its_bucket_and_goes_on_with_the_new_n() {
+    let (view, _, owners) = views(0);
+    let fenced = || Event::Updated(Err(StoreError::OtherGeneration));
+    let (mut forwarded, _) = put(&view, 2, Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE });
+    let refusal = write_answer(&forwarded.on_event(fenced(), ms(1))).unwrap();
+
+    let (mut write, _) = put(&view, 2, client());
+    write.on_event(fenced(), ms(1));
+    write.on_event(reply(owners[1], ReplicaReply::Forwarded(refusal.clone())), ms(2));
+    let actions = write.on_event(reply(owners[2], ReplicaReply::Forwarded(refusal)), ms(3));
+    assert_eq!((write_answer(&actions), wakes_at(&actions)), (None, Some(ms(103))));
+    assert!(updates_here(&write.on_event(Event::Wake, ms(103))));
+
+    let one = ReplicationFactor::new(1).unwrap();
+    let actions = write.on_event(Event::OtherN(one), ms(104));
+    assert!(actions.iter().any(|action| matches!(action, Action::UpdateHere { n, .. } if *n == one)), "{actions:?}");
+    assert_eq!(sent_to(&write.on_event(Event::Updated(Ok(updated())), ms(105))), []);
+    let answer = write_answer(&write.on_event(Event::Durable(Ok(())), ms(106))).unwrap().unwrap();
+    assert_eq!((answer.acks, answer.n), (1, 1));
+}

@@ -1,5 +1,7 @@
 //! Writes that an owner coordinates.
 
+use rondo_storage::versions::Citations;
+
 use super::*;
 
 /// C2: all owners get the write while this node's fsync runs. The second durable acknowledgement leads to the answer.
@@ -92,10 +94,11 @@ fn a_failed_condition_ends_the_write_where_it_was_judged() {
     let (view, _, _) = views(0);
     for origin in [client(), Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE }] {
         let (mut write, _) = put(&view, 2, origin);
-        let (etag, context) = (None, CausalContext::default());
-        let refused = StoreError::ConditionFailed { etag: etag.clone(), context: context.clone() };
+        let (etag, context, citations) = (None, CausalContext::default(), Citations([1; 24].into()));
+        let refused =
+            StoreError::ConditionFailed { etag: etag.clone(), context: context.clone(), citations: citations.clone() };
         let actions = write.on_event(Event::Updated(Err(refused)), ms(1));
-        assert_eq!(write_answer(&actions), Some(Err(Failure::ConditionFailed { etag, context })));
+        assert_eq!(write_answer(&actions), Some(Err(Failure::ConditionFailed { etag, context, citations })));
         assert!(sends(&actions).is_empty() && write.is_finished());
     }
 }

@@ -123,7 +123,7 @@ impl Buckets {
 
     /// See [`Bucket::first_n`].
     pub(crate) fn first_n(&self, name: &str) -> ReplicationFactor {
-        self.set.load().get(name).map_or_else(|| self.defaults.load().n, |bucket| bucket.first_n())
+        self.unusual.load().get(name).map_or_else(|| self.defaults.load().n, |bucket| bucket.first_n())
     }
 
     /// The limits on the traffic of a bucket, if it has some.
@@ -241,13 +241,14 @@ impl Buckets {
         let leased = unusual.values().filter(|bucket| bucket.lease_reads);
         store.registers().follow_leases(leased.map(|bucket| bucket.n));
         self.follow_limits(&set);
+        // Before a fence is lifted, so that no write which was planned for the former N passes it.
+        self.unusual.store(Arc::new(unusual));
         store.buckets().follow(BucketRules { by_bucket: rules_of(&set), are_decided });
         // A node that has yet to fetch the catalogue must not drop its indexes.
         if are_decided {
             store.indexes().follow(indexes_of(&set));
             self.indexes_changed.notify_one();
         }
-        self.unusual.store(Arc::new(unusual));
         self.set.store(Arc::new(set));
     }
 

@@ -163,6 +163,7 @@ impl Drop for Disk {
 }
 
 impl Shared {
+    #[allow(clippy::result_large_err, reason = "the only caller passes the error on at once")]
     fn push(&self, job: Arc<dyn Job>) -> Result<(), (Arc<dyn Job>, StoreError)> {
         let since = self.clock.now();
         self.jobs_total.fetch_add(1, Ordering::Relaxed);

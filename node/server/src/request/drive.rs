@@ -18,10 +18,10 @@ use rondo_coordinator::{
     WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
-use rondo_ring::{Epoch, NodeId, View};
-use rondo_simulation::{reached, tell};
+use rondo_ring::{Epoch, NodeId, ReplicationFactor, View};
+use rondo_simulation::{mutant, reached, tell};
 use rondo_storage::Key;
-use rondo_storage::store::{KeyHints, StoreError};
+use rondo_storage::store::{KeyHints, StoreError, Updated};
 use tokio::time::Sleep;
 
 use crate::catalogue::buckets::Buckets;
@@ -147,10 +147,7 @@ impl Driver {
     ) -> impl Future<Output = Answered<WriteAnswer>> + Send + use<> {
         tracing::trace!(target: "rondo::step", "start a Write for {:?}", request.key);
         // An empty bucket may have got another N while the value was on its way.
-        let n = self.buckets.first_n(request.key.bucket());
-        if n != request.n {
-            (request.n, request.w) = (n, request.w.for_any_n(request.n));
-        }
+        request.follow_n(self.buckets.first_n(request.key.bucket()));
         if request.change.condition.is_some() {
             request.locality.conditions = self.buckets.get(request.key.bucket()).conditions;
         }
@@ -198,6 +195,11 @@ impl Driver {
     /// Returns the newest view, if the store has refused an operation because the partition has moved.
     pub(crate) fn view_if_moved<T>(&self, result: &Result<T, StoreError>) -> Option<Arc<View>> {
         matches!(result, Err(StoreError::Moved)).then(|| (self.newest_view)()).flatten()
+    }
+
+    /// Returns the N of the key's bucket, unless that is still the `planned` one.
+    fn other_n(&self, key: &Key, planned: ReplicationFactor) -> Option<ReplicationFactor> {
+        Some(self.buckets.first_n(key.bucket())).filter(|n| *n != planned && !mutant("writes for the former N"))
     }
 
     /// Whether a read may ask an additional owner. If the late owner currently answers nothing, this costs no credit,
@@ -326,12 +328,13 @@ impl<M: Machine> RunningMachine<M> {
         for action in actions {
             match M::answer(action) {
                 Ok(answer) => self.answer = Some(answer),
-                Err(Action::UpdateHere { key, change, hint_for, begin_until }) => {
+                Err(Action::UpdateHere { key, change, n, hint_for, begin_until }) => {
                     let (planned, in_time) = (self.machine.planned(), self.in_time(begin_until));
-                    let at_once = self.store_event(&key, Event::Updated);
-                    let later = self.deliver(self.store_event(&key, Event::Updated));
+                    let (driver, written) = (self.driver.clone(), key.clone());
+                    let may_begin = move || in_time() && driver.other_n(&written, n).is_none();
+                    let (at_once, later) = (self.update_event(&key, n), self.deliver(self.update_event(&key, n)));
                     let durable = self.deliver_commit(Event::Durable);
-                    let result = self.driver.local.update(key, change, hint_for, planned, in_time, later, durable);
+                    let result = self.driver.local.update(key, change, hint_for, planned, may_begin, later, durable);
                     updated = result.map(at_once);
                 }
                 Err(action) => self.act(action),
@@ -405,6 +408,22 @@ impl<M: Machine> RunningMachine<M> {
     {
         let (driver, key, planned) = (self.driver.clone(), key.clone(), self.machine.planned());
         move |result| driver.moved_owners(&result, &key, planned).map_or_else(|| event(result), Event::Moved)
+    }
+
+    /// Like `store_event`, for an update that was planned for this N.
+    fn update_event(
+        &self,
+        key: &Key,
+        n: ReplicationFactor,
+    ) -> impl FnOnce(Result<Updated, StoreError>) -> Event + Send + use<M> {
+        let (driver, key, planned) = (self.driver.clone(), key.clone(), self.machine.planned());
+        move |result| match driver.moved_owners(&result, &key, planned) {
+            Some(owners) => Event::Moved(owners),
+            None if matches!(result, Err(StoreError::GivenUp)) => {
+                driver.other_n(&key, n).map_or(Event::Updated(result), Event::OtherN)
+            }
+            None => Event::Updated(result),
+        }
     }
 
     /// Returns a callback that delivers its result to the machine, as this event.

@@ -43,7 +43,7 @@ impl LocalStore {
     /// has it before it handles `durable`. Otherwise a disk thread calls `updated` with it. If it is `Ok`, `durable` is
     /// called when the write has ended.
     ///
-    /// Nothing is written unless `may_begin` is true, also after a disk thread has read the current object.
+    /// Nothing is written unless `may_begin` is true, also once the store has admitted the write and read the current object.
     #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
     pub(crate) fn update(
         &self,
@@ -60,7 +60,7 @@ impl LocalStore {
             return Some(Err(StoreError::GivenUp));
         }
         let mut durable = Some(durable);
-        let claim = || durable.take().map(|durable| -> WriteCallback { Box::new(durable) });
+        let claim = || durable.take_if(|_| may_begin()).map(|durable| -> WriteCallback { Box::new(durable) });
         let result = self.store.update(&key, &change, &hint_for, planned, IoMode::NonBlocking, claim);
         match (result, durable) {
             (Err(StoreError::NeedsDisk), Some(durable)) => {

@@ -73,6 +73,7 @@ impl Inner {
             expires_us,
             hinted: 0,
             has_counters: held.has_counters(),
+            citations: held.citations(),
         })
     }
 }

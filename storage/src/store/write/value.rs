@@ -54,8 +54,18 @@ impl Inner {
             return Err(StoreError::TooManySiblings { count, max: change.siblings_max, context });
         }
         writing.sign(held, dot);
-        let (object, context) = (held.encode(), held.answer_context(&seen, dot));
-        Ok(Updated { object, dot, context, siblings, modified_us: now_us, expires_us, hinted: 0, has_counters: false })
+        let (object, context, citations) = (held.encode(), held.answer_context(&seen, dot), held.citations());
+        Ok(Updated {
+            object,
+            dot,
+            context,
+            siblings,
+            modified_us: now_us,
+            expires_us,
+            hinted: 0,
+            has_counters: false,
+            citations,
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The bytes of a row's receipts. Byte table: `docs/internals/formats.md`.
 //!
-//! An object keeps them encoded, so a read does not pay for them.
+//! An object keeps them encoded, so an operation that does not need them does not pay for them.
 
 use bytes::Bytes;
 use smallvec::SmallVec;

@@ -154,6 +154,9 @@ mutants! {
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
     trusts_its_own_expiry: "trusts its own expiry", expiring 20, contract::NAME;
     recalls_no_request: "recalls no request", renewals 11, contract::NAME;
+    cites_no_repetitions: "cites no repetitions", stranded_attempts 21, contract::NAME;
+    saves_over_ended_lives: "saves over ended lives", split_lives 3, contract::NAME;
+    writes_for_the_former_n: "writes for the former N", first_writes 0, read_your_writes::NAME;
     keeps_replaced_twins: "keeps replaced twins", split 10, contract::NAME;
     keeps_no_cited_receipts: "keeps no cited receipts", read_attempts 111, contract::NAME;
     answers_with_what_others_replaced: "answers with what others replaced", split 12, contract::NAME;

@@ -74,6 +74,45 @@ pub(crate) fn followed_jumps(seed: u64) -> Setup {
     setup
 }
 
+/// Buckets get another N while clients write their first keys.
+pub(crate) fn first_writes(seed: u64) -> Setup {
+    let bucket = |index: usize| {
+        let (before, after) = [(1, 3), (3, 1), (2, 3)][index % 3];
+        let mut bucket = BucketPlan::new(format!("b{index}").leak(), before, 2);
+        bucket.resizes = vec![(ms(0), after)];
+        bucket
+    };
+    Setup {
+        buckets: (0..12).map(bucket).collect(),
+        think: ms(150),
+        deletes: 0,
+        reads_back: 1_000,
+        ..quiet(seed, 4, (3, 1), 3)
+    }
+}
+
+/// Clients replace forwarded writes whose first owner is slow to reach the others, or is cut off.
+pub(crate) fn stranded_attempts(seed: u64) -> Setup {
+    let workload = Workload::new(vec![Bucket::of(Kind::Siblings)], (0, 40), ms(40));
+    let workload = Some(Workload { has_sessions: true, pause_max: ms(100), ..workload });
+    with_faults(
+        Setup { workload, ..edits(seed) },
+        &[Fault::Partition],
+        Rates { slow_max: ms(600), ..slow_requests(300) },
+    )
+}
+
+/// Clients read and PUT documents that expire on one side of a split, while the other side renews them.
+pub(crate) fn split_lives(seed: u64) -> Setup {
+    let bucket = Bucket { kind: Kind::Merge, ttl: Some(ms(2_000)), is_sloppy: true };
+    let workload = Workload::new(vec![bucket], (0, 60), ms(500));
+    Setup {
+        kind: "scene",
+        workload: Some(Workload { has_sessions: true, pause_max: ms(100), ..workload }),
+        ..split(seed)
+    }
+}
+
 /// Many clients write one key, and nothing fails.
 pub(crate) fn hot_key(seed: u64) -> Setup {
     Setup { clients: 16, think: ms(5), writes: 700, deletes: 0, ..quiet(seed, 4, (3, 1), 1) }

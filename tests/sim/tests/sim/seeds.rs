@@ -70,6 +70,11 @@ fn every_invariant_holds_while_the_members_stay() {
 }
 
 #[test]
+fn the_first_writes_of_a_bucket_succeed_while_it_gets_another_n() {
+    run_these([first(scenes::first_writes, 6)]).check(&["writes of other generations refused"]);
+}
+
+#[test]
 fn older_copies_of_disks_hide_nothing() {
     run_these([first(kinds::disks, 3), first(dense::old_disks, 10)]).check(&[
         "old disks",

@@ -46,6 +46,7 @@ pub(crate) fn written(tokens: &ContextTokens, key: &Key, answer: &Answer) -> Res
         hinted: number("Rondo-Hinted") as u8,
         sloppy: is_sloppy(answer),
         has_counters: false,
+        citations: Default::default(),
     })
 }
 
@@ -129,7 +130,9 @@ fn failure(answer: &Answer) -> Failure {
     let kind = problem["type"].as_str().unwrap_or_default().rsplit(':').next().unwrap_or_default();
     match (answer.status, kind) {
         (409, "too-many-siblings") => Failure::TooManySiblings { count: 0, max: 0, context: CausalContext::default() },
-        (412, _) => Failure::ConditionFailed { etag: None, context: CausalContext::default() },
+        (412, _) => {
+            Failure::ConditionFailed { etag: None, context: CausalContext::default(), citations: Default::default() }
+        }
         (429, _) => Failure::Busy,
         (503, "context-not-reached") => Failure::ContextNotReached,
         (503, "quorum-unavailable" | "not-ready") => Failure::Unavailable { required, acked, n, outcome },

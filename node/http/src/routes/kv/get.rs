@@ -180,14 +180,14 @@ fn answer(
         _ => condition.holds(&read.object, now_us, asked.bucket.conflict),
     };
     if !conditions.if_match.as_ref().is_none_or(holds) {
-        return Err(objects::condition_failed(Some(&etag), &asked.seen(&read.object), asked));
+        return Err(objects::condition_failed(Some(&etag), &asked.seen(&read.object), &read.citations(now_us), asked));
     }
     Ok(add_headers(response, &etag, token, live.len(), read))
 }
 
 /// The token for a context from this read.
 fn seal(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
-    let notes = read.object.sight_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us));
+    let notes = read.object.sight_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
     asked.tokens.seal_with_sight(&asked.key, context, &notes)
 }
 

@@ -12,7 +12,7 @@ use rondo_coordinator::{Bucket, Failure, Now, Outcome};
 use rondo_server::RateLimits;
 use rondo_storage::Key;
 use rondo_storage::versions::document::{DocumentError, Path};
-use rondo_storage::versions::{CausalContext, ContextTokens, ETag, Object};
+use rondo_storage::versions::{CausalContext, Citations, ContextTokens, ETag, Object};
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
@@ -253,7 +253,9 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             Problem::new(Kind::ContextNotReached, "no owner that can be reached has the write that Rondo-Context names")
         }
         Failure::TooManySiblings { count, max, context } => too_many_siblings(count, max, &context, asked),
-        Failure::ConditionFailed { etag, context } => condition_failed(etag.as_ref(), &context, asked),
+        Failure::ConditionFailed { etag, context, citations } => {
+            condition_failed(etag.as_ref(), &context, &citations, asked)
+        }
         Failure::IdempotencyKeyReused => {
             let detail =
                 "an earlier write of this key has this Idempotency-Key and another value; use a new one per write";
@@ -330,8 +332,13 @@ fn too_many_siblings(count: u32, max: u16, context: &CausalContext, asked: &Obje
 }
 
 /// A 412 with the current ETag and context, which the next attempt needs.
-pub(crate) fn condition_failed(etag: Option<&ETag>, context: &CausalContext, asked: &ObjectRequest) -> Problem {
-    let token = asked.tokens.seal(&asked.key, context);
+pub(crate) fn condition_failed(
+    etag: Option<&ETag>,
+    context: &CausalContext,
+    citations: &Citations,
+    asked: &ObjectRequest,
+) -> Problem {
+    let token = asked.tokens.seal_with_sight(&asked.key, context, &citations.0);
     let detail = match etag {
         Some(_) => "the key has the ETag in this response; read it, or write with that ETag or context",
         None => "the key has no value",

@@ -86,7 +86,7 @@ async fn carry_out(
     let Answered { result: mut answer, steps } = state.service().register(request, timing.trace.clone()).await;
     timing.add_steps(steps);
     timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
-    if let Err(Failure::ConditionFailed { etag: None, context }) = &mut answer {
+    if let Err(Failure::ConditionFailed { etag: None, context, .. }) = &mut answer {
         context.insert(NO_VALUE);
     }
     answer

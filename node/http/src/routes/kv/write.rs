@@ -57,10 +57,10 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     if written.answer.has_counters {
         document::note_counters(&mut sight);
     }
-    if written.answer.sloppy || written.answer.acks <= written.answer.n / 2 {
-        // A majority may still lack the cited receipts.
-        sight.extend_from_slice(&citations(state, asked));
-    }
+    // After a weak write, a majority may still lack the receipts that the request has cited.
+    let is_weak = written.answer.sloppy || written.answer.acks <= written.answer.n / 2;
+    let passed_on = if is_weak { citations(state, asked) } else { Bytes::new() };
+    sight.extend_from_slice(&written.answer.citations.with(&passed_on).0);
     Ok(response(asked, kind, written, &sight))
 }
 
@@ -193,7 +193,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
                 return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content });
             }
             Ok(written) => return Ok(written),
-            Err(Failure::ConditionFailed { etag, context }) => {
+            Err(Failure::ConditionFailed { etag, context, .. }) => {
                 if let Some(owners_us) = time_of_judge(&asked, &read, etag.as_ref(), &context) {
                     judge(&asked, &read, write.change.condition.as_ref(), owners_us)?;
                 }
@@ -224,6 +224,7 @@ fn renewed_before(read: &ReadAnswer, earlier: &Receipt) -> Written {
         hinted: 0,
         sloppy: read.sloppy,
         has_counters: false,
+        citations: read.object.citations(),
         sum: None,
     };
     Written { answer, content: None }
@@ -241,7 +242,7 @@ fn judge<'a>(
     let etag = read.object.etag(now_us, conflict);
     if condition.is_some_and(|condition| !condition.holds(&read.object, now_us, conflict)) {
         let context = asked.seen(&read.object).into_owned();
-        return Err(objects::condition_failed(etag.as_ref(), &context, asked));
+        return Err(objects::condition_failed(etag.as_ref(), &context, &read.citations(now_us), asked));
     }
     Ok(version)
 }

@@ -43,7 +43,8 @@ pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object
     let conflict = service.bucket(bucket).conflict;
     let (key, tokens) = (Key::new(bucket, &event.key), service.tokens());
     let seen = object.seen();
-    let sight = if matches!(extra, Extra::Values) { object.sight(&seen) } else { Vec::new() };
+    let has_sight = object.is_document() && matches!(extra, Extra::Values);
+    let sight = if has_sight { object.sight(&seen) } else { object.citations().0.into() };
     let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_sight(&key, &seen, &sight));
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
