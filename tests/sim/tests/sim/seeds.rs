@@ -71,7 +71,7 @@ fn every_invariant_holds_while_the_members_stay() {
 
 #[test]
 fn the_first_writes_of_a_bucket_succeed_while_it_gets_another_n() {
-    run_these([first(scenes::first_writes, 6)]).check(&["writes of other generations refused"]);
+    run_these([first(scenes::first_writes, 20)]).check(&["writes of other generations refused"]);
 }
 
 #[test]
