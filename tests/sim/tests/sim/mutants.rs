@@ -156,7 +156,7 @@ mutants! {
     recalls_no_request: "recalls no request", renewals 11, contract::NAME;
     cites_no_repetitions: "cites no repetitions", stranded_attempts 21, contract::NAME;
     saves_over_ended_lives: "saves over ended lives", split_lives 3, contract::NAME;
-    writes_for_the_former_n: "writes for the former N", first_writes 0, read_your_writes::NAME;
+    writes_for_the_former_n: "writes for the former N", first_writes 109, read_your_writes::NAME;
     keeps_replaced_twins: "keeps replaced twins", split 10, contract::NAME;
     keeps_no_cited_receipts: "keeps no cited receipts", read_attempts 111, contract::NAME;
     answers_with_what_others_replaced: "answers with what others replaced", split 12, contract::NAME;
