@@ -2,7 +2,8 @@
 //! "Dotted Version Vectors", 2010; Almeida et al.: "Scalable and Accurate Causality Tracking", DAIS 2014).
 //!
 //! This module does no I/O. It keeps these laws, each covered by a test:
-//! - **V1** `merge` is commutative, associative and idempotent.
+//! - **V1** `merge` is commutative, associative and idempotent. If writes have replaced each other in a circle, the order of
+//!   merges can decide which of them stays, but replicas still converge.
 //! - **V2** `update` adds exactly one dot. It removes the siblings that its context covers, their twins (the same
 //!   request, coordinated twice) and all tombstones, and nothing else.
 //! - **V3** A value disappears only after a write whose context covers its dot or the dot of a twin: no false

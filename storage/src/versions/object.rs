@@ -115,6 +115,7 @@ impl Object {
     /// Merges another state of the object (V1). A version stays if both have it, or if only one has it and the other's
     /// context does not cover it. It has the lifetime that was set last. If only one of them has dropped the value after its
     /// expiry, it comes back: the clock of that replica may be wrong. Of two generations, only the later one stays.
+    /// If each has replaced all versions of the other, the latest one stays.
     pub fn merge(&mut self, other: Self) {
         if other.generation != self.generation {
             if other.generation > self.generation {
@@ -136,6 +137,7 @@ impl Object {
     fn merge_siblings(&mut self, mut other: Self) {
         self.rejoin_twins();
         other.rejoin_twins();
+        let survivor = self.survivor_of_cycle(&other);
         self.siblings.retain(|s| other.holds(s.dot) || !other.context.contains(s.dot));
         for held in &mut self.siblings {
             if let Some(later) = other.siblings.iter().find(|s| s.has_more_than(held)) {
@@ -144,7 +146,7 @@ impl Object {
         }
         let new = std::mem::take(&mut other.siblings).into_iter().filter(|s| !self.context.contains(s.dot));
         let before = self.siblings.len();
-        self.siblings.extend(new);
+        self.siblings.extend(new.chain(survivor));
         if self.siblings.len() > before {
             self.siblings.sort_unstable_by_key(|s| s.dot);
         }

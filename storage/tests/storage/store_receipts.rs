@@ -104,6 +104,28 @@ fn a_write_at_an_absent_owner_replaces_the_attempt_that_only_this_owner_has() {
     assert_eq!(heal(&[&absent, &b]), ["later"]);
 }
 
+/// "rival" replaces the first attempt, the second round of "slow" replaces "rival", and the second attempt replaces "slow".
+#[test]
+fn writes_that_replace_each_other_in_a_circle_leave_a_value() {
+    for gets_second_round in [[true, false], [false, true], [true, true]] {
+        let ([a, b, _], clock) = owners();
+        let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("twice") };
+        write(&a, &key("a"), forwarded.clone());
+        let rival = write(&a, &key("a"), put("rival"));
+        clock.set(NOW_US + SECOND_US);
+        let mut slow = write(&b, &key("a"), put("slow"));
+        write(&b, &key("a"), marked(NOW_US, forwarded));
+        send(&b, &a);
+        assert_eq!(values_of(&held(&a)), ["rival"]);
+        slow.cover(&rival.context);
+        for (owner, _) in [&a, &b].into_iter().zip(gets_second_round).filter(|(_, gets_it)| *gets_it) {
+            merge(owner, &key("a"), &slow.object);
+            assert_eq!(values_of(&held(owner)).len(), 1, "{gets_second_round:?}");
+        }
+        assert_eq!(heal(&[&a, &b]), ["twice"], "{gets_second_round:?}");
+    }
+}
+
 #[test]
 fn a_forwarded_overwrite_that_a_repetition_has_finished_is_not_written_again() {
     let ([a, b, _], _) = owners();

@@ -43,6 +43,20 @@ impl Object {
         self.cover(&void.into_iter().collect());
     }
 
+    /// The latest version of the two objects, if each has replaced all versions of the other. A request with two attempts can
+    /// come both before and after another write, so writes can replace each other in a circle. Without a survivor, the key would
+    /// lose its value although no client has deleted it.
+    pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
+        let is_replaced = |one: &Self, by: &Self| {
+            !one.siblings.is_empty() && one.all().all(|s| by.context.contains(s.dot) && !by.holds(s.dot))
+        };
+        if !is_replaced(self, other) || !is_replaced(other, self) {
+            return None;
+        }
+        reached("cycles of replacements");
+        self.all().chain(other.all()).max_by_key(|s| s.rank()).cloned()
+    }
+
     /// The dots of a version and of its twins.
     pub fn attempts_of(&self, dot: Dot) -> impl Iterator<Item = Dot> {
         let own = self.all().find(|s| s.dot == dot);
