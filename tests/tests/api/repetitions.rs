@@ -43,6 +43,19 @@ fn a_late_attempt_changes_neither_a_later_value_nor_its_lifetime() {
     }
 }
 
+/// The first attempt may have set a short lifetime, and the expired key may have been reaped with its receipts.
+#[test]
+fn an_old_repetition_of_a_renewal_is_not_told_that_the_key_had_no_value() {
+    let cluster = Cluster::start(1);
+    cluster.make_linearizable("registers");
+    for bucket in ["plain", "registers"] {
+        let renew = || at(&cluster[0], "PATCH", &format!("{bucket}/k?ttl=5s")).header("Idempotency-Key", "renewal");
+        renew().header("Idempotency-Age", "100").send().expect(404);
+        let problem = renew().header("Idempotency-Age", "300000").send().problem(503);
+        assert_eq!(problem["type"], "urn:rondo:problem:outcome-forgotten", "{bucket}");
+    }
+}
+
 #[test]
 fn a_renewal_that_its_repetition_has_overtaken_undoes_no_later_one() {
     let cluster = Cluster::start(3);

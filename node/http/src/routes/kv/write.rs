@@ -10,7 +10,7 @@ use http_body_util::Full;
 use rondo_coordinator::{Failure, Origin, Outcome, ReadAnswer, WriteAnswer, WriteRequest};
 use rondo_ring::ClusterVersion;
 use rondo_server::Answered;
-use rondo_storage::store::{Change, Condition};
+use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::document::{self, Action};
 use rondo_storage::versions::{CausalContext, ETag, Metadata, Receipt, Sibling};
 
@@ -100,11 +100,8 @@ async fn attempt(
         WriteKind::Renew => name.of_renewal(),
         _ => name.of(change.value.as_ref(), &change.metadata),
     });
-    if let Some(name) = asked.idempotency_key {
-        let age = name.age().map(|sent| state.service().age_on_arrival(sent));
-        // With `repeats`, the context says since when the first attempt must be remembered.
-        let age = age.or(asked.document.repeats.as_ref().map(|_| Duration::ZERO));
-        change.attempt = state.service().attempt(age, name.series());
+    if let Some(attempt) = keyed_attempt(state, asked) {
+        change.attempt = attempt;
     }
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {
@@ -124,6 +121,15 @@ async fn attempt(
     };
     turn.complete(&result, state.service().now());
     Ok(result.map(|answer| Written { answer, content }))
+}
+
+/// What a request with an `Idempotency-Key` says about its earlier attempts.
+fn keyed_attempt(state: &HttpState, asked: &ObjectRequest) -> Option<Attempt> {
+    let name = asked.idempotency_key?;
+    let age = name.age().map(|sent| state.service().age_on_arrival(sent));
+    // With `repeats`, the context says since when the first attempt must be remembered.
+    let age = age.or(asked.document.repeats.as_ref().map(|_| Duration::ZERO));
+    Some(state.service().attempt(age, name.series()))
 }
 
 fn request(state: &HttpState, asked: &ObjectRequest, change: Change, write_id: NonZeroU64) -> WriteRequest {
@@ -165,10 +171,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
         let earlier = idempotency_key.and_then(|name| read.object.receipts().of(name.of_renewal().get()));
         let version = match judge(&asked, &read, write.change.condition.as_ref(), state.service().wall_us()) {
             Ok(version) => version,
-            Err(problem) => {
-                let is_repeated = idempotency_key.is_some_and(|name| name.age().is_some());
-                return earlier.filter(|_| is_repeated).map(|earlier| renewed_before(&read, &earlier)).ok_or(problem);
-            }
+            Err(problem) => return recall_renewal(state, &asked, &read)?.ok_or(problem),
         };
         let unchanged = match ETag::of([version.name()]) {
             Some(etag) if state.view()?.cluster_version() >= ClusterVersion::OVERWRITES => Condition::Renewing(etag),
@@ -207,6 +210,21 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
     }
     let detail = "other writes replaced the value again and again until the deadline; its lifetime has not changed";
     Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
+}
+
+/// The first answer to a renewal that would be refused now, if it is a repetition of one that has succeeded. An error if the key
+/// may have forgotten that (V12): the first attempt itself may have ended the value, by setting a short lifetime.
+fn recall_renewal(state: &HttpState, asked: &ObjectRequest, read: &ReadAnswer) -> Result<Option<Written>, Problem> {
+    let repetition = keyed_attempt(state, asked).filter(|attempt| attempt.is_repeated);
+    let Some((name, Attempt { since_us, .. })) = asked.idempotency_key.zip(repetition) else { return Ok(None) };
+    let (id, receipts) = (name.of_renewal().get(), read.object.receipts());
+    let may_be_reaped = since_us.saturating_add(Receipt::window_us(id)) < state.service().wall_us();
+    match receipts.of(id) {
+        None if may_be_reaped || receipts.may_lack_since(id, since_us) => {
+            Err(failed(state, Failure::OutcomeForgotten, asked, RequestKind::Write))
+        }
+        earlier => Ok(earlier.map(|earlier| renewed_before(read, &earlier))),
+    }
 }
 
 /// The answer to a renewal that has succeeded once, and would be refused now.
