@@ -147,6 +147,8 @@ pub enum Failure {
         max: u16,
         /// The context that resolves the siblings.
         context: CausalContext,
+        /// The receipts that the client's token must cite (V14).
+        citations: Citations,
     },
     /// The key does not meet the write's condition (412). Nothing was written.
     ConditionFailed {

@@ -364,8 +364,8 @@ impl Write {
         self.plan.quorum.fail(self.plan.this);
         self.store_hints(actions);
         let failure = match refused {
-            StoreError::TooManySiblings { count, max, context } => {
-                Failure::TooManySiblings { count: u32::try_from(count).unwrap_or(u32::MAX), max, context }
+            StoreError::TooManySiblings { count, max, context, citations } => {
+                Failure::TooManySiblings { count: u32::try_from(count).unwrap_or(u32::MAX), max, context, citations }
             }
             StoreError::ConditionFailed { etag, context, citations } => {
                 Failure::ConditionFailed { etag, context, citations }

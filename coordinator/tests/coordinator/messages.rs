@@ -287,10 +287,8 @@ fn failure() -> impl Strategy<Value = Failure> {
                 Failure::Unavailable { required, acked, n, outcome }
             }
         }),
-        (any::<(u32, u16)>(), context()).prop_map(|((count, max), context)| Failure::TooManySiblings {
-            count,
-            max,
-            context
+        (any::<(u32, u16)>(), context(), 0..3_usize).prop_map(|((count, max), context, cited)| {
+            Failure::TooManySiblings { citations: Citations(vec![1; 24 * cited].into()), count, max, context }
         }),
         (proptest::option::of(etag()), context(), 0..3_usize).prop_map(|(etag, context, cited)| {
             Failure::ConditionFailed { etag, context, citations: Citations(vec![1; 24 * cited].into()) }

@@ -112,7 +112,7 @@ impl Kind {
 
     /// Whether the same request may succeed later or at another node.
     pub(crate) fn is_retryable(self) -> bool {
-        matches!(self.parts().0, 408 | 429 | 503 | 504 | 507)
+        matches!(self.parts().0, 408 | 429 | 503 | 504 | 507) && self != Self::OutcomeForgotten
     }
 }
 

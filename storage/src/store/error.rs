@@ -17,7 +17,7 @@ pub enum StoreError {
     #[error(
         "{count} siblings would remain, which are more than {max} or too large; write with the context to resolve them"
     )]
-    TooManySiblings { count: usize, max: u16, context: CausalContext },
+    TooManySiblings { count: usize, max: u16, context: CausalContext, citations: Citations },
     #[error("the write's condition does not hold")]
     ConditionFailed { etag: Option<ETag>, context: CausalContext, citations: Citations },
     #[error(transparent)]

@@ -226,7 +226,7 @@ impl Inner {
         add_one(&self.counters.conditions_failed);
         let (etag, context) =
             (held.etag(now_us, change.conflict), held.seen_after(change.context.as_ref()).into_owned());
-        Err(StoreError::ConditionFailed { etag, context, citations: held.citations() })
+        Err(StoreError::ConditionFailed { etag, context, citations: held.weak_citations(now_us) })
     }
 
     /// Applies the change to the object, unless an earlier attempt has. Also returns the entries of the new object in the

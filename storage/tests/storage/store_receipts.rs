@@ -91,6 +91,26 @@ fn an_attempt_that_was_read_at_one_owner_and_replaced_at_another_is_not_carried_
 }
 
 #[test]
+fn an_attempt_that_a_refusal_named_and_another_owner_replaced_is_not_carried_out_again() {
+    let conditional = Change { condition: Some(Condition::Absent), ..put("refused") };
+    let beside = Change { context: Some(CausalContext::default()), siblings_max: 1, ..put("refused") };
+    for change in [conditional, beside] {
+        let ([absent, b, _], _) = owners();
+        write(&absent, &key("a"), keyed(1, put("first")));
+        let (StoreError::ConditionFailed { context, citations, .. }
+        | StoreError::TooManySiblings { context, citations, .. }) = refused(&absent, &key("a"), change)
+        else {
+            panic!("another refusal")
+        };
+        let attempt = Attempt { citations: citations.0.into(), ..Attempt::default() };
+        write(&b, &key("a"), Change { context: Some(context), attempt, ..put("later") });
+        write(&b, &key("a"), marked(NOW_US, keyed(1, put("first"))));
+        assert_eq!(values_of(&held(&b)), ["later"]);
+        assert_eq!(heal(&[&absent, &b]), ["later"]);
+    }
+}
+
+#[test]
 fn a_write_at_an_absent_owner_replaces_the_attempt_that_only_this_owner_has() {
     let ([absent, b, _], clock) = owners();
     write(&absent, &key("a"), keyed(1, put("first")));

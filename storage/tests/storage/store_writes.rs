@@ -84,7 +84,7 @@ fn too_many_siblings_are_refused_with_the_context_that_resolves_them() {
     for value in ["1", "2", "3"] {
         write(&store, &key("a"), bounded(value));
     }
-    let StoreError::TooManySiblings { count, max, context } = refused(&store, &key("a"), bounded("4")) else {
+    let StoreError::TooManySiblings { count, max, context, .. } = refused(&store, &key("a"), bounded("4")) else {
         panic!("a fourth sibling was not refused");
     };
     assert_eq!((count, max, values(&store, &key("a")).len()), (4, 3, 3));

@@ -125,7 +125,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     let moved = Box::new(MovedOwners::new(view(), own_key().token(), Epoch(1)));
     let failures = [
         Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::Unknown },
-        Failure::TooManySiblings { count: 9, max: 8, context: context.clone() },
+        Failure::TooManySiblings { count: 9, max: 8, context: context.clone(), citations: Default::default() },
         Failure::ConditionFailed {
             etag: object.etag(1, Default::default()),
             context: context.clone(),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Cluster, Node, Request, eventually, for_a_while, holds};
+use rondo_tests::{Answer, Cluster, Node, Request, eventually, for_a_while, holds, request};
 use serde_json::json;
 
 use super::documents::at;
@@ -53,6 +53,7 @@ fn an_old_repetition_of_a_renewal_is_not_told_that_the_key_had_no_value() {
         renew().header("Idempotency-Age", "100").send().expect(404);
         let problem = renew().header("Idempotency-Age", "300000").send().problem(503);
         assert_eq!(problem["type"], "urn:rondo:problem:outcome-forgotten", "{bucket}");
+        assert_eq!(problem["retryable"], false, "{bucket}");
     }
 }
 
@@ -184,7 +185,9 @@ fn every_context_lets_a_write_replace_the_attempt_on_an_owner_that_is_cut_off() 
     let mut cluster = Cluster::start(3);
     let ask = |node: &Node, method, key: &str, query: &str| at(node, method, &format!("b/{key}?{query}"));
     let first = |node: &Node, key, w| ask(node, "PUT", key, w).header("Idempotency-Key", "first").body("first");
-    let keys = ["repetition", "read", "write", "refused-read", "refused-write"];
+    let keys = ["repetition", "read", "write", "refused-read", "refused-write", "crowded", "line"];
+    cluster[0].set_bucket("b", &json!({"max_siblings": 2})).expect(200);
+    let nothing = ask(&cluster[0], "GET", "crowded", "").send().expect(404).context();
     let began = Instant::now();
     cluster[1].terminate();
     cluster[2].terminate();
@@ -198,20 +201,27 @@ fn every_context_lets_a_write_replace_the_attempt_on_an_owner_that_is_cut_off() 
             if answer.status == 204 { Ok(answer) } else { Err(answer.text().to_owned()) }
         })
     });
+    let beside = || ask(&cluster[2], "PUT", "crowded", "w=2").context(&nothing).body("beside").send();
+    beside().expect(204);
+    let line = json!({"op": "put", "bucket": "b", "key": "line", "siblings": [{"text": "one"}, {"text": "two"}]});
+    let batch = request("POST", &cluster[2].url("/v1/batch")).header("Content-Type", "application/x-ndjson");
+    let line = batch.body(line.to_string()).send().expect(200).json();
     let answers = [
         repetition,
         ask(&cluster[2], "GET", "read", "r=2").send().expect(200),
         ask(&cluster[2], "PUT", "write", "w=2").body("between").send().expect(204),
         ask(&cluster[2], "GET", "refused-read", "r=2").header("If-Match", r#""another""#).send().expect(412),
         ask(&cluster[2], "PUT", "refused-write", "w=2").header("If-None-Match", "*").body("no").send().expect(412),
+        beside().expect(409),
     ];
+    let contexts = answers.iter().map(Answer::context).chain([line["context"].as_str().unwrap().to_owned()]);
     cluster[1].terminate();
     cluster[2].terminate();
     cluster[0].start();
-    for (key, answer) in keys.into_iter().zip(answers) {
+    for (key, context) in keys.into_iter().zip(contexts) {
         let is_served = || holds(ask(&cluster[0], "GET", key, "r=1").send().status == 200, String::new);
         eventually(Duration::from_secs(30), "the first attempt", is_served);
-        ask(&cluster[0], "PUT", key, "w=1").context(&answer.context()).body("later").send().expect(204);
+        ask(&cluster[0], "PUT", key, "w=1").context(&context).body("later").send().expect(204);
         assert_eq!(ask(&cluster[0], "GET", key, "r=1").send().text(), "later", "{key}");
     }
 }

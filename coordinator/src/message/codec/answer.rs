@@ -63,11 +63,12 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::Unavailable { required, acked, n, outcome } => counted(1, *required, *acked, *n, *outcome),
         Failure::TimedOut { required, acked, n, outcome } => counted(2, *required, *acked, *n, *outcome),
         Failure::ContextNotReached => out.push(3),
-        Failure::TooManySiblings { count, max, context } => {
-            out.push(4);
+        Failure::TooManySiblings { count, max, context, citations } => {
+            out.push(if citations.0.is_empty() { 4 } else { 14 });
             out.extend_from_slice(&count.to_le_bytes());
             out.extend_from_slice(&max.to_le_bytes());
             put_context(out, context);
+            edit::put_citations(out, &citations.0);
         }
         Failure::LowDisk => out.push(5),
         Failure::IdempotencyKeyReused => out.push(8),
@@ -107,9 +108,9 @@ pub(super) fn take_failure(input: &mut Bytes) -> Result<Failure, WireError> {
             })
         }
         3 => Ok(Failure::ContextNotReached),
-        4 => {
-            let (count, max) = (take_u32(input)?, take_u16(input)?);
-            Ok(Failure::TooManySiblings { count, max, context: take_context(input)? })
+        kind @ (4 | 14) => {
+            let (count, max, context) = (take_u32(input)?, take_u16(input)?, take_context(input)?);
+            Ok(Failure::TooManySiblings { count, max, context, citations: take_citations(input, kind == 14)? })
         }
         5 => Ok(Failure::LowDisk),
         6 => Ok(Failure::Busy),

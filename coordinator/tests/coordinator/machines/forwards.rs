@@ -156,7 +156,8 @@ fn what_came_too_late_everywhere_until_the_deadline_is_not_applied() {
 fn a_refusal_after_a_lost_owner_is_unknown() {
     let (_, view, owners) = views(0);
     let context = CausalContext::default();
-    let too_many = Failure::TooManySiblings { count: 9, max: 8, context: context.clone() };
+    let too_many =
+        Failure::TooManySiblings { count: 9, max: 8, context: context.clone(), citations: Default::default() };
     for refusal in [too_many, Failure::ConditionFailed { etag: None, context, citations: Default::default() }] {
         let (mut write, _) = put(&view, 2, client());
         let actions = write.on_event(reply(owners[0], ReplicaReply::Forwarded(Err(refusal.clone()))), ms(1));

@@ -34,7 +34,7 @@ impl Inner {
         let (max, before) = (usize::from(change.siblings_max), (count(held), held.siblings.len()));
         let bytes = held.values_bytes();
         let may_be_refused = held.siblings.len() >= max || bytes + change.value_bytes() > ALONE_BYTES_MAX;
-        let resolving = may_be_refused.then(|| held.seen().into_owned());
+        let resolving = may_be_refused.then(|| (held.seen().into_owned(), held.weak_citations(now_us)));
         // This instance has written nothing to the key in between, so the client's context needs no gap there.
         seen.insert_range(held.context.highest(dot.actor).max(session.knows_after), dot);
         // After a failed commit, the second round is that of another storage instance.
@@ -48,10 +48,10 @@ impl Inner {
         if is_too_large && !change.knows_quorum() && !change.attempt.is_final {
             return Err(StoreError::Behind(CausalContext::default()));
         }
-        if let Some(context) = resolving.filter(|_| is_beyond || is_too_large) {
+        if let Some((context, citations)) = resolving.filter(|_| is_beyond || is_too_large) {
             add_one(&self.counters.too_many_siblings);
             let count = if siblings > max { siblings } else { held.siblings.len() };
-            return Err(StoreError::TooManySiblings { count, max: change.siblings_max, context });
+            return Err(StoreError::TooManySiblings { count, max: change.siblings_max, context, citations });
         }
         writing.sign(held, dot);
         let (object, context, citations) = (held.encode(), held.answer_context(&seen, dot), held.citations());

@@ -4,8 +4,9 @@
 //! for an owner that lacks such an attempt. It would carry out a repetition on top of the write that has replaced it. Or it
 //! holds another attempt of the same request, and would keep that beside this write.
 //!
-//! - **V14** Every answer cites the receipts of repeated requests. One with versions that a majority may lack also cites the
-//!   row's latest receipts. A write with that context stores those of the attempts that it replaces without having them.
+//! - **V14** Every answer cites the receipts of repeated requests. A read or a refusal with versions that a majority may lack
+//!   also cites the row's latest receipts. A write with that context stores those of the attempts that it replaces
+//!   without having them.
 
 use rondo_simulation::mutant;
 

@@ -129,7 +129,12 @@ fn failure(answer: &Answer) -> Failure {
     let outcome = if problem["outcome"] == "unknown" { Outcome::Unknown } else { Outcome::NotApplied };
     let kind = problem["type"].as_str().unwrap_or_default().rsplit(':').next().unwrap_or_default();
     match (answer.status, kind) {
-        (409, "too-many-siblings") => Failure::TooManySiblings { count: 0, max: 0, context: CausalContext::default() },
+        (409, "too-many-siblings") => Failure::TooManySiblings {
+            count: 0,
+            max: 0,
+            context: CausalContext::default(),
+            citations: Default::default(),
+        },
         (412, _) => {
             Failure::ConditionFailed { etag: None, context: CausalContext::default(), citations: Default::default() }
         }

@@ -252,7 +252,9 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
         Failure::ContextNotReached => {
             Problem::new(Kind::ContextNotReached, "no owner that can be reached has the write that Rondo-Context names")
         }
-        Failure::TooManySiblings { count, max, context } => too_many_siblings(count, max, &context, asked),
+        Failure::TooManySiblings { count, max, context, citations } => {
+            too_many_siblings(count, max, &context, &citations, asked)
+        }
         Failure::ConditionFailed { etag, context, citations } => {
             condition_failed(etag.as_ref(), &context, &citations, asked)
         }
@@ -324,8 +326,14 @@ fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -
     (!missing.is_empty()).then_some(missing)
 }
 
-fn too_many_siblings(count: u32, max: u16, context: &CausalContext, asked: &ObjectRequest) -> Problem {
-    let token = asked.tokens.seal(&asked.key, context);
+fn too_many_siblings(
+    count: u32,
+    max: u16,
+    context: &CausalContext,
+    citations: &Citations,
+    asked: &ObjectRequest,
+) -> Problem {
+    let token = asked.tokens.seal_with_sight(&asked.key, context, &citations.0);
     let why = if count > max.into() { format!("{max} are allowed") } else { "which are too large together".into() };
     let detail = format!("the key would have {count} versions, {why}; write with this context to resolve them");
     Problem::new(Kind::TooManySiblings, detail).member("context", &token).header(CONTEXT, header_text(token))

@@ -12,7 +12,7 @@ use rondo_ring::ClusterVersion;
 use rondo_server::Answered;
 use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::document::{self, Action};
-use rondo_storage::versions::{CausalContext, ETag, Metadata, Receipt, Sibling};
+use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt, Sibling};
 
 use crate::admission::Class;
 use crate::problem::{Kind, Problem};
@@ -57,11 +57,14 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     if written.answer.has_counters {
         document::note_counters(&mut sight);
     }
-    // After a weak write, a majority may still lack the receipts that the request has cited.
-    let is_weak = written.answer.sloppy || written.answer.acks <= written.answer.n / 2;
-    let passed_on = if is_weak { citations(state, asked) } else { Bytes::new() };
-    sight.extend_from_slice(&written.answer.citations.with(&passed_on).0);
+    sight.extend_from_slice(&answer_citations(state, asked, &written.answer).0);
     Ok(response(asked, kind, written, &sight))
+}
+
+/// The receipts that the token of a write's answer cites. After a weak write, a majority may still lack those of the request.
+pub(crate) fn answer_citations(state: &HttpState, asked: &ObjectRequest, answer: &WriteAnswer) -> Citations {
+    let is_weak = answer.sloppy || answer.acks <= answer.n / 2;
+    answer.citations.with(&if is_weak { citations(state, asked) } else { Bytes::new() })
 }
 
 /// The receipts that the client's token cites (V14). They stand in the place of a document's sight.
