@@ -10,7 +10,8 @@ use crate::simulation::{first_seed, seeds, setting};
 /// Simulates `RONDO_GOSSIP_HOURS` hours of virtual time, each with another cluster.
 #[test]
 fn lost_messages_call_no_member_down() {
-    let hours = setting("RONDO_GOSSIP_HOURS", 1);
+    // Three or four members rarely need an indirect probe. Of two hours in a row, at least one has a larger cluster.
+    let hours = setting("RONDO_GOSSIP_HOURS", 2);
     let mut asked_for_help = 0;
     for hour in first_seed()..first_seed() + hours {
         let nodes = 3 + (hour as usize * 3 + 3) % 10;
