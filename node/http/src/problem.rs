@@ -88,7 +88,7 @@ kinds! {
     Internal = 500, "internal", "The node has failed at this request";
     Unavailable = 503, "quorum-unavailable", "Not enough of the key's owners can be reached";
     ContextNotReached = 503, "context-not-reached", "No reachable owner has the write in the context";
-    OutcomeForgotten = 503, "outcome-forgotten", "The key has had too many writes since the first attempt";
+    OutcomeForgotten = 503, "outcome-forgotten", "The key may have forgotten the first attempt";
     IndexBuilding = 503, "index-building", "The index is being built";
     NotReady = 503, "not-ready", "The node is not ready";
     NotStored = 503, "not-stored", "The change could not be stored";

@@ -242,3 +242,56 @@ fn a_repeated_batch_is_the_same_writes() {
     assert_eq!(twice(Some("run-7"), "named"), 200);
     assert_eq!(twice(None, "nameless"), 409);
 }
+
+#[test]
+fn a_repeated_line_with_siblings_and_its_context_replace_no_later_write() {
+    let cluster = cluster();
+    cluster.make_linearizable("again-registers");
+    for (kind, count) in [("siblings", 1), ("siblings", 2), ("lww", 2), ("merge", 1), ("merge", 2), ("registers", 1)] {
+        let (bucket, key) = (format!("again-{kind}"), format!("k{count}"));
+        if kind != "registers" {
+            cluster[0].set_bucket(&bucket, &json!({"conflict": kind})).expect(200);
+        }
+        let ask = |method, query: &str| request(method, &cluster[1].url(&format!("/v1/kv/{bucket}/{key}{query}")));
+        let versions = &[json!({"value": {"one": 1}}), json!({"value": {"two": 2}})][..count];
+        let line = json!({"op": "put", "bucket": bucket, "key": key, "siblings": versions});
+        let attempt = |name: &str| {
+            let batch = request("POST", &cluster[0].url("/v1/batch")).header("Content-Type", "application/x-ndjson");
+            let answer = batch.header("Idempotency-Key", name).body(line.to_string()).send().expect(200).json();
+            assert_eq!(answer["status"], 204, "{kind}: {answer}");
+            answer
+        };
+        let put_after =
+            |answer: &Value| ask("PUT", "").context(answer["context"].as_str().unwrap()).body(r#"{"new":3}"#);
+
+        ask("PUT", "").body(r#"{"old":0,"one":1}"#).send().expect(204);
+        put_after(&attempt("once")).send().expect(204);
+        assert_eq!(ask("GET", "").send().expect(200).json(), json!({"new": 3}), "{kind}");
+
+        ask("PUT", "").body(r#"{"old":0,"one":1}"#).send().expect(204);
+        attempt("twice");
+        put_after(&attempt("twice")).send().expect(204);
+        assert_eq!(ask("GET", "").send().expect(200).json(), json!({"new": 3}), "{kind}");
+
+        let first = attempt("overtaken");
+        ask("PUT", "").body(r#"{"later":4}"#).send().expect(204);
+        let again = attempt("overtaken");
+        assert_eq!(again["etag"], first["etag"], "{kind}");
+        assert_eq!(ask("GET", "").send().expect(200).json(), json!({"later": 4}), "{kind}");
+        put_after(&again).send().expect(if kind == "registers" { 412 } else { 204 });
+        let shown = ask("GET", "?siblings=json").send().expect(200);
+        assert!(kind == "lww" || shown.text().contains("later"), "{kind}: {}", shown.text());
+    }
+}
+
+#[test]
+fn a_line_with_siblings_that_its_bucket_cannot_keep_writes_nothing() {
+    let cluster = cluster();
+    cluster.make_linearizable("whole-registers");
+    cluster[0].set_bucket("whole-merge", &json!({"conflict": "merge"})).expect(200);
+    for bucket in ["whole-registers", "whole-merge"] {
+        let line = json!({"op": "put", "bucket": bucket, "key": "k", "siblings": [{"value": {}}, {"text": "no JSON"}]});
+        let answers = lines(&cluster[0], &[line, json!({"op": "get", "bucket": bucket, "key": "k"})]);
+        assert_eq!(statuses(&answers), [400, 404], "{answers:?}");
+    }
+}

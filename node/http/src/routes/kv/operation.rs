@@ -1,6 +1,8 @@
 //! A write of one key, checked and ready to be carried out. Single requests, lines of a batch, deletes of many keys and
 //! Terraform all build one, so the same rules apply to them.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
 use rondo_lines::batch::Addition;
@@ -97,6 +99,14 @@ impl<'a> Write<'a> {
             durability: bucket.durability,
         });
         Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })
+    }
+
+    /// The id that all attempts of the write share, if it has an `Idempotency-Key`.
+    pub(crate) fn id(&self) -> Option<NonZeroU64> {
+        self.asked.idempotency_key.map(|name| match self.kind {
+            WriteKind::Renew => name.of_renewal(),
+            _ => name.of(self.change.value.as_ref(), &self.change.metadata),
+        })
     }
 }
 

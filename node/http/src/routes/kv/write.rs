@@ -91,18 +91,16 @@ pub(crate) async fn carry_out(
 /// Passes a write to the coordinator, and returns its answer. A 429 if too many wait already.
 async fn attempt(
     state: &HttpState,
-    Write { asked, kind, mut change, preferred }: Write<'_>,
+    write: Write<'_>,
     timing: &mut RequestTiming,
 ) -> Result<Result<Written, Failure>, Problem> {
+    let named = write.id();
+    let Write { asked, kind, mut change, preferred } = write;
     let bytes = change.value.as_ref().map_or(0, Bytes::len);
     let turn = state.admit(Class::Write(bytes), &asked.client)?;
     asked.note_bytes(state, || bytes);
     let content = (preferred == PreferredReturn::Representation)
         .then(|| Box::new((change.value.clone(), change.metadata.clone())));
-    let named = asked.idempotency_key.map(|name| match kind {
-        WriteKind::Renew => name.of_renewal(),
-        _ => name.of(change.value.as_ref(), &change.metadata),
-    });
     if let Some(attempt) = keyed_attempt(state, asked) {
         change.attempt = attempt;
     }

@@ -1,9 +1,11 @@
 //! A line with `siblings`: all versions of a key, which replace everything that the key had.
 
+use std::num::NonZeroU64;
+
 use http::HeaderValue;
 use rondo_coordinator::{Bucket, Outcome};
 use rondo_lines::batch::{Content, SIBLINGS_MAX, Version};
-use rondo_storage::versions::{CausalContext, Citations, Conflict, ETag, Metadata, Object};
+use rondo_storage::versions::{CausalContext, Citations, Conflict, Dot, ETag};
 
 use crate::problem::Problem;
 use crate::request::params::RequestKind;
@@ -20,8 +22,8 @@ const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
 
 /// Stores the versions that have not expired. If there is none, nothing is written.
 ///
-/// Every version is written with the same context, that of a read before the first write. So each one replaces what the
-/// key had, and none replaces another. In a last-writer-wins bucket, the last one counts.
+/// The first version is written with the context of a read, so it replaces what the key had. No version replaces another. In a
+/// last-writer-wins bucket, the last one counts.
 pub(super) async fn replace(
     state: &HttpState,
     mut asked: ObjectRequest,
@@ -29,35 +31,42 @@ pub(super) async fn replace(
     timing: &mut RequestTiming,
 ) -> HandlerResult {
     let now_us = state.service().wall_us();
-    let versions = live(state, &asked, versions, now_us)?;
-    if versions.is_empty() {
+    let line = Line { versions: live(state, &asked, versions, now_us)?, name: asked.idempotency_key, now_us };
+    if line.versions.is_empty() {
         return Ok(empty());
+    }
+    let mut ids = Vec::new();
+    for index in 0..line.versions.len() {
+        ids.extend(line.write(state, &mut asked, index)?.id().map(NonZeroU64::get));
     }
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.bucket.w);
     let read = get::fetch(state, &asked, timing).await;
     let read = read.map_err(|failure| failed(state, failure, &asked, RequestKind::Write))?;
-    let name = asked.idempotency_key;
-    let mut replaced = replaced_in(&read.object, name.filter(|_| !asked.can_edit()), versions.len());
-    let (mut context, mut dots, mut citations) = (replaced.clone(), Vec::new(), Citations::default());
+    let (found, receipts) = (&read.object, read.object.receipts());
+    // What a repetition finds is its own first attempt, or was written since. It must replace neither.
+    let is_repeated = ids.iter().any(|&id| receipts.of(id).is_some() || found.written_as(id).is_some());
+    let mut replaced = if is_repeated { CausalContext::default() } else { found.seen().into_owned() };
+    let own: Vec<Dot> = ids.iter().filter_map(|&id| Some(receipts.of(id)?.dot)).collect();
+    let is_last = is_repeated && found.siblings.iter().all(|version| own.contains(&version.dot));
+    let mut context = if is_last { found.seen().into_owned() } else { CausalContext::default() };
+    let (mut dots, mut citations) = (Vec::new(), Citations::default());
     asked.document.sight = read.citations(now_us).0.into();
-    for (index, version) in versions.into_iter().enumerate() {
-        let Content { value, mut metadata, expiry } = version.content(asked.value_bytes_max(state))?;
+    for index in 0..line.versions.len() {
         asked.context = Some(replaced.clone());
-        asked.idempotency_key = name.map(|name| name.of_line(index));
-        asked.options.ttl = expiry.lifetime(None, now_us)?;
-        if asked.bucket.holds_documents() {
-            // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
-            metadata.content_encoding.clear();
-        }
         // The versions before this one are stored already.
         let partly = |problem: Problem| if index > 0 { problem.outcome(Outcome::Unknown) } else { problem };
-        let write = Write::new(state, &asked, Operation::Put(value, metadata), None).map_err(partly)?;
-        let written = carry_out(state, write, timing).await.map_err(partly)?.answer;
+        let write = line.write(state, &mut asked, index).map_err(partly)?;
+        let mut written = carry_out(state, write, timing).await.map_err(partly)?.answer;
+        // An owner may have recognised an attempt that the read has missed. Then this write has replaced nothing that was found.
+        if line.name.is_some() && !is_repeated && !asked.can_edit() {
+            found.siblings.iter().for_each(|version| found.withhold(version.dot, &mut written.context));
+        }
+        if line.name.is_some() || asked.bucket.holds_documents() {
+            replaced = CausalContext::default();
+        }
         if asked.bucket.conflict != Conflict::Siblings {
             dots.clear();
         }
-        // The next versions must not replace this one.
-        read.object.withhold(written.dot, &mut replaced);
         dots.push(written.dot);
         context.join(&written.context);
         citations = answer_citations(state, &asked, &written).with(&citations.0);
@@ -72,15 +81,25 @@ pub(super) async fn replace(
     Ok(response)
 }
 
-/// The context that replaces all of the object, except what an earlier attempt of the line has written. An owner that lacks
-/// such a version would write it again. A merge would then find one of the two attempts replaced, and remove both (V11).
-fn replaced_in(object: &Object, name: Option<IdempotencyKey>, count: usize) -> CausalContext {
-    let mut replaced = object.seen().into_owned();
-    for id in (0..count).filter_map(|index| Some(name?.of_line(index).of(None, &Metadata::default()).get())) {
-        let own = object.siblings.iter().filter(|version| Metadata::is_same_request(id, version.metadata.write_id));
-        own.for_each(|version| object.withhold(version.dot, &mut replaced));
+/// The versions of a line that were alive at `now_us`.
+struct Line {
+    versions: Vec<Version>,
+    name: Option<IdempotencyKey>,
+    now_us: u64,
+}
+
+impl Line {
+    /// The write of one version. Gives `asked` the name and the lifetime of that version.
+    fn write<'a>(&self, state: &HttpState, asked: &'a mut ObjectRequest, index: usize) -> Result<Write<'a>, Problem> {
+        let Content { value, mut metadata, expiry } = self.versions[index].content(asked.value_bytes_max(state))?;
+        asked.idempotency_key = self.name.map(|name| name.of_line(index));
+        asked.options.ttl = expiry.lifetime(None, self.now_us)?;
+        if asked.bucket.holds_documents() {
+            // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
+            metadata.content_encoding.clear();
+        }
+        Write::new(state, asked, Operation::Put(value, metadata), None)
     }
-    replaced
 }
 
 /// Checks all versions before the first one is written. Returns those that have not expired.
@@ -103,31 +122,9 @@ fn live(
             live.push(version);
         }
     }
-    Ok(live)
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use http::HeaderMap;
-    use rondo_storage::versions::{ActorId, Dot, Sibling};
-
-    use super::*;
-
-    #[test]
-    fn a_repeated_line_replaces_all_but_its_own_versions() {
-        let headers = HeaderMap::from_iter([("idempotency-key".parse().unwrap(), HeaderValue::from_static("load"))]);
-        let name = IdempotencyKey::read(&headers).unwrap().unwrap();
-        let value = Some(Bytes::from_static(b"v"));
-        let own = |index| name.of_line(index).of(value.as_ref(), &Metadata::default()).get();
-        let dots = [1, 2, 3].map(|counter| Dot { actor: ActorId(7), counter });
-        let mut object = Object::default();
-        for (dot, write_id) in dots.into_iter().zip([own(0), 5, own(1)]) {
-            let metadata = Metadata { write_id, ..Metadata::default() };
-            object.update(&CausalContext::default(), Sibling { dot, value: value.clone(), metadata });
-        }
-        let are_replaced = |name| dots.map(|dot| replaced_in(&object, name, 2).contains(dot));
-        assert_eq!(are_replaced(Some(name)), [false, true, false]);
-        assert_eq!(are_replaced(None), [true; 3]);
+    if live.len() > 1 && asked.bucket.is_linearizable() {
+        let allowed = "one version, because a linearizable bucket keeps no siblings";
+        return Err(Problem::parameter("siblings", &format!("{} versions", live.len()), allowed));
     }
+    Ok(live)
 }
