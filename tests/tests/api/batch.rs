@@ -295,3 +295,24 @@ fn a_line_with_siblings_that_its_bucket_cannot_keep_writes_nothing() {
         assert_eq!(statuses(&answers), [400, 404], "{answers:?}");
     }
 }
+
+/// An earlier `expires` in the repetition stands for the time that has passed.
+#[test]
+fn a_line_with_siblings_is_recognised_after_one_of_its_versions_has_expired() {
+    let cluster = cluster();
+    for expiring in 0..3 {
+        let key = format!("expiring-{expiring}");
+        let attempt = |expires: &str| {
+            let mut versions = ["a", "b", "c"].map(|text| json!({"text": text}));
+            versions[expiring]["expires"] = json!(expires);
+            let line = json!({"op": "put", "bucket": "batch", "key": key, "siblings": versions});
+            let batch = request("POST", &cluster[0].url("/v1/batch")).header("Content-Type", "application/x-ndjson");
+            let answer = batch.header("Idempotency-Key", &key).body(line.to_string()).send().expect(200).json();
+            assert_eq!(answer["status"], 204, "{answer}");
+        };
+        attempt("2035-01-01T00:00:00Z");
+        assert_eq!(statuses(&lines(&cluster[0], &[put(&key, &json!("later"))])), [204]);
+        attempt("2020-01-01T00:00:00Z");
+        assert_eq!(lines(&cluster[0], &[get(&key)])[0]["value"], "later", "{key}");
+    }
+}

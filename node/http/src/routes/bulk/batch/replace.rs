@@ -83,7 +83,8 @@ pub(super) async fn replace(
 
 /// The versions of a line that were alive at `now_us`.
 struct Line {
-    versions: Vec<Version>,
+    /// Each with its place in the line. That names its write, and must stay the same if another version expires.
+    versions: Vec<(usize, Version)>,
     name: Option<IdempotencyKey>,
     now_us: u64,
 }
@@ -91,8 +92,9 @@ struct Line {
 impl Line {
     /// The write of one version. Gives `asked` the name and the lifetime of that version.
     fn write<'a>(&self, state: &HttpState, asked: &'a mut ObjectRequest, index: usize) -> Result<Write<'a>, Problem> {
-        let Content { value, mut metadata, expiry } = self.versions[index].content(asked.value_bytes_max(state))?;
-        asked.idempotency_key = self.name.map(|name| name.of_line(index));
+        let (place, version) = &self.versions[index];
+        let Content { value, mut metadata, expiry } = version.content(asked.value_bytes_max(state))?;
+        asked.idempotency_key = self.name.map(|name| name.of_line(*place));
         asked.options.ttl = expiry.lifetime(None, self.now_us)?;
         if asked.bucket.holds_documents() {
             // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
@@ -102,24 +104,24 @@ impl Line {
     }
 }
 
-/// Checks all versions before the first one is written. Returns those that have not expired.
+/// Checks all versions before the first one is written. Returns those that have not expired, with their places.
 fn live(
     state: &HttpState,
     asked: &ObjectRequest,
     versions: Vec<Version>,
     now_us: u64,
-) -> Result<Vec<Version>, Problem> {
+) -> Result<Vec<(usize, Version)>, Problem> {
     let count_max = usize::from(asked.bucket.max_siblings);
     if versions.len() > count_max {
         let allowed = format!("1 to {count_max} versions (the bucket's max_siblings)");
         return Err(Problem::parameter("siblings", &format!("{} versions", versions.len()), allowed));
     }
     let mut live = Vec::new();
-    for version in versions {
+    for (place, version) in versions.into_iter().enumerate() {
         let Content { expiry, .. } = version.content(asked.value_bytes_max(state))?;
         if !expiry.has_passed(now_us) {
             expiry.lifetime(None, now_us)?;
-            live.push(version);
+            live.push((place, version));
         }
     }
     if live.len() > 1 && asked.bucket.is_linearizable() {
