@@ -12,3 +12,4 @@ pub mod panics;
 pub(crate) mod reexec;
 pub(crate) mod restores;
 pub(crate) mod start;
+pub(crate) mod successor;

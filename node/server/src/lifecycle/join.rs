@@ -22,6 +22,7 @@ use crate::control::{Acceptance, PeerControl};
 use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::disk_records::DiskRecords;
 use crate::lifecycle::restores::Restores;
+use crate::lifecycle::successor;
 use crate::service::{Readiness, SharedServices};
 use crate::time::Clock;
 
@@ -98,6 +99,7 @@ impl Joining {
             StartVerdict::Confirmed if records.len() < others => StartVerdict::Unconfirmed,
             verdict => verdict,
         };
+        let verdict = successor::judge(directory, verdict)?;
         if matches!(verdict, StartVerdict::Stale { .. }) {
             // This comes first. Once the disk admits its loss, the next start can be confirmed.
             self.shared.membership.distrust_disk().await?;

@@ -35,6 +35,7 @@ use crate::lifecycle::files::{self, Files};
 use crate::lifecycle::join::Joining;
 use crate::lifecycle::reexec::reexec;
 use crate::lifecycle::restores::Restores;
+use crate::lifecycle::successor;
 use crate::membership::admin::Admin;
 use crate::membership::{self, MembershipConfig, ProcessEnd};
 use crate::observe::audit::AuditLog;
@@ -388,6 +389,7 @@ impl Server {
                 .run()
         });
         self.credentials.follow(self.network.identity(), &self.shared);
+        let directory = store.directory().expect("invariant: a server's store has a directory").clone();
         let joining = Joining {
             restores: Restores::of(&self.settings),
             credentials: self.credentials.clone(),
@@ -407,7 +409,10 @@ impl Server {
             match end {
                 ProcessEnd::Left => Ok(MembershipEnd::Left),
                 ProcessEnd::Removed => Ok(MembershipEnd::Removed),
-                ProcessEnd::Succeeded { address, start } => Err(ServerError::Succeeded { address, start }),
+                ProcessEnd::Succeeded { address, start } => {
+                    successor::note(&directory, start);
+                    Err(ServerError::Succeeded { address, start })
+                }
             }
         }
     }
