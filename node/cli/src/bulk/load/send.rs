@@ -34,7 +34,7 @@ pub(crate) struct Summary {
 }
 
 /// Sends every record. The run ends at the first record that is not acknowledged in time, and at the first one that is
-/// refused. Records that were acknowledged stay stored.
+/// refused. Records that were acknowledged stay stored, and so may those that were on their way.
 ///
 /// `expected` is `None` if the lines cannot be read twice. `bucket` is that of plain records. The others name theirs.
 pub(crate) async fn send(
@@ -63,7 +63,8 @@ pub(crate) async fn send(
     let done = nodes.write_all(jobs, write).await;
     let (summary, progress) = so_far.into_inner();
     progress.finish();
-    let stopped = format!("stopped after {} records were acknowledged", summary.totals.records);
+    let acknowledged = summary.totals.records;
+    let stopped = format!("stopped after {acknowledged} records were acknowledged; others may be stored too");
     done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
     let (incomplete, reading) = end.await.map(|lines| (lines.incomplete(), lines.reading())).unwrap_or_default();
     Ok(Summary { duration: started.elapsed(), retries: nodes.retries(), incomplete, reading, ..summary })
@@ -198,7 +199,7 @@ mod tests {
             panic!("exit code 1")
         };
         assert!(why.starts_with("line 1: key \"a\": 413 Payload Too Large"), "{why}");
-        assert!(why.ends_with("stopped after 0 records were acknowledged"));
+        assert!(why.ends_with("stopped after 0 records were acknowledged; others may be stored too"));
     }
 
     #[tokio::test]
