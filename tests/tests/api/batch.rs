@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use rondo_tests::{Answer, Cluster, Node, Shared, request};
 use serde_json::{Value, json};
@@ -300,6 +301,7 @@ fn a_line_with_siblings_that_its_bucket_cannot_keep_writes_nothing() {
 #[test]
 fn a_line_with_siblings_is_recognised_after_one_of_its_versions_has_expired() {
     let cluster = cluster();
+    let this_year = 1970 + UNIX_EPOCH.elapsed().unwrap().as_secs() / (365 * 24 * 60 * 60);
     for expiring in 0..3 {
         let key = format!("expiring-{expiring}");
         let attempt = |expires: &str| {
@@ -310,7 +312,7 @@ fn a_line_with_siblings_is_recognised_after_one_of_its_versions_has_expired() {
             let answer = batch.header("Idempotency-Key", &key).body(line.to_string()).send().expect(200).json();
             assert_eq!(answer["status"], 204, "{answer}");
         };
-        attempt("2035-01-01T00:00:00Z");
+        attempt(&format!("{}-01-01T00:00:00Z", this_year + 2));
         assert_eq!(statuses(&lines(&cluster[0], &[put(&key, &json!("later"))])), [204]);
         attempt("2020-01-01T00:00:00Z");
         assert_eq!(lines(&cluster[0], &[get(&key)])[0]["value"], "later", "{key}");
