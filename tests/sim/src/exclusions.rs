@@ -37,6 +37,9 @@ pub(crate) const DOUBLE_LOSS: Exclusion = Exclusion("excused: two disks were los
 pub(crate) const STRAY_COPY: Exclusion = Exclusion("excused: the second copy of a weak write, before the healing");
 /// An overwrite without an `Idempotency-Key` outlasts a write that knows only its first round (docs/start/consistency.md, "Conflicts").
 pub(crate) const SECOND_ROUND: Exclusion = Exclusion("excused: an overwrite was replaced before its second round");
+/// A version stays although one attempt of a request has replaced it, if it has itself replaced another attempt. The request counts
+/// once, so one of the two replacements must be void (docs/start/consistency.md, "Repeating a write"; docs/decisions/0080).
+pub(crate) const CIRCLE: Exclusion = Exclusion("excused: two attempts came before and after a write");
 /// A write without a majority replaces no value of a document that it takes for expired (docs/start/documents.md, "Lifetimes").
 pub(crate) const RENEWED_FIELD: Exclusion = Exclusion("excused: a renewed document kept a field that a minority set");
 /// A read that a fallback has answered need not know acknowledged writes (docs/start/consistency.md, "Unavailable owners").

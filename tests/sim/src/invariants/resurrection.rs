@@ -1,9 +1,10 @@
 //! No resurrection: an answer that knows a write, or must know it, has no version that the write replaced or deleted.
 
 use rondo_storage::Key;
-use rondo_storage::versions::{Object, Sibling};
+use rondo_storage::versions::{Dot, Object, Sibling};
 
 use super::name;
+use crate::exclusions::CIRCLE;
 use crate::history::{Acknowledged, At, Coordinated, History, KeyHistory, Label, ReadRecord};
 
 /// Name of the invariant.
@@ -15,7 +16,7 @@ pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {
     let mut found = Vec::new();
     for sibling in object.siblings.iter().filter(|sibling| sibling.value.is_some()) {
         let replaces = |by: &&Coordinated| {
-            by.dot != sibling.dot && by.replaces.contains(sibling.dot) && object.context.contains(by.dot)
+            by.dot != sibling.dot && object.context.contains(by.dot) && has_replaced(of_key, by, sibling.dot)
         };
         if let Some(by) = of_key.coordinated.iter().find(replaces) {
             let label = name(&sibling.metadata.content_type);
@@ -54,9 +55,35 @@ fn shown_in_spite_of(of_key: &KeyHistory, is_known: impl Fn(&Coordinated) -> boo
     let shown = object.siblings.iter().filter(|sibling| sibling.value.is_some());
     let replacing = |sibling: &Sibling| {
         let label = &sibling.metadata.content_type;
-        let replaces = |by: &&Coordinated| by.replaces.contains(sibling.dot) && by.label != *label && is_known(by);
+        let replaces = |by: &&Coordinated| by.label != *label && is_known(by) && has_replaced(of_key, by, sibling.dot);
         let by = of_key.coordinated.iter().find(replaces)?;
         Some(format!("{} is back, but {} had replaced it", name(label), name(&by.label)))
     };
     shown.filter_map(replacing).collect()
+}
+
+/// Whether this attempt has replaced the version for good. It has not if the version comes after a twin of the attempt.
+fn has_replaced(of_key: &KeyHistory, by: &Coordinated, version: Dot) -> bool {
+    let closes_circle = |twin: &Coordinated| are_twins(by, twin) && comes_after(of_key, version, twin.dot);
+    by.replaces.contains(version) && !CIRCLE.applies_if(of_key.coordinations(&by.label).any(closes_circle))
+}
+
+/// Whether these are two attempts of a request that did not know of each other, unlike the two rounds of an overwrite.
+fn are_twins(one: &Coordinated, other: &Coordinated) -> bool {
+    let knows = |one: &Coordinated, other: &Coordinated| one.replaces.contains(other.dot);
+    one.label == other.label && one.dot != other.dot && !knows(one, other) && !knows(other, one)
+}
+
+/// Whether a chain of replacements leads from the later dot to the earlier one. Twins count as one link of the chain.
+fn comes_after(of_key: &KeyHistory, later: Dot, earlier: Dot) -> bool {
+    let (mut reached, mut rest): (Vec<_>, Vec<_>) = of_key.coordinated.iter().partition(|it| it.dot == later);
+    while let Some(write) = reached.pop() {
+        let covers = |dot| of_key.overwritten.iter().any(|(by, covered)| *by == write.label && covered.contains(dot));
+        let is_next = |it: &mut &Coordinated| write.replaces.contains(it.dot) || covers(it.dot) || are_twins(write, it);
+        reached.extend(rest.extract_if(.., is_next));
+        if reached.iter().any(|it| it.dot == earlier) {
+            return true;
+        }
+    }
+    false
 }

@@ -1,6 +1,7 @@
 //! Tests of simulated clusters.
 
 mod advice;
+mod circles;
 mod contract;
 mod dense;
 mod distance;

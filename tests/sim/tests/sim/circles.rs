@@ -1,0 +1,50 @@
+//! What the check for resurrections makes of writes that have replaced each other in a circle.
+
+use std::time::Duration;
+
+use rondo_sim::history::{Coordinated, History};
+use rondo_sim::invariants::resurrection;
+use rondo_storage::Key;
+use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object, Sibling};
+
+/// The name of a request, the dot of one of its attempts, and the dots that this attempt has replaced.
+type Attempt = (&'static str, u64, &'static [u64]);
+
+fn dot(number: u64) -> Dot {
+    Dot { actor: ActorId(number), counter: 1 }
+}
+
+fn context(numbers: &[u64]) -> CausalContext {
+    numbers.iter().copied().map(dot).collect()
+}
+
+/// Whether the check objects to a read that knows all attempts and shows the dot 1, of the request `b`.
+fn is_reported(attempts: &[Attempt], covered_by_second_round: &[u64]) -> bool {
+    let (mut history, key) = (History::default(), Key::new("fruit", "k").unwrap());
+    let (of_key, mut object) = (history.key(&key), Object::default());
+    for &(label, number, replaced) in [("b", 1, &[][..])].iter().chain(attempts) {
+        let (label, replaces) = (label.into(), context(replaced));
+        of_key.coordinated.push(Coordinated { label, dot: dot(number), replaces, deletes: false });
+        object.context.insert(dot(number));
+    }
+    of_key.overwritten.push(("b".into(), context(covered_by_second_round)));
+    object.siblings.push(Sibling { dot: dot(1), value: Some("b".into()), metadata: Metadata::default() });
+    resurrection::on_object(&mut history, &key, &object, Duration::ZERO);
+    !history.violations.is_empty()
+}
+
+#[test]
+fn a_version_may_stay_only_if_it_comes_after_a_twin_of_what_replaced_it() {
+    let twins: [Attempt; 3] = [("a", 2, &[]), ("c", 3, &[2]), ("a", 4, &[1])];
+    assert!(!is_reported(&twins, &[3]));
+    assert!(is_reported(&twins, &[]));
+
+    let two_pairs: [Attempt; 4] = [("a", 2, &[]), ("c", 3, &[2]), ("c", 5, &[]), ("a", 4, &[1])];
+    assert!(!is_reported(&two_pairs, &[5]));
+}
+
+#[test]
+fn a_circle_excuses_neither_a_second_round_nor_another_request() {
+    assert!(is_reported(&[("a", 2, &[]), ("a", 4, &[1, 2])], &[2]));
+    assert!(is_reported(&[("a", 2, &[]), ("f", 3, &[1]), ("a", 4, &[1, 3])], &[2]));
+}
