@@ -20,7 +20,7 @@ fn context(numbers: &[u64]) -> CausalContext {
 
 /// Whether the check objects to a read that knows all attempts and shows the dot 1, of the request `b`.
 fn is_reported(attempts: &[Attempt], covered_by_second_round: &[u64]) -> bool {
-    let (mut history, key) = (History::default(), Key::new("fruit", "k").unwrap());
+    let (mut history, key) = (History::default(), Key::new("fruit", "k").expect("a valid key"));
     let (of_key, mut object) = (history.key(&key), Object::default());
     for &(label, number, replaced) in [("b", 1, &[][..])].iter().chain(attempts) {
         let (label, replaces) = (label.into(), context(replaced));
