@@ -51,8 +51,7 @@ fn modified(path: &Path) -> Option<SystemTime> {
 }
 
 fn is_stale(binary: &Path) -> bool {
-    const FOLDERS: [&str; 8] =
-        ["platform", "ring", "storage", "gossip", "coordinator", "antientropy", "config", "node"];
+    const FOLDERS: [&str; 7] = ["ring", "storage", "gossip", "coordinator", "antientropy", "config", "node"];
     let sources = FOLDERS.iter().filter_map(|name| newest_in(&workspace().join(name)));
     sources.chain(modified(&workspace().join("Cargo.lock"))).max() > modified(binary)
 }

@@ -60,12 +60,12 @@ const LINUX: [&str; 20] = [
     "epoll",
 ];
 
-/// Finds code outside of tests that belongs into the crate `platform`.
+/// Finds code outside of tests that belongs into the crate `node/platform`.
 pub(crate) fn only_on_linux(text: &str) -> Vec<String> {
     let product = &text[..text.len() - tests_of(text).len()];
     let code: Vec<&str> = product.lines().map(|line| line.split("//").next().unwrap()).collect();
     let complaints = found(&code.join("\n"), LINUX.map(String::from));
-    complaints.into_iter().map(|complaint| format!("{complaint} (move it to the crate platform)")).collect()
+    complaints.into_iter().map(|complaint| format!("{complaint} (move it to the crate node/platform)")).collect()
 }
 
 const SLEEP: &str = "sleep";

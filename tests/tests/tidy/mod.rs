@@ -59,7 +59,7 @@ fn is_layered(folder: &str, order: &str) {
 fn the_client_builds_no_crate_of_the_server() {
     let real = arrows::real(Files::of_repository().of(Kind::Manifest));
     let used = arrows::reached(&real, "node/client");
-    assert_eq!(Vec::from_iter(used), ["node/api", "platform/simulation", "platform/text", "ring"]);
+    assert_eq!(Vec::from_iter(used), ["node/api", "node/platform/simulation", "node/platform/text", "ring"]);
     assert!(arrows::reached(&real, "node/backup").contains("storage/format1"), "indirect ones count");
 }
 
@@ -118,7 +118,7 @@ fn the_table_of_rules_is_complete() {
 
 #[test]
 fn only_one_crate_knows_linux() {
-    let is_exempt = |path: &str| ["platform/src/", "tests/"].iter().any(|start| path.starts_with(start));
+    let is_exempt = |path: &str| ["node/platform/src/", "tests/"].iter().any(|start| path.starts_with(start));
     is_tidy(&each(Kind::Source, |path, text| {
         if is_exempt(path) || path.ends_with("/tests.rs") { Vec::new() } else { code::only_on_linux(text) }
     }));
