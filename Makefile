@@ -154,7 +154,7 @@ gossip-sim: ## simulates failure detection with 1,000 seeds, and 24 hours of los
 	RONDO_GOSSIP_SEEDS=1000 RONDO_GOSSIP_HOURS=24 cargo test --release -p rondo-gossip --test gossip simulation:: -- --nocapture
 
 kill-9: ## kills the engine and a cluster's nodes under load, 200 times (20 in `make test`)
-	RONDO_KILL_ROUNDS=200 cargo test --release -p rondo-storage --test storage -- --nocapture engine_kill:: engine_copies::
+	RONDO_KILL_ROUNDS=200 cargo test --release -p rondo-storage-engine --test engine -- --nocapture engine_kill:: engine_copies::
 	RONDO_KILL_ROUNDS=200 $(LONG_TEST) faults::kill::
 
 cluster: ## tests real processes with faults and checks their histories (RONDO_CLUSTER_SECONDS=20; 2 in `make test`)

@@ -1,17 +1,10 @@
-//! Tests of versions, the engine and the store.
+//! Tests of versions and the store.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-mod engine_conformance;
-mod engine_copies;
-mod engine_damage;
-mod engine_files;
-mod engine_gaps;
-mod engine_generations;
-mod engine_hooks;
-mod engine_kill;
+#[path = "../../engine/tests/engine/engine_support/mod.rs"]
 mod engine_support;
-mod engine_values;
+#[path = "../../engine/tests/engine/small_disk/mod.rs"]
 mod small_disk;
 mod store_aside;
 mod store_buckets;

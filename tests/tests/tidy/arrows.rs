@@ -26,11 +26,11 @@ pub(crate) fn drawn(document: &str) -> Arrows {
 }
 
 /// Reads the `rondo-…` dependencies of each manifest, including those for tests. A crate is known by its folder, whose
-/// last part is the crate's name.
+/// last parts are the crate's name.
 pub(crate) fn real<'a>(manifests: impl Iterator<Item = (&'a str, &'a str)>) -> Arrows {
     let manifests: Vec<_> = manifests.map(|(path, text)| (path.trim_end_matches("/Cargo.toml"), text)).collect();
     let folder = |name: &str| {
-        let is_it = |folder: &&str| folder.rsplit('/').next() == Some(name);
+        let is_it = |folder: &&str| folder.rsplit('/').next() == Some(name) || folder.replace('/', "-") == name;
         manifests.iter().map(|(folder, _)| *folder).find(is_it).unwrap_or(name).to_string()
     };
     let uses = |text: &str| -> BTreeSet<String> {

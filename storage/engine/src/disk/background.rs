@@ -1,0 +1,84 @@
+//! The background threads: one flushes memtables, the others merge tables and reclaim the space of garbage.
+
+mod garbage;
+mod merges;
+mod new_tables;
+mod reclaim;
+
+use std::sync::atomic::Ordering;
+
+use self::new_tables::NewTables;
+use self::reclaim::Reclaimer;
+use super::core::Core;
+use super::merge_iterator::MergeIterator;
+use super::signal::BackgroundWork;
+use super::table::{Codec, WriteBack};
+use crate::{EngineError, Keyspace};
+
+/// Writes waiting memtables to tables, and removes the log segments that are no longer needed.
+pub(super) fn flush_loop(core: &Core) {
+    let mut seen = 0;
+    while !core.signal.wait_for_work(&mut seen) {
+        if !core.catalogue.now().waiting().is_empty() {
+            core.flushing_from.store(core.catalogue.next_id(), Ordering::SeqCst);
+            let is_flushed = attempt(core, BackgroundWork::Flush, || flush(core));
+            core.flushing_from.store(u64::MAX, Ordering::SeqCst);
+            if is_flushed {
+                core.counters.flushes.fetch_add(1, Ordering::Relaxed);
+                core.signal.request();
+            }
+        }
+        if let Err(error) = core.catalogue.note_given_up() {
+            tracing::warn!(%error, "the manifest could not be written; the engine will retry");
+        }
+        core.log.release(core.catalogue.released.load(Ordering::Acquire));
+        core.measure_space();
+    }
+}
+
+/// Writes one table per keyspace, and the value tables. If several memtables have a row, the newest version is written.
+fn flush(core: &Core) -> Result<(), EngineError> {
+    let waiting = core.catalogue.now().waiting().to_vec();
+    // If the rows have bypassed the log, no write is logged before they are flushed.
+    let has_copies = waiting.iter().any(|memtables| memtables.highest_sequence() > core.log.written());
+    let (write_back, codec) =
+        if has_copies { (WriteBack::AtFullSpeed, Codec::Lz4) } else { (WriteBack::Gently, Codec::Plain) };
+    let mut made = NewTables::new(core, write_back);
+    let mut tables = [const { None }; 4];
+    for keyspace in Keyspace::ALL {
+        let sources = waiting.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
+        tables[keyspace as usize] = made.write(keyspace, codec, u64::MAX, MergeIterator::new(sources))?.pop();
+    }
+    core.observer.get().inspect(|observer| observer.flushing());
+    made.commit(|values| core.catalogue.flushed(waiting, tables, values))
+}
+
+/// Works on these keyspaces until there is nothing left to do: one merge and one step of reclaiming for each in turn.
+pub(super) fn merge_loop(core: &Core, keyspaces: &[Keyspace]) {
+    let mut reclaimers: Vec<_> = keyspaces.iter().map(|&keyspace| Reclaimer::new(core, keyspace)).collect();
+    let mut seen = 0;
+    while !core.signal.wait_for_work(&mut seen) {
+        let mut has_worked = true;
+        while std::mem::take(&mut has_worked) && !core.signal.is_stopping() {
+            for (&keyspace, reclaimer) in keyspaces.iter().zip(&mut reclaimers) {
+                let has_merged = merges::step(core, keyspace);
+                has_worked |= has_merged | reclaimer.step(has_merged);
+            }
+        }
+    }
+}
+
+/// Carries out one step, and records how it has ended. Returns true after a success.
+fn attempt(core: &Core, work: BackgroundWork, step: impl FnOnce() -> Result<(), EngineError>) -> bool {
+    core.signal.begin(work);
+    let failure = step().err();
+    if let Some(error) = &failure
+        && !core.signal.is_stopping()
+    {
+        tracing::warn!(?work, %error, "tables could not be written; the engine will retry");
+    }
+    let is_done = failure.is_none();
+    core.counters.compactions.fetch_add(u64::from(is_done && work != BackgroundWork::Flush), Ordering::Relaxed);
+    core.signal.finish(work, failure);
+    is_done
+}

@@ -1,0 +1,162 @@
+//! Carries out the merges of the levels, and the rewrites of value tables.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use super::attempt;
+use super::new_tables::NewTables;
+use crate::disk::core::Core;
+use crate::disk::damaged_files;
+use crate::disk::files::write_error;
+use crate::disk::levels::{Levels, Limits, Merge};
+use crate::disk::merge_iterator::MergeIterator;
+use crate::disk::row::{IoMode, ReadError, Row, Source};
+use crate::disk::signal::BackgroundWork;
+use crate::disk::table::{Codec, Table, WriteBack};
+use crate::disk::values::{Gap, Reference, ValueChange, ValueTable};
+use crate::{EngineError, Keyspace, Order};
+
+/// A merge reads its tables in steps of this size.
+const MERGE_READ_BYTES: usize = 256 << 10;
+/// Size limit of level 1, as a multiple of the size of the memtables.
+const LEVEL_MEMTABLES: u64 = 4;
+/// A merge replaces the tables of the deeper level in steps of this many full ones, and needs room for only one step.
+const STEP_TABLES: u64 = 2;
+/// Tables are compressed from this level on. Tables above it are soon rewritten, unless their rows came in the order of
+/// their keys. Such tables only move, so they are compressed at once.
+const COMPRESSED_FROM: usize = 2;
+
+/// Carries out the next merge of a keyspace. Returns true if there was one, and it has succeeded.
+pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
+    let (options, room, work) = (&core.options, core.measure_space(), BackgroundWork::Merge(keyspace));
+    let step_bytes = STEP_TABLES * options.table_bytes;
+    let limits = Limits {
+        level_bytes: LEVEL_MEMTABLES * options.memtable_bytes,
+        fresh_bytes: room.ample().saturating_sub(step_bytes).max(options.memtable_bytes),
+    };
+    let next = core.catalogue.now().tables[keyspace as usize].next_merge(limits, &core.catalogue.shared.damages);
+    let Some(merge) = next else {
+        core.signal.forget_failure(work);
+        return false;
+    };
+    attempt(core, work, || match merge.movable(options.table_bytes) {
+        Some(moved) => {
+            core.catalogue.merged(keyspace, merge, moved, ValueChange::default()).map_err(|error| write_error(&error))
+        }
+        // A merge that fills the disk makes writes fail, among them the deletes that would free it.
+        None if merge.room_needed(step_bytes) > room.available => Err(EngineError::DiskFull),
+        None => carry_out(core, keyspace, merge),
+    })
+}
+
+/// Merges tables. The upper ones stay until the last step. Until then they hide the copies of their rows.
+pub(super) fn carry_out(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(), EngineError> {
+    keep_damaged(core, merge.tables());
+    let will_only_move = merge.sources.len() > 2 && merge.in_order().is_some();
+    let codec = if merge.to >= COMPRESSED_FROM || will_only_move { Codec::Lz4 } else { Codec::Plain };
+    let table_bytes = if merge.to == 0 { u64::MAX } else { core.options.table_bytes };
+    let mut from = merge.tables().map(|table| table.info.first.clone()).min().unwrap_or_default();
+    loop {
+        let step = merge.take_step(STEP_TABLES * core.options.table_bytes);
+        let (mut made, losses) = (NewTables::new(core, WriteBack::Gently), Losses::new(core));
+        let tables = {
+            let (lower, to) = step.as_ref().map(|(lower, to)| (&lower.sources[0], &to[..])).unzip();
+            let runs = merge.sources[..merge.sources.len() - usize::from(lower.is_some())].iter().chain(lower);
+            let rows = MergeIterator::new(runs.map(|run| losses.intact_rows(run, &from, to)))
+                .filter(|row| !(merge.is_deepest && row.as_ref().is_ok_and(|row| row.value.is_none())));
+            made.write(keyspace, codec, table_bytes, without_hidden(rows, &merge.newer, &from))?
+        };
+        made.values.lost = losses.gap.take();
+        let Some((lower, to)) = step else {
+            return made.commit(|values| core.catalogue.merged(keyspace, merge, tables, values));
+        };
+        made.commit(|values| core.catalogue.merged(keyspace, lower, tables, values))?;
+        from = to;
+    }
+}
+
+/// Leaves out the rows whose keys are in `newer`. No row comes before `from`.
+fn without_hidden<'a>(
+    rows: impl Iterator<Item = Result<Row, ReadError>> + 'a,
+    newer: &'a Levels,
+    from: &'a [u8],
+) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
+    let mut newer = MergeIterator::new(newer.sources(from, None, Order::Ascending)).peekable();
+    let mut unless_hidden = move |row: Row| loop {
+        match newer.next_if(|other| !other.as_ref().is_ok_and(|other| other.key > row.key)).transpose()? {
+            Some(other) if other.key == row.key => return Ok(None),
+            Some(_) => {}
+            None => return Ok(Some(row)),
+        }
+    };
+    rows.filter_map(move |row| row.and_then(&mut unless_hidden).transpose())
+}
+
+/// Replaces neighbouring value tables by one with their live values, or by none.
+pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), EngineError> {
+    let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
+    let origins = *first.origins.start()..=*last.origins.end();
+    keep_damaged(core, run.iter().map(|it| &it.table));
+    let levels = Arc::clone(&core.catalogue.now().tables[Keyspace::Objects as usize]);
+    let (mut made, losses) = (NewTables::new(core, WriteBack::Gently), Losses::new(core));
+    made.write_values(origins, MergeIterator::new(run.iter().map(|values| losses.live_values(values, &levels))))?;
+    (made.values.removed, made.values.lost) = (run.iter().map(|it| it.table.info.id).collect(), losses.gap.take());
+    drop(run);
+    made.commit(|values| core.catalogue.rewrote(values))
+}
+
+/// True if the newest row of the key refers to the value that this table has for it.
+pub(super) fn is_live(key: &[u8], values: &ValueTable, levels: &Levels) -> Result<bool, ReadError> {
+    let Some(row) = levels.get(key, IoMode::Blocking)? else { return Ok(false) };
+    Ok(Reference::of(&row)?.is_some_and(|(reference, _)| values.origins.contains(&reference.origin)))
+}
+
+fn keep_damaged<'a>(core: &Core, tables: impl Iterator<Item = &'a Arc<Table>>) {
+    for table in tables.filter(|table| core.catalogue.shared.damages.is_given_up(table.info.id)) {
+        damaged_files::keep(&core.catalogue.path_of(table.info.id));
+    }
+}
+
+/// Reads tables without the damaged blocks that the store has given up, and notes which objects were left out.
+struct Losses<'a> {
+    core: &'a Core,
+    gap: RefCell<Option<Gap>>,
+}
+
+impl<'a> Losses<'a> {
+    fn new(core: &'a Core) -> Self {
+        Self { core, gap: RefCell::default() }
+    }
+
+    fn intact_rows(&'a self, run: &'a [Arc<Table>], from: &'a [u8], to: Option<&'a [u8]>) -> Source<'a> {
+        Box::new(run.iter().flat_map(move |table| {
+            table.rows(from, to, MERGE_READ_BYTES).filter_map(move |row| self.unless_lost(table, row).transpose())
+        }))
+    }
+
+    fn live_values(&'a self, values: &'a ValueTable, levels: &'a Levels) -> Source<'a> {
+        let table = &values.table;
+        let read = move |entry| {
+            let Some((key, place)): Option<(bytes::Bytes, _)> = self.unless_lost(table, entry)? else {
+                return Ok(None);
+            };
+            if !is_live(&key, values, levels)? {
+                return Ok(None);
+            }
+            let value = self.unless_lost(table, table.value_at(&key, place, IoMode::Blocking))?;
+            Ok(value.map(|value| Row::new(key, Some(value))))
+        };
+        Box::new(table.entries().filter_map(move |entry| read(entry).transpose()))
+    }
+
+    fn unless_lost<T>(&self, table: &Table, read: Result<T, ReadError>) -> Result<Option<T>, ReadError> {
+        let Err(ReadError::Damaged(_)) = read else { return read.map(Some) };
+        let Some(damage) = self.core.catalogue.shared.damages.given_up(table.info.id) else { return read.map(Some) };
+        if damage.keyspace == Keyspace::Objects {
+            let last = damage.last.map_or_else(|| table.info.last.clone(), Vec::from);
+            let lost = Gap { first: damage.first.into(), last, before: self.core.catalogue.next_id() };
+            self.gap.replace_with(|gap| Some(lost.with(gap.take())));
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,184 @@
+//! The tables with rows that cannot be read, because a checksum does not match.
+//!
+//! A damaged table stays in place until the store has durably recorded that this node's answers for its keys do not
+//! count ([`Engine::give_up`](crate::Engine::give_up)). Then compaction rewrites the table without the damaged
+//! rows, and the other replicas supply them again.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::{Damage, Keyspace};
+
+#[derive(Clone, Debug)]
+struct DamagedTable {
+    /// The smallest range that covers all damage found in the table.
+    damage: Damage,
+    is_given_up: bool,
+}
+
+/// The number that stands for the commit log instead of a table. Its damage may affect any key of the keyspace.
+fn log_of(keyspace: Keyspace) -> u64 {
+    u64::MAX - keyspace as u64
+}
+
+/// One range for each damaged table, and one for each keyspace if the commit log is damaged.
+#[derive(Debug, Default)]
+pub(super) struct Damages(Mutex<BTreeMap<u64, DamagedTable>>);
+
+impl Damages {
+    /// Records that the keys from `first` to `last` cannot be read in this table.
+    pub(super) fn note(&self, table: u64, keyspace: Keyspace, first: &[u8], last: &[u8]) {
+        let mut tables = self.0.lock();
+        let found = tables.entry(table).or_insert_with(|| {
+            tracing::error!(table, ?keyspace, "checksum mismatch: rows of a table cannot be read");
+            let (first, last) = (Bytes::copy_from_slice(first), Some(Bytes::copy_from_slice(last)));
+            DamagedTable { damage: Damage { keyspace, first, last }, is_given_up: false }
+        });
+        let damage = &mut found.damage;
+        if *first < *damage.first {
+            (damage.first, found.is_given_up) = (Bytes::copy_from_slice(first), false);
+        }
+        if damage.last.as_ref().is_some_and(|there| **there < *last) {
+            (damage.last, found.is_given_up) = (Some(Bytes::copy_from_slice(last)), false);
+        }
+    }
+
+    /// Records that the commit log lacks batches that were on disk.
+    pub(super) fn note_log(&self) {
+        let mut tables = self.0.lock();
+        for keyspace in Keyspace::ALL {
+            let damage = Damage { keyspace, first: Bytes::new(), last: None };
+            tables.insert(log_of(keyspace), DamagedTable { damage, is_given_up: false });
+        }
+    }
+
+    /// True if the damage of the commit log was not given up yet.
+    pub(super) fn has_log(&self) -> bool {
+        Keyspace::ALL.iter().any(|&keyspace| self.0.lock().contains_key(&log_of(keyspace)))
+    }
+
+    /// Returns the damage that was not given up yet.
+    pub(super) fn list(&self) -> Vec<Damage> {
+        self.0.lock().values().filter(|found| !found.is_given_up).map(|found| found.damage.clone()).collect()
+    }
+
+    /// Marks damage as given up. Returns false if it is not recorded.
+    pub(super) fn give_up(&self, damage: &Damage) -> bool {
+        let mut tables = self.0.lock();
+        let log = log_of(damage.keyspace);
+        if tables.get(&log).is_some_and(|found| found.damage == *damage) {
+            return tables.remove(&log).is_some();
+        }
+        let given_up = tables.values_mut().filter(|found| found.damage == *damage);
+        given_up.map(|found| found.is_given_up = true).count() > 0
+    }
+
+    /// True if the table may be rewritten without the damaged rows.
+    pub(super) fn is_given_up(&self, table: u64) -> bool {
+        self.given_up(table).is_some()
+    }
+
+    /// Returns the damage of a table if it was given up.
+    pub(super) fn given_up(&self, table: u64) -> Option<Damage> {
+        self.0.lock().get(&table).filter(|found| found.is_given_up).map(|found| found.damage.clone())
+    }
+
+    /// True if there is any damage.
+    pub(super) fn any(&self) -> bool {
+        !self.0.lock().is_empty()
+    }
+
+    /// Forgets tables that no longer exist.
+    pub(super) fn retain(&self, is_there: impl Fn(u64) -> bool) {
+        self.0.lock().retain(|&table, _| table > u64::MAX - Keyspace::ALL.len() as u64 || is_there(table));
+    }
+
+    /// Forgets a table that was removed.
+    pub(super) fn forget(&self, table: u64) {
+        self.0.lock().remove(&table);
+    }
+}
+
+/// A block that the disk cannot read for this long counts as damaged. Otherwise one bad sector would keep its table
+/// from being merged forever, and in the end all writes would stop.
+const FAILED_FOR: Duration = Duration::from_secs(300);
+/// Maximum number of blocks to track. With more failures, the disk has a larger problem.
+const FAILED_READS_MAX: usize = 1_024;
+
+/// Blocks that the disk cannot read, by table and offset, with the time of the first failure.
+#[derive(Debug, Default)]
+pub(super) struct FailedReads {
+    any: AtomicBool,
+    since: Mutex<BTreeMap<(u64, u64), Instant>>,
+}
+
+impl FailedReads {
+    /// Records a failed read. Returns true if reads of the block have failed for [`FAILED_FOR`].
+    pub(super) fn is_permanent(&self, block: (u64, u64)) -> bool {
+        let mut since = self.since.lock();
+        if since.len() >= FAILED_READS_MAX && !since.contains_key(&block) {
+            return false;
+        }
+        self.any.store(true, Ordering::Relaxed);
+        since.entry(block).or_insert_with(Instant::now).elapsed() >= FAILED_FOR
+    }
+
+    /// Records a successful read.
+    pub(super) fn forget(&self, block: (u64, u64)) {
+        if self.any.load(Ordering::Relaxed) {
+            let mut since = self.since.lock();
+            since.remove(&block);
+            self.any.store(!since.is_empty(), Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_that_grows_after_it_was_given_up_is_listed_again() {
+        let damages = Damages::default();
+        damages.note(3, Keyspace::Objects, b"c", b"d");
+        let found = damages.list();
+        assert_eq!(found, [Damage { keyspace: Keyspace::Objects, first: "c".into(), last: Some("d".into()) }]);
+        assert!(!damages.is_given_up(3) && damages.give_up(&found[0]) && damages.is_given_up(3));
+        damages.note(3, Keyspace::Objects, b"c", b"d");
+        assert!(damages.list().is_empty(), "this damage was already given up");
+        damages.note(3, Keyspace::Objects, b"a", b"c");
+        assert!(!damages.is_given_up(3));
+        assert_eq!(damages.list()[0].first, "a");
+        assert!(!damages.give_up(&found[0]), "the smaller range is out of date");
+        damages.forget(3);
+        assert!(!damages.any());
+    }
+
+    #[test]
+    fn a_block_that_is_refused_for_long_is_lost_and_one_that_is_read_is_not() {
+        let refusals = FailedReads::default();
+        assert!(!refusals.is_permanent((1, 0)) && !refusals.is_permanent((1, 0)));
+        let long_ago = Instant::now().checked_sub(FAILED_FOR);
+        let Some(long_ago) = long_ago else { return };
+        refusals.since.lock().insert((1, 0), long_ago);
+        assert!(refusals.is_permanent((1, 0)) && !refusals.is_permanent((1, 4_096)));
+        refusals.forget((1, 0));
+        assert!(!refusals.is_permanent((1, 0)));
+    }
+
+    #[test]
+    fn a_damaged_log_is_kept_until_all_keyspaces_are_given_up() {
+        let damages = Damages::default();
+        damages.note_log();
+        let found = damages.list();
+        assert!(found.len() == 4 && found.iter().all(|damage| damage.first.is_empty() && damage.last.is_none()));
+        for damage in &found {
+            assert!(damages.has_log() && damages.give_up(damage));
+        }
+        assert!(!damages.has_log() && damages.list().is_empty());
+    }
+}

@@ -1,0 +1,45 @@
+//! Reads of a value table. Each block has one row, and its key in the index is the key of that row with a zero appended.
+//! So the index tells which values the table has.
+
+use bytes::Bytes;
+
+use super::Table;
+use super::block::{Block, BlockHandle};
+use crate::disk::row::{IoMode, ReadError};
+
+impl Table {
+    /// Returns the value in a block.
+    pub(in crate::disk) fn value_at(&self, key: &[u8], place: BlockHandle, mode: IoMode) -> Result<Bytes, ReadError> {
+        self.top()?;
+        let block = self.block(place, mode, || (key.to_vec(), key.to_vec()))?;
+        let value = (block.rows() == 1 && block.key(0) == key).then(|| block.value(0)).flatten();
+        value.ok_or_else(|| self.damaged(key, key))
+    }
+
+    /// Returns the value of a key, if the table has it.
+    pub(in crate::disk) fn value_of(&self, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
+        if !self.spans(key) {
+            return Ok(None);
+        }
+        let top = self.top()?;
+        let part = self.part(top, top.upper_bound(key), mode)?;
+        let (found, place) = entry(&part, part.upper_bound(key));
+        (found == key).then(|| self.value_at(key, place, mode)).transpose()
+    }
+
+    /// Returns the keys in order, each with the place of its value. Waits for the disk. After an error it continues with
+    /// the next part of the index.
+    pub(in crate::disk) fn entries(&self) -> impl Iterator<Item = Result<(Bytes, BlockHandle), ReadError>> {
+        let parts = 0..self.top().map_or(1, Block::rows);
+        parts.flat_map(|at| match self.top().and_then(|top| self.part(top, at, IoMode::Blocking)) {
+            Ok(part) => (0..part.rows()).map(|at| Ok(entry(&part, at))).collect(),
+            Err(error) => vec![Err(error)],
+        })
+    }
+}
+
+pub(super) fn entry(part: &Block, at: usize) -> (Bytes, BlockHandle) {
+    let mut key = part.key_bytes(at);
+    key.truncate(key.len().saturating_sub(1));
+    (key, part.place(at))
+}
