@@ -124,7 +124,7 @@ bench-linearizable: ## compares linearizable buckets with eventual ones
 
 bench-documents: ## compares a patch of one field with a plain PUT, and measures a document during a million writes
 	$(BENCH_SUITE) documents
-	cargo test --release --quiet -p rondo-storage --test storage manual_a_document -- --ignored --nocapture
+	cargo test --release --quiet -p rondo-storage-versions --test versions manual_a_document -- --ignored --nocapture
 
 bench-catalogue: ## times changes of bucket properties among 64 buckets and among 10,000
 	$(BENCH_SUITE) catalogue

@@ -5,10 +5,8 @@
 //! - [`engine`]: an ordered, durable map of bytes, on disk or in memory.
 //! - [`store`]: the node's objects on top of both: atomic read-modify-write per key, instance ids, digests, quarantine.
 
-pub mod index;
-pub mod key;
 pub mod store;
-pub mod versions;
 
-pub use key::Key;
 pub use rondo_storage_engine as engine;
+pub use rondo_storage_versions as versions;
+pub use versions::{Key, index, key};

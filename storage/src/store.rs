@@ -27,8 +27,6 @@
 //! [`DiskReport`].
 
 mod buckets;
-mod change;
-mod condition;
 mod directory;
 mod error;
 mod hints;
@@ -46,7 +44,6 @@ mod rounds;
 mod rows;
 mod scan;
 mod status;
-mod ttl;
 mod write;
 
 use std::convert::Infallible;
@@ -61,8 +58,6 @@ use rondo_ring::{Epoch, PartitionCount, PartitionId, Token};
 
 pub use buckets::generations::{BucketRule, BucketRules};
 pub use buckets::late_writes::LateWrite;
-pub use change::{Attempt, BlindPut, Change, MergeOutcome, Updated};
-pub use condition::Condition;
 pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
 pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, judge_start};
@@ -74,7 +69,7 @@ pub use list::{IndexState, ListPage, ListRange, Listed, Selection};
 pub use options::StoreOptions;
 pub use partitions::fence::Fence;
 pub use partitions::removal::{BucketFilter, PartitionRemoval};
-pub use partitions::stable::{StableContext, StableMoment};
+pub use partitions::stable::StableMoment;
 pub use parts::{Buckets, DiskRecords, Hints, Indexes, Merkle, Partitions, Recovery, Registers, Stability};
 pub use recovery::disk_report::{DiskProgress, DiskReport};
 pub use recovery::peer_disks::DiskRecord;
@@ -88,8 +83,11 @@ pub use rows::in_flight::EarlierWrites;
 pub use rows::observer::WriteObserver;
 pub use scan::{IoMode, ScanPage};
 pub use status::StoreStatus;
-pub use ttl::{Lifetime, Ttl, TtlError};
-pub use write::size::{LARGE_ROW_BYTES, siblings_bytes_max};
+
+pub use crate::versions::{
+    Attempt, BlindPut, Change, Condition, LARGE_ROW_BYTES, Lifetime, MergeOutcome, StableContext, Ttl, TtlError,
+    Updated, siblings_bytes_max,
+};
 
 use crate::Key;
 use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions};

@@ -7,10 +7,10 @@ use rondo_ring::{Epoch, ReplicationFactor};
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
+use super::StableContext;
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
 use super::partitions::merkle::ReplacedRow;
-use super::partitions::stable::StableContext;
 use super::rows::index::{IndexChange, IndexEntries};
 use super::scan::IoMode;
 use super::status::add_one;

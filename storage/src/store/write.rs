@@ -3,7 +3,6 @@
 
 mod document;
 mod repetition;
-pub(super) mod size;
 mod value;
 
 use std::sync::Arc;
@@ -348,7 +347,7 @@ impl Inner {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
         let KeyAccess { stripe, session, entered, indexing, gate } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
-        let is_large = object.len() > size::LARGE_ROW_BYTES;
+        let is_large = object.len() > super::LARGE_ROW_BYTES;
         if is_large && !self.has_exact_writes.load(Ordering::Relaxed) {
             return Err(EngineError::Write(format!("the row of {key:?} is too large for this cluster version")).into());
         }

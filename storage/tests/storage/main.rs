@@ -1,4 +1,4 @@
-//! Tests of versions and the store.
+//! Tests of the store.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -35,10 +35,3 @@ mod store_sizes;
 mod store_space;
 mod store_support;
 mod store_writes;
-mod versions_context;
-mod versions_document;
-mod versions_envelope;
-mod versions_history;
-mod versions_json_patch;
-mod versions_overwrites;
-mod versions_token;

@@ -14,7 +14,7 @@ pub(super) const LAYERS: [(&str, &[&str]); 9] = [
     ("routes, headers and metrics", &["rondo_http::", "rondo_metrics::", "rondo_text::", "prometheus_client::"]),
     ("server and coordinator", &["rondo_server::", "rondo_coordinator::", "rondo_ring::", "rondo_host::"]),
     ("connections between nodes", &["rondo_peers::"]),
-    ("storage", &["rondo_storage::", "quick_cache::", "crossbeam"]),
+    ("storage", &["rondo_storage", "quick_cache::", "crossbeam"]),
     ("hashes and signatures", &["blake3", "_blake3", "xxhash", "crc32", "base64"]),
     ("allocator", &["mi_", "_mi_", "__rustc::", "mimalloc::"]),
     ("standard library, libc and the rest", &[]),

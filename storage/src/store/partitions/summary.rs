@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn a_summary_says_what_its_envelope_does() {
-        let hex = include_str!("../../../tests/fixtures/envelope-v1.hex");
+        let hex = include_str!("../../../versions/tests/fixtures/envelope-v1.hex");
         for digits in hex.lines().filter(|line| !line.starts_with('#')) {
             let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
             let envelope: Bytes = (0..digits.len()).step_by(2).map(byte).collect();

@@ -3,9 +3,9 @@
 use rondo_simulation::{mutant, reached};
 
 use super::Writing;
-use super::size::ALONE_BYTES_MAX;
 use crate::store::status::add_one;
 use crate::store::{Condition, Inner, StoreError, Updated};
+use crate::versions::ALONE_BYTES_MAX;
 use crate::versions::{CausalContext, Dot, Metadata, Object, Receipt, Sibling};
 
 /// How many expired versions a row keeps beyond its siblings, while no quorum can confirm that they have expired.

@@ -1,0 +1,282 @@
+//! Causal contexts: the set of writes that a client or an object has seen, as a version vector with gaps.
+//!
+//! The papers use a vector and single dots beyond it. Both are ranges of one actor's counters: an entry (a, c) of the
+//! vector is the range 1..=c, and a dot is the range of its own counter. Ranges also express "everything except one
+//! unseen sibling" in two entries. A vector plus dots would grow with every write of a client that never reads
+//! (`docs/decisions/0003-dotted-version-vectors.md`).
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::wire::{self, Length, Reader};
+use super::{ActorId, ContextTokens, Dot, EnvelopeError};
+
+/// The counters `after < counter <= upto` of one actor. Never empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Range {
+    pub(crate) actor: ActorId,
+    pub(crate) after: u64,
+    pub(crate) upto: u64,
+}
+
+impl Range {
+    /// The range of one dot. `None` for counter 0, which no write has.
+    fn of(dot: Dot) -> Option<Self> {
+        Some(Self { actor: dot.actor, after: dot.counter.checked_sub(1)?, upto: dot.counter })
+    }
+
+    /// Returns true if the ranges overlap or are adjacent, so that they form one range.
+    fn touches(&self, other: &Self) -> bool {
+        self.actor == other.actor && self.after <= other.upto && other.after <= self.upto
+    }
+}
+
+/// A set of dots, stored as ranges. The ranges are sorted by actor and counter, are not empty, and do not overlap or
+/// touch. Equal sets are therefore equal values and have equal bytes (V5).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CausalContext {
+    ranges: SmallVec<[Range; 3]>,
+}
+
+impl CausalContext {
+    /// The maximum number of ranges that a decoder accepts. A context has one range per actor (an unclean stop makes a
+    /// new one), and one per sibling that a client had not seen when it wrote elsewhere. A row above the limit would be
+    /// unreadable, so the limit is out of reach: it takes one unclean stop a minute for two years.
+    pub const RANGES_MAX: usize = 1 << 20;
+
+    /// Returns true if the context covers this write. O(log n), without allocation.
+    pub fn contains(&self, dot: Dot) -> bool {
+        self.range_at(dot.actor, dot.counter).is_some_and(|range| range.after < dot.counter)
+    }
+
+    /// Returns true if the context covers everything that `other` covers.
+    pub fn covers(&self, other: &Self) -> bool {
+        other.ranges.iter().all(|range| self.covers_range(range))
+    }
+
+    /// Returns true if the context covers any write of the dot's actor from the counter `first` up to the dot.
+    pub(crate) fn has_any(&self, first: u64, last: Dot) -> bool {
+        first <= last.counter && self.range_at(last.actor, first).is_some_and(|range| range.after < last.counter)
+    }
+
+    fn covers_range(&self, range: &Range) -> bool {
+        self.range_at(range.actor, range.upto).is_some_and(|held| held.after <= range.after)
+    }
+
+    /// Adds one dot, without the counters below it.
+    pub fn insert(&mut self, dot: Dot) {
+        if let Some(range) = Range::of(dot) {
+            self.add(range);
+        }
+    }
+
+    /// Adds a dot and every counter between `after` and the dot. The caller must know all writes of the actor in that
+    /// range: a write that is covered but was never seen is dropped when it arrives.
+    pub fn insert_range(&mut self, after: u64, dot: Dot) {
+        if after < dot.counter {
+            self.add(Range { actor: dot.actor, after, upto: dot.counter });
+        }
+    }
+
+    /// Removes one dot and nothing else.
+    pub(crate) fn remove(&mut self, dot: Dot) {
+        Range::of(dot).into_iter().for_each(|range| self.cut(range));
+    }
+
+    /// Removes everything that `other` covers.
+    pub(crate) fn subtract(&mut self, other: &Self) {
+        other.ranges.iter().for_each(|range| self.cut(*range));
+    }
+
+    /// The writes that both contexts cover.
+    pub(crate) fn shared_with(&self, other: &Self) -> Self {
+        let (mut shared, mut only_here) = (self.clone(), self.clone());
+        only_here.subtract(other);
+        shared.subtract(&only_here);
+        shared
+    }
+
+    fn cut(&mut self, gap: Range) {
+        while let Some(&whole) = self.range_at(gap.actor, gap.after + 1).filter(|range| range.after < gap.upto) {
+            let at = self.position(gap.actor, gap.after + 1);
+            self.ranges.remove(at);
+            let rest = [Range { upto: gap.after, ..whole }, Range { after: gap.upto, ..whole }];
+            self.ranges.insert_many(at, rest.into_iter().filter(|range| range.after < range.upto));
+        }
+    }
+
+    /// The part with higher counters than this one.
+    pub(crate) fn above(&self, counter: u64) -> Self {
+        let ranges = self.ranges.iter().map(|range| Range { after: range.after.max(counter), ..*range });
+        Self { ranges: ranges.filter(|range| range.after < range.upto).collect() }
+    }
+
+    /// Adds everything that `other` covers.
+    pub fn join(&mut self, other: &Self) {
+        for range in &other.ranges {
+            self.add(*range);
+        }
+    }
+
+    /// The highest counter of an actor, or 0 if the context has none.
+    pub fn highest(&self, actor: ActorId) -> u64 {
+        let end = self.ranges.partition_point(|range| range.actor <= actor);
+        match self.ranges[..end].last() {
+            Some(range) if range.actor == actor => range.upto,
+            _ => 0,
+        }
+    }
+
+    /// Returns true if the context covers a dot later than this one.
+    pub fn is_above(&self, dot: Dot) -> bool {
+        self.actors().any(|(actor, counter)| (counter, actor) > (dot.counter, dot.actor))
+    }
+
+    /// Returns true if the context covers nothing.
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// The number of ranges, a measure of the context's size.
+    pub fn len(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// The number of actors.
+    pub fn actor_count(&self) -> usize {
+        self.ranges.chunk_by(|a, b| a.actor == b.actor).count()
+    }
+
+    /// The highest counter of each actor, in the order of the actors.
+    pub fn actors(&self) -> impl Iterator<Item = (ActorId, u64)> + '_ {
+        let last = |ranges: &[Range]| ranges.last().map(|range| (range.actor, range.upto));
+        self.ranges.chunk_by(|a, b| a.actor == b.actor).filter_map(last)
+    }
+
+    /// Removes what `known` covers, from the beginning of each range.
+    pub(crate) fn settle(&mut self, known: &Self) {
+        for range in &mut self.ranges {
+            let covering = known.range_at(range.actor, range.after + 1).filter(|known| known.after <= range.after);
+            range.after = covering.map_or(range.after, |known| known.upto);
+        }
+        self.ranges.retain(|range| range.after < range.upto);
+    }
+
+    /// Removes the actors that `is_gone` names and whose writes `known` covers. Returns whether there were any.
+    pub(crate) fn forget(&mut self, is_gone: impl Fn(ActorId) -> bool, known: &Self) -> bool {
+        let before = self.ranges.len();
+        self.ranges.retain(|range| !(is_gone(range.actor) && known.covers_range(range)));
+        self.ranges.len() < before
+    }
+
+    /// Appends the canonical bytes, which [`decode`](Self::decode) reads. They have no end marker.
+    pub fn encode_into(&self, buffer: &mut Vec<u8>) {
+        wire::put_context(buffer, self);
+    }
+
+    /// The number of bytes that [`encode_into`](Self::encode_into) appends.
+    pub fn encoded_len(&self) -> usize {
+        let mut length = Length::default();
+        wire::put_context(&mut length, self);
+        length.0
+    }
+
+    /// Decodes exactly what [`encode_into`](Self::encode_into) writes. Any other encoding is an error: two encodings of
+    /// one set would give one state two digests.
+    pub fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
+        let mut reader = Reader::new(bytes);
+        let context = wire::read_context(&mut reader)?;
+        reader.end()?;
+        Ok(context)
+    }
+
+    /// Returns true if a client's token can hold the whole context.
+    pub(crate) fn fits(&self) -> bool {
+        self.encoded_len() <= ContextTokens::CONTEXT_BYTES_MAX
+    }
+
+    /// Cuts the context to the size of a client's token. The ranges that cover `first` are kept first, then the newest.
+    /// The client then counts as having seen less, which can leave an extra sibling but never loses a write.
+    pub(crate) fn fitted(self, first: impl IntoIterator<Item = Dot>) -> Self {
+        if self.fits() {
+            return self;
+        }
+        let first: Self = first.into_iter().collect();
+        let covers_one =
+            |range: &Range| first.range_at(range.actor, range.after + 1).is_some_and(|one| one.after < range.upto);
+        let mut newest = self;
+        newest.ranges.sort_by_key(|range| std::cmp::Reverse((covers_one(range), range.upto, range.actor)));
+        let fits = |count: usize| {
+            let mut part = Self { ranges: newest.ranges[..count].into() };
+            part.ranges.sort_by_key(|range| (range.actor, range.after));
+            part.fits().then_some(part)
+        };
+        let (mut low, mut high) = (0, newest.len());
+        while low < high {
+            let middle = (low + high).div_ceil(2);
+            if fits(middle).is_some() { low = middle } else { high = middle - 1 }
+        }
+        fits(low).unwrap_or_default()
+    }
+
+    /// Keeps the first range of each actor, and its latest ones. A client that never reads gains a range with each write that
+    /// follows the write of another. The old ones matter only to a replica that has missed all the later ones, which then shows
+    /// an extra sibling until it is repaired.
+    pub(crate) fn thin_out(&mut self) {
+        const LATEST: usize = 64;
+        let by_actor = self.ranges.chunk_by(|a, b| a.actor == b.actor);
+        let kept = by_actor.flat_map(|all| all[..1].iter().chain(&all[all.len().saturating_sub(LATEST).max(1)..]));
+        self.ranges = kept.copied().collect();
+    }
+
+    pub(crate) fn ranges(&self) -> &[Range] {
+        &self.ranges
+    }
+
+    /// Appends a range at the end. Only for decoders, which check the order.
+    pub(crate) fn push(&mut self, range: Range) {
+        debug_assert!(range.after < range.upto && self.ranges.last().is_none_or(|last| !last.touches(&range)));
+        self.ranges.push(range);
+    }
+
+    /// The index of the actor's first range that ends at or above the counter.
+    fn position(&self, actor: ActorId, counter: u64) -> usize {
+        self.ranges.partition_point(|range| (range.actor, range.upto) < (actor, counter))
+    }
+
+    fn range_at(&self, actor: ActorId, counter: u64) -> Option<&Range> {
+        self.ranges.get(self.position(actor, counter)).filter(|range| range.actor == actor)
+    }
+
+    /// Adds one range and joins it with the ranges that it touches.
+    fn add(&mut self, mut range: Range) {
+        let start = self.position(range.actor, range.after);
+        let touched = self.ranges[start..].iter().take_while(|held| held.touches(&range)).count();
+        let Some(last) = touched.checked_sub(1) else {
+            self.ranges.insert(start, range);
+            return;
+        };
+        range.after = range.after.min(self.ranges[start].after);
+        range.upto = range.upto.max(self.ranges[start + last].upto);
+        self.ranges[start] = range;
+        self.ranges.drain(start + 1..=start + last);
+    }
+}
+
+/// Collects single dots into a context.
+impl FromIterator<Dot> for CausalContext {
+    fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
+        let mut context = Self::default();
+        dots.into_iter().for_each(|dot| context.insert(dot));
+        context
+    }
+}
+
+/// The canonical bytes.
+impl From<&CausalContext> for Bytes {
+    fn from(context: &CausalContext) -> Self {
+        let mut buffer = Vec::with_capacity(context.encoded_len());
+        context.encode_into(&mut buffer);
+        Self::from(buffer)
+    }
+}

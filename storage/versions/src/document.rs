@@ -1,0 +1,275 @@
+//! Documents: JSON that merges by itself (docs/start/documents.md, docs/decisions/0070-documents.md).
+//!
+//! A document is an [`Object`] whose versions are entries: a dot, a path and a value. They merge by the rule of siblings,
+//! which makes them an observed-remove map (Shapiro et al., "A comprehensive study of CRDTs", 2011).
+//!
+//! - **D1** A write replaces only entries that its client has seen: at its paths, below them, and plain values above them.
+//! - **D2** Every increment counts once, until a write that has seen it sets or removes the counter.
+//! - **D3** A PUT with a context does not write what its client has left unchanged.
+//! - **D4** A document has one lifetime. Expiry only hides it, and a key that is made anew inherits nothing.
+//! - **D5** If a PUT changes an object that another write removes, the object is whole or gone.
+//!
+//! Other code sees a document as an object with one sibling, which follows from the entries. Its value is empty until
+//! [`Object::render`] is called.
+
+mod author;
+mod counter;
+mod draft;
+mod edit;
+mod entries;
+mod head;
+mod json;
+mod json_patch;
+mod life;
+mod merge;
+mod path;
+mod shown;
+mod sight;
+mod spelling;
+mod twins;
+mod write;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub use author::{Author, Footing};
+pub use edit::{Action, Edit};
+pub use json::{Fields, select};
+pub use json_patch::{JsonPatch, Mismatch};
+pub use path::Path;
+pub use shown::Conflicts;
+pub use sight::note_counters;
+
+use super::wire::{Length, Reader, Sink};
+use super::{ActorId, CausalContext, Dot, EnvelopeError, Metadata, Object, Sibling, envelope};
+use entries::{Entries, Entry, Kind};
+use json_patch::{OPERATIONS_MAX, PARTS_MAX};
+use life::Life;
+
+/// The maximum number of objects and arrays that enclose a value.
+pub const DEPTH_MAX: usize = 32;
+/// The maximum number of members in all objects together. An array counts as one value.
+pub const FIELDS_MAX: usize = 10_000;
+/// The maximum length of the names on the way to a value, in bytes, with one more for each name.
+pub const PATH_BYTES_MAX: usize = 1_024;
+
+const JSON_TYPE: Bytes = Bytes::from_static(b"application/json");
+
+/// Why an edit was refused. Nothing was written.
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DocumentError {
+    #[error("the body is not JSON: {0}")]
+    BadJson(String),
+    #[error("the stored value is not JSON")]
+    StoredNotJson,
+    #[error("the JSON Patch is invalid: {0}")]
+    BadPatch(String),
+    #[error("the patch has failed at the operation with index {0}: {1}; nothing was written")]
+    PatchFailed(u16, Mismatch),
+    #[error(
+        "a JSON Patch may have {OPERATIONS_MAX} operations, reach into objects and arrays with {PARTS_MAX} parts in all, and \
+         copy, move or test twice as many bytes as a value may have"
+    )]
+    PatchTooLarge,
+    #[error("a JSON Patch needs a linearizable bucket; send a merge patch (application/merge-patch+json) instead")]
+    NeedsRegister,
+    #[error("the sum would be {0}, which is below min or above max; nothing was written")]
+    OutOfBounds(i64),
+    #[error("objects and arrays are nested more than {DEPTH_MAX} deep")]
+    TooDeep,
+    #[error("the document would have more than {FIELDS_MAX} fields")]
+    TooManyFields,
+    #[error("the path to a field is longer than {PATH_BYTES_MAX} bytes")]
+    PathTooLong,
+    #[error("the document would have more bytes than a value may have")]
+    TooLarge,
+    #[error("the value is not a whole number, or the sum would be out of range")]
+    NotANumber,
+    #[error("the key has no value")]
+    Missing,
+    #[error("an earlier increment has this Idempotency-Key, and another field or number")]
+    KeyReused,
+    #[error(
+        "the document has changed, and the context does not tell enough to merge this write exactly; read the document again and \
+         repeat the change with the new context, or send the change as a PATCH or an increment without a context"
+    )]
+    ContextTooOld,
+}
+
+/// What a replica holds of a document, without the context.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Document {
+    entries: Entries,
+    /// Set in a summary, which has only the heads: the length of the JSON, or 0 if there is none.
+    summarized: Option<u32>,
+}
+
+impl Document {
+    pub(crate) fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
+        self.entries.iter().map(|entry| entry.dot)
+    }
+
+    /// The one version that stands for the document. It has a value if the document has any field, expired or not.
+    fn version(&self, life: &Life, echoes: &[Dot]) -> Option<Sibling> {
+        let mut heads: Vec<_> = life.heads.iter().filter(|head| !echoes.contains(&head.dot)).collect();
+        heads.sort_unstable_by_key(|head| (head.is_deletion, head.dot));
+        let head = heads.iter().max_by_key(|head| (head.dot.counter, head.dot.actor));
+        let last = head.map(|head| head.dot).or_else(|| self.dots().next())?;
+        let value = match self.summarized {
+            Some(length) => (length > 0).then(|| Bytes::copy_from_slice(&length.to_le_bytes())),
+            None => self.entries.iter().any(|entry| life.shows(&entry)).then(Bytes::new),
+        };
+        let (modified_us, write_id) = head.map_or((0, 0), |head| (head.modified_us, head.write_id));
+        let mut metadata = Metadata { modified_us, write_id, ..Metadata::default() };
+        if value.is_some() {
+            let at_root = self.entries.iter().take_while(|entry| entry.path.is_empty());
+            let user = at_root.filter(|entry| entry.kind == Kind::Meta && life.has(entry)).max_by_key(Entry::rank);
+            metadata.user = user.and_then(|entry| envelope::decode_user(entry.data).ok()).unwrap_or_default();
+            (metadata.content_type, metadata.expires_us) = (JSON_TYPE, life.span.expires_us);
+        }
+        // The heads determine the state, so their names make its ETag.
+        let others = heads.iter().filter(|head| head.dot != last).flat_map(|head| [head.dot.actor.0, head.dot.counter]);
+        let actor = others.fold(last.actor.0, |hash, part| xxh3_64_with_seed(&part.to_le_bytes(), hash));
+        Some(Sibling { dot: Dot { actor: ActorId(actor), ..last }, value, metadata })
+    }
+
+    /// About the length of its encoding.
+    pub(crate) fn bytes_expected(&self) -> usize {
+        self.entries.bytes() + 12 * self.entries.len() + 32
+    }
+
+    pub(crate) fn put(&self, sink: &mut impl Sink, context: &CausalContext) {
+        sink.put_varint(self.summarized.map_or(0, |length| u64::from(length) + 1));
+        self.entries.put(sink, context);
+    }
+
+    pub(crate) fn read(reader: &mut Reader<'_>, context: &CausalContext) -> Result<Self, EnvelopeError> {
+        let summarized = reader.varint()?.checked_sub(1).map(u32::try_from).transpose();
+        let summarized = summarized.map_err(|_| EnvelopeError::Content("a length out of range"))?;
+        Ok(Self { entries: Entries::read(reader, context)?, summarized })
+    }
+}
+
+impl Object {
+    /// Whether the object is a document.
+    pub fn is_document(&self) -> bool {
+        self.document.is_some()
+    }
+
+    /// Gives the version of a document its JSON. Any other object stays as it is.
+    pub fn render(&mut self) {
+        let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
+        if self.has_value() {
+            let mut json = Vec::with_capacity(document.entries.bytes());
+            shown::render(&shown::nodes(&self.entries().to_vec()), &mut json);
+            self.siblings[0].value = Some(json.into());
+        }
+    }
+
+    /// The values of a document that concurrent writes have left, and that it does not show.
+    pub fn conflicts(&self) -> Conflicts {
+        Conflicts::of(&shown::nodes(&self.entries().to_vec()))
+    }
+
+    /// What a client that reads the document must send back beside its context `seen` (D3). Empty for a plain value.
+    pub fn sight(&self, seen: &CausalContext) -> Vec<u8> {
+        if !self.is_document() {
+            return Vec::new();
+        }
+        sight::of_entries(
+            &self.entries().to_vec(),
+            self.context_of_last_life().filter(|last| !last.covers(seen)).as_ref(),
+        )
+    }
+
+    /// The [sight](Self::sight) for a client that gets a 404, if the object is a document that has expired.
+    pub fn sight_of_expiry(&self, now_us: u64) -> Option<Vec<u8>> {
+        let expired = self.siblings.first().filter(|version| self.is_document() && version.has_expired(now_us))?;
+        Some(sight::of_expiry(expired.metadata.expires_us))
+    }
+
+    /// The whole number that a document shows at this path, if any.
+    pub fn number_at(&self, path: &Path) -> Option<i128> {
+        shown::number_at(&self.entries().to_vec(), path).ok().flatten()
+    }
+
+    /// Every value that a document stores at the field with these names, shown or not, and the sum of a counter there.
+    pub fn stored_at(&self, names: &[String]) -> Vec<Cow<'_, [u8]>> {
+        let Ok(path) = Path::new(names) else { return Vec::new() };
+        let on_the_way = self.as_document().entries.iter().filter(|entry| path.0.starts_with(entry.path));
+        let mut values = Vec::from_iter(on_the_way.clone().filter(|entry| entry.kind.is_value()).filter_map(|entry| {
+            // An array is one value, and the field may be inside it.
+            select(entry.data, &names[path::steps(entry.path).count()..]).ok()?.map(Cow::Borrowed)
+        }));
+        if on_the_way.clone().any(|entry| entry.kind == Kind::Tally) {
+            values.extend(self.number_at(&path).map(|sum| sum.to_string().into_bytes().into()));
+        }
+        values.sort_unstable();
+        values.dedup();
+        values
+    }
+
+    /// Makes the object this document. Without entries it is an empty object.
+    pub(crate) fn set_document(&mut self, document: Document) {
+        let life = Life::of(document.entries.iter());
+        self.set_only_version(document.version(&life, &self.echoes(&document, &life)));
+        self.document = (!document.entries.is_empty()).then(|| Box::new(document));
+    }
+
+    /// Keeps what listings and watches need of a document: its heads and terms, and the length of the JSON.
+    pub(crate) fn summarize_document(&mut self) {
+        let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
+        let (mut length, echoes) = (Length::default(), self.echoes(document, &Life::of(document.entries.iter())));
+        shown::render(&shown::nodes(&self.entries().to_vec()), &mut length);
+        let entries = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
+        let entries = entries.filter(|entry| !echoes.contains(&entry.dot)).collect();
+        self.set_document(Document { entries, summarized: Some(u32::try_from(length.0).unwrap_or(u32::MAX)) });
+    }
+
+    /// The context of a document without its earlier lives, if it has any. A reader has not seen them, and they may yet turn out
+    /// to have been renewed. It does have the removals since then: a PUT would otherwise take them for later than its read.
+    pub(crate) fn context_of_last_life(&self) -> Option<CausalContext> {
+        let entries = &self.document.as_ref()?.entries;
+        let life = Some(Life::of(entries.iter())).filter(|life| !life.ended.is_empty())?;
+        let mut context = life.writes_in(&self.context);
+        let removals = entries.iter().filter(|entry| entry.kind == Kind::Razed && !life.has_outlived(entry.dot));
+        let dots = life.heads.iter().map(|head| head.dot).chain(removals.map(|mark| mark.dot));
+        dots.filter(|dot| self.context.contains(*dot)).for_each(|dot| context.insert(dot));
+        Some(context)
+    }
+
+    /// Whether an owner has written the document in the form of cluster version 8.
+    pub fn has_lineage(&self) -> bool {
+        Life::of(self.as_document().entries.iter()).all_heads().any(|head| head.lineage.is_some())
+    }
+
+    fn as_document(&self) -> &Document {
+        static EMPTY: Document = Document { entries: Entries::EMPTY, summarized: None };
+        self.document.as_deref().unwrap_or(&EMPTY)
+    }
+
+    /// The entries for a reader.
+    fn entries(&self) -> Cow<'_, Entries> {
+        self.counted_entries(Dot { actor: ActorId(0), counter: 0 })
+    }
+
+    /// The stored entries, what ended lives have taken, and under this dot the void increments that only the receipts show so far.
+    fn counted_entries(&self, dot: Dot) -> Cow<'_, Entries> {
+        let stored = &self.as_document().entries;
+        if !stored.iter().any(|entry| entry.kind == Kind::Ending || entry.kind == Kind::Tally && self.has_receipts()) {
+            return Cow::Borrowed(stored);
+        }
+        let mut all = stored.to_vec();
+        let (ended, voids) = (counter::ended(&all), counter::voids(&all, &self.receipts(), dot));
+        if ended.is_empty() && voids.is_empty() {
+            return Cow::Borrowed(stored);
+        }
+        all.extend(voids.iter().chain(ended));
+        all.sort();
+        all.dedup();
+        Cow::Owned(all.into_iter().collect())
+    }
+}

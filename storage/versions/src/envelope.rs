@@ -1,0 +1,380 @@
+//! The envelope: the encoded form of an object, on disk and between peers. Byte table: `docs/internals/formats.md`.
+
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::document::Document;
+use super::wire::{self, Length, Reader, Sink, from_zigzag, zigzag};
+use super::{CausalContext, Dot, Generation, Metadata, Object, PastWrite, Sibling};
+
+/// The reason why bytes cannot be decoded as an object. The object's state is then unknown here, not missing.
+#[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum EnvelopeError {
+    #[error("envelope too short")]
+    Short,
+    #[error("envelope of format {0}; this release reads up to {1}")]
+    Version(u8, u8),
+    #[error("envelope checksum does not match")]
+    Checksum,
+    #[error("invalid envelope: {0}")]
+    Content(&'static str),
+}
+
+/// The format of objects of the first generation.
+const VERSION: u8 = 1;
+/// The format of all others, in which the generation follows this byte.
+const VERSION_WITH_GENERATION: u8 = 2;
+/// The format of documents. The generation follows, and entries take the place of siblings.
+const VERSION_OF_DOCUMENTS: u8 = 3;
+/// The format of objects with receipts. They follow with their length, and then comes one of the other formats.
+const VERSION_WITH_RECEIPTS: u8 = 4;
+const CHECKSUM_BYTES: usize = 8;
+/// The smallest envelope: version, no actors, no siblings, checksum.
+const BYTES_MIN: usize = 1 + 1 + 1 + CHECKSUM_BYTES;
+/// The smallest sibling: actor, distance, flags, time.
+const SIBLING_BYTES_MIN: usize = 1 + 1 + 1 + 8;
+
+/// Flags for the optional parts of a sibling.
+const VALUE: u8 = 1;
+const CONTENT_TYPE: u8 = 2;
+const CONTENT_ENCODING: u8 = 4;
+const USER: u8 = 8;
+const EXPIRES: u8 = 16;
+const WRITE_ID: u8 = 32;
+const PAST_WRITES: u8 = 64;
+const MORE_FLAGS: u8 = 128;
+/// The flags in a second byte, from cluster version 7 on. Its other bits are reserved for later formats and must be 0.
+const OVERWRITE: u8 = 1;
+const RENEWED: u8 = 2;
+/// From cluster version 8 on.
+const REWRITTEN: u8 = 4;
+const SITE: u8 = 8;
+/// The smallest past write: id, distance, age, sum.
+const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
+
+/// Encodes an object. `siblings` must be in the order of their dots.
+pub(crate) fn encode(object: &Object, siblings: &[&Sibling]) -> Bytes {
+    let mut length = Length::default();
+    put(&mut length, object, siblings);
+    let mut buffer = Vec::with_capacity(length.0 + CHECKSUM_BYTES);
+    put(&mut buffer, object, siblings);
+    sealed(buffer)
+}
+
+/// Encodes a document.
+pub(crate) fn encode_document(object: &Object, document: &Document) -> Bytes {
+    let Object { generation, context, receipts, .. } = object;
+    let receipts_bytes = receipts.as_ref().map_or(0, Bytes::len);
+    let mut buffer = Vec::with_capacity(receipts_bytes + context.encoded_len() + document.bytes_expected());
+    put_receipts(&mut buffer, object);
+    buffer.put_u8(VERSION_OF_DOCUMENTS);
+    buffer.put_varint(generation.0.into());
+    wire::put_context(&mut buffer, context);
+    document.put(&mut buffer, context);
+    sealed(buffer)
+}
+
+fn sealed(mut buffer: Vec<u8>) -> Bytes {
+    let checksum = xxh3_64(&buffer);
+    buffer.put_u64(checksum);
+    buffer.shrink_to_fit();
+    Bytes::from(buffer)
+}
+
+/// Decodes an envelope and checks everything. The result encodes to the same bytes again.
+pub(crate) fn decode(envelope: &Bytes) -> Result<Object, EnvelopeError> {
+    let body = body_of(envelope)?;
+    if checksum_of(envelope) != Some(xxh3_64(&envelope[..body])) {
+        return Err(EnvelopeError::Checksum);
+    }
+    decode_verified(envelope)
+}
+
+/// The length of the envelope without its checksum. Checks the version.
+fn body_of(envelope: &[u8]) -> Result<usize, EnvelopeError> {
+    let body = envelope.len().checked_sub(CHECKSUM_BYTES).ok_or(EnvelopeError::Short)?;
+    match envelope[0] {
+        VERSION..=VERSION_WITH_RECEIPTS if envelope.len() < BYTES_MIN => Err(EnvelopeError::Short),
+        VERSION..=VERSION_WITH_RECEIPTS => Ok(body),
+        other => Err(EnvelopeError::Version(other, VERSION_WITH_RECEIPTS)),
+    }
+}
+
+/// Decodes an envelope without verifying the checksum, so the bytes of the values are not read.
+pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError> {
+    let body = body_of(envelope)?;
+    let mut reader = Reader::new(&envelope[..body]);
+    let (receipts, version) = read_receipts(&mut reader)?;
+    let receipts = receipts.map(|receipts| envelope.slice_ref(receipts));
+    let generation = read_generation(&mut reader, version)?;
+    let context = wire::read_context(&mut reader)?;
+    if version == VERSION_OF_DOCUMENTS {
+        let document = Document::read(&mut reader, &context)?;
+        reader.end()?;
+        let mut object = Object::from_parts(generation, SmallVec::new(), context, receipts);
+        object.set_document(document);
+        return Ok(object);
+    }
+    let mut actors = SmallVec::<[_; 4]>::new();
+    context.actors().for_each(|actor| actors.push(actor));
+    let mut siblings = SmallVec::<[Sibling; 1]>::new();
+    for _ in 0..reader.count(SIBLING_BYTES_MIN)? {
+        let dot = read_dot(&mut reader, &actors)?;
+        if !context.contains(dot) {
+            return Err(EnvelopeError::Content("a sibling that the context does not cover"));
+        }
+        if siblings.last().is_some_and(|before| before.dot >= dot) {
+            return Err(EnvelopeError::Content("siblings out of order"));
+        }
+        siblings.push(read_sibling(&mut reader, dot, envelope)?);
+    }
+    reader.end()?;
+    Ok(Object::from_parts(generation, siblings, context, receipts))
+}
+
+/// The generation of a valid envelope.
+pub(crate) fn generation_of(envelope: &[u8]) -> Generation {
+    let mut reader = Reader::new(envelope);
+    read_receipts(&mut reader).and_then(|(_, version)| read_generation(&mut reader, version)).unwrap_or_default()
+}
+
+fn put_receipts(sink: &mut impl Sink, object: &Object) {
+    if let Some(receipts) = &object.receipts {
+        sink.put_u8(VERSION_WITH_RECEIPTS);
+        sink.put_sized(receipts);
+    }
+}
+
+/// Returns the receipts, if there are any, and the format of the rest.
+fn read_receipts<'a>(reader: &mut Reader<'a>) -> Result<(Option<&'a [u8]>, u8), EnvelopeError> {
+    match reader.u8()? {
+        VERSION_WITH_RECEIPTS => match (reader.sized()?, reader.u8()?) {
+            (receipts, version @ VERSION..=VERSION_OF_DOCUMENTS) => Ok((Some(receipts), version)),
+            _ => Err(EnvelopeError::Content("an unknown format after the receipts")),
+        },
+        version => Ok((None, version)),
+    }
+}
+
+fn read_generation(reader: &mut Reader<'_>, version: u8) -> Result<Generation, EnvelopeError> {
+    if version == VERSION {
+        return Ok(Generation::FIRST);
+    }
+    let number = u32::try_from(reader.varint()?).ok().filter(|number| *number > 0 || version == VERSION_OF_DOCUMENTS);
+    number.map(Generation).ok_or(EnvelopeError::Content("a generation out of range"))
+}
+
+/// The checksum in the last eight bytes of an envelope.
+pub(crate) fn checksum_of(envelope: &[u8]) -> Option<u64> {
+    match envelope.last_chunk() {
+        Some(bytes) if envelope.len() >= BYTES_MIN => Some(u64::from_le_bytes(*bytes)),
+        _ => None,
+    }
+}
+
+fn put(sink: &mut impl Sink, object: &Object, siblings: &[&Sibling]) {
+    let Object { generation, context, .. } = object;
+    put_receipts(sink, object);
+    if *generation == Generation::FIRST {
+        sink.put_u8(VERSION);
+    } else {
+        sink.put_u8(VERSION_WITH_GENERATION);
+        sink.put_varint(generation.0.into());
+    }
+    wire::put_context(sink, context);
+    sink.put_varint(siblings.len() as u64);
+    for sibling in siblings {
+        put_dot(sink, context, sibling.dot);
+        put_sibling(sink, sibling);
+    }
+}
+
+/// Writes a dot as the index of its actor in the context and the distance from the actor's highest counter. Most dots
+/// take two bytes.
+fn put_dot(sink: &mut impl Sink, context: &CausalContext, dot: Dot) {
+    let place = context.actors().position(|(actor, _)| actor == dot.actor);
+    sink.put_varint(place.expect("an object's context covers the dots of its siblings") as u64);
+    sink.put_varint(context.highest(dot.actor) - dot.counter);
+}
+
+pub(crate) fn read_dot(reader: &mut Reader<'_>, actors: &[(super::ActorId, u64)]) -> Result<Dot, EnvelopeError> {
+    let (place, distance) = (reader.varint()?, reader.varint()?);
+    let found = usize::try_from(place).ok().and_then(|place| actors.get(place));
+    let &(actor, highest) = found.ok_or(EnvelopeError::Content("a sibling of an unknown actor"))?;
+    let counter = highest.checked_sub(distance).ok_or(EnvelopeError::Content("a counter below zero"))?;
+    Ok(Dot { actor, counter })
+}
+
+fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
+    let metadata = &sibling.metadata;
+    sink.put_u8(flags_of(sibling));
+    if more_flags_of(metadata) != 0 {
+        sink.put_u8(more_flags_of(metadata));
+    }
+    sink.put_u64(metadata.modified_us);
+    if metadata.expires_us != 0 {
+        sink.put_u64(metadata.expires_us);
+    }
+    if metadata.renewed_us != 0 {
+        sink.put_u64(metadata.renewed_us);
+    }
+    if metadata.first_counter != 0 {
+        sink.put_u64(metadata.first_counter);
+    }
+    if let Some(site) = metadata.site {
+        sink.put_varint(site.get().into());
+    }
+    if metadata.write_id != 0 {
+        sink.put_u64(metadata.write_id);
+    }
+    if !metadata.past_writes.is_empty() {
+        put_past_writes(sink, sibling);
+    }
+    for text in [&metadata.content_type, &metadata.content_encoding] {
+        if !text.is_empty() {
+            sink.put_sized(text);
+        }
+    }
+    if !metadata.user.is_empty() {
+        put_user(sink, &metadata.user);
+    }
+    if let Some(value) = &sibling.value {
+        sink.put_sized(value);
+    }
+}
+
+pub(crate) fn put_user(sink: &mut impl Sink, user: &[(Bytes, Bytes)]) {
+    sink.put_varint(user.len() as u64);
+    // Sorted here too, so that the caller's order cannot lead to a second encoding.
+    let mut user: SmallVec<[&(Bytes, Bytes); 8]> = user.iter().collect();
+    user.sort_unstable();
+    for (name, value) in user {
+        sink.put_sized(name);
+        sink.put_sized(value);
+    }
+}
+
+fn flags_of(sibling: &Sibling) -> u8 {
+    let metadata = &sibling.metadata;
+    let has = [
+        (sibling.value.is_some(), VALUE),
+        (!metadata.content_type.is_empty(), CONTENT_TYPE),
+        (!metadata.content_encoding.is_empty(), CONTENT_ENCODING),
+        (!metadata.user.is_empty(), USER),
+        (metadata.expires_us != 0, EXPIRES),
+        (metadata.write_id != 0, WRITE_ID),
+        (!metadata.past_writes.is_empty(), PAST_WRITES),
+        (more_flags_of(metadata) != 0, MORE_FLAGS),
+    ];
+    has.iter().filter(|(has, _)| *has).fold(0, |flags, (_, flag)| flags | flag)
+}
+
+fn more_flags_of(metadata: &Metadata) -> u8 {
+    (if metadata.is_overwrite { OVERWRITE } else { 0 })
+        | (if metadata.renewed_us != 0 { RENEWED } else { 0 })
+        | metadata.site.map_or(0, |_| SITE)
+        | if metadata.first_counter != 0 { REWRITTEN } else { 0 }
+}
+
+fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibling, EnvelopeError> {
+    let flags = reader.u8()?;
+    let has = |flag: u8| flags & flag != 0;
+    let more = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
+    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE) != 0) {
+        return Err(EnvelopeError::Content("unknown flags"));
+    }
+    let modified_us = reader.u64()?;
+    let metadata = Metadata {
+        modified_us,
+        expires_us: if has(EXPIRES) { non_zero(reader)? } else { 0 },
+        is_overwrite: more & OVERWRITE != 0,
+        renewed_us: if more & RENEWED != 0 { non_zero(reader)? } else { 0 },
+        first_counter: if more & REWRITTEN != 0 { non_zero(reader)? } else { 0 },
+        site: if more & SITE != 0 { Some(read_site(reader)?) } else { None },
+        write_id: if has(WRITE_ID) { non_zero(reader)? } else { 0 },
+        past_writes: if has(PAST_WRITES) { read_past_writes(reader, dot, modified_us)? } else { Vec::new() },
+        content_type: if has(CONTENT_TYPE) { non_empty(reader, whole)? } else { Bytes::new() },
+        content_encoding: if has(CONTENT_ENCODING) { non_empty(reader, whole)? } else { Bytes::new() },
+        user: if has(USER) { read_user(reader, whole)? } else { SmallVec::new() },
+    };
+    let value = if has(VALUE) { Some(reader.sized_shared(whole)?) } else { None };
+    Ok(Sibling { dot, value, metadata })
+}
+
+/// Writes each counter and each time as its distance from that of the version. Numbers that can be negative are in zigzag
+/// form, so that small ones are short.
+fn put_past_writes(sink: &mut impl Sink, sibling: &Sibling) {
+    let past_writes = &sibling.metadata.past_writes;
+    sink.put_varint(past_writes.len() as u64);
+    for past in past_writes {
+        sink.put_u64(past.id);
+        sink.put_varint(sibling.dot.counter - past.counter);
+        sink.put_varint(zigzag((sibling.metadata.modified_us / 1_000).wrapping_sub(past.at_ms) as i64));
+        match past.sum {
+            None => sink.put_u8(0),
+            Some(sum) => {
+                sink.put_u8(1);
+                sink.put_varint(zigzag(sum));
+            }
+        }
+    }
+}
+
+fn read_past_writes(reader: &mut Reader<'_>, dot: Dot, modified_us: u64) -> Result<Vec<PastWrite>, EnvelopeError> {
+    let count = reader.count(PAST_WRITE_BYTES_MIN)?;
+    if count == 0 || count > PastWrite::MAX {
+        return Err(EnvelopeError::Content("a wrong number of past writes"));
+    }
+    let read = |_| {
+        let (id, distance) = (non_zero(reader)?, reader.varint()?);
+        let counter = dot.counter.checked_sub(distance).ok_or(EnvelopeError::Content("a counter below zero"))?;
+        let at_ms = (modified_us / 1_000).wrapping_sub(from_zigzag(reader.varint()?) as u64);
+        let sum = match reader.u8()? {
+            0 => None,
+            1 => Some(from_zigzag(reader.varint()?)),
+            _ => return Err(EnvelopeError::Content("an unknown kind of sum")),
+        };
+        Ok(PastWrite { id, counter, sum, at_ms })
+    };
+    (0..count).map(read).collect()
+}
+
+fn read_site(reader: &mut Reader<'_>) -> Result<NonZeroU32, EnvelopeError> {
+    u32::try_from(reader.varint()?).ok().and_then(NonZeroU32::new).ok_or(EnvelopeError::Content("a site out of range"))
+}
+
+fn non_zero(reader: &mut Reader<'_>) -> Result<u64, EnvelopeError> {
+    match reader.u64()? {
+        0 => Err(EnvelopeError::Content("a flag is set but its number is zero")),
+        number => Ok(number),
+    }
+}
+
+fn non_empty(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Bytes, EnvelopeError> {
+    let text = reader.sized_shared(whole)?;
+    if text.is_empty() { Err(EnvelopeError::Content("a flag is set but its text is empty")) } else { Ok(text) }
+}
+
+/// Decodes exactly what [`put_user`] writes.
+pub(crate) fn decode_user(bytes: &[u8]) -> Result<SmallVec<[(Bytes, Bytes); 0]>, EnvelopeError> {
+    let whole = Bytes::copy_from_slice(bytes);
+    let mut reader = Reader::new(&whole);
+    let user = read_user(&mut reader, &whole)?;
+    reader.end().map(|()| user)
+}
+
+fn read_user(reader: &mut Reader<'_>, whole: &Bytes) -> Result<SmallVec<[(Bytes, Bytes); 0]>, EnvelopeError> {
+    let count = reader.count(2)?;
+    if count == 0 {
+        return Err(EnvelopeError::Content("a flag is set but the user metadata is empty"));
+    }
+    let mut user = SmallVec::with_capacity(count);
+    for _ in 0..count {
+        user.push((reader.sized_shared(whole)?, reader.sized_shared(whole)?));
+    }
+    if user.is_sorted() { Ok(user) } else { Err(EnvelopeError::Content("user metadata out of order")) }
+}

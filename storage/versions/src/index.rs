@@ -1,0 +1,20 @@
+//! Indexes of JSON fields: what an object has in an index, and whether it is a hit of a search. There is no I/O here
+//! (docs/decisions/0091-indexes.md).
+//!
+//! - **X1** An owner indexes every version that it stores, also those that it does not show. After a merge with another owner's
+//!   row, any of them may be the one that is shown.
+//! - **X2** An entry only nominates a key. A hit is judged on the row that is merged from R owners.
+//! - **X3** A key has one position in a search: the first one among the values that are shown.
+//! - **X4** No write fails because of an index. A key that exceeds a limit gets an entry that says so.
+//! - **X5** An owner answers a search only from an index that has the entries of all its rows.
+
+mod fields;
+mod search;
+mod term;
+mod versions;
+
+pub use fields::{FieldsError, IndexFields};
+pub use search::{Bound, Range, Search};
+pub use term::{Literal, TERM_BYTES_MAX};
+pub use versions::ENTRIES_MAX;
+pub use versions::Versions;

@@ -1,0 +1,60 @@
+//! Versions of an object: dotted version vectors with server-side dots (Preguiça, Baquero, Almeida, Fonte, Gonçalves:
+//! "Dotted Version Vectors", 2010; Almeida et al.: "Scalable and Accurate Causality Tracking", DAIS 2014).
+//!
+//! This crate does no I/O. It keeps these laws, each covered by a test:
+//! - **V1** `merge` is commutative, associative and idempotent. If writes have replaced each other in a circle, the order of
+//!   merges can decide which of them stays, but replicas still converge.
+//! - **V2** `update` adds exactly one dot. It removes the siblings that its context covers, their twins (the same
+//!   request, coordinated twice) and all tombstones, and nothing else.
+//! - **V3** A value disappears only after a write whose context covers its dot or the dot of a twin: no false
+//!   replacement.
+//! - **V4** Two siblings are concurrent. A write replaces every version that its client has seen: no false sibling.
+//! - **V5** Equal states have equal bytes on every replica, so digests can be compared.
+//! - **V6** The context in the response to a write never covers a sibling that the client has not seen, nor what such a
+//!   sibling has replaced.
+//! - **V7** The version shown by a last-writer-wins bucket depends only on the set of siblings, including tombstones
+//!   and expired versions. It does not depend on the order of merges.
+//! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write,
+//!   and none whose majority was that of another site.
+//! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
+//!
+//! V10 to V15 are about repeated requests ([`receipts`]).
+
+mod change;
+mod condition;
+pub mod conflict;
+pub mod context;
+pub mod document;
+pub mod dot;
+pub mod envelope;
+pub mod etag;
+pub mod generation;
+pub mod index;
+pub mod key;
+mod object;
+pub mod receipts;
+pub mod register;
+mod sibling;
+mod size;
+mod stable;
+pub mod token;
+mod ttl;
+mod wire;
+
+pub use change::{Attempt, BlindPut, Change, MergeOutcome, Updated};
+pub use condition::Condition;
+pub use conflict::Conflict;
+pub use context::CausalContext;
+pub use dot::{ActorId, Dot};
+pub use envelope::EnvelopeError;
+pub use etag::{ETag, ETagError};
+pub use generation::Generation;
+pub use key::Key;
+pub use object::{Concurrent, ConcurrentDots, Object};
+pub use receipts::{Citations, Receipt, Receipts, Series};
+pub use register::{PastWrite, Round};
+pub use sibling::{Metadata, Sibling};
+pub use size::{ALONE_BYTES_MAX, LARGE_ROW_BYTES, siblings_bytes_max};
+pub use stable::StableContext;
+pub use token::{ContextTokens, TokenError};
+pub use ttl::{Lifetime, Ttl, TtlError};

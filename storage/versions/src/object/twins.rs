@@ -1,0 +1,102 @@
+//! Twins: the versions of one request that several owners have carried out. They count as one write.
+
+use rondo_simulation::{mutant, reached};
+use smallvec::SmallVec;
+
+use crate::{ActorId, CausalContext, Dot, Object, Receipt, Receipts, Sibling};
+
+impl Object {
+    /// The receipts that this object has after a merge with `other`. `None` if neither has any.
+    pub(crate) fn receipts_with(&self, other: &Self) -> Option<Receipts> {
+        self.receipts.as_ref().or(other.receipts.as_ref())?;
+        // The lesser version of a register may be one that no majority has accepted, so its receipts do not count.
+        let (own, theirs) = (self.context.highest(ActorId::REGISTER), other.context.highest(ActorId::REGISTER));
+        let mut receipts = if theirs > own { other.receipts() } else { self.receipts() };
+        if own == theirs && self.receipts != other.receipts {
+            receipts.join(&other.receipts());
+        }
+        Some(receipts)
+    }
+
+    /// Whether a merge with `other` would leave the receipts as they are.
+    pub(super) fn has_receipts_of(&self, other: &Self) -> bool {
+        other.receipts.is_none()
+            || self.receipts == other.receipts
+            || self.context.highest(ActorId::REGISTER) > other.context.highest(ActorId::REGISTER)
+            || self.receipts_with(other) == Some(self.receipts())
+    }
+
+    /// Removes the versions of each request that has a replaced attempt (V11).
+    pub(super) fn drop_replaced_twins(&mut self, receipts: &mut Receipts) {
+        let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
+        let replaced = receipts.twins().filter(|attempts| attempts.iter().any(is_replaced));
+        let mut void: Vec<Dot> = replaced.flatten().map(|attempt| attempt.dot).filter(|dot| self.holds(*dot)).collect();
+        if void.is_empty() || mutant("keeps replaced twins") {
+            return;
+        }
+        reached("replaced twins");
+        // Two owners can carry out two blind writes in opposite orders, so that each has replaced the other. The last one stays.
+        if let Some(last) = self.all().max_by_key(|s| s.rank()).filter(|_| void.len() == self.all().count()) {
+            receipts.supersede(last.metadata.write_id, last.dot);
+            void.retain(|dot| *dot != last.dot);
+        }
+        self.cover(&void.into_iter().collect());
+    }
+
+    /// The latest version of the two objects, if each has replaced all versions of the other. A request with two attempts can
+    /// come both before and after another write, so writes can replace each other in a circle. Without a survivor, the key would
+    /// lose its value although no client has deleted it.
+    pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
+        let is_replaced = |one: &Self, by: &Self| {
+            !one.siblings.is_empty() && one.all().all(|s| by.context.contains(s.dot) && !by.holds(s.dot))
+        };
+        if !is_replaced(self, other) || !is_replaced(other, self) {
+            return None;
+        }
+        reached("cycles of replacements");
+        self.all().chain(other.all()).max_by_key(|s| s.rank()).cloned()
+    }
+
+    /// The dots of a version and of its twins.
+    pub fn attempts_of(&self, dot: Dot) -> impl Iterator<Item = Dot> {
+        let own = self.all().find(|s| s.dot == dot);
+        let versions = self.all().filter(move |s| s.dot == dot || own.is_some_and(|own| own.is_twin_of(s)));
+        // A document has only one version, so its receipts name the others.
+        let receipts = if self.is_document() { self.receipts() } else { Receipts::default() };
+        let edits = receipts.twins().filter(|attempts| attempts.iter().any(|attempt| attempt.dot == dot)).flatten();
+        versions.map(|s| s.dot).chain(Vec::from_iter(edits.map(|attempt| attempt.dot)))
+    }
+
+    /// Takes a version out of a client's context, so that a write with that context does not replace it.
+    pub fn withhold(&self, dot: Dot, context: &mut CausalContext) {
+        if self.is_document() {
+            *context = CausalContext::default();
+        }
+        self.attempts_of(dot).for_each(|dot| context.remove(dot));
+    }
+
+    /// Moves the twins back into `siblings`, so that an operation applies to all versions.
+    pub(super) fn rejoin_twins(&mut self) {
+        if !self.twins.is_empty() {
+            self.siblings.extend(self.twins.drain(..));
+            self.siblings.sort_unstable_by_key(|s| s.dot);
+        }
+    }
+
+    /// Moves the twins out again, the reverse of [`rejoin_twins`](Self::rejoin_twins). The version that stays depends
+    /// only on the set. A client may have renewed one of them while the other was away.
+    pub(super) fn set_twins_apart(&mut self) {
+        let order = |s: &Sibling| (s.metadata.renewed_us, s.rank());
+        let shadowed = |s: &Sibling| self.siblings.iter().any(|t| t.is_twin_of(s) && order(t) > order(s));
+        let hidden: SmallVec<[Dot; 0]> = match self.siblings.len() {
+            0 | 1 => return,
+            _ => self.siblings.iter().filter(|s| shadowed(s)).map(|s| s.dot).collect(),
+        };
+        if hidden.is_empty() {
+            return;
+        }
+        let (twins, siblings) = self.siblings.drain(..).partition::<Vec<_>, _>(|s| hidden.contains(&s.dot));
+        self.twins = twins;
+        self.siblings = siblings.into();
+    }
+}

@@ -1,0 +1,248 @@
+//! Receipts: what a row remembers of the requests that wrote it (docs/decisions/0080-receipts.md).
+//!
+//! A client or a forwarding node may send one request to several owners. Each attempt that is carried out leaves a receipt,
+//! which travels with the row. Plain values, documents and registers all use them.
+//!
+//! - **V10** An owner that has the receipt of a request does not carry it out again.
+//! - **V11** If two owners have carried out one request, whatever replaces one attempt replaces the other too.
+//! - **V12** A row keeps a bounded number of receipts, and knows up to which time it has forgotten some. Those of a repeated
+//!   request stay until every owner has seen them, because an absent owner may hold another attempt.
+//! - **V15** The age of a repetition includes the time that it may have spent on its way (`node/server/src/request/transit.rs`).
+
+mod citations;
+mod encoding;
+mod series;
+
+pub use citations::Citations;
+pub use series::Series;
+
+use super::{ActorId, Dot, Metadata, PastWrite, Sibling};
+
+/// One attempt of a request that was carried out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Receipt {
+    /// When the request was last attempted, in µs since 1970. A new receipt is later than all others of its row.
+    pub at_us: u64,
+    /// The [id](Metadata::write_id) of the request.
+    pub id: u64,
+    /// The dot that its client is told.
+    pub dot: Dot,
+    /// For an increment: the total that its client is told.
+    pub sum: Option<i64>,
+    /// For an increment of a document: what it has added.
+    pub amount: Option<i64>,
+    /// For an edit of a document: what the attempt has written (`document/twins.rs`). Otherwise 0.
+    pub trace: u64,
+    /// Whether the request is known to have had several attempts.
+    pub is_repeated: bool,
+    /// Whether an attempt was carried out that the client itself had marked as a repetition.
+    pub is_resent: bool,
+    /// Whether another attempt has taken the place of this one. Its version is then gone, although no client has replaced it.
+    pub is_superseded: bool,
+    /// The series of the request, if its client has named one.
+    pub series: Option<Series>,
+}
+
+impl Receipt {
+    const CLIENT_WINDOW_US: u64 = 60_000_000;
+
+    /// The receipt of a first attempt.
+    pub fn new(id: u64, dot: Dot, at_us: u64) -> Self {
+        Self {
+            at_us,
+            id,
+            dot,
+            sum: None,
+            amount: None,
+            trace: 0,
+            is_repeated: false,
+            is_resent: false,
+            is_superseded: false,
+            series: None,
+        }
+    }
+
+    /// For how long after its first attempt a request is recognised, in µs, unless its key is busy. Nodes repeat a write much
+    /// sooner than clients do.
+    pub fn window_us(id: u64) -> u64 {
+        if Metadata::is_chosen_by_client(id) { Self::CLIENT_WINDOW_US } else { 5_000_000 }
+    }
+
+    /// Whether the version was written no later than this attempt.
+    pub fn follows(&self, version: &Sibling) -> bool {
+        version.name().counter <= self.dot.counter
+    }
+
+    /// Whether the request is still within its [window](Self::window_us). Its row is not reaped until then.
+    pub fn may_be_repeated(&self, now_us: u64) -> bool {
+        self.at_us.saturating_add(Self::window_us(self.id)) >= now_us
+    }
+}
+
+/// The latest time and the highest counter among the forgotten receipts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Horizon {
+    at_us: u64,
+    counter: u64,
+}
+
+impl Horizon {
+    fn raise(&mut self, at_us: u64, counter: u64) {
+        *self = Self { at_us: self.at_us.max(at_us), counter: self.counter.max(counter) };
+    }
+}
+
+/// The receipts of one row.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Receipts {
+    /// Sorted. A request has at most one for each storage instance, and all of them have the same time.
+    kept: Vec<Receipt>,
+    /// For ids that nodes chose, and for those that clients chose. So writes without a key push out no client's receipt.
+    forgotten: [Horizon; 2],
+    /// Every owner has seen the repeated requests up to this time.
+    settled_us: u64,
+    /// Up to this time, the receipts of answered requests are forgotten (V13).
+    answered_us: u64,
+}
+
+/// The index of an id's horizon.
+fn chooser(id: u64) -> usize {
+    usize::from(Metadata::is_chosen_by_client(id))
+}
+
+impl Receipts {
+    /// How many requests with an `Idempotency-Key` a row remembers, and how many that nodes have forwarded.
+    pub const KEPT: usize = 128;
+    /// How many receipts of repeated requests can wait for an absent owner. Further repetitions are refused.
+    pub const REPEATED_MAX: usize = 1_024;
+    /// For how long a document remembers an increment, in µs.
+    const INCREMENT_US: u64 = 300_000_000;
+
+    /// The receipts for the past writes of a register from before cluster version 8.
+    pub fn of_past_writes(past_writes: &[PastWrite]) -> Self {
+        let mut receipts = Self::default();
+        if let Some(first) = past_writes.first().filter(|_| PastWrite::may_be_forgotten(past_writes, 0)) {
+            receipts.forgotten = [Horizon { at_us: first.at_ms.saturating_mul(1_000), counter: first.counter }; 2];
+        }
+        for past in past_writes {
+            let dot = Dot { actor: ActorId::REGISTER, counter: past.counter };
+            receipts.add(Receipt { sum: past.sum, ..Receipt::new(past.id, dot, past.at_ms.saturating_mul(1_000)) });
+        }
+        receipts
+    }
+
+    /// All receipts, the oldest first.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Receipt> {
+        self.kept.iter()
+    }
+
+    /// The receipts of each request that several storage instances have carried out.
+    pub fn twins(&self) -> impl Iterator<Item = &[Receipt]> {
+        self.kept.chunk_by(|one, other| one.id == other.id).filter(|attempts| attempts.len() > 1)
+    }
+
+    /// The receipt of a request's latest attempt.
+    pub fn of(&self, id: u64) -> Option<Receipt> {
+        self.iter().filter(|receipt| receipt.id == id).max_by_key(|it| (it.dot.counter, it.dot.actor)).copied()
+    }
+
+    /// Whether a client has used the `Idempotency-Key` of this request for another one.
+    pub fn has_other_content(&self, id: u64) -> bool {
+        self.iter().any(|receipt| receipt.id != id && Metadata::is_same_request(receipt.id, id))
+    }
+
+    /// Whether an attempt of this request from this time on may be forgotten.
+    pub fn may_lack_since(&self, id: u64, since_us: u64) -> bool {
+        self.forgotten[chooser(id)].at_us >= since_us.max(1)
+    }
+
+    /// Whether an attempt of this request with a counter above this one may be forgotten.
+    pub fn may_lack_after(&self, id: u64, counter: u64) -> bool {
+        self.forgotten[chooser(id)].counter > counter
+    }
+
+    /// Whether there is no room for a further repeated request.
+    pub fn is_full(&self) -> bool {
+        self.iter().filter(|it| it.is_repeated && it.at_us > self.settled_us).count() >= Self::REPEATED_MAX
+    }
+
+    /// Notes an attempt. It becomes the latest receipt even if this node's clock is behind. Otherwise it could be forgotten
+    /// at once.
+    pub fn add(&mut self, mut receipt: Receipt) {
+        let times = self.kept.last().map(|last| last.at_us).into_iter().chain(self.forgotten.map(|it| it.at_us));
+        receipt.at_us = receipt.at_us.max(times.fold(self.settled_us, u64::max).saturating_add(1));
+        self.insert(receipt);
+    }
+
+    /// Notes that the attempt with this dot has taken the place of the request's other attempts.
+    pub fn supersede(&mut self, id: u64, by: Dot) {
+        self.kept.iter_mut().filter(|it| it.id == id && it.dot != by).for_each(|it| it.is_superseded = true);
+    }
+
+    /// Forgets the receipts that are too old or too many (V12). `settled_us`: every owner has seen what was written before.
+    pub fn forget(&mut self, now_us: u64, settled_us: u64) {
+        let is_answered = self.answered();
+        for (chosen_by, horizon) in self.forgotten.iter_mut().enumerate() {
+            let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by && !is_answered(receipt));
+            let is_due = |(receipt, later): &(&Receipt, usize)| {
+                let is_register = receipt.dot.actor == ActorId::REGISTER;
+                let has_key = Metadata::is_chosen_by_client(receipt.id);
+                let is_increment = has_key && receipt.amount.is_some();
+                let window_us = if is_increment { Self::INCREMENT_US } else { Receipt::window_us(receipt.id) };
+                // A client need not say that it repeats a request, so any of its receipts may have a twin on an absent owner.
+                let may_have_twin = has_key && receipt.at_us > settled_us;
+                let is_needed = if is_register { *later < PastWrite::KEPT } else { may_have_twin };
+                *later >= Self::KEPT || !is_needed && receipt.at_us.saturating_add(window_us) <= now_us
+            };
+            let due = own().zip((0..own().count()).rev()).take_while(is_due);
+            due.for_each(|(receipt, _)| horizon.raise(receipt.at_us, receipt.dot.counter));
+        }
+        let settled = self.iter().filter(|receipt| receipt.is_repeated && receipt.at_us <= settled_us);
+        self.settled_us = settled.fold(self.settled_us, |latest, receipt| latest.max(receipt.at_us));
+        self.drop_forgotten();
+    }
+
+    /// Adds what another replica remembers, and forgets what it has forgotten.
+    pub(crate) fn join(&mut self, other: &Self) {
+        for receipt in &other.kept {
+            if self.kept.binary_search(receipt).is_err() {
+                self.insert(*receipt);
+            }
+        }
+        for (own, theirs) in self.forgotten.iter_mut().zip(other.forgotten) {
+            own.raise(theirs.at_us, theirs.counter);
+        }
+        self.settled_us = self.settled_us.max(other.settled_us);
+        self.answered_us = self.answered_us.max(other.answered_us);
+        self.drop_forgotten();
+    }
+
+    fn insert(&mut self, receipt: Receipt) {
+        let mut attempts: Vec<Receipt> =
+            self.kept.extract_if(.., |kept| kept.id == receipt.id).chain([receipt]).collect();
+        // The receipts of a request are forgotten together. One that stayed alone could be taken for a replaced attempt.
+        let at_us = attempts.iter().fold(0, |latest, attempt| latest.max(attempt.at_us));
+        let is_repeated = attempts.iter().any(|attempt| attempt.is_repeated || attempt.dot.actor != receipt.dot.actor);
+        let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
+        // An instance carries out a request again only to replace its own earlier version. A cited receipt lacks its series.
+        attempts.sort_unstable_by_key(|it| std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series)));
+        attempts.dedup_by_key(|attempt| attempt.dot.actor);
+        let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
+        let attempts = attempts.into_iter().rev().map(|attempt| Receipt { at_us, is_repeated, is_resent, ..attempt });
+        self.kept.splice(place..place, attempts);
+    }
+
+    fn drop_forgotten(&mut self) {
+        let is_answered = self.answered();
+        let Self { kept, forgotten, settled_us, answered_us } = self;
+        kept.retain(|receipt| receipt.at_us > *answered_us || !is_answered(receipt));
+        kept.retain(|receipt| {
+            let horizon = &mut forgotten[chooser(receipt.id)];
+            let stays = receipt.at_us > horizon.at_us || receipt.is_repeated && receipt.at_us > *settled_us;
+            if !stays {
+                horizon.raise(0, receipt.dot.counter);
+            }
+            stays
+        });
+    }
+}

@@ -1,0 +1,205 @@
+//! Versions in linearizable buckets. Each key is a register: an object with exactly one version.
+//!
+//! The leader of a round writes all versions of that round. The dot of a version is [`ActorId::REGISTER`] with the round
+//! in the high half of its counter and a sequence number in the low half. Its context covers every lower counter, so a
+//! merge of two registers keeps the greater version. No other code has to know about rounds.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{ActorId, CausalContext, Dot, Object, Sibling};
+
+/// The number of a leader's time in office. No two leaders of the same keys have the same round.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Round(pub u32);
+
+impl Round {
+    /// The dot of the version with this sequence number.
+    pub fn dot(self, sequence: u32) -> Dot {
+        Dot { actor: ActorId::REGISTER, counter: u64::from(self.0) << 32 | u64::from(sequence) }
+    }
+
+    /// The round in which the version was written.
+    pub fn of(dot: Dot) -> Self {
+        Self((dot.counter >> 32) as u32)
+    }
+}
+
+/// In a client's context: the register had no value. After its row is reaped, nothing else tells the context of a delete from that
+/// of the deleted value.
+pub const NO_VALUE: Dot = Dot { actor: ActorId(u64::MAX), counter: 1 };
+
+/// The sums that an addition may have. Both ends are included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    /// The lowest sum.
+    pub min: i64,
+    /// The highest sum.
+    pub max: i64,
+}
+
+impl Bounds {
+    /// The bounds that allow every sum. Any others need cluster version 8.
+    pub const NONE: Self = Self { min: i64::MIN, max: i64::MAX };
+
+    /// Whether an addition may have this sum.
+    pub fn allow(self, sum: i64) -> bool {
+        (self.min..=self.max).contains(&sum)
+    }
+}
+
+/// A write that a register remembers, so that a repetition of the request gets the first outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PastWrite {
+    /// The id of the request. Never 0. If the client chose it, it has the form of
+    /// [`Metadata::write_id`](super::Metadata::write_id).
+    pub id: u64,
+    /// The counter of the version that the request wrote.
+    pub counter: u64,
+    /// The new number, if the request added to one.
+    pub sum: Option<i64>,
+    /// When it was made, in ms since 1970, by the leader's clock.
+    pub at_ms: u64,
+}
+
+impl PastWrite {
+    /// How many writes a register remembers, however old they are. After as many later writes, a repetition can count as a
+    /// new request.
+    pub const KEPT: usize = 16;
+    /// How many writes it remembers if they are not older than [`RECENT_MS`](Self::RECENT_MS). When a leader fails, this
+    /// many requests can be repeated at the same time.
+    pub const MAX: usize = 64;
+    /// The age up to which it remembers more writes, in ms.
+    pub const RECENT_MS: u64 = 10_000;
+
+    /// Adds a write, and forgets those that need not be remembered any more.
+    pub fn remember(earlier: &[Self], write: Self) -> Vec<Self> {
+        let is_recent = |past: &Self| past.at_ms.saturating_add(Self::RECENT_MS) >= write.at_ms;
+        let recent = earlier.iter().rev().take_while(|past| is_recent(past)).count();
+        let kept = recent.clamp(Self::KEPT - 1, Self::MAX - 1).min(earlier.len());
+        let mut writes = earlier[earlier.len() - kept..].to_vec();
+        writes.push(write);
+        writes
+    }
+
+    /// Whether a write with a counter above this one may be forgotten by now.
+    pub fn may_be_forgotten(remembered: &[Self], after: u64) -> bool {
+        remembered.len() >= Self::KEPT && remembered[0].counter > after
+    }
+}
+
+impl Sibling {
+    /// The dot by which clients know the version. A leader may have to write the version of an earlier leader again, under
+    /// a new dot. Clients must not notice, so the first dot remains its name.
+    pub fn name(&self) -> Dot {
+        self.metadata.past_writes.last().map_or(self.dot, |last| Dot { actor: self.dot.actor, counter: last.counter })
+    }
+}
+
+impl Object {
+    /// The version of a register. `None` if it was never written.
+    pub fn register(&self) -> Option<&Sibling> {
+        self.siblings.iter().find(|sibling| sibling.dot.actor == ActorId::REGISTER)
+    }
+
+    /// The object as the register that it is. Versions that were written while the bucket was not linearizable do not
+    /// count.
+    #[must_use]
+    pub fn into_register(mut self) -> Self {
+        if self.siblings.iter().any(|sibling| sibling.dot.actor != ActorId::REGISTER) {
+            self.siblings.retain(|sibling| sibling.dot.actor == ActorId::REGISTER);
+        }
+        self
+    }
+
+    /// Whether the register is as a client with this context has seen it. A context above the version is from before a restore.
+    pub fn is_register_as_seen(&self, seen: &CausalContext) -> bool {
+        let highest = seen.highest(ActorId::REGISTER);
+        let version = self.register();
+        // A refusal can leave a version that no client wrote, to shut out an earlier attempt.
+        let is_unwritten = version.is_none_or(|it| it.value.is_none() && it.metadata.past_writes.is_empty());
+        version.is_some_and(|version| seen.contains(version.name()) && highest <= version.dot.counter)
+            || is_unwritten && (highest == 0 || seen.contains(NO_VALUE))
+    }
+
+    /// The number that the register holds as decimal text. A register without a value holds 0. `None` if it holds anything
+    /// else.
+    pub fn number(&self, now_us: u64) -> Option<i64> {
+        let Some(value) = self.live(now_us).next().and_then(|sibling| sibling.value.as_ref()) else { return Some(0) };
+        std::str::from_utf8(value).ok()?.trim().parse().ok()
+    }
+}
+
+/// The value of a register that holds this number.
+pub fn number_text(number: i64) -> Bytes {
+    Bytes::from(number.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ETag, Metadata};
+
+    fn written(round: u32, sequence: u32, value: &str, past_writes: Vec<PastWrite>) -> Object {
+        let mut object = Object::default();
+        let dot = Round(round).dot(sequence);
+        let metadata = Metadata { past_writes, ..Metadata::default() };
+        object.update(
+            &object.context.clone(),
+            Sibling { dot, value: Some(Bytes::copy_from_slice(value.as_bytes())), metadata },
+        );
+        object
+    }
+
+    #[test]
+    fn a_merge_keeps_the_greater_version() {
+        let versions = [written(1, 7, "a", vec![]), written(2, 1, "b", vec![]), written(2, 2, "c", vec![])];
+        for (one, other) in versions.iter().flat_map(|one| versions.iter().map(move |other| (one, other))) {
+            let mut merged = one.clone();
+            merged.merge(other.clone());
+            let greater = if one.context.covers(&other.context) { one } else { other };
+            assert_eq!(&merged, greater);
+        }
+    }
+
+    #[test]
+    fn a_version_keeps_its_name_when_it_is_written_again() {
+        let first = Round(3).dot(9);
+        let past = vec![PastWrite { id: 5, counter: first.counter, sum: None, at_ms: 7 }];
+        let again = written(4, 1, "a", past);
+        assert_eq!(again.etag(0, crate::Conflict::Siblings), ETag::of([first]));
+        assert_eq!(Object::decode(&again.encode()), Ok(again));
+    }
+
+    #[test]
+    fn a_context_matches_only_what_its_client_has_seen() {
+        let (value, reaped) = (written(2, 7, "a", vec![]), Object::default());
+        let matches = |seen: &CausalContext| (value.is_register_as_seen(seen), reaped.is_register_as_seen(seen));
+        assert_eq!(matches(&value.context), (true, false));
+        assert_eq!(matches(&written(3, 1, "before a restore", vec![]).context), (false, false));
+        assert_eq!(matches(&[Round(2).dot(6), NO_VALUE].into_iter().collect()), (false, true));
+        assert_eq!(matches(&CausalContext::default()), (false, true));
+    }
+
+    #[test]
+    fn recent_writes_are_remembered_longer() {
+        let write = |counter, at_ms| PastWrite { id: counter, counter, sum: None, at_ms };
+        let counters = |writes: &[PastWrite]| (writes[0].counter, writes.len());
+        let slowly = (1..=100).fold(Vec::new(), |past, n| PastWrite::remember(&past, write(n, n * 60_000)));
+        assert_eq!(counters(&slowly), (85, PastWrite::KEPT));
+        let fast = (101..=200).fold(slowly, |past, n| PastWrite::remember(&past, write(n, 6_000_000 + n)));
+        assert_eq!(counters(&fast), (137, PastWrite::MAX));
+        assert!(PastWrite::may_be_forgotten(&fast, 135) && !PastWrite::may_be_forgotten(&fast, 137));
+        assert!(!PastWrite::may_be_forgotten(&fast[..5], 0), "nothing was forgotten yet");
+        let set_back = PastWrite::remember(&fast, write(201, 5));
+        assert_eq!(counters(&set_back), (138, PastWrite::MAX), "a clock that was set back makes nothing older");
+    }
+
+    #[test]
+    fn only_whole_numbers_are_numbers() {
+        for (text, number) in [("7", Some(7)), ("-7\n", Some(-7)), ("7.0", None), ("", None), ("seven", None)] {
+            assert_eq!(written(1, 1, text, vec![]).number(0), number, "{text:?}");
+        }
+        assert_eq!(Object::default().number(0), Some(0));
+    }
+}

@@ -1,0 +1,149 @@
+//! One version of an object, and its metadata.
+
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use rondo_simulation::mutant;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{ActorId, CausalContext, Dot, PastWrite};
+
+/// Overwrites that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
+const RACE_US_MAX: u64 = 5_000_000;
+
+/// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Metadata {
+    /// The content type as the client sent it. Empty means `application/octet-stream`.
+    pub content_type: Bytes,
+    /// The content encoding as the client sent it. Empty means none.
+    pub content_encoding: Bytes,
+    /// The `Rondo-Meta-*` headers: lower-case name without the prefix, and value. Sorted by name.
+    pub user: SmallVec<[(Bytes, Bytes); 0]>,
+    /// The time when the coordinator wrote the version.
+    pub modified_us: u64,
+    /// The time when the version expires, the same on every replica. 0 means never.
+    pub expires_us: u64,
+    /// The id of the client's request if it was forwarded or may be repeated, so that a request coordinated twice
+    /// leaves one sibling. 0 means no id. If the client chose the id, the first bit is set, the last
+    /// [`CONTENT_BITS`](Self::CONTENT_BITS) identify the content of the write, and the others the request.
+    pub write_id: u64,
+    /// The last writes of a register, the one that wrote this version last ([`register`](super::register)). Empty in
+    /// eventual buckets. From cluster version 8 on it has only that one, and the row's receipts have the others.
+    pub past_writes: Vec<PastWrite>,
+    /// True for a plain overwrite: a PUT without a context or a condition that a majority has to take (V8).
+    pub is_overwrite: bool,
+    /// The [mark](Self::mark_of) of a site, if the majority of an overwrite is only that of its site.
+    pub site: Option<NonZeroU32>,
+    /// Rises with each new lifetime of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
+    pub renewed_us: u64,
+    /// For an overwrite that was written again in its second round: the counter of its first dot. Otherwise 0.
+    pub first_counter: u64,
+}
+
+impl Metadata {
+    /// The number of bits in the id of a write that identify its content. They detect a client that uses an id for two
+    /// values. The others must tell billions of requests apart.
+    pub const CONTENT_BITS: u32 = 16;
+
+    /// What a version stores of the name of a region or a zone.
+    pub fn mark_of(site: &str) -> NonZeroU32 {
+        NonZeroU32::new(xxh3_64(site.as_bytes()) as u32).unwrap_or(NonZeroU32::MIN)
+    }
+
+    /// Returns whether the id comes from an `Idempotency-Key`.
+    pub fn is_chosen_by_client(write_id: u64) -> bool {
+        write_id >> 63 == 1
+    }
+
+    /// Returns whether a client chose the same id for both writes, with any content.
+    pub fn is_same_request(one: u64, other: u64) -> bool {
+        Self::is_chosen_by_client(one) && one >> Self::CONTENT_BITS == other >> Self::CONTENT_BITS
+    }
+}
+
+/// One version of an object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sibling {
+    /// The unique name of the write.
+    pub dot: Dot,
+    /// The value, or `None` for a tombstone.
+    pub value: Option<Bytes>,
+    /// The metadata of the value.
+    pub metadata: Metadata,
+}
+
+impl Sibling {
+    /// Returns true if a reader at this time (µs since 1970) gets the version: it is not a tombstone and has not
+    /// expired.
+    pub fn is_live(&self, now_us: u64) -> bool {
+        self.value.is_some() && (self.metadata.expires_us == 0 || self.metadata.expires_us > now_us)
+    }
+
+    /// Whether the version is a delete. One that has only dropped its expired value still has its expiry time.
+    pub fn is_tombstone(&self) -> bool {
+        self.value.is_none() && self.metadata.expires_us == 0
+    }
+
+    /// Whether the lifetime of the version has ended at this time (µs since 1970).
+    pub fn has_expired(&self, now_us: u64) -> bool {
+        (1..=now_us).contains(&self.metadata.expires_us)
+    }
+
+    /// The length of the value in a [summary](super::Object::summary). 0 for a tombstone.
+    pub fn summarized_bytes(&self) -> u64 {
+        self.value.as_ref().and_then(|value| value.first_chunk().copied()).map_or(0, u32::from_le_bytes).into()
+    }
+
+    /// What follows that length.
+    pub fn summarized_note(&self) -> &[u8] {
+        self.value.as_ref().and_then(|value| value.get(size_of::<u32>()..)).unwrap_or_default()
+    }
+
+    pub(crate) fn summarize(&mut self, note: impl Fn(&[u8]) -> Vec<u8>) {
+        // The length fits in 32 bits, since the engine does not take values of 4 GiB.
+        let summary = self.value.as_ref().map(|value| [&(value.len() as u32).to_le_bytes()[..], &note(value)].concat());
+        self.drop_value();
+        self.value = summary.map(Bytes::from);
+    }
+
+    /// Whether this is the same version, with a later lifetime, or else with the value that the other one has dropped.
+    pub(crate) fn has_more_than(&self, other: &Self) -> bool {
+        let state = |it: &Self| (it.metadata.renewed_us, it.metadata.expires_us, it.value.is_some());
+        self.dot == other.dot && state(self) > state(other) && !mutant("merges no lifetimes")
+    }
+
+    /// Whether both are plain overwrites that have raced each other, and this one has won (V8).
+    pub fn hides(&self, other: &Self) -> bool {
+        let (own, theirs) = (&self.metadata, &other.metadata);
+        own.is_overwrite
+            && (theirs.is_overwrite || mutant("hides any write"))
+            && own.site == theirs.site
+            && self.rank() > other.rank()
+            && own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX
+    }
+
+    /// Removes the value, and the metadata that only its readers need.
+    pub(crate) fn drop_value(&mut self) {
+        let Metadata { content_type, content_encoding, user, .. } = &mut self.metadata;
+        (self.value, *content_type, *content_encoding, *user) = Default::default();
+    }
+
+    /// Whether a client with this context has seen the version, under either of its dots.
+    pub(crate) fn is_seen_in(&self, context: &CausalContext) -> bool {
+        let first = Dot { counter: self.metadata.first_counter, ..self.dot };
+        context.contains(self.dot) || first.counter != 0 && context.contains(first)
+    }
+
+    /// Returns true if both are the same client request, coordinated twice.
+    pub(crate) fn is_twin_of(&self, other: &Self) -> bool {
+        self.metadata.write_id != 0 && self.metadata.write_id == other.metadata.write_id
+    }
+
+    /// The order of versions by time: first by counter, which is a time, then by actor. Readers get the highest of
+    /// several twins. In a last-writer-wins bucket they get the highest of all versions.
+    pub(crate) fn rank(&self) -> (u64, ActorId) {
+        (self.dot.counter, self.dot.actor)
+    }
+}

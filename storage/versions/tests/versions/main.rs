@@ -1,0 +1,11 @@
+//! Tests of versions and of the rules of a row.
+
+#![allow(clippy::unwrap_used, reason = "test helpers")]
+
+mod versions_context;
+mod versions_document;
+mod versions_envelope;
+mod versions_history;
+mod versions_json_patch;
+mod versions_overwrites;
+mod versions_token;

@@ -1,0 +1,191 @@
+//! Owners that disagree on whether a document has expired.
+
+use rondo_storage_versions::CausalContext;
+use rondo_storage_versions::document::{Action, DocumentError};
+use serde_json::json;
+
+use super::owners::{Owners, SECOND, Token, add, patch, put, request};
+
+/// D5.
+#[test]
+fn a_removal_at_an_owner_that_has_missed_a_renewal_tears_no_object() {
+    let cart = |count: u8| json!({"line": {"count": count, "price": 5}});
+    for removal in [request(Action::Delete), patch(json!({"line": null}))] {
+        for has_later_life in [false, true] {
+            let mut owners = Owners::after(&put(cart(1)));
+            let read = owners.token(0);
+            owners.write(0, &put(cart(2)).having(&read).lasting(10));
+            owners.heal();
+            owners.write(0, &request(Action::Refresh).lasting(1_000));
+            owners.now_us += 20 * SECOND;
+            if has_later_life {
+                owners.write(2, &patch(json!({"tea": 1})));
+            }
+            owners.write(2, &removal.clone().having(&read));
+            assert_eq!(owners.healed()["line"], cart(2)["line"], "{removal:?}, {has_later_life}");
+        }
+    }
+}
+
+/// D5.
+#[test]
+fn a_document_that_outlasts_a_concurrent_lifetime_has_the_writes_of_both_sides() {
+    let mut owners = Owners::after(&put(json!({"count": 1, "price": 5})));
+    owners.write(2, &request(Action::Refresh).lasting(1_000));
+    owners.write(0, &patch(json!({"price": 6})).lasting(2));
+    owners.now_us += 3 * SECOND;
+    owners.write(2, &patch(json!({"tea": 1})));
+    for at in 0..3 {
+        assert_eq!(owners.healed(), json!({"count": 1, "price": 6, "tea": 1}));
+        owners.agree();
+        owners.write(at, &patch(json!({"tea": 1})));
+    }
+}
+
+/// D4. A read without a majority leaves the expired document out of its context.
+#[test]
+fn a_client_that_was_told_of_the_expiry_begins_anew_at_a_slower_clock() {
+    for write in [put(json!({"price": 6})), patch(json!({"price": 6}))] {
+        for (is_renewed, expected) in [(false, json!({"price": 6})), (true, json!({"price": 6, "tea": 1}))] {
+            let mut owners = Owners::new();
+            owners.write(1, &put(json!({"price": 5, "tea": 1})).lasting(10));
+            owners.now_us += 10 * SECOND + SECOND / 2;
+            let told = (CausalContext::default(), owners.token(1).1);
+            owners.now_us -= SECOND;
+            if is_renewed {
+                owners.write(1, &request(Action::Refresh).lasting(1));
+            }
+            owners.write(1, &write.clone().having(&told).lasting(1_000));
+            assert_eq!(owners.healed(), expected);
+            assert_eq!(owners.copies[0].conflicts().count(), usize::from(is_renewed));
+        }
+    }
+}
+
+/// Lets the first owner renew the document unnoticed, and a client with this context meet the third one after the old expiry.
+/// Returns the context of that answer, once the owners have exchanged their data.
+fn meet_a_new_life(owners: &mut Owners, earlier: &Token, makes_it: bool) -> Token {
+    owners.heal();
+    owners.write(0, &request(Action::Refresh).lasting(1_000));
+    owners.now_us += 20 * SECOND;
+    let anew = patch(json!({"new": true}));
+    let written = owners.write(2, &if makes_it { anew.having(earlier) } else { anew });
+    assert_eq!(owners.json(2), json!({"new": true}));
+    let token = if makes_it { written } else { owners.token_after(2, Some(earlier)) };
+    owners.heal();
+    token
+}
+
+/// D1.
+#[test]
+fn a_context_keeps_what_its_client_has_seen_before_the_document_was_made_anew() {
+    let removals = [
+        (patch(json!({"seen": null, "unseen": null})), json!({"new": true, "unseen": 2})),
+        (request(Action::Delete), json!({"unseen": 2})),
+    ];
+    for (removal, expected) in removals {
+        for makes_it in [false, true] {
+            let mut owners = Owners::after(&put(json!({"seen": 1})).lasting(10));
+            let earlier = owners.token(0);
+            owners.write(1, &patch(json!({"unseen": 2})));
+            let token = meet_a_new_life(&mut owners, &earlier, makes_it);
+            owners.write(1, &removal.clone().having(&token));
+            assert_eq!(owners.healed(), expected, "{removal:?}, {makes_it}");
+        }
+    }
+}
+
+/// D2. The context has no totals of the earlier life.
+#[test]
+fn a_counter_from_before_the_document_was_made_anew_is_reset_exactly_or_not_at_all() {
+    for (has_grown, makes_it) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut owners = Owners::after(&add("views", 10).lasting(10));
+        let earlier = owners.token(0);
+        if has_grown {
+            owners.write(0, &add("views", 1));
+        }
+        let token = meet_a_new_life(&mut owners, &earlier, makes_it);
+        let refusal = owners.try_write(1, &patch(json!({"views": 0})).having(&token)).err();
+        let expected = if has_grown { (Some(DocumentError::ContextTooOld), json!(11)) } else { (None, json!(0)) };
+        assert_eq!((refusal, owners.healed()["views"].take()), expected, "{has_grown}, {makes_it}");
+    }
+}
+
+#[test]
+fn a_counter_that_the_client_has_never_seen_makes_no_owner_refuse_its_write() {
+    let writes =
+        [(patch(json!({"stock": 5})), json!({"stock": 5, "late": true})), (request(Action::Delete), json!(null))];
+    for (write, expected) in writes {
+        let mut owners = Owners::after(&add("views", 10).lasting(10));
+        owners.now_us += 20 * SECOND;
+        owners.write(2, &patch(json!({"stock": 1})));
+        owners.heal();
+        owners.write(2, &patch(json!({"late": true})));
+        let token = owners.token(2);
+        owners.write(1, &write.clone().having(&token));
+        assert_eq!(owners.healed(), expected, "{write:?}");
+    }
+}
+
+/// D5. The client has never had the old fields in the document that it has edited.
+#[test]
+fn a_put_of_a_document_that_was_made_anew_leaves_the_old_one_whole() {
+    let cart = |count: u8| json!({"count": count, "price": 5, "line": {"count": count, "price": 5}, "views": 0});
+    for knows_renewal in [false, true] {
+        let mut owners = Owners::after(&put(cart(1)).lasting(10));
+        owners.write(0, &add("views", 3));
+        owners.heal();
+        let earlier = owners.token(0);
+        owners.write(1, &request(Action::Refresh).lasting(1_000));
+        let change = put(json!({"count": 2, "price": 5, "line": {"count": 2, "price": 5}, "views": 3}));
+        owners.write(0, &change.having(&earlier));
+        owners.now_us += 20 * SECOND;
+        owners.write(2, &patch(json!({"new": 1, "gone": 1})));
+        let mut token = owners.token_after(2, Some(&earlier));
+        if knows_renewal {
+            owners.send(1, 2);
+        }
+        for new in [2, 3] {
+            token = owners.write(2, &put(json!({"new": new})).having(&token));
+        }
+        let mut expected = cart(2);
+        (expected["new"], expected["views"]) = (json!(3), json!(3));
+        assert_eq!(owners.healed(), expected, "{knows_renewal}");
+    }
+}
+
+/// D5.
+#[test]
+fn an_object_is_not_torn_while_its_life_seems_to_have_ended() {
+    let cart = |count: u8| json!({"line": {"count": count, "price": 5}, "tea": 1});
+    for (from, to) in [(1, 2), (2, 1)] {
+        let mut owners = Owners::after(&put(cart(1)).lasting(10));
+        let read = owners.token(0);
+        owners.write(1, &put(cart(2)).having(&read).lasting(10));
+        owners.write(0, &request(Action::Refresh).lasting(1_000));
+        owners.write(2, &patch(json!({"line": null})).having(&read));
+        owners.now_us += 20 * SECOND;
+        owners.write(1, &patch(json!({"new": true})));
+        owners.send(from, to);
+        owners.send(to, from);
+        assert_eq!(owners.healed(), json!({"new": true, "tea": 1}), "{from}");
+    }
+}
+
+/// D5. A majority replaces the old members in a new life, and then removes the object there.
+#[test]
+fn an_object_that_was_removed_in_a_later_life_does_not_return_in_part() {
+    let line = |count: u8, price: u8| json!({"line": {"count": count, "price": price}});
+    let mut owners = Owners::after(&put(line(1, 5)).lasting(10));
+    let read = owners.token(0);
+    owners.write(1, &put(line(2, 5)).having(&read).lasting(30));
+    owners.now_us += 20 * SECOND;
+    owners.has_quorum = true;
+    owners.write(2, &patch(line(3, 6)).having(&read));
+    owners.write(2, &put(json!({"tea": 1})).having(&owners.token(2)));
+    owners.now_us += 20 * SECOND;
+    owners.has_quorum = false;
+    owners.write(1, &patch(json!({"new": true})));
+    let healed = owners.healed();
+    assert!(healed["line"].get("count").is_none(), "{healed}");
+}
