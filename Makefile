@@ -9,7 +9,7 @@
 # PROFILE=release builds sooner, and is slower.
 BENCH_PROFILE = --profile $(or $(PROFILE),dist) --quiet
 BENCH_SUITE = cargo build $(BENCH_PROFILE) -p rondo-node --bin rondo && \
-	cargo run $(BENCH_PROFILE) -p rondo-node --example bench_suite --
+	cargo run $(BENCH_PROFILE) -p rondo-bench --bin bench_suite --
 
 # Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
 LONG_TEST = RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} cargo test --release --workspace --test system -- --nocapture --test-threads=1
@@ -87,12 +87,12 @@ figure-8: ## compares load balancing as in the Dynamo paper (SOSP 2007, figure 8
 pbs: ## compares the model and the code with the table of Probabilistically Bounded Staleness (VLDB 2012)
 	cargo run --release --quiet -p rondo-coordinator --example pbs
 
-bench: ## compares three nodes with bare axum (PROFILE=dist for all benchmarks; sizes: node/examples/bench_suite/sizes.rs)
-	cargo build $(BENCH_PROFILE) -p rondo-tests --example bare_axum
+bench: ## compares three nodes with bare axum (PROFILE=dist for all benchmarks; sizes: tests/bench/src/sizes.rs)
+	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_axum
 	$(BENCH_SUITE) compare
 
 bench-instructions: ## counts the instructions of a GET, a PUT and a patch, by layer (needs valgrind; BENCH_OTHER=another rondo)
-	cargo build $(BENCH_PROFILE) -p rondo-node --example bare_hyper
+	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_hyper
 	$(BENCH_SUITE) instructions
 
 bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server)

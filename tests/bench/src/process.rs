@@ -17,10 +17,9 @@ use crate::{Result, Sizes};
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Returns the path of `rondo` or of an example, from the same build.
+/// Returns the path of `rondo` or of a bare server, from the same build.
 pub(crate) fn program(name: &str) -> Result<PathBuf> {
-    let examples = std::env::current_exe()?.parent().map(Path::to_path_buf).ok_or("no directory")?;
-    let path = if name == "rondo" { examples.join("..").join(name) } else { examples.join(name) };
+    let path = std::env::current_exe()?.with_file_name(name);
     let found = path.exists().then_some(path.clone());
     found.ok_or_else(|| format!("{} is not built; `make bench` builds it", path.display()).into())
 }

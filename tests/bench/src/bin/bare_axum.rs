@@ -2,7 +2,7 @@
 //! (`axum::serve` on tokio's default multi-threaded runtime) and keeps the values in a map in memory. It has no
 //! replicas, no disk and no versions, so it shows what HTTP alone costs.
 //!
-//! `cargo run --release -p rondo-tests --example bare_axum -- 127.0.0.1:17790`
+//! `cargo run --release -p rondo-bench --bin bare_axum -- 127.0.0.1:17790`
 
 use std::error::Error;
 use std::sync::Arc;
