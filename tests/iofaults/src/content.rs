@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rondo_sim::Random;
+use rondo_simulation::Random;
 
 use crate::history::Content;
 

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rondo_sim::Random;
+use rondo_simulation::Random;
 use rondo_tests::{Disk, copy_directory};
 use rustix::process::Signal;
 use tempfile::TempDir;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use rondo_sim::Random;
+use rondo_simulation::Random;
 use rondo_tests::{encode, request, ticks};
 
 use crate::clock::now;

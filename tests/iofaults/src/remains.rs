@@ -11,7 +11,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use rondo_sim::Random;
+use rondo_simulation::Random;
 
 use crate::record::Record;
 use file::File;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use rondo_sim::Random;
+use rondo_simulation::Random;
 
 use crate::case::{At, Case, Fault, Mode, Stage};
 use crate::clock::now;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use rondo_sim::Random;
+use rondo_simulation::Random;
 
 use super::End;
 
