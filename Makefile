@@ -12,7 +12,7 @@ BENCH_SUITE = cargo build $(BENCH_PROFILE) -p rondo-node --bin rondo && \
 	cargo run $(BENCH_PROFILE) -p rondo-bench --bin bench_suite --
 
 # Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
-LONG_TEST = RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} cargo test --release --workspace --test system -- --nocapture --test-threads=1
+LONG_TEST = RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} cargo test --release --workspace --test system --test faults -- --nocapture --test-threads=1
 SYSTEM_TEST = cargo test --workspace --test system -- --include-ignored --nocapture
 
 help: ## lists the targets
@@ -185,7 +185,7 @@ $(RELEASES)/rondo-%:
 	cd target/release-$* && tar -xmf source.tar && cargo build --locked --target-dir target -p rondo-node --bin rondo
 	mv target/release-$*/target/debug/rondo $@ && rm -rf target/release-$*
 
-UPGRADE_TEST = cargo test --workspace --test binary --test system -- --ignored --nocapture
+UPGRADE_TEST = cargo test --workspace --test binary --test faults -- --ignored --nocapture
 
 upgrade: $(addprefix $(RELEASES)/rondo-,167efcc f0c303f cd124273) ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
 	RONDO_PREVIOUS_BINARY=$(abspath $(word 3,$^)) $(UPGRADE_TEST) upgrade::rolling:: stored::manual_ --skip first_release

@@ -11,7 +11,7 @@ fi
 target=${CARGO_TARGET_DIR:-target}
 case $profile in test | dev) programs=$target/debug ;; *) programs=$target/$profile ;; esac
 # Always the same test programs, because Cargo builds some crates anew for another set.
-cargo_test=(cargo test --profile "$profile" --workspace --test={binary,engine,gossip,ring,sample,sim,storage,system,versions})
+cargo_test=(cargo test --profile "$profile" --workspace --test={binary,engine,faults,gossip,ring,sample,sim,storage,system,versions})
 logs=$target/test-long/$seed
 # A command that runs for so many seconds beyond the end of its suite is taken to hang.
 overrun_max=900
@@ -93,9 +93,10 @@ suite engine 3 tests engine "$full_load RONDO_MODEL_CASES=$((12 * size))"
 suite versions 2 tests versions "RONDO_MODEL_CASES=$((12 * size))"
 suite storage 3 tests storage "$full_load RONDO_MODEL_CASES=$((12 * size))"
 suite gossip 5 tests gossip "RONDO_GOSSIP_SEEDS=$((40 * size))" simulation:: a_value_has_one_successor_and_a_calm_network_decides
-suite kills 5 tests system "$full_load" faults::kill::
-suite clusters 15 tests system "$full_load RONDO_CLUSTER_SECONDS=$((2 * size))" faults::cluster::
-suite system 10 tests system "$full_load" --skip faults::kill:: --skip faults::cluster:: --skip tidy::
+suite kills 5 tests faults "$full_load" faults::kill::
+suite clusters 15 tests faults "$full_load RONDO_CLUSTER_SECONDS=$((2 * size))" faults::cluster::
+suite faults 3 tests faults "$full_load" --skip faults::kill:: --skip faults::cluster::
+suite system 7 tests system "$full_load" --skip tidy::
 suite scenes 10 tests sim "RONDO_SIM_SEEDS=$((4 * size))" seeds::
 suite file-calls 15 file_calls
 suite advice 5 simulations advice

@@ -8,6 +8,7 @@
 //!   ends of their logs.
 //! - **H4** A child process inherits no `RONDO_…` variable from the environment of the tests.
 
+pub mod advice;
 mod binary;
 mod children;
 mod clock;
@@ -19,15 +20,18 @@ mod http;
 mod load;
 pub mod manifest;
 mod names;
+pub mod network;
 mod node;
 mod raw;
 mod records;
 mod share;
 mod shared;
 mod wait;
+pub mod watcher;
 
 pub use binary::{binary, workspace};
 pub use children::{Child, Ended, command};
+pub use clock::CLOCK_SHIM;
 pub use cluster::{Builder, Cluster, own_ip};
 pub use command::{Output, Run, rondo};
 pub use disk::{Counters, Disk, Hang, HangGuard};

@@ -6,7 +6,5 @@ mod api;
 mod cli;
 mod client;
 mod deploy;
-mod faults;
 mod membership;
 mod tidy;
-mod upgrade;

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use rondo_tests::watcher::{SOON, Watcher};
 use rondo_tests::{Cluster, Node, eventually, holds, request, rondo};
 use serde_json::{Value, json};
 
-use super::watch::{SOON, Watcher, names, put_all};
+use super::watch::{names, put_all};
 
 /// A client that remembers only its id.
 #[derive(Clone)]

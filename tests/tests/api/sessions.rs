@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::faults::cluster::network::{Network, start_cluster};
 use rondo_ring::Random;
+use rondo_tests::network::{Network, start_cluster};
 use rondo_tests::{Answer, Cluster, Node, Request, eventually, for_a_while, holds, request};
 
 const KEYS: u64 = 4;

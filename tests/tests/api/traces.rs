@@ -13,7 +13,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
 use rondo_tests::{Cluster, eventually, holds};
 
-use crate::membership::checks::{all_right, says};
+use rondo_tests::advice::{all_right, says};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const CALLER: &str = "00f067aa0ba902b7";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use reqwest::tls::Version;
 use rondo_tests::{Cluster, TlsClient, eventually, holds, own_ip, request, rondo};
 
-use crate::membership::checks::{all_right, says};
+use rondo_tests::advice::{all_right, says};
 
 /// Makes a certificate for this address, which replaces an earlier one.
 fn certify(certs: &Path, address: &str) {

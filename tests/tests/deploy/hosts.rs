@@ -10,7 +10,7 @@ use std::time::Duration;
 use rondo_tests::{Cluster, Node, RawClient, binary, eventually, holds, request, rondo};
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 
-use crate::membership::checks::says;
+use rondo_tests::advice::says;
 
 const SOON: Duration = Duration::from_secs(60);
 

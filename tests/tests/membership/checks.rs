@@ -1,32 +1,9 @@
 //! The checks: any node names a problem of any other one, a metric has it too, and both end with its cause.
 
 use std::fs;
-use std::time::Duration;
 
-use rondo_tests::{Cluster, Node, eventually, holds, request, rondo, ticks, workspace};
-
-const SOON: Duration = Duration::from_secs(120);
-
-fn advice(node: &Node) -> String {
-    // Work counts as stuck only after half a minute, so frequent requests would be wasted.
-    ticks(1, Duration::from_millis(300)).for_each(drop);
-    node.get("/v1/cluster").expect(200).json()["advice"].to_string()
-}
-
-/// Waits until the advice of a node has this text.
-#[track_caller]
-pub(crate) fn says(node: &Node, text: &str) {
-    eventually(SOON, text, || {
-        let advice = advice(node);
-        holds(advice.contains(text), || advice)
-    });
-}
-
-/// Waits until a node has no advice.
-#[track_caller]
-pub(crate) fn all_right(node: &Node) {
-    says(node, "[]");
-}
+use rondo_tests::advice::{advice, all_right, says};
+use rondo_tests::{Cluster, Node, request, rondo, workspace};
 
 pub(crate) fn fails(node: &Node, check: &str) -> bool {
     node.metric(&format!("rondo_check_failing{{check=\"{check}\"}}")) == 1.0

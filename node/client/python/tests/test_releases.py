@@ -13,7 +13,7 @@ from pathlib import Path
 
 import rondo
 
-FIXTURES = Path(__file__).resolve().parents[4] / "tests/tests/upgrade/fixtures"
+FIXTURES = Path(__file__).resolve().parents[4] / "tests/faults/tests/upgrade/fixtures"
 
 
 def alternatives(hint: object) -> tuple[object, ...]:

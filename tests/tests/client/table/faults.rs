@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::KINDS;
 use crate::client::SOON;
 use crate::client::proxy::{Sent, with_proxy};
-use crate::faults::cluster::network::{Network, start_with_partitions};
+use rondo_tests::network::{Network, start_with_partitions};
 
 /// Makes the calls, which begin at this endpoint.
 type Calls<'a> = &'a mut (dyn FnMut(&str) + Send);

@@ -12,7 +12,6 @@ mod contract;
 mod crashes;
 mod disks;
 mod http_history;
-pub(crate) mod network;
 mod partitions;
 mod pauses;
 mod recorded;

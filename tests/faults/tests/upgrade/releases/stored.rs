@@ -165,7 +165,7 @@ fn backups_take_increments() {
         // The command refuses a clock that is behind the recorded backups, so it gets one in the year 2096.
         if cfg!(has = "shims") {
             fs::write(fixture.path("clock"), (4_000_000_000 - now_s()).to_ne_bytes()).unwrap();
-            backup.env("LD_PRELOAD", concat!(env!("OUT_DIR"), "/clock.so")).env("CLOCK_SHIFT", fixture.path("clock"));
+            backup.env("LD_PRELOAD", rondo_tests::CLOCK_SHIM).env("CLOCK_SHIFT", fixture.path("clock"));
         }
         let made = backup.current_dir(fixture.path("")).output().unwrap();
         assert!(made.status.success() && String::from_utf8_lossy(&made.stdout).contains("builds on"), "{made:?}");

@@ -7,8 +7,8 @@ use rondo_model::{Answer, Bucket, Call, Circumstances, Clients, HttpResponse, Ki
 use rondo_tests::{Cluster, eventually, holds, request, ticks};
 use serde_json::json;
 
-use super::network::start_cluster;
 use super::world::{BACK, fault_duration, seed};
+use rondo_tests::network::start_cluster;
 
 const NODES: [usize; 3] = [0, 1, 2];
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use rondo_tests::{Cluster, Node, eventually, holds, request};
 use serde_json::{Value, json};
 
-use super::network::start_with_partitions;
-use crate::api::watch::Watcher;
+use rondo_tests::network::start_with_partitions;
+use rondo_tests::watcher::Watcher;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

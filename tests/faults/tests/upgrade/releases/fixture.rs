@@ -14,7 +14,7 @@ pub(super) const FIRST: &str = "167efcc";
 pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 pub(super) fn folder(release: &str) -> PathBuf {
-    workspace().join("tests/tests/upgrade/fixtures").join(release)
+    workspace().join("tests/faults/tests/upgrade/fixtures").join(release)
 }
 
 /// The names of all recorded releases. Each is printed when its turn comes, so that a failure names it.

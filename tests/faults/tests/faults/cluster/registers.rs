@@ -13,9 +13,9 @@ use rondo_linearizability::{Action, CasAnswer, Condition, Operation, STEPS_MAX, 
 use rondo_ring::Random;
 use rondo_tests::{Answer, Cluster, NO_CONNECTION, Node, for_a_while, request};
 
-use super::network::{Network, start_cluster};
 use super::recorded::{Recorded, save};
 use super::world::fault_duration;
+use rondo_tests::network::{Network, start_cluster};
 
 /// Two linearizable buckets. In the second one, leaders read with leases.
 const BUCKETS: [&str; 2] = ["registers", "leased"];

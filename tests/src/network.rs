@@ -10,11 +10,12 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use rondo_ring::NodeId;
-use rondo_tests::{Cluster, Node};
 use serde_json::Value;
 
+use crate::{Cluster, Node};
+
 /// The node that opened a connection, and the node that accepted it.
-type Cut = (usize, usize);
+pub type Cut = (usize, usize);
 
 #[derive(Default)]
 struct State {
@@ -34,24 +35,25 @@ struct Shared {
 }
 
 /// The proxies. Their threads end with their connections, or with the process.
-pub(crate) struct Network {
+pub struct Network {
     shared: Arc<Shared>,
     addresses: Vec<SocketAddr>,
 }
 
 /// Starts a cluster whose nodes reach each other through proxies, and waits until it is healthy. `zones` may be empty. Also
 /// returns the number of each node by its id.
-pub(crate) fn start_cluster(nodes: usize, zones: &[&str]) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
+pub fn start_cluster(nodes: usize, zones: &[&str]) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
     // With few partitions, a move may be over before the fault that is meant to meet it.
     start_with_partitions(nodes, zones, 256)
 }
 
-pub(crate) fn start_with_partitions(
+/// Like [`start_cluster`], with so many partitions.
+pub fn start_with_partitions(
     nodes: usize,
     zones: &[&str],
     partitions: u16,
 ) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
-    rondo_tests::heavy_on((nodes / 3).max(1));
+    crate::heavy_on((nodes / 3).max(1));
     let network = Network::new(nodes);
     let mut cluster =
         Cluster::builder(nodes).env("RONDO_PARTITIONS", partitions).zones(zones).advertise(&network.addresses).bind();
@@ -59,11 +61,18 @@ pub(crate) fn start_with_partitions(
     cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
     cluster.settled(&(0..nodes).collect::<Vec<_>>(), "healthy");
     let said = cluster[0].get("/v1/cluster").expect(200).json();
-    let id = |member: &Value| member["id"].as_str().unwrap().parse().unwrap();
+    let id = |member: &Value| member["id"].as_str().and_then(|id| id.parse().ok()).expect("a member has an id");
     // The harness names the nodes n1, n2 and so on.
-    let number = |member: &Value| member["name"].as_str().unwrap()[1..].parse::<usize>().unwrap() - 1;
-    let ids: BTreeMap<_, _> =
-        said["members"].as_array().unwrap().iter().map(|member| (id(member), number(member))).collect();
+    let number = |member: &Value| {
+        let number = member["name"].as_str().and_then(|name| name[1..].parse::<usize>().ok());
+        number.expect("a member's name ends with its number") - 1
+    };
+    let ids: BTreeMap<_, _> = said["members"]
+        .as_array()
+        .expect("a cluster has members")
+        .iter()
+        .map(|member| (id(member), number(member)))
+        .collect();
     network.change(|state| state.nodes = ids.clone());
     (cluster, network, ids)
 }
@@ -75,8 +84,8 @@ impl Network {
         let proxy = |to: usize| {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
             // The proxy queues as many new connections as a node does.
-            socket2::SockRef::from(&listener).listen(4_096).unwrap();
-            let (address, shared) = (listener.local_addr().unwrap(), shared.clone());
+            socket2::SockRef::from(&listener).listen(4_096).expect("the socket listens already");
+            let (address, shared) = (listener.local_addr().expect("the socket is bound"), shared.clone());
             std::thread::spawn(move || serve(&listener, to, &shared));
             address
         };
@@ -84,23 +93,23 @@ impl Network {
     }
 
     /// Holds back all bytes on these connections, in both directions.
-    pub(crate) fn cut(&self, cuts: impl IntoIterator<Item = Cut>) {
+    pub fn cut(&self, cuts: impl IntoIterator<Item = Cut>) {
         self.change(|state| state.cuts.extend(cuts));
     }
 
     /// Cuts all connections of a node to the other ones.
-    pub(crate) fn isolate(&self, victim: usize) {
+    pub fn isolate(&self, victim: usize) {
         let others = (0..self.addresses.len()).filter(|other| *other != victim);
         self.cut(others.flat_map(|other| [(victim, other), (other, victim)]));
     }
 
     /// Ends all cuts. Bytes that have waited go on.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.change(|state| state.cuts.clear());
     }
 
     /// Returns how often bytes had to wait.
-    pub(crate) fn kept_back(&self) -> u64 {
+    pub fn kept_back(&self) -> u64 {
         self.shared.lock().kept_back
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rondo_tests::{Cluster, Node, copy_directory, eventually, for_a_while, holds, request, rondo};
 use serde_json::json;
 
-use crate::membership::checks::says;
+use rondo_tests::advice::says;
 
 const KEYS: usize = 6;
 /// Longest time until a node has written to its disk what it remembers of other nodes. It does so about once a second.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rondo_tests::{Cluster, Node, eventually, holds, request, rondo};
 use serde_json::json;
 
-use super::network::start_cluster;
+use rondo_tests::network::start_cluster;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

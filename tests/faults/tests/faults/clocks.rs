@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rondo_tests::{Cluster, Node, eventually, holds, request};
 
-use crate::membership::checks::{all_right, says};
+use rondo_tests::advice::{all_right, says};
 
 const SOON: Duration = Duration::from_secs(60);
 const KEYS: usize = 12;

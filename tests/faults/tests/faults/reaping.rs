@@ -199,7 +199,7 @@ fn a_member_that_stays_away_delays_it_and_is_named() {
     assert!(cluster[0].metric("rondo_reaping_delayed_by_members") >= 1.0);
     cluster[2].start();
     cluster[2].wait_ready();
-    crate::membership::checks::all_right(&cluster[0]);
+    rondo_tests::advice::all_right(&cluster[0]);
     leaves_all_disks(&cluster, "k");
     stays_away(&cluster, "k");
 }

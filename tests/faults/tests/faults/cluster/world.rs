@@ -19,8 +19,8 @@ use serde_json::Value;
 
 use super::client::Client;
 use super::http_history;
-use super::network::{Network, start_cluster};
 use super::stage::{Misreport, Stage};
+use rondo_tests::network::{Network, start_cluster};
 
 const BUCKET: &str = "histories";
 const CLIENTS: usize = 6;

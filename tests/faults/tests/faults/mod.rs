@@ -2,7 +2,7 @@
 
 mod anti_entropy;
 mod clocks;
-pub(crate) mod cluster;
+mod cluster;
 mod damage;
 mod disk;
 mod disk_full;
