@@ -5,6 +5,8 @@
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
 .PHONY: bench-indexes bench-instructions mutants io-sample book settings package portable macos shop
 
+TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
+
 # The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
 # PROFILE=release builds sooner, and is slower.
 BENCH_PROFILE = --profile $(or $(PROFILE),dist) --quiet
@@ -42,7 +44,7 @@ settings: ## copies config/rondo.toml into the manual
 
 package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
 	$(if $(BINARY),,config/package/optimise.sh)
-	config/package/build.sh '$(or $(BINARY),$(or $(CARGO_TARGET_DIR),target)/dist/rondo)' target/package
+	config/package/build.sh '$(or $(BINARY),$(TARGET_DIR)/dist/rondo)' target/package
 
 deny: ## checks dependencies: licences, sources, banned crates (needs cargo-deny)
 	cargo deny --log-level error check bans licenses sources
@@ -168,7 +170,8 @@ outage: ## tests a node that is down for ten minutes at full write load (RONDO_O
 	RONDO_OUTAGE_SECONDS=$${RONDO_OUTAGE_SECONDS:-600} $(LONG_TEST) outage
 
 sim: ## shows one simulated run (SEED=7, or 0..100 for many; KIND=mixed; MUTANT)
-	@cargo run --quiet --profile test -p rondo-sim -- $(or $(KIND),mixed) $(or $(SEED),0) "$(MUTANT)"
+	@cargo build --quiet --profile test --workspace --bin rondo-sim
+	@$(TARGET_DIR)/debug/rondo-sim $(or $(KIND),mixed) $(or $(SEED),0) "$(MUTANT)"
 
 sim-sizes: ## simulates a large cluster: its balance, idle traffic, a join, a listing, a watch (NODES=100; PARTITIONS)
 	cargo run --release --quiet -p rondo-sim -- sizes $(or $(NODES),100) $(PARTITIONS)
@@ -232,7 +235,7 @@ shop: ## starts the example shop in Python on a local cluster (needs python3; SH
 	cargo build --quiet
 	python3 -m venv target/shop
 	target/shop/bin/pip install --quiet --requirement node/client/python/shop/requirements.txt ./node/client/python
-	PATH="$(abspath target/shop/bin):$(abspath $(or $(CARGO_TARGET_DIR),target))/debug:$$PATH" node/client/python/shop/start.sh
+	PATH="$(abspath target/shop/bin):$(abspath $(TARGET_DIR))/debug:$$PATH" node/client/python/shop/start.sh
 
 k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs kubectl and python3)
 	tests/k8s/validate.sh

@@ -37,7 +37,9 @@ pub(crate) fn real<'a>(manifests: impl Iterator<Item = (&'a str, &'a str)>) -> A
         let manifest: toml::Table = text.parse().unwrap();
         let tables = ["dependencies", "dev-dependencies", "build-dependencies"].map(|name| manifest.get(name));
         let names = tables.into_iter().flatten().filter_map(|table| table.as_table()).flat_map(|table| table.keys());
-        names.filter_map(|name| name.strip_prefix("rondo-")).map(folder).collect()
+        let ours = names.filter_map(|name| name.strip_prefix("rondo-"));
+        // All tests depend on `rondo-features`, which has no code.
+        ours.filter(|name| *name != "features").map(folder).collect()
     };
     manifests.iter().map(|(folder, text)| (folder.to_string(), uses(text))).collect()
 }

@@ -6,6 +6,7 @@
 mod arrows;
 mod code;
 mod documents;
+mod features;
 mod files;
 pub(crate) mod manual;
 
