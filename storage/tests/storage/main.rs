@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod engine_hooks;
 #[path = "../../engine/tests/engine/engine_support/mod.rs"]
 mod engine_support;
 #[path = "../../engine/tests/engine/small_disk/mod.rs"]

@@ -2,9 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::collections::BTreeMap;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use rondo_tests::watcher::{Event, SOON, Watcher};

@@ -8,7 +8,6 @@ mod engine_damage;
 mod engine_files;
 mod engine_gaps;
 mod engine_generations;
-mod engine_hooks;
 mod engine_kill;
 mod engine_support;
 mod engine_values;

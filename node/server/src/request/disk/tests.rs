@@ -1,6 +1,6 @@
 //! Tests of the disk threads, with an engine whose reads hang for as long as a test needs.
 
-#[path = "../../../../../storage/engine/tests/engine/engine_hooks.rs"]
+#[path = "../../../../../storage/tests/storage/engine_hooks.rs"]
 mod engine_hooks;
 
 use std::sync::mpsc::{Receiver, Sender, channel};

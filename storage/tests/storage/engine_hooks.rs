@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_storage_engine::{
+use rondo_storage::engine::{
     Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, Order, Rows, ScanPart,
 };
 
