@@ -85,8 +85,8 @@ pub use scan::{IoMode, ScanPage};
 pub use status::StoreStatus;
 
 pub use crate::versions::{
-    Attempt, BlindPut, Change, Condition, LARGE_ROW_BYTES, Lifetime, MergeOutcome, StableContext, Ttl, TtlError,
-    Updated, siblings_bytes_max,
+    Attempt, BlindPut, Change, Condition, Findings, LARGE_ROW_BYTES, Lifetime, MergeOutcome, StableContext, Ttl,
+    TtlError, Updated, siblings_bytes_max,
 };
 
 use crate::Key;

@@ -243,6 +243,7 @@ fn change() -> Change {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     }
 }

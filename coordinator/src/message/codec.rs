@@ -360,7 +360,20 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
     let edit = (second & HAS_EDIT != 0).then(take_edit).transpose()?;
     let attempt = edit::take_attempt(input, second)?;
     let durability = durability_of(second & !(HAS_EDIT | REPEATED | RESENT | CITING | IN_SERIES))?;
-    Ok(Change { edit, context, blind, conflict, condition, value, metadata, ttl, siblings_max, durability, attempt })
+    Ok(Change {
+        edit,
+        context,
+        blind,
+        conflict,
+        condition,
+        value,
+        metadata,
+        ttl,
+        siblings_max,
+        durability,
+        attempt,
+        findings: Default::default(),
+    })
 }
 
 fn take_ttl(input: &mut Bytes) -> Result<Ttl, WireError> {

@@ -254,7 +254,7 @@ impl Write {
     /// included.
     fn rewrite(&mut self, actions: &mut Actions) {
         let first = self.coordination().updated.as_ref().map(|updated| (updated.context.clone(), updated.dot));
-        (self.request.change.context, self.request.change.attempt.first_round) = first.unzip();
+        (self.request.change.context, self.request.change.findings.first_round) = first.unzip();
         self.update(actions);
     }
 }

@@ -70,7 +70,7 @@ impl Write {
     /// Whether the store has asked for a majority of all owners, because a key of a local write is full. It can do without.
     pub(crate) fn asks_for_room(&self) -> bool {
         let change = &self.request.change;
-        self.is_local() && change.attempt.is_final && change.edit.is_none() && !self.is_conditional()
+        self.is_local() && change.findings.is_final && change.edit.is_none() && !self.is_conditional()
     }
 
     /// The votes of a read before the write. They meet every earlier write with the same W from the same site.
@@ -86,7 +86,8 @@ impl Write {
 
     /// Tells the store how far that read has reached.
     pub(crate) fn note_reach_of_read(&mut self) {
-        self.request.change.attempt.is_local = self.is_local() && self.request.stays_in_site() && !self.asks_for_room();
+        self.request.change.findings.is_local =
+            self.is_local() && self.request.stays_in_site() && !self.asks_for_room();
     }
 
     /// Marks a plain overwrite. One that only its site has to take also gets the mark of that site (V8).

@@ -66,7 +66,6 @@ fn attempt() -> impl Strategy<Value = Attempt> {
             since_us: since_us.unwrap_or(0),
             series: series.and_then(Series::from_bits),
             citations: cited.into_iter().flatten().collect(),
-            ..Attempt::default()
         }
     })
 }
@@ -90,6 +89,7 @@ fn change() -> impl Strategy<Value = Change> {
             siblings_max,
             edit: None,
             attempt,
+            findings: Default::default(),
             durability,
         },
     )

@@ -266,6 +266,7 @@ fn change(value: Option<&str>) -> Change {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     }
 }

@@ -237,6 +237,7 @@ fn change(value: Option<&str>) -> Change {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     }
 }

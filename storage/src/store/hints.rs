@@ -33,7 +33,7 @@ use super::rows::stripes::{StripeGuard, notify};
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::KeyAccess;
-use super::{Attempt, Change, Hints, Inner, Session, StoreError, Stored, Updated, WriteCallback};
+use super::{Change, Findings, Hints, Inner, Session, StoreError, Stored, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
 use crate::versions::Object;
@@ -130,7 +130,7 @@ impl Hints<'_> {
         kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         // No owner can be asked for what the hints lack.
-        let change = &Change { attempt: Attempt { is_final: true, ..change.attempt.clone() }, ..change.clone() };
+        let change = &Change { findings: Findings { is_final: true, ..change.findings.clone() }, ..change.clone() };
         let (mut updated, _) = inner.change(key, standing_in, held.clone(), change)?;
         let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
         for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {

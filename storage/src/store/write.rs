@@ -193,7 +193,7 @@ impl Inner {
 
     /// Merges what the other owners have told the coordinator.
     fn learn(&self, key: &Key, held: &mut Object, change: &Change) -> Result<(), StoreError> {
-        let Some(learnt) = change.attempt.learnt.as_deref() else { return Ok(()) };
+        let Some(learnt) = change.findings.learnt.as_deref() else { return Ok(()) };
         let contexts = &self.serving.get().ok_or(StoreError::NotBegun)?.stable;
         if learnt.generation != held.generation || held.dominates(learnt) {
             return Ok(());

@@ -8,7 +8,7 @@ use crate::store_support::*;
 use bytes::Bytes;
 use rondo_ring::ClusterVersion;
 use rondo_storage::engine::{Engine, Keyspace, MemoryEngine};
-use rondo_storage::store::{Attempt, BucketRule, BucketRules, Change, StableContext, Store, Ttl};
+use rondo_storage::store::{BucketRule, BucketRules, Change, Findings, StableContext, Store, Ttl};
 use rondo_storage::versions::Conflict;
 use rondo_storage::versions::document::{Action, Edit, Fields};
 
@@ -130,11 +130,11 @@ fn only_keys_with_a_value_have_a_name() {
 
 fn document(seconds: u64) -> Change {
     let edit = Edit::new(Action::Patch(Fields::of_patch(br#"{"a":1}"#).unwrap()));
-    let attempt = Attempt { learnt: Some(Arc::default()), ..Attempt::default() };
+    let findings = Findings { learnt: Some(Arc::default()), ..Findings::default() };
     Change {
         edit: Some(Box::new(Edit { keeps_lifetime: false, ..edit })),
         conflict: Conflict::Merge,
-        attempt,
+        findings,
         ..lasting("{}", seconds)
     }
 }

@@ -11,7 +11,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::index::{ENTRIES_MAX, IndexFields, Literal, Range, Search, TERM_BYTES_MAX};
 use rondo_storage::store::{
-    Attempt, BucketRule, BucketRules, Change, IndexId, IndexState, ListPage, ListRange, Rebuild, Selection, Store, Ttl,
+    BucketRule, BucketRules, Change, Findings, IndexId, IndexState, ListPage, ListRange, Rebuild, Selection, Store, Ttl,
 };
 use rondo_storage::versions::document::{Action, Edit, Fields};
 use rondo_storage::versions::{ActorId, Conflict};
@@ -219,8 +219,12 @@ fn an_expired_document_gets_its_entries_although_it_has_no_name() {
     let rule = BucketRule { holds_documents: true, ..BucketRule::default() };
     store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
     let edit = Some(Edit::new(Action::Replace(Fields::of_document(br#"{"status":"open"}"#).unwrap())).into());
-    let (attempt, ttl) = (Attempt { learnt: Some(Arc::default()), ..Attempt::default() }, Ttl::new(1).unwrap());
-    write(&store, &key("old"), Change { edit, attempt, conflict: Conflict::Merge, ttl: Some(ttl.into()), ..put("{}") });
+    let (findings, ttl) = (Findings { learnt: Some(Arc::default()), ..Findings::default() }, Ttl::new(1).unwrap());
+    write(
+        &store,
+        &key("old"),
+        Change { edit, findings, conflict: Conflict::Merge, ttl: Some(ttl.into()), ..put("{}") },
+    );
     clock.set(NOW_US + 100_000_000);
     seconds(&store, 12);
     assert_eq!(store.buckets().names(None, 1).unwrap(), [""; 0]);

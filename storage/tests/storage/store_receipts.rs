@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rondo_ring::{ClusterVersion, Random};
-use rondo_storage::store::{Attempt, Change, Condition, Store, StoreError, Stored, Ttl};
+use rondo_storage::store::{Attempt, Change, Condition, Findings, Store, StoreError, Stored, Ttl};
 use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object, Receipts, Series};
 
 use crate::store_reaping::settle;
@@ -271,7 +271,7 @@ fn a_repetition_across_a_partition_does_not_win_against_the_write_that_has_repla
     write(&b, &key("a"), lww(after(&first.context, "new")));
     clock.set(NOW_US + 2_000);
     let mut again = marked(NOW_US, keyed(1, lww(put("old"))));
-    again.attempt.is_weak = true;
+    again.findings.is_weak = true;
     write(&b, &key("a"), again);
     assert_eq!(heal(&[&a, &b]), ["new"]);
 }
@@ -357,8 +357,8 @@ fn a_write_at_an_owner_that_missed_a_renewal_erases_nothing() {
         write(&a, &key("a"), Change { condition: etag.map(Condition::Renewing), ..living(3_600) });
         clock.set(NOW_US + second * SECOND_US);
         seconds(&stale, 12);
-        let attempt = Attempt { is_final: true, ..Attempt::default() };
-        write(&stale, &key("a"), Change { siblings_max, attempt, ..after(&CausalContext::default(), "other") });
+        let findings = Findings { is_final: true, ..Findings::default() };
+        write(&stale, &key("a"), Change { siblings_max, findings, ..after(&CausalContext::default(), "other") });
         assert_eq!(heal(&[&a, &stale]), ["other", "renewed"]);
     }
 }
@@ -368,8 +368,8 @@ fn a_context_with_the_first_round_of_an_overwrite_replaces_its_second() {
     let ([a, b, _], _) = owners();
     let earlier = write(&a, &key("a"), put("old"));
     let first = write(&a, &key("a"), put("new"));
-    let attempt = Attempt { first_round: Some(first.dot), ..Attempt::default() };
-    write(&a, &key("a"), Change { attempt, context: Some(first.context.clone()), ..put("new") });
+    let findings = Findings { first_round: Some(first.dot), ..Findings::default() };
+    write(&a, &key("a"), Change { findings, context: Some(first.context.clone()), ..put("new") });
     send(&a, &b);
     for (context, left) in [(earlier.context, vec!["new"]), (first.context, vec![])] {
         write(&b, &key("a"), Change { context: Some(context), ..delete() });

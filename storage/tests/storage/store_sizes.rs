@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use rondo_ring::ClusterVersion;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Attempt, Change, KeyTrouble, StoreError};
+use rondo_storage::store::{Change, Findings, KeyTrouble, StoreError};
 
 use crate::store_support::*;
 
 /// A sibling whose coordinator has reached no quorum.
 fn alone(mebibytes: usize) -> Change {
-    let attempt = Attempt { is_final: true, ..Attempt::default() };
-    Change { value: Some(vec![0; mebibytes << 20].into()), attempt, ..sibling("") }
+    let findings = Findings { is_final: true, ..Findings::default() };
+    Change { value: Some(vec![0; mebibytes << 20].into()), findings, ..sibling("") }
 }
 
 fn with_quorum(mebibytes: usize) -> Change {
-    Change { attempt: Attempt { learnt: Some(Arc::default()), ..Attempt::default() }, ..alone(mebibytes) }
+    Change { findings: Findings { learnt: Some(Arc::default()), ..Findings::default() }, ..alone(mebibytes) }
 }
 
 #[test]

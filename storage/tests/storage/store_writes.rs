@@ -8,7 +8,7 @@ use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::Rng;
 use rondo_storage::engine::{Batch, Durability, Engine, EngineError, Keyspace, MemoryEngine, Write};
-use rondo_storage::store::{Attempt, Change, IoMode, MergeOutcome, StoreError, Stored, Ttl};
+use rondo_storage::store::{Change, Findings, IoMode, MergeOutcome, StoreError, Stored, Ttl};
 use rondo_storage::versions::CausalContext;
 
 fn engine() -> Arc<MemoryEngine> {
@@ -108,9 +108,9 @@ fn expired_versions_count_for_nothing_and_do_not_pile_up() {
         if object(&store, &key("a")).siblings.len() == 3 {
             assert!(matches!(refused(&store, &key("a"), short("x")), StoreError::Behind(_)), "one may be renewed");
         }
-        let attempt = Attempt { learnt: Some(object(&store, &key("a")).into()), ..Attempt::default() };
+        let findings = Findings { learnt: Some(object(&store, &key("a")).into()), ..Findings::default() };
         assert_eq!(
-            write(&store, &key("a"), Change { attempt, ..short(&n.to_string()) }).siblings,
+            write(&store, &key("a"), Change { findings, ..short(&n.to_string()) }).siblings,
             1,
             "the earlier versions have expired"
         );

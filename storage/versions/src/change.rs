@@ -49,9 +49,11 @@ pub struct Change {
     pub durability: Durability,
     /// What tells this attempt from others of the same request.
     pub attempt: Attempt,
+    /// What the coordinator tells its own store. It does not travel.
+    pub findings: Findings,
 }
 
-/// One attempt to carry out a request.
+/// One attempt to carry out a request. It travels with a forwarded write.
 #[derive(Clone, Debug, Default)]
 pub struct Attempt {
     /// Whether an earlier attempt may have been carried out. Only from cluster version 8 on.
@@ -64,15 +66,20 @@ pub struct Attempt {
     pub series: Option<Series>,
     /// The [citations](Object::citations) that came with the client's context. Only from cluster version 8 on.
     pub citations: Bytes,
-    /// What other owners hold, as far as they have told the coordinator. It does not travel.
+}
+
+/// What the coordinator has found out before it asks its store to write. The default is that of a write that reads nothing.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    /// What other owners hold, as far as they have told the coordinator.
     pub learnt: Option<Arc<Object>>,
-    /// Whether the attempt goes on without having read a majority of the owners. It does not travel.
+    /// Whether the write goes on without having read a majority of the owners.
     pub is_weak: bool,
-    /// Whether the owners that were read are a majority of one site only. It does not travel.
+    /// Whether the owners that were read are a majority of one site only.
     pub is_local: bool,
     /// Whether the store must do with what was learnt. Otherwise it can ask for more with `Behind`.
     pub is_final: bool,
-    /// The dot that the write got in its first round, if it is written again.
+    /// The dot that the write got in its first round, if that has found versions for which it is written again.
     pub first_round: Option<Dot>,
 }
 
@@ -142,7 +149,8 @@ impl Change {
             (None, _, _) => held.context.clone(),
         };
         // The first attempt may be out of reach, and a later version may have replaced it. That one must outlast the merge (V11).
-        let Attempt { is_weak, is_repeated, since_us, .. } = self.attempt;
+        let Attempt { is_repeated, since_us, .. } = self.attempt;
+        let is_weak = self.findings.is_weak;
         let has_key = Metadata::is_chosen_by_client(self.metadata.write_id);
         if is_weak && is_repeated && has_key && self.conflict == Conflict::Lww && self.condition.is_none() {
             let later = held.siblings.iter().filter(|version| version.metadata.modified_us > since_us);
@@ -166,12 +174,12 @@ impl Change {
 
     /// Whether the store has all that a quorum of the owners held when the attempt began.
     pub fn knows_quorum(&self) -> bool {
-        self.has_read_owners() && !self.attempt.is_local
+        self.has_read_owners() && !self.findings.is_local
     }
 
     /// Whether it has all that the quorum of this write held then.
     pub fn has_read_owners(&self) -> bool {
-        self.condition.is_some() || self.attempt.learnt.is_some()
+        self.condition.is_some() || self.findings.learnt.is_some()
     }
 
     /// The result of a request that has this receipt. A later write may have replaced its version.

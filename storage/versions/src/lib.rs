@@ -41,7 +41,7 @@ pub mod token;
 mod ttl;
 mod wire;
 
-pub use change::{Attempt, BlindPut, Change, MergeOutcome, Updated};
+pub use change::{Attempt, BlindPut, Change, Findings, MergeOutcome, Updated};
 pub use condition::Condition;
 pub use conflict::Conflict;
 pub use context::CausalContext;

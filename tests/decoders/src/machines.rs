@@ -82,6 +82,7 @@ pub(crate) fn change() -> Change {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     }
 }

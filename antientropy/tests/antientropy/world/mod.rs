@@ -154,6 +154,7 @@ impl World {
             siblings_max: 100,
             edit: None,
             attempt: Default::default(),
+            findings: Default::default(),
             durability: Durability::Fsync,
         };
         let object = self.nodes[at]

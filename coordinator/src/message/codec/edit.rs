@@ -153,7 +153,7 @@ pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, Wire
     let citations = take_citations(input, flags & CITING != 0)?;
     let series =
         has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
-    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, ..Attempt::default() })
+    Ok(Attempt { is_repeated, is_resent, since_us, series, citations })
 }
 
 /// Without citations this takes no byte, so earlier releases can read the message. A flag says whether there are any.

@@ -49,9 +49,9 @@ impl Write {
     /// Notes that the write needs no majority, and so may miss the receipts of other owners.
     pub(crate) fn mark_if_weak(&mut self) {
         if !self.needs_majority() {
+            self.request.change.findings.is_weak = self.plan.read_set.len() > 1;
             let (attempt, is_from_client) =
                 (&mut self.request.change.attempt, matches!(self.request.origin, Origin::Client { .. }));
-            attempt.is_weak = self.plan.read_set.len() > 1;
             // A node may have forwarded the request before this one twice, without its client's knowledge. The owner with the
             // first attempt must keep that receipt (V13). So weak writes form a series of their own, unless they are forwarded.
             attempt.series = attempt.series.filter(|_| is_from_client).map(|it| Series { name: !it.name, ..it });
@@ -61,7 +61,7 @@ impl Write {
     /// Reads the owners. `missing`: what the client has seen, if this node's store has asked for it.
     pub(crate) fn ask_owners(&mut self, missing: Option<CausalContext>, now: Now, actions: &mut Actions) {
         reached(if missing.is_some() { "documents read before a write" } else { "reads before a write" });
-        self.request.change.attempt.is_final = missing.is_some();
+        self.request.change.findings.is_final = missing.is_some();
         self.coordination().local = LocalState::CatchingUp;
         let patience = if self.needs_read() { self.request.deadline } else { now + self.brief_patience(now) };
         let read = self.quorum_read(missing, patience.min(self.request.deadline), now).before_write();
@@ -71,11 +71,11 @@ impl Write {
     /// Takes the result of that read. Returns false if the write has to fail without it.
     pub(super) fn on_owners_read(&mut self, read: &Result<ReadAnswer, Failure>) -> bool {
         read.iter().for_each(|read| self.note_learnt(Object::clone(&read.object)));
-        self.request.change.attempt.is_weak &= read.is_err();
+        self.request.change.findings.is_weak &= read.is_err();
         if self.request.quorum == QuorumKind::Sloppy {
             // An earlier attempt is not carried out again, and it may have had no read.
-            let Change { attempt, metadata, .. } = &self.request.change;
-            let is_incomplete = attempt.learnt.as_ref().is_none_or(|it| it.receipts().of(metadata.write_id).is_some());
+            let Change { findings, metadata, .. } = &self.request.change;
+            let is_incomplete = findings.learnt.as_ref().is_none_or(|it| it.receipts().of(metadata.write_id).is_some());
             self.coordination().is_incomplete = is_incomplete;
         }
         matches!(read, Ok(_) | Err(Failure::ContextNotReached)) || !self.needs_read()
@@ -92,7 +92,7 @@ impl Write {
     }
 
     fn note_learnt(&mut self, theirs: Object) {
-        match &mut self.request.change.attempt.learnt {
+        match &mut self.request.change.findings.learnt {
             Some(learnt) => Arc::make_mut(learnt).merge(theirs),
             none => *none = Some(Arc::new(theirs)),
         }

@@ -6,7 +6,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::index::{Bound, IndexFields, Literal, Range, Search};
 use rondo_storage::store::{
-    Attempt, BlindPut, BucketRule, BucketRules, Change as Write, IndexId, IoMode, Rebuild, WallClock,
+    BlindPut, BucketRule, BucketRules, Change as Write, Findings, IndexId, IoMode, Rebuild, WallClock,
 };
 use rondo_storage::versions::Round;
 use rondo_storage::versions::document::{Action, Edit, Fields};
@@ -75,7 +75,8 @@ fn write_somewhere(world: &World, dice: &mut Random, conflict: Conflict) {
         ttl: None,
         siblings_max: 100,
         edit: (conflict == Conflict::Merge).then(|| Edit::new(action).into()),
-        attempt: Attempt { learnt: Some(Arc::default()), ..Attempt::default() },
+        attempt: Default::default(),
+        findings: Findings { learnt: Some(Arc::default()), ..Findings::default() },
         durability: Durability::Fsync,
     };
     let key = Key::new(BUCKET, &format!("k\0{}", dice.index(20))).unwrap();

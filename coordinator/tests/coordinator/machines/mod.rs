@@ -111,6 +111,7 @@ fn write_request(w: u8, quorum: QuorumKind, origin: Origin) -> WriteRequest {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     };
     let w = ConsistencyLevel::Count(w);

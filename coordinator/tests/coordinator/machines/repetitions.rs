@@ -32,7 +32,7 @@ fn a_write_with_a_key_builds_on_what_a_quorum_holds() {
     assert_eq!(reads(&read.begin(Now::ZERO), Want::Digest).len(), 2, "a slow owner must not delay it");
     let theirs = written(&Object::default(), 2, 5);
     let actions = write.on_event(found(theirs.clone()), ms(1));
-    assert_eq!(change_here(&actions).unwrap().attempt.learnt.as_deref(), Some(&theirs));
+    assert_eq!(change_here(&actions).unwrap().findings.learnt.as_deref(), Some(&theirs));
     assert!(change_here(&keyed(1, QuorumKind::Strict).1).is_some(), "W=1 waits for no other owner");
 }
 

@@ -66,7 +66,7 @@ fn a_far_judge_reads_and_waits_for_the_region_of_the_client() {
             (request.change.condition, request.locality.forwarded_by) = (Some(Condition::Absent), Some(forwarder));
         });
         let (asked, change) = catch_up(&mut write, actions);
-        assert_eq!((asked.iter().filter(|node| us.contains(node)).count(), change.attempt.is_local), (2, false));
+        assert_eq!((asked.iter().filter(|node| us.contains(node)).count(), change.findings.is_local), (2, false));
         write.on_event(Event::Updated(Ok(updated())), ms(2));
         write.on_event(Event::Durable(Ok(())), ms(3));
         let succeeds =
@@ -92,12 +92,12 @@ fn only_a_global_condition_leaves_the_region() {
 fn a_write_with_a_key_reads_its_region_and_the_store_is_told_so() {
     let regions @ Regions { us, .. } = &Regions::new();
     let (mut write, actions) = start(&regions.view(us[0], &[]), |request| request.change.metadata.write_id = u64::MAX);
-    let (asked, Change { attempt, metadata, .. }) = catch_up(&mut write, actions);
-    assert_eq!((&asked[..], attempt.is_local), (&us[1..3], true));
+    let (asked, Change { findings, metadata, .. }) = catch_up(&mut write, actions);
+    assert_eq!((&asked[..], findings.is_local), (&us[1..3], true));
     assert_eq!((metadata.is_overwrite, metadata.site), (true, Some(Metadata::mark_of("us"))));
     let actions = write.on_event(Event::Updated(Err(StoreError::Behind(CausalContext::default()))), ms(1));
     let (asked, change) = catch_up(&mut write, actions);
-    assert_eq!((asked.len(), change.attempt.is_local), (5, false), "a key that is full needs all regions");
+    assert_eq!((asked.len(), change.findings.is_local), (5, false), "a key that is full needs all regions");
 }
 
 #[test]

@@ -97,6 +97,7 @@ fn request(driver: &Driver, key: Key, version: &Sibling) -> WriteRequest {
         siblings_max: Bucket::SIBLINGS_MAX,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     };
     let (w, quorum, deadline) = (ConsistencyLevel::Quorum, QuorumKind::Strict, driver.clock.now() + WRITE_MAX);

@@ -253,6 +253,7 @@ mod tests {
             siblings_max: 100,
             edit: None,
             attempt: Default::default(),
+            findings: Default::default(),
             durability: Durability::Fsync,
         };
         let write = ForwardedWrite {

@@ -12,7 +12,7 @@ const APART_MAX: usize = Receipts::REPEATED_MAX * 3 / 8;
 impl Inner {
     /// Refuses an edit that needs what the other owners hold, unless the coordinator has asked them.
     pub(super) fn check_edit(&self, key: &Key, held: &Object, change: &Change, now_us: u64) -> Result<(), StoreError> {
-        let Some(edit) = change.edit.as_ref().filter(|_| !change.attempt.is_final) else { return Ok(()) };
+        let Some(edit) = change.edit.as_ref().filter(|_| !change.findings.is_final) else { return Ok(()) };
         let mut missing =
             change.context.clone().filter(|_| !matches!(edit.action, Action::Add(..))).unwrap_or_default();
         self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key).settle(&mut missing);

@@ -39,13 +39,13 @@ impl Inner {
         seen.insert_range(held.context.highest(dot.actor).max(session.knows_after), dot);
         // After a failed commit, the second round is that of another storage instance.
         let is_own = |first: &Dot| first.actor == dot.actor && self.keeps_receipts(held);
-        let first_counter = change.attempt.first_round.filter(is_own).map_or(0, |first| first.counter);
+        let first_counter = change.findings.first_round.filter(is_own).map_or(0, |first| first.counter);
         let metadata = Metadata { modified_us: now_us, expires_us, first_counter, ..change.metadata.clone() };
         held.update_knowing(session.knows_after, &covered, Sibling { dot, value: change.value.clone(), metadata });
         let siblings = count(held);
         let is_beyond = siblings > max.max(before.0) || held.siblings.len() > (max + EXPIRED_MAX).max(before.1);
         let is_too_large = !change.may_grow(bytes, held.values_bytes());
-        if is_too_large && !change.knows_quorum() && !change.attempt.is_final {
+        if is_too_large && !change.knows_quorum() && !change.findings.is_final {
             return Err(StoreError::Behind(CausalContext::default()));
         }
         if let Some((context, citations)) = resolving.filter(|_| is_beyond || is_too_large) {
@@ -92,7 +92,7 @@ impl Writing<'_> {
             let is_agreed = version.has_expired(self.stable.expired_us) || mutant("trusts its own expiry");
             if is_agreed || needs_room && change.knows_quorum() {
                 covered.insert(version.dot);
-            } else if needs_room && !change.attempt.is_final && !covered.contains(version.dot) {
+            } else if needs_room && !change.findings.is_final && !covered.contains(version.dot) {
                 return Err(StoreError::Behind(CausalContext::default()));
             }
         }

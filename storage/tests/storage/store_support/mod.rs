@@ -95,6 +95,7 @@ pub(crate) fn put(value: &str) -> Change {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     }
 }

@@ -203,6 +203,7 @@ impl World {
             siblings_max: 12,
             edit: None,
             attempt: Default::default(),
+            findings: Default::default(),
             durability: if self.random.chance(100) { Durability::Interval } else { Durability::Fsync },
         }
     }

@@ -74,6 +74,7 @@ pub(crate) fn plain_change(condition: Option<Condition>, value: Option<&str>) ->
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     }
 }

@@ -96,6 +96,7 @@ impl<'a> Write<'a> {
             siblings_max: bucket.max_siblings,
             edit,
             attempt: Attempt::default(),
+            findings: Default::default(),
             durability: bucket.durability,
         });
         Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })

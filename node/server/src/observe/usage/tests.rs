@@ -37,6 +37,7 @@ fn put(value: &'static str) -> Change {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     }
 }

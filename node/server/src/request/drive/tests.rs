@@ -66,6 +66,7 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
             siblings_max: 100,
             edit: None,
             attempt: Default::default(),
+            findings: Default::default(),
             durability: rondo_storage::engine::Durability::Fsync,
         },
         n: one,

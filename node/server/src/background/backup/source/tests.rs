@@ -37,6 +37,7 @@ fn write(store: &Store, key: &Key, value: &'static str) -> Bytes {
         siblings_max: 100,
         edit: None,
         attempt: Default::default(),
+        findings: Default::default(),
         durability: Durability::Fsync,
     };
     store.update(key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(|_| ()))).unwrap().object
