@@ -9,7 +9,7 @@ use rondo_antientropy::AntiEntropyOptions;
 use rondo_coordinator::CoordinatorOptions;
 use rondo_gossip::GossipOptions;
 use rondo_gossip::upgrade::UpgradeOptions;
-use rondo_ring::{PartitionCount, ReplicationFactor};
+use rondo_ring::{ClusterVersion, PartitionCount, ReplicationFactor};
 use rondo_storage::engine::{EngineError, EngineOptions};
 use rondo_storage::store::StoreOptions;
 use serde::{Deserialize, Serialize};
@@ -326,6 +326,10 @@ impl Settings {
         }
         if self.bootstrap_expect.is_some_and(|k| !(1..=64).contains(&k)) {
             add_invalid(invalid, "bootstrap_expect", "1 to 64 is allowed");
+        }
+        let (lowest, highest) = (ClusterVersion::LOWEST.0, ClusterVersion::HIGHEST.0);
+        if !(lowest..=highest).contains(&self.upgrade.founding_version) {
+            add_invalid(invalid, "upgrade.founding_version", &format!("{lowest} to {highest} is allowed"));
         }
         let lists = [
             ("seeds", &self.seeds),

@@ -41,13 +41,15 @@ impl ClusterVersion {
     pub const ENDED_TOKENS: Self = Self(8);
     /// Release 0.3.0: members have regions, and a topology has their places.
     pub const REGIONS: Self = Self(8);
+    /// Release 0.4.0: hashes that decide whether a write changes anything have 64 bits.
+    pub const LONG_HASHES: Self = Self(9);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;
     /// The highest version that the previous release knows.
-    pub const PREVIOUS: Self = Self::UPGRADES;
+    pub const PREVIOUS: Self = Self::EXACT_WRITES;
     /// The highest version that this release knows.
-    pub const HIGHEST: Self = Self::EXACT_WRITES;
+    pub const HIGHEST: Self = Self::LONG_HASHES;
 
     /// Whether messages and files leave this version out.
     pub fn is_first(&self) -> bool {

@@ -11,17 +11,20 @@ pub struct UpgradeOptions {
     pub settle_s: u32,
     /// Whether only an operator finishes an upgrade. A new cluster then begins with the version of the previous release.
     pub hold: bool,
+    /// The highest cluster version with which a new cluster begins. With `hold`, it stays there.
+    pub founding_version: u8,
 }
 
 impl Default for UpgradeOptions {
     fn default() -> Self {
-        Self { settle_s: 600, hold: false }
+        Self { settle_s: 600, hold: false, founding_version: ClusterVersion::HIGHEST.0 }
     }
 }
 
 impl UpgradeOptions {
     /// The highest cluster version with which this node founds a cluster.
-    pub fn founding_version(&self) -> ClusterVersion {
-        if self.hold { ClusterVersion::PREVIOUS } else { ClusterVersion::HIGHEST }
+    pub fn offered_version(&self) -> ClusterVersion {
+        let highest = if self.hold { ClusterVersion::PREVIOUS } else { ClusterVersion::HIGHEST };
+        highest.min(ClusterVersion(self.founding_version))
     }
 }

@@ -37,7 +37,7 @@ fn new_release(index: usize) -> Option<Upgrade> {
 }
 
 fn release(index: usize, highest: ClusterVersion) -> Option<Upgrade> {
-    Some(Upgrade::new(id(index), highest, UpgradeOptions { settle_s: SETTLE_S, hold: false }, None))
+    Some(Upgrade::new(id(index), highest, UpgradeOptions { settle_s: SETTLE_S, ..Default::default() }, None))
 }
 
 impl Members {

@@ -290,7 +290,7 @@ pub(crate) fn start(
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();
     let bootstrap = Bootstrap::new(config.this.clone(), founding, seeds, state.clone())
         .listening_until(clock.now() + config.listening);
-    let bootstrap = bootstrap.with_versions(rondo_host::highest_version(), config.upgrade.founding_version());
+    let bootstrap = bootstrap.with_versions(rondo_host::highest_version(), config.upgrade.offered_version());
     let upgrade = upgrade::UpgradeDriver::new(config.this.id, config.upgrade, config.files.held()?);
     let (events, received) = mpsc::unbounded_channel();
     let (changed, changes) = watch::channel(());

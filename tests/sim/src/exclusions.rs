@@ -56,7 +56,7 @@ pub(crate) const FAILED_START: Exclusion = Exclusion("excused: a start failed at
 /// Keys with lifetimes, and those of `lww` buckets, are judged only until half of the members have wrong clocks, or until a node
 /// serves without a confirmed time while one has (docs/start/consistency.md, "Which clock counts").
 pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of the clocks was right");
-/// Of a key that was written below the highest cluster version, the model checks only that its replicas converge, if it has met
+/// Of a key that was written below cluster version 8, the model checks only that its replicas converge, if it has met
 /// a fault of the earlier releases: with documents, lifetimes, repetitions, or versions that return (docs/guides/upgrading.md).
 pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
 /// A watcher may lack the writes before a `gap` (docs/reference/api-watches.md).

@@ -138,7 +138,8 @@ fn other_buckets_and_bad_input_are_refused_with_the_cause() {
 
 #[test]
 fn bounds_and_json_patches_wait_for_the_upgrade() {
-    let cluster = Cluster::builder(3).env("RONDO_UPGRADE__HOLD", true).start();
+    let cluster =
+        Cluster::builder(3).env("RONDO_UPGRADE__HOLD", true).env("RONDO_UPGRADE__FOUNDING_VERSION", 7).start();
     cluster.make_linearizable("exact");
     let node = &cluster[0];
     let (add, patch) = (|| at(node, "POST", "exact/n?add=1&max=1"), || json_patch(node, "exact/n", &json!([])));

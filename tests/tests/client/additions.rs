@@ -25,7 +25,8 @@ fn an_addition_is_one_request() {
 
 #[test]
 fn an_addition_counts_once_in_a_cluster_without_receipts() {
-    let cluster = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_UPGRADE__HOLD", true).start();
+    let held = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_UPGRADE__HOLD", true);
+    let cluster = held.env("RONDO_UPGRADE__FOUNDING_VERSION", 7).start();
     cluster.make_linearizable("sums");
     let (node, direct) = (&cluster[0], cluster[0].url(""));
     let (db, add) = (only(&[&direct]), |client: &Client| client.add("sums", "k", 1));

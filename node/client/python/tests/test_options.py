@@ -69,7 +69,7 @@ def test_an_addition_counts_once_in_a_cluster_without_receipts(cluster: Cluster)
         return None
 
     held = Cluster(cluster.binary, "a")
-    held.environment |= {"RONDO_UPGRADE__HOLD": "true", "RONDO_N": "1"}
+    held.environment |= {"RONDO_UPGRADE__HOLD": "true", "RONDO_UPGRADE__FOUNDING_VERSION": "7", "RONDO_N": "1"}
     with held, Client(held.url()) as db, relay(held, lose_and_crowd_out) as url:
         db.request("PUT", "/v1/buckets/sums", {"mode": "linearizable"})
         assert [db.batch(Batch().add("sums", "k"))[0].value.json(), db.add("sums", "k")] == [1, 2]

@@ -27,7 +27,7 @@ pub(crate) struct Contract {
     clients: Clients,
     /// The number of the attempt that each client waits for.
     waiting: BTreeMap<usize, u64>,
-    /// The last time at which a request met a node below the highest cluster version.
+    /// The last time at which a request met a node below cluster version 8.
     outdated_at: Option<At>,
 }
 
@@ -120,7 +120,7 @@ impl World {
         if self
             .running()
             .filter_map(|(_, it)| it.service.view())
-            .any(|it| it.cluster_version() < ClusterVersion::HIGHEST)
+            .any(|it| it.cluster_version() < ClusterVersion::EXACT_WRITES)
         {
             self.contract().outdated_at = Some(now);
         }

@@ -81,7 +81,7 @@ impl World {
         self.violated(NAME, [format!("node {node} goes on refusing {}", query.request().target)]);
     }
 
-    /// Compares the queries of a key's bucket with its history. `outdated_at`: the last request below the highest cluster version.
+    /// Compares the queries of a key's bucket with its history. `outdated_at`: the last request below cluster version 8.
     pub(crate) fn judge_queries(&mut self, history: &KeyHistory, key: &rondo_storage::Key, outdated_at: Option<At>) {
         let circumstances = Circumstances { clock_error: self.clock_error(), ..Circumstances::default() };
         let verdicts = self.queries.iter().filter(|query| query.bucket == history.bucket);

@@ -235,17 +235,19 @@ fn linearizable(random: &mut Random, name: &'static str, n: u8) -> BucketPlan {
 /// The nodes get a new release, and some go back, while the members change.
 #[must_use]
 pub fn upgrading(seed: u64) -> Setup {
-    let upgrade = UpgradeOptions { settle_s: (seed % 3) as u32, hold: false };
+    let upgrade = UpgradeOptions { settle_s: (seed % 3) as u32, ..Default::default() };
     let (earlier_releases, think) = (earlier_releases(seed), Duration::from_millis(500));
     Setup { kind: "upgrading", upgrade: Some(upgrade), earlier_releases, think, ..moving(seed) }
 }
 
-/// An upgrade skips a release, begins at the previous one, or overtakes the upgrade to that.
+/// An upgrade begins at any earlier release, or overtakes the upgrade from one of them to the next.
 #[must_use]
 pub fn earlier_releases(seed: u64) -> &'static [ClusterVersion] {
-    match seed % 4 {
-        0 => &[ClusterVersion::LOWEST],
-        2 => &[ClusterVersion::PREVIOUS, ClusterVersion::LOWEST],
+    match seed % 8 {
+        0 | 4 => &[ClusterVersion::LOWEST],
+        1 => &[ClusterVersion::UPGRADES],
+        2 => &[ClusterVersion::UPGRADES, ClusterVersion::LOWEST],
+        6 => &[ClusterVersion::PREVIOUS, ClusterVersion::UPGRADES],
         _ => &[ClusterVersion::PREVIOUS],
     }
 }
@@ -418,7 +420,7 @@ pub fn mixed(seed: u64) -> Setup {
         changes_catalogue: random.chance(500),
         races: random.chance(300).then_some(Duration::from_secs(2)),
         resets: [0, 0, 4][random.index(3)],
-        upgrade: random.chance(150).then(|| UpgradeOptions { settle_s: random.below(3) as u32, hold: false }),
+        upgrade: random.chance(150).then(|| UpgradeOptions { settle_s: random.below(3) as u32, ..Default::default() }),
         earlier_releases: earlier_releases(seed),
         workload: random.chance(600).then(|| Workload::new(some_buckets(random), (2, 1), Duration::from_millis(300))),
         has_queries: seed % 3 != 1,

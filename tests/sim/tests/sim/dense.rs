@@ -78,7 +78,7 @@ pub(crate) fn missed_versions(seed: u64) -> Setup {
 }
 
 pub(crate) fn upgrade(seed: u64) -> Setup {
-    let upgrade = Some(UpgradeOptions { settle_s: [0, 30, 30][seed as usize % 3], hold: false });
+    let upgrade = Some(UpgradeOptions { settle_s: [0, 30, 30][seed as usize % 3], ..Default::default() });
     let mut setup = Setup { clients: 1, upgrade, ..quiet(seed, 3, (3, 3), 22) };
     setup.earlier_releases = kinds::earlier_releases(seed);
     setup.members.slow_files = 300;
