@@ -32,6 +32,7 @@ mod write;
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use rondo_ring::ClusterVersion;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use author::{Author, Footing};
@@ -47,6 +48,7 @@ use super::{ActorId, CausalContext, Dot, EnvelopeError, Metadata, Object, Siblin
 use entries::{Entries, Entry, Kind};
 use json_patch::{OPERATIONS_MAX, PARTS_MAX};
 use life::Life;
+use sight::Room;
 
 /// The maximum number of objects and arrays that enclose a value.
 pub const DEPTH_MAX: usize = 32;
@@ -176,13 +178,14 @@ impl Object {
 
     /// What a client that reads the document must send back beside its context `seen` (D3). Empty for a plain value.
     pub fn sight(&self, seen: &CausalContext) -> Vec<u8> {
-        if !self.is_document() {
-            return Vec::new();
-        }
-        sight::of_entries(
-            &self.entries().to_vec(),
-            self.context_of_last_life().filter(|last| !last.covers(seen)).as_ref(),
-        )
+        self.sight_at(ClusterVersion::HIGHEST, seen)
+    }
+
+    /// The [sight](Self::sight) in the form that all members of a cluster with this version can read.
+    pub fn sight_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
+        let Some(shown) = self.siblings.first().filter(|_| self.is_document()) else { return Vec::new() };
+        let last_life = self.context_of_last_life().filter(|last| !last.covers(seen));
+        sight::of_entries(&self.entries().to_vec(), last_life.as_ref(), Room::beside(version, seen, &shown.metadata))
     }
 
     /// The [sight](Self::sight) for a client that gets a 404, if the object is a document that has expired.

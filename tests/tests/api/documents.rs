@@ -113,6 +113,22 @@ fn a_context_replaces_only_what_its_client_has_seen_and_changed() {
     at(&cluster[0], "PATCH", "docs/cart?ttl=60").send().problem(404);
 }
 
+/// The hashes of the two balances are equal in their lower 32 bits.
+#[test]
+fn a_put_with_a_context_writes_a_value_whose_hash_resembles_the_old_one() {
+    let (cluster, path) = (cluster(), "docs/account");
+    let put = |balance: u32| at(&cluster[1], "PUT", path).body(json!({"balance": balance}).to_string());
+    for (is_from_a_read, is_replaced) in [(true, false), (true, true), (false, false), (false, true)] {
+        let written = put(102_278).send().expect(204);
+        let context = if is_from_a_read { get(&cluster[0], path).context() } else { written.context() };
+        if is_replaced {
+            at(&cluster[2], "PATCH", path).body(r#"{"balance":null}"#).send().expect(204);
+        }
+        put(164_210).context(&context).send().expect(204);
+        assert_eq!(get(&cluster[3], path).json(), json!({"balance": 164_210}), "{is_from_a_read}, {is_replaced}");
+    }
+}
+
 #[test]
 fn a_save_stores_a_removed_object_whole_and_takes_no_spelling_for_a_change() {
     let (cluster, path) = (cluster(), "docs/saved");

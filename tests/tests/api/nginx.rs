@@ -53,6 +53,7 @@ impl Proxy {
     fn check_everything(&self) {
         self.check_watches();
         self.check_weak_etags();
+        self.check_large_documents();
         self.check_commands();
         let page = request("GET", &self.url("/")).header("Accept", "text/html").send().expect(200);
         assert!(page.text().contains("<title>Rondo"));
@@ -84,6 +85,27 @@ impl Proxy {
         assert_eq!([(); 2].map(|()| put().header("If-Match", &weak).send().status), [204, 412]);
         let line = json!({"op": "delete", "bucket": "b", "key": "page", "if_match": etag()});
         assert_eq!(request("POST", &self.url("/v1/batch")).body(line.to_string()).send().json()["status"], 204);
+    }
+
+    /// The context of a document has a hash for each value and a note for each counter.
+    fn check_large_documents(&self) {
+        self.cluster[0].set_bucket("docs", &json!({"conflict": "merge"})).expect(200);
+        for (values, counters, metadata) in [(256, 0, 1), (2_000, 0, 2_000), (150, 100, 1)] {
+            let ask = |method, query: &str| request(method, &self.url(&format!("/v1/kv/docs/{values}{query}")));
+            let put = |document: &Value| {
+                let with_metadata = ask("PUT", "?ttl=1h").header("Rondo-Meta-note", &"m".repeat(metadata));
+                with_metadata.header("Prefer", "return=representation").body(document.to_string())
+            };
+            put(&Value::from_iter((0..values).map(|name| (format!("f{name}"), 1)))).send().expect(200);
+            for counter in 0..counters {
+                ask("POST", &format!("?add=1000000&field=/n{counter}")).send().expect(200);
+            }
+            let read = ask("GET", "").send().expect(200);
+            let mut document = read.json();
+            document["f0"] = 2.into();
+            put(&document).header("Rondo-Context", &read.context()).send().expect(200);
+            assert_eq!(ask("GET", "").send().json(), document);
+        }
     }
 
     fn check_commands(&self) {

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rondo_ring::ClusterVersion;
 use rondo_text::Container;
 use serde_json::value::RawValue;
 
 use super::entries::{Entries, Entry, Kind};
-use super::{DEPTH_MAX, DocumentError, FIELDS_MAX, path, sight};
-use crate::{ActorId, Dot};
+use super::sight::{self, Room};
+use super::{DEPTH_MAX, DocumentError, FIELDS_MAX, path};
+use crate::{ActorId, CausalContext, Dot, Metadata};
 
 type Result<T> = std::result::Result<T, DocumentError>;
 
@@ -32,7 +34,12 @@ impl Fields {
 
     /// See [`Object::sight`](crate::Object::sight).
     pub fn sight(&self) -> Vec<u8> {
-        sight::of_fields(&self.0.to_vec())
+        self.sight_at(ClusterVersion::HIGHEST, &CausalContext::default(), &Metadata::default())
+    }
+
+    /// The sight for a response that also has this context and this metadata, in a cluster of this version.
+    pub fn sight_at(&self, version: ClusterVersion, seen: &CausalContext, metadata: &Metadata) -> Vec<u8> {
+        sight::of_fields(&self.0.to_vec(), Room::beside(version, seen, metadata))
     }
 
     /// `null`: what a member with that value is.

@@ -3,23 +3,27 @@
 //! A context says which writes the client has seen, but not their values, and the coordinator has lost those that were
 //! replaced since. Without the hashes it could not tell a field that the client adds from one that another has removed.
 
+mod hashes;
+
+use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::counter::{self, Tally};
 use super::entries::{self, Entry, Kind};
 use super::life::Life;
+use super::path;
 use super::shown::{self, Node, leaves};
-use super::{path, spelling};
-use crate::CausalContext;
 use crate::wire::{self, Reader, Sink, from_zigzag, zigzag};
+use crate::{CausalContext, Metadata};
+pub(super) use hashes::Verdict;
+use hashes::{HASHES_MAX, Hashes};
 
-/// With this many values or more, a hash stands for a group of them.
-const GROUPS: usize = 256;
-/// Beyond this length a sight gets no further notes. The rest of a token is for the context.
+/// A sight gets no further notes once it would have this length with short hashes. The rest of a token is for the context.
 const BYTES_MAX: usize = 2_000;
-/// The most values of one group among which the unchanged ones are found by trying.
-const DOUBTS_MAX: usize = 6;
+/// The bytes that a sight with long hashes shares with its context and the user's metadata. They take 3,340 characters in the
+/// head of a response. A default nginx answers 502 if the whole head has more than 4,096.
+const SHARED_BYTES: usize = 2_480;
 
 /// The notes with a lower id have the total of a [run](super::counter::Run::id). This one has the number of values.
 const VALUES: u64 = 1 << 63;
@@ -36,16 +40,36 @@ const LAST_LIFE: u64 = VALUES + 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Sight {
-    /// Sorted if there are fewer than [`GROUPS`]. Otherwise the sum for each group.
-    hashes: Vec<u32>,
+    hashes: Hashes,
     notes: Vec<(u64, i64)>,
     /// See [`LAST_LIFE`]. `None` if the client's context has no more than that.
     last_life: Option<CausalContext>,
 }
 
+/// What a response has room for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Room {
+    ShortHashes,
+    /// Long hashes and notes, in this many bytes.
+    LongHashes(usize),
+}
+
+impl Room {
+    /// The room in a response that also has this context and this metadata.
+    pub(super) fn beside(version: ClusterVersion, seen: &CausalContext, metadata: &Metadata) -> Self {
+        if version < ClusterVersion::LONG_HASHES {
+            return Self::ShortHashes;
+        }
+        let header = "Rondo-Meta-: \r\n".len();
+        let characters: usize = metadata.user.iter().map(|(name, value)| header + name.len() + value.len()).sum();
+        // Four characters of a token hold three bytes.
+        Self::LongHashes(SHARED_BYTES.saturating_sub(seen.encoded_len() + characters * 3 / 4))
+    }
+}
+
 /// Encodes the sight of a client that has sent these fields.
-pub(super) fn of_fields(fields: &[Entry<'_>]) -> Vec<u8> {
-    encode(&shown::nodes(fields), std::iter::empty(), BYTES_MAX)
+pub(super) fn of_fields(fields: &[Entry<'_>], room: Room) -> Vec<u8> {
+    encode(&shown::nodes(fields), std::iter::empty(), None, room)
 }
 
 /// Completes the sight for the answer to a write, if the document [has counters](crate::Object::has_counters).
@@ -59,12 +83,12 @@ pub fn note_counters(sight: &mut Vec<u8>) {
 
 /// Encodes the sight of a client that has got a 404 because of this expiry time.
 pub(super) fn of_expiry(expires_us: u64) -> Vec<u8> {
-    encode(&[], std::iter::once((EXPIRED, expires_us as i64)), BYTES_MAX)
+    encode(&[], std::iter::once((EXPIRED, expires_us as i64)), None, Room::ShortHashes)
 }
 
 /// Encodes the sight of a client that has read these entries. `last_life` has the writes of their last life, if the client has
 /// also seen an ended one.
-pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext>) -> Vec<u8> {
+pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext>, room: Room) -> Vec<u8> {
     let (life, nodes) = (Life::of(entries.iter().copied()), shown::nodes(entries));
     let tallies = entries.iter().filter(|it| it.kind == Kind::Tally);
     let count = |path| entries::here(entries, path).iter().filter(|it| it.kind == Kind::Object && life.has(it)).count();
@@ -75,65 +99,61 @@ pub(super) fn of_entries(entries: &[Entry<'_>], last_life: Option<&CausalContext
     let hidden = (tallies.clone().any(|it| !life.has(it)) && last_life.is_some()).then_some((HIDDEN_RUNS, 0));
     let totals = tallies.filter(|it| life.has(it)).map(|it| Tally::of(*it)).map(|tally| (tally.run.id(), tally.total));
     let notes = further.into_iter().chain(hidden).chain(totals).chain(unusual).chain([(COMPLETE, 0)]);
-    let mut sight = encode(&nodes, notes, BYTES_MAX.saturating_sub(last_life.map_or(0, CausalContext::encoded_len)));
-    if let Some(last_life) = last_life {
-        sight.put_u64(LAST_LIFE);
-        last_life.encode_into(&mut sight);
-    }
-    sight
+    encode(&nodes, notes, last_life, room)
 }
 
-fn encode(nodes: &[Node<'_>], notes: impl Iterator<Item = (u64, i64)>, bytes_max: usize) -> Vec<u8> {
-    let mut hashes: Vec<u32> = leaves(nodes).map(hash).collect();
-    let values = hashes.len();
-    if values >= GROUPS {
-        hashes = sums(leaves(nodes), hash);
-    } else {
-        let respelled = leaves(nodes).map(literal_hash).zip(hashes.clone()).filter(|(literal, hash)| literal != hash);
-        hashes.extend(respelled.map(|(literal, _)| literal).take(GROUPS - 1 - values));
-        hashes.sort_unstable();
-    }
-    let mut out = Vec::new();
-    out.put_varint(hashes.len() as u64);
-    hashes.iter().for_each(|hash| out.put(&hash.to_le_bytes()));
-    for (id, number) in notes.chain([(VALUES, values as i64)]) {
-        if out.len() <= bytes_max || id == VALUES {
-            out.put_u64(id);
-            out.put_varint(zigzag(number));
+fn encode(
+    nodes: &[Node<'_>],
+    notes: impl Iterator<Item = (u64, i64)>,
+    last_life: Option<&CausalContext>,
+    room: Room,
+) -> Vec<u8> {
+    let (values, mut out) = (leaves(nodes).count(), Vec::new());
+    match room {
+        Room::ShortHashes => {
+            Hashes::short(nodes).put(&mut out);
+            out.extend(encode_notes(notes, values, last_life, out.len()));
+        }
+        // The notes come first. Fewer hashes still stand for all values, but nothing stands for a missing note.
+        Room::LongHashes(bytes) => {
+            let notes = encode_notes(notes, values, last_life, size_of::<u32>() * values.min(HASHES_MAX));
+            Hashes::long(nodes, bytes.saturating_sub(notes.len())).put(&mut out);
+            out.extend(notes);
         }
     }
     out
 }
 
-fn hash(leaf: &Node<'_>) -> u32 {
-    xxh3_64_with_seed(&spelling::normal(leaf.value.as_deref().unwrap_or_default()), xxh3_64(leaf.path)) as u32
-}
-
-/// The hash that nodes of the release before make and look for.
-fn literal_hash(leaf: &Node<'_>) -> u32 {
-    xxh3_64_with_seed(leaf.value.as_deref().unwrap_or_default(), xxh3_64(leaf.path)) as u32
+/// Encodes all that follows the hashes. `taken`: how many of [`BYTES_MAX`] these count for.
+fn encode_notes(
+    notes: impl Iterator<Item = (u64, i64)>,
+    values: usize,
+    last_life: Option<&CausalContext>,
+    taken: usize,
+) -> Vec<u8> {
+    let (taken, mut out) = (taken + last_life.map_or(0, CausalContext::encoded_len), Vec::new());
+    for (id, number) in notes.chain([(VALUES, values as i64)]) {
+        if taken + out.len() <= BYTES_MAX || id == VALUES {
+            out.put_u64(id);
+            out.put_varint(zigzag(number));
+        }
+    }
+    if let Some(last_life) = last_life {
+        out.put_u64(LAST_LIFE);
+        last_life.encode_into(&mut out);
+    }
+    out
 }
 
 fn object_id(path: &[u8]) -> u64 {
     xxh3_64(path) | VALUES
 }
 
-fn group(leaf: &Node<'_>) -> usize {
-    xxh3_64(leaf.path) as usize % GROUPS
-}
-
-fn sums<'a>(leaves: impl Iterator<Item = &'a Node<'a>>, hash: fn(&Node<'_>) -> u32) -> Vec<u32> {
-    let mut sums = vec![0_u32; GROUPS];
-    leaves.for_each(|leaf| sums[group(leaf)] = sums[group(leaf)].wrapping_add(hash(leaf)));
-    sums
-}
-
 impl Sight {
     /// Reads what [`encode`] writes. Anything else says nothing.
     pub(super) fn read(bytes: &[u8]) -> Self {
         let read = |mut reader: Reader<'_>| {
-            let count = reader.count(4).ok().filter(|count| *count <= GROUPS)?;
-            let hashes = reader.take(4 * count).ok()?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
+            let hashes = Hashes::read(&mut reader)?;
             let note = || Some((reader.u64().ok().filter(|id| *id != LAST_LIFE)?, from_zigzag(reader.varint().ok()?)));
             let notes = std::iter::from_fn(note).collect();
             Some(Self { hashes, notes, last_life: wire::read_context(&mut reader).ok() })
@@ -149,7 +169,12 @@ impl Sight {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.hashes.is_empty()
+        self.hashes.len() == 0
+    }
+
+    /// Whether it has a hash for each single value.
+    pub(super) fn has_each_value(&self) -> bool {
+        self.hashes.are_of_values()
     }
 
     pub(super) fn note(&self, id: u64) -> Option<i64> {
@@ -192,48 +217,8 @@ impl Sight {
         self.note(object_id(path)).map_or(self.is_complete().into(), |count| count as usize)
     }
 
-    /// Whether the client has left each value unchanged, if that is known. `intact` makes the nodes that are still as the client
-    /// has seen them.
-    pub(super) fn compare<'a>(&self, sent: &[&Node<'_>], intact: impl FnOnce() -> Vec<Node<'a>>) -> Vec<Option<bool>> {
-        if (1..GROUPS).contains(&self.hashes.len()) {
-            let has = |hash| self.hashes.binary_search(&hash).is_ok();
-            return sent.iter().map(|leaf| Some(has(literal_hash(leaf)) || has(hash(leaf)))).collect();
-        }
-        let intact = intact();
-        let by_value = |leaf: &&Node<'_>| {
-            let seen = &intact[intact.binary_search_by_key(&leaf.path, |node| node.path).ok()?];
-            Some(spelling::is_same(seen.value.as_deref(), leaf.value.as_deref()))
-        };
-        let mut verdicts: Vec<_> = sent.iter().map(by_value).collect();
-        if !self.is_empty() {
-            self.compare_groups(sent, &intact, &mut verdicts);
-        }
-        verdicts
-    }
-
-    /// What is left of a group's sum without its intact values stands for those that were replaced meanwhile. If some of the
-    /// values in doubt add up to that, they are unchanged, and the others are new.
-    fn compare_groups(&self, sent: &[&Node<'_>], intact: &[Node<'_>], verdicts: &mut [Option<bool>]) {
-        let of_sent = [hash, literal_hash].map(|hash| sums(sent.iter().copied(), hash));
-        let of_intact = sums(leaves(intact), hash);
-        let mut doubts = vec![Vec::new(); GROUPS];
-        for (place, group) in sent.iter().map(|leaf| group(leaf)).enumerate() {
-            if of_sent.iter().any(|sums| sums[group] == self.hashes[group]) {
-                verdicts[place] = Some(true);
-            } else if verdicts[place].is_none() {
-                doubts[group].push(place);
-            }
-        }
-        for (group, places) in doubts.iter().enumerate() {
-            let is_in = |subset: usize, bit: usize| bit < DOUBTS_MAX && subset >> bit & 1 == 1;
-            let hashes: Vec<u32> = places.iter().take(DOUBTS_MAX).map(|place| hash(sent[*place])).collect();
-            let adds_up = |subset: &usize| {
-                let chosen = (0..hashes.len()).filter(|bit| is_in(*subset, *bit));
-                chosen.fold(of_intact[group], |sum, bit| sum.wrapping_add(hashes[bit])) == self.hashes[group]
-            };
-            if let Some(subset) = (0..1 << hashes.len()).find(adds_up) {
-                places.iter().enumerate().for_each(|(bit, place)| verdicts[*place] = Some(is_in(subset, bit)));
-            }
-        }
+    /// Judges each value of a PUT. `intact` has the stored nodes that the client has seen, and that no write has changed since.
+    pub(super) fn compare(&self, sent: &[&Node<'_>], intact: &[Node<'_>]) -> Vec<Verdict> {
+        self.hashes.compare(sent, intact)
     }
 }

@@ -1,6 +1,7 @@
 //! Documents without a store: the laws of the merge, lifetimes, and the size after many writes.
 
 mod expiry;
+mod hashes;
 mod histories;
 mod owners;
 mod races;

@@ -4,20 +4,27 @@ use bytes::Bytes;
 use http::header::HeaderName;
 use http::{HeaderValue, Response};
 use http_body_util::Full;
+use rondo_ring::ClusterVersion;
 use rondo_storage::versions::{ETag, Object, Sibling, document};
 
 use crate::problem::{Kind, Problem};
 use crate::routes::kv::objects::{CONTEXT, DocumentOptions, JSON, ObjectRequest, header_text, quoted};
 use crate::routes::kv::siblings::push;
+use crate::state::HttpState;
 
 pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflicts");
 
 /// Replaces the only value of a key by the part that the client has asked for.
-pub(crate) fn narrow(asked: &ObjectRequest, version: Sibling, object: &mut Object) -> Result<(), Problem> {
+pub(crate) fn narrow(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    version: Sibling,
+    object: &mut Object,
+) -> Result<(), Problem> {
     let DocumentOptions { field, wants_conflicts, .. } = &asked.document;
     let (dot, name, value) = (version.dot, version.name(), version.value.unwrap_or_default());
     let Some(part) = document::select(&value, field)? else {
-        let token = header_text(token(asked, object));
+        let token = header_text(token(state, asked, object));
         let problem = Problem::new(Kind::NoSuchField, "the value has nothing at this field").header(CONTEXT, token);
         // With the ETag, a client can set the field on the condition that the value has not changed.
         return Err(match ETag::of([name]).map(|etag| quoted(etag.as_str())) {
@@ -44,16 +51,26 @@ fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
 }
 
 /// The context for a client that has read the object.
-fn token(asked: &ObjectRequest, object: &Object) -> String {
+fn token(state: &HttpState, asked: &ObjectRequest, object: &Object) -> String {
     let seen = asked.seen(object);
-    asked.tokens.seal_with_sight(&asked.key, &seen, &object.sight(&seen))
+    asked.tokens.seal_with_sight(&asked.key, &seen, &object.sight_at(sight_version(state), &seen))
+}
+
+/// The cluster version that decides the form of a sight. Any member may get the sight back, and all can read the first form.
+pub(crate) fn sight_version(state: &HttpState) -> ClusterVersion {
+    state.view().map_or(ClusterVersion::FIRST, |view| view.cluster_version())
 }
 
 /// Adds the headers that only the read of a document has.
-pub(crate) fn describe(response: &mut Response<Full<Bytes>>, asked: &ObjectRequest, object: &Object) {
+pub(crate) fn describe(
+    response: &mut Response<Full<Bytes>>,
+    state: &HttpState,
+    asked: &ObjectRequest,
+    object: &Object,
+) {
     if object.is_document() {
         let count = Some(object.conflicts().count()).filter(|count| *count > 0);
         response.headers_mut().extend(count.map(|count| (CONFLICTS, HeaderValue::from(count))));
-        response.headers_mut().insert(CONTEXT, header_text(token(asked, object)));
+        response.headers_mut().insert(CONTEXT, header_text(token(state, asked, object)));
     }
 }

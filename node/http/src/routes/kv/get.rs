@@ -71,10 +71,10 @@ pub(crate) async fn read(
     state.shared.in_flight.note_read(bytes, &asked.client, now);
     if !asked.document.field.is_empty() || asked.document.wants_conflicts {
         let version = only_version(asked, &read, now_us)?.clone();
-        documents::narrow(asked, version, &mut read.object).map_err(|problem| add_acks(problem, &read))?;
+        documents::narrow(state, asked, version, &mut read.object).map_err(|problem| add_acks(problem, &read))?;
     }
     let mut response = answer(asked, &read, now_us, format, conditions)?;
-    documents::describe(&mut response, asked, &read.object);
+    documents::describe(&mut response, state, asked, &read.object);
     Ok(response)
 }
 

@@ -11,7 +11,7 @@ use rondo_coordinator::{Failure, Origin, Outcome, ReadAnswer, WriteAnswer, Write
 use rondo_ring::ClusterVersion;
 use rondo_server::Answered;
 use rondo_storage::store::{Attempt, Change, Condition};
-use rondo_storage::versions::document::{self, Action};
+use rondo_storage::versions::document::{self, Action, Fields};
 use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt, Sibling};
 
 use crate::admission::Class;
@@ -21,6 +21,7 @@ use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
 use crate::routes::HandlerResult;
+use crate::routes::kv::documents::sight_version;
 use crate::routes::kv::get;
 use crate::routes::kv::objects::{self, CONTEXT, EXPIRES, HINTED, ObjectRequest, SIBLINGS, failed, header_text};
 use crate::routes::kv::operation::{Write, WriteKind};
@@ -39,13 +40,22 @@ pub(crate) struct Written {
     content: Option<Box<(Option<Bytes>, Metadata)>>,
 }
 
+impl Written {
+    /// The sight for the response to the PUT of a document with these fields.
+    fn sight(&self, state: &HttpState, fields: &Fields) -> Vec<u8> {
+        let none = Metadata::default();
+        let shown = self.content.as_deref().map_or(&none, |(_, metadata)| metadata);
+        fields.sight_at(sight_version(state), &self.answer.context, shown)
+    }
+}
+
 /// Carries out a write, and returns the response for its client.
 pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> HandlerResult {
     let Write { asked, kind, preferred, .. } = write;
     // A client that replaces a document has seen the fields that it sends.
-    let mut sight = match write.change.edit.as_ref().map(|edit| &edit.action) {
-        Some(Action::Replace(fields)) => fields.sight(),
-        _ => Vec::new(),
+    let sent = match write.change.edit.as_ref().map(|edit| &edit.action) {
+        Some(Action::Replace(fields)) => Some(fields.clone()),
+        _ => None,
     };
     let written = carry_out(state, write, timing).await?;
     // The write has succeeded, so a read that fails only leaves the preference unapplied.
@@ -54,6 +64,7 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     {
         return Ok(represented(response));
     }
+    let mut sight = sent.map_or_else(Vec::new, |fields| written.sight(state, &fields));
     if written.answer.has_counters {
         document::note_counters(&mut sight);
     }

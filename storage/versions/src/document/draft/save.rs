@@ -6,6 +6,7 @@ use rondo_simulation::{mutant, reached};
 use super::Draft;
 use crate::document::entries::{self, Entry, Kind};
 use crate::document::shown::{self, Node};
+use crate::document::sight::Verdict;
 use crate::document::{DocumentError, Fields, merge, path, spelling};
 
 impl<'a> Draft<'a> {
@@ -41,19 +42,22 @@ impl<'a> Draft<'a> {
 
     /// Divides the values into those to be written, each with its kind, and the unchanged ones.
     fn changes<'n>(&self, sent: &[&'n Node<'n>]) -> Result<Changes<'n>, DocumentError> {
-        let is_intact = |entry: &Entry<'_>| {
-            self.life.shows(entry)
-                && self.has_seen(entry)
-                && !self.shown_at(entry.path).any(|it| self.has_seen_part_of(&it))
+        // A value that has expired since the read still shows what the client has seen, if its own hash confirms that.
+        let is_stored = |entry: &Entry<'_>| match self.sight.has_each_value() {
+            true => entry.kind.is_field(),
+            false => self.life.shows(entry),
         };
-        let verdicts = self.sight.compare(sent, || shown::nodes_where(self.held, is_intact));
+        let is_intact = |entry: &Entry<'_>| {
+            is_stored(entry) && self.has_seen(entry) && !self.shown_at(entry.path).any(|it| self.has_seen_part_of(&it))
+        };
+        let verdicts = self.sight.compare(sent, &shown::nodes_where(self.held, is_intact));
         let starts_anew = !self.is_alive || self.sight.is_empty() && !self.has_seen_any(&[]);
         let may_be_removed = self.shown_at(&[]).any(|entry| entry.kind == Kind::Pruned && !self.has_seen(&entry));
         let (mut written, mut unchanged) = (Vec::new(), Vec::new());
         for (&leaf, verdict) in sent.iter().zip(verdicts) {
             let kind = match verdict {
-                Some(true) if !mutant("writes unchanged fields") => None,
-                None if !starts_anew => self.judge(leaf, may_be_removed)?,
+                Verdict::Unchanged if !mutant("writes unchanged fields") => None,
+                Verdict::Unknown if !starts_anew => self.judge(leaf, may_be_removed)?,
                 _ => Some(Kind::Value),
             };
             match kind {

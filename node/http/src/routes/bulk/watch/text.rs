@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::problem::Problem;
 use crate::router::json_text;
+use crate::routes::kv::documents::sight_version;
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 
@@ -44,7 +45,7 @@ pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object
     let (key, tokens) = (Key::new(bucket, &event.key), service.tokens());
     let seen = object.seen();
     let has_sight = object.is_document() && matches!(extra, Extra::Values);
-    let sight = if has_sight { object.sight(&seen) } else { object.citations().0.into() };
+    let sight = if has_sight { object.sight_at(sight_version(state), &seen) } else { object.citations().0.into() };
     let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_sight(&key, &seen, &sight));
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
