@@ -3,7 +3,7 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: bench-indexes bench-instructions mutants io-sample book settings package portable macos shop
+.PHONY: bench-indexes bench-instructions quick mutants mutants-quarter io-sample book settings package portable macos shop
 
 TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 
@@ -55,12 +55,20 @@ advisories: ## checks dependencies for known vulnerabilities (needs cargo-deny a
 test: ## runs the tests, without the two searches below
 	cargo test --workspace
 
-# These two name no test program, because Cargo builds some crates anew for another set of programs.
+quick: ## runs the tests of the crates that were edited, and one simulation of each kind (SINCE=HEAD; TEST=part of a name)
+	@tests/quick.sh '$(or $(SINCE),HEAD)' $(TEST)
+
+MUTANTS = cargo test --package rondo-sim --test sim -- --include-ignored
+
 mutants: ## gives simulated nodes one defect after the other, which the checkers must find
-	cargo test --workspace -- --include-ignored mutants::
+	$(MUTANTS) --show-output mutants::
+
+mutants-quarter: ## the same with every fourth mutant; the commit chooses which
+	names=$$($(MUTANTS) --list mutants::) && quarter=$$((0x$$(git rev-parse HEAD | cut -c 1) % 4)) && \
+	$(MUTANTS) --show-output --exact $$(echo "$$names" | sed -n 's/: test$$//p' | awk "NR % 4 == $$quarter")
 
 io-sample: ## runs a fixed sample of the cases of `make io-faults`
-	cargo test --workspace -- --ignored whatever_the_disk_does
+	cargo test --package rondo-iofaults --test sample -- --ignored whatever_the_disk_does
 
 test-long: ## searches with fresh seeds; before every release (MINUTES=60, after the build; PROFILE=release; SEED)
 	@tests/long.sh '$(or $(MINUTES),60)' '$(or $(PROFILE),release)' $(SEED)

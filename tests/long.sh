@@ -10,7 +10,6 @@ if ! [[ $minutes =~ ^[1-9][0-9]{0,5}$ && $profile && $seed =~ ^(0|[1-9][0-9]{0,1
 fi
 target=${CARGO_TARGET_DIR:-target}
 case $profile in test | dev) programs=$target/debug ;; *) programs=$target/$profile ;; esac
-# Always the same test programs, because Cargo builds some crates anew for another set.
 cargo_test=(cargo test --profile "$profile" --workspace --test={binary,engine,faults,gossip,ring,sample,sim,storage,system,versions})
 logs=$target/test-long/$seed
 # A command that runs for so many seconds beyond the end of its suite is taken to hang.
