@@ -19,8 +19,15 @@ use crate::wait::{eventually, holds};
 const SETTLED: Duration = Duration::from_secs(30);
 /// The voters wait for further changes for 2 to 10 s. A small cluster then moves its partitions within seconds.
 const MOVED: Duration = Duration::from_secs(120);
-/// A lone survivor gives up on the others after half of the default time. Backups and moves have fewer partitions to visit.
-const QUICKER: [(&str, &str); 2] = [("RONDO_GOSSIP__SUSPICION_MAX_MS", "3000"), ("RONDO_PARTITIONS", "16")];
+/// Settings that save time.
+const QUICKER: [(&str, &str); 3] = [
+    // A lone survivor gives up on the others after half of the default time.
+    ("RONDO_GOSSIP__SUSPICION_MAX_MS", "3000"),
+    // Backups and moves have fewer partitions to visit.
+    ("RONDO_PARTITIONS", "16"),
+    // Most of the CPU time of a start goes into filling the log's files with zeros.
+    ("RONDO_STORAGE__LOG_SEGMENT_BYTES", "1048576"),
+];
 
 /// Running nodes and their data directory. Dropping the cluster kills the nodes and removes the directory.
 #[derive(Debug)]

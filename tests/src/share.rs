@@ -14,6 +14,8 @@ const SAMPLES: usize = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(25);
 /// A test begins after so many measurements in any case, because those that run may be waiting for it.
 const MEASUREMENTS_MAX: usize = 100;
+/// A machine is not busy while more than one in so many parts of its time is spare.
+const SPARE_PART: u64 = 5;
 const FILES_MAX: u64 = 1 << 20;
 
 static ADMITTED: AtomicUsize = AtomicUsize::new(0);
@@ -30,8 +32,22 @@ fn runnable() -> Option<usize> {
     load.split([' ', '/']).nth(3)?.parse::<usize>().ok()?.checked_sub(1)
 }
 
+/// The time of all cores so far, in clock ticks: in all, and what was idle or went to programs with a low priority.
+fn all_and_spare_time() -> Option<(u64, u64)> {
+    let statistics = std::fs::read_to_string("/proc/stat").ok()?;
+    let times: Vec<u64> = statistics.lines().next()?.split(' ').filter_map(|time| time.parse().ok()).collect();
+    let [_user, nice, _system, idle, ..] = times[..] else { return None };
+    Some((times.iter().sum(), nice + idle))
+}
+
+/// Threads with a low priority, such as those of the lints in CI, are in the queue too. But they give way to a test.
 fn is_busy() -> bool {
-    ticks(SAMPLES, SAMPLE_INTERVAL).filter_map(|_| runnable()).sum::<usize>() > SAMPLES * 2 * cores()
+    let before = all_and_spare_time();
+    let queued: usize = ticks(SAMPLES, SAMPLE_INTERVAL).filter_map(|_| runnable()).sum();
+    let has_spare_time = before.zip(all_and_spare_time()).is_some_and(|((all_before, spare_before), (all, spare))| {
+        SPARE_PART * spare.saturating_sub(spare_before) > all.saturating_sub(all_before)
+    });
+    queued > SAMPLES * 2 * cores() && !has_spare_time
 }
 
 struct Admission;
@@ -79,7 +95,7 @@ struct Share(usize);
 impl Share {
     fn take(wanted: usize) -> Self {
         let taken = HEAVY.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_full = |taken: &mut usize| *taken > 0 && *taken + wanted > cores() + 1;
+        let is_full = |taken: &mut usize| *taken > 0 && *taken + wanted > 2 * cores();
         *ENDED.wait_while(taken, is_full).unwrap_or_else(PoisonError::into_inner) += wanted;
         Self(wanted)
     }
@@ -92,7 +108,8 @@ impl Drop for Share {
     }
 }
 
-/// Marks the rest of this test as one that keeps a core busy, and waits while more such tests run than there are cores.
+/// Marks the rest of this test as one that keeps a core busy, and waits while two such tests run for each core. Their clients
+/// pause, so each takes less than half of a core.
 pub fn heavy() {
     heavy_on(1);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 
 use crate::{Report, Setup, run};
 
@@ -23,13 +23,39 @@ pub fn run_all(setups: impl Iterator<Item = Setup> + Send, on_failure: impl Fn(&
     let next = || setups.lock().next();
     let work = || {
         while let Some(setup) = next() {
+            let _core = Core::wait();
             let report = run(setup);
             sum.lock().add(&report, &on_failure);
         }
     };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    std::thread::scope(|scope| (0..cores()).for_each(|_| drop(scope.spawn(work))));
     sum.into_inner()
+}
+
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+static BUSY_CORES: Mutex<usize> = Mutex::new(0);
+static CORE_FREED: Condvar = Condvar::new();
+
+/// The right to keep a core busy. Many tests call [`run_all`] at once, and their threads would starve other programs.
+struct Core;
+
+impl Core {
+    fn wait() -> Self {
+        let (mut busy, cores) = (BUSY_CORES.lock(), cores());
+        CORE_FREED.wait_while(&mut busy, |busy| *busy >= cores);
+        *busy += 1;
+        Self
+    }
+}
+
+impl Drop for Core {
+    fn drop(&mut self) {
+        *BUSY_CORES.lock() -= 1;
+        CORE_FREED.notify_one();
+    }
 }
 
 impl Summary {

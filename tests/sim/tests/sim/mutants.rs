@@ -40,7 +40,7 @@ fn find(mutant: &'static str, (scene, kind): (&'static str, Kind), first: u64, i
         (first..first + TRIES).filter(|&seed| violates(Setup { mutant, ends_with: invariant, ..shortened(seed) }))
     {
         if passes(scene, shortened(seed)) {
-            return println!("{mutant:?}: seed {seed}");
+            return println!("{mutant:?}: seed {seed}, after {} others", seed - first);
         }
         // The cluster may only need more time to come to rest. Then this seed says nothing of the mutant.
         let real = run(Setup { is_readable: true, ..kind(seed) });
