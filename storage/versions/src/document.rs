@@ -262,7 +262,12 @@ impl Object {
     /// The stored entries, what ended lives have taken, and under this dot the void increments that only the receipts show so far.
     fn counted_entries(&self, dot: Dot) -> Cow<'_, Entries> {
         let stored = &self.as_document().entries;
-        if !stored.iter().any(|entry| entry.kind == Kind::Ending || entry.kind == Kind::Tally && self.has_receipts()) {
+        let may_imply_more = |entry: Entry<'_>| match entry.kind {
+            Kind::Ending => true,
+            Kind::Tally => self.has_receipts(),
+            _ => false,
+        };
+        if !stored.iter().any(may_imply_more) {
             return Cow::Borrowed(stored);
         }
         let mut all = stored.to_vec();

@@ -49,9 +49,11 @@ impl Object {
         let (receipts, latest) = (self.receipts(), seen.actors().map(|(_, counter)| counter).max().unwrap_or(0));
         let later = receipts.iter().filter(|it| Metadata::is_chosen_by_client(it.id) && !seen.contains(it.dot));
         let any_key = u64::MAX;
-        receipts.may_lack_after(any_key, latest)
-            || later.count() >= Receipts::KEPT * 3 / 4
-            || self.as_document().entries.iter().filter(is_later).count() >= legacy::RECEIPTS_MAX / 2
+        let has_forgotten = receipts.may_lack_after(any_key, latest);
+        let is_row_nearly_full = || later.count() >= Receipts::KEPT * 3 / 4;
+        let are_entries_nearly_full =
+            || self.as_document().entries.iter().filter(is_later).count() >= legacy::RECEIPTS_MAX / 2;
+        has_forgotten || is_row_nearly_full() || are_entries_nearly_full()
     }
 }
 
@@ -86,6 +88,15 @@ impl<'a> Tally<'a> {
         let run = Run { actor: entry.dot.actor, origin: entry.dot.counter.saturating_sub(age) };
         Self { entry, run, total: from_zigzag(total) }
     }
+}
+
+/// How much of a tally a client has seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SeenPart {
+    Nothing,
+    /// The tally has grown since.
+    Beginning,
+    All,
 }
 
 /// The total that a run had reached with the counter `upto`.
@@ -164,9 +175,11 @@ impl<'a> Counter<'a> {
 
     /// Whether no tally can arrive any more that needs the note.
     fn is_needless(&self, taken: &Taken<'_>, author: &Author<'_>) -> bool {
-        (author.is_stable(&taken.entry) || self.is_followed(taken.run))
-            && !self.has_run(taken.run)
-            && !self.has_void_takeover(taken.run)
+        // Until all owners have the note, the instance may count on in the old tally. Without the note, its next increment would
+        // bring back all that a client has reset.
+        let has_run_ended = author.is_stable(&taken.entry) || self.is_followed(taken.run);
+        let is_still_subtracted = || self.has_run(taken.run) || self.has_void_takeover(taken.run);
+        has_run_ended && !is_still_subtracted()
     }
 }
 
@@ -186,12 +199,10 @@ impl<'a> Draft<'a> {
     /// Adds to the tally of the author's instance. `id` is that of a request with an `Idempotency-Key`.
     pub(super) fn increment(&mut self, path: &[u8], amount: i64, id: Option<u64>) -> Result<(), DocumentError> {
         let (counter, author) = (self.counter_at(path), self.author);
-        let goes_on = |tally: &&Tally<'_>| {
-            author.continues(tally)
-                && self.life.has(&tally.entry)
-                && !counter.is_followed(tally.run)
-                && counter.void_in(tally.run).count() < VOIDS_MAX
-        };
+        // A tally of an ended life would bring the expired increments into the new document (D4).
+        let is_own = |tally: &Tally<'_>| author.continues(tally) && self.life.has(&tally.entry);
+        let has_ended = |run: Run| counter.is_followed(run) || counter.void_in(run).count() >= VOIDS_MAX;
+        let goes_on = |tally: &&Tally<'_>| is_own(tally) && !has_ended(tally.run);
         let own = counter.tallies.iter().find(goes_on);
         let total = own.map_or(0, |tally| tally.total).checked_add(amount).ok_or(DocumentError::NotANumber)?;
         let age = own.map_or(0, |tally| author.dot.counter.saturating_sub(tally.run.origin));
@@ -233,17 +244,14 @@ impl<'a> Draft<'a> {
 
     /// Removes those increments of a tally that a client with a context has seen.
     pub(super) fn take_seen(&mut self, tally: &Tally<'_>, seen: &CausalContext) -> Result<(), DocumentError> {
-        let (entry, counter) = (tally.entry, self.counter_at(tally.entry.path));
+        let entry = tally.entry;
         let (is_seen, total) = (self.has_seen(&entry), self.sight.note(tally.run.id()));
-        let is_partly_seen = self.has_seen_part_of(&entry);
-        // Folded tallies can only go together. Another owner may be folding those that are due.
-        let mut folded =
-            self.due_for_fold(&counter).into_iter().map(|it| it.entry).chain(counter.carries.iter().map(|it| it.entry));
-        let may_have_seen_folded =
-            || if self.sight.has_all_runs() { self.has_seen_other_runs() } else { !seen.is_empty() };
-        let splits_fold = folded.any(|it| !self.has_seen(&it)) && (is_seen || is_partly_seen || may_have_seen_folded());
-        let is_taken_over = !is_seen && self.sight.runs().any(|id| counter.has_receipt(id));
-        if self.life.has(&entry) && (splits_fold || is_taken_over || is_partly_seen && total.is_none()) {
+        let part = match is_seen {
+            true => SeenPart::All,
+            false if self.has_seen_part_of(&entry) => SeenPart::Beginning,
+            false => SeenPart::Nothing,
+        };
+        if self.life.has(&entry) && !self.can_take_exactly(tally, part, seen) {
             self.refuse()?;
         }
         if is_seen {
@@ -259,11 +267,34 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Whether the write can remove the increments of a tally that its client has seen, and no others (D2).
+    fn can_take_exactly(&self, tally: &Tally<'_>, part: SeenPart, seen: &CausalContext) -> bool {
+        // Ann resets the counter with the context of her last increment, which has no totals, and Bob has added to the same tally.
+        // Either his increments would be lost, or hers would stay.
+        if part == SeenPart::Beginning && self.sight.note(tally.run.id()).is_none() {
+            return false;
+        }
+        // Ann has seen a run that a node of release 0.2 has since added to a tally of its own. That part would outlast her reset.
+        let counter = self.counter_at(tally.entry.path);
+        if part != SeenPart::All && self.sight.runs().any(|id| counter.has_receipt(id)) {
+            return false;
+        }
+        // Folded tallies can only go together, and another owner may be folding those that are due. If Ann has seen only some of
+        // them, her reset would take too much or too little.
+        let due = self.due_for_fold(&counter).into_iter().map(|it| it.entry);
+        let has_seen_whole_fold = due.chain(counter.carries.iter().map(|it| it.entry)).all(|it| self.has_seen(&it));
+        let may_have_seen_folded =
+            || if self.sight.has_all_runs() { self.has_seen_other_runs() } else { !seen.is_empty() };
+        has_seen_whole_fold || part == SeenPart::Nothing && !may_have_seen_folded()
+    }
+
     /// Notes that the write removes a tally's increments up to this counter, at which it had this total.
     pub(super) fn take(&mut self, tally: &Tally<'_>, upto: u64, total: i64) {
         let counter = self.counter_at(tally.entry.path);
+        // An instance that removes its own tally begins a new run, so the old total cannot come back.
         let ends_run = self.author.continues(tally) && !self.keeps(&tally.entry);
-        if !ends_run && upto > counter.taken_of(tally.run).0 && !mutant("notes nothing taken") {
+        let is_noted = || upto <= counter.taken_of(tally.run).0;
+        if !ends_run && !is_noted() && !mutant("notes nothing taken") {
             self.note_taken(tally.entry.path, &counter, tally.run, upto, total);
         }
     }

@@ -102,7 +102,8 @@ impl<'a> Draft<'a> {
             Action::Refresh => {}
             Action::JsonPatch(_) => return Err(DocumentError::NeedsRegister),
             Action::Delete => {
-                // An absent owner may count on in a run that is unknown here, and would bring all of it back.
+                // Ann has read 10 increments that only a cut-off owner holds, and deletes the document here. No note can say that
+                // she has taken them. That owner's next increment would bring all of them back, and readers would get 11.
                 if self.lacks_runs() {
                     self.refuse()?;
                 }
@@ -123,6 +124,7 @@ impl<'a> Draft<'a> {
         Ok(all.into_iter().collect())
     }
 
+    /// Removes the marks of overruled values that are gone.
     fn forget_overruled(&mut self) {
         for mark in self.held.iter().filter(|entry| entry.kind == Kind::Overruled) {
             if !self.shown_at(mark.path).any(|value| value.kind.is_value() && mark.overrules(&value)) {
@@ -135,8 +137,7 @@ impl<'a> Draft<'a> {
     fn mark_removed_objects(&mut self) {
         let removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
         let mut objects = path::enclosing(removed.map(|(entry, _)| entry.path));
-        // A delete also removes what has yet to arrive.
-        if self.is_behind && !self.has_spared() && matches!(self.edit.action, Action::Delete) {
+        if self.deletes_absent_writes() {
             objects = vec![&[]];
         }
         objects.retain(|object| self.edit.action.removes_object(object));
@@ -145,13 +146,21 @@ impl<'a> Draft<'a> {
         let mut earlier = Vec::from_iter(self.held.iter().filter(|entry| entry.kind == Kind::Razed));
         earlier.sort_by_key(|mark| std::cmp::Reverse(mark.rank()));
         for (later, mark) in (objects.len()..).zip(earlier) {
-            // What has survived the removal would tell a PUT with an old context that its object is still there.
+            // Bob removes an object, and a concurrent patch keeps one member alive. Without the mark, Ann's PUT with an older context
+            // would take the object for whole, and write only the member that she has changed. So the mark outlasts such members.
             let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path, |_| true);
-            if later >= RAZED_MAX || is_spent || objects.iter().any(|it| mark.path.starts_with(it)) {
+            let is_removed_again = || objects.iter().any(|it| mark.path.starts_with(it));
+            if later >= RAZED_MAX || is_spent || is_removed_again() {
                 self.discard(mark);
             }
         }
         objects.into_iter().for_each(|object| self.add(object, Kind::Razed, &[]));
+    }
+
+    /// Whether the write is a delete whose context covers writes that have yet to arrive. It removes those too, so it marks the
+    /// whole document even if nothing is here. Otherwise a concurrent PUT's one changed member would be shown alone (D5).
+    fn deletes_absent_writes(&self) -> bool {
+        self.is_behind && !self.has_spared() && matches!(self.edit.action, Action::Delete)
     }
 
     /// Notes if the write has removed a field, and drops the marks of PUTs of which nothing is left.
@@ -186,7 +195,10 @@ impl<'a> Draft<'a> {
     }
 
     fn patch(&mut self, fields: &Fields) -> Result<(), DocumentError> {
-        if fields.0.iter().any(|field| shown::whole(field.data).is_some()) && self.lacks_runs() {
+        // Ann has read 10 increments that only a cut-off owner holds, and sets the counter to 0 here. Once they arrive, readers
+        // would get 10.
+        let sets_number = fields.0.iter().any(|field| shown::whole(field.data).is_some());
+        if sets_number && self.lacks_runs() {
             self.refuse()?;
         }
         self.replace_targets()?;
@@ -249,15 +261,23 @@ impl<'a> Draft<'a> {
         if self.footing.is_exact { Err(DocumentError::ContextTooOld) } else { Ok(()) }
     }
 
-    /// Whether the client has seen the entry, or its twin. A tally also has the earlier increments of its instance.
+    /// Whether the client has seen the entry, or its twin.
     pub(super) fn has_seen(&self, entry: &Entry<'_>) -> bool {
-        let has_seen_earlier = || {
-            let mut heads = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
-            heads.any(|head| head.follows(&self.receipts, |earlier| self.author.has_seen(fields_dot(earlier))))
-        };
-        self.author.has_seen(entry.dot)
-            || self.twins.contains(entry.dot) && (entry.kind != Kind::Tally || has_seen_earlier())
-            || mutant("replaces unseen fields")
+        self.author.has_seen(entry.dot) || self.has_seen_twin_of(entry) || mutant("replaces unseen fields")
+    }
+
+    /// Two owners have carried out Bob's patch, and Ann has read the first attempt. Her write must replace the second one too, or
+    /// Bob's value would stay beside hers (V11).
+    fn has_seen_twin_of(&self, entry: &Entry<'_>) -> bool {
+        if !self.twins.contains(entry.dot) {
+            return false;
+        }
+        if entry.kind != Kind::Tally {
+            return true;
+        }
+        // A tally also has the earlier increments of its instance. If Ann has not seen those, her reset must not take them.
+        let mut heads = self.life.heads.iter().filter(|head| head.dot.actor == entry.dot.actor);
+        heads.any(|head| head.follows(&self.receipts, |earlier| self.author.has_seen(fields_dot(earlier))))
     }
 
     fn replace_targets(&mut self) -> Result<(), DocumentError> {
@@ -266,11 +286,7 @@ impl<'a> Draft<'a> {
 
     fn replace_if_seen(&mut self, place: usize) -> Result<(), DocumentError> {
         let entry = self.held[place];
-        // A value at the path of an object is its rival, and no part of it.
-        let is_part_of =
-            |object: &&[u8]| entry.path.starts_with(object) && (entry.path != *object || entry.kind <= Kind::Object);
-        let mut spared = self.spared.iter().chain(self.spared_expired.iter().filter(|_| !self.life.has(&entry)));
-        if !self.kept[place] || !entry.is_replaceable() || spared.any(is_part_of) {
+        if !self.kept[place] || !entry.is_replaceable() || self.is_spared(&entry) {
             return Ok(());
         }
         if let (Kind::Tally, Some(seen)) = (entry.kind, self.author.seen) {
@@ -282,6 +298,16 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
+    /// Whether the entry is part of an object that must stay whole (D5).
+    fn is_spared(&self, entry: &Entry<'_>) -> bool {
+        // A value at the path of an object is its rival, and no part of it. If it were spared, the client that has removed it
+        // would still find it as a conflict.
+        let is_rival_of = |object: &[u8]| entry.path == object && entry.kind > Kind::Object;
+        let mut spared = self.spared.iter().chain(self.spared_expired.iter().filter(|_| !self.life.has(entry)));
+        spared.any(|object| entry.path.starts_with(object) && !is_rival_of(object))
+    }
+
+    /// Removes an entry. Of a tally, it notes how much was taken.
     fn remove(&mut self, place: usize) {
         let entry = self.held[place];
         self.kept[place] = false;
@@ -291,7 +317,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Removes an entry without a trace.
+    /// Removes an entry, and notes nothing.
     pub(super) fn discard(&mut self, entry: &Entry<'_>) {
         if let Ok(place) = self.held.binary_search(entry) {
             self.kept[place] = false;

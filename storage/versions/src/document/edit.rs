@@ -88,8 +88,10 @@ impl Edit {
             |head: &Entry<'_>| (head.kind == Kind::Head).then(|| Head::read(*head).map_or(0, |it| it.span.set_at));
         let own_set_at = written.entries().iter().find_map(|entry| set_at(&entry));
         let mut targets = self.action.targets(&entries).into_iter().flatten().map(|place| &entries[place]);
-        targets.any(|entry| entry.is_replaceable() && is_unseen(entry))
-            || !self.keeps_lifetime && entries.iter().any(|entry| set_at(entry) > own_set_at && is_unseen(entry))
+        let has_missed_field = targets.any(|entry| entry.is_replaceable() && is_unseen(entry));
+        // A node with a faster clock has set a lifetime before this write began. That would win against the one of this write.
+        let has_missed_lifetime = || entries.iter().any(|entry| set_at(entry) > own_set_at && is_unseen(entry));
+        has_missed_field || !self.keeps_lifetime && has_missed_lifetime()
     }
 
     /// Applies the edit to JSON text instead of a document. Returns the new text, and the sum after an increment.

@@ -113,8 +113,14 @@ impl Entry<'_> {
     }
 
     fn check(&self) -> Result<(), EnvelopeError> {
-        let is_at_root = self.path.is_empty() || self.kind > Kind::Meta;
-        if !is_at_root || self.path.len() > PATH_BYTES_MAX || self.path.last().is_some_and(|last| *last != 0) {
+        let belongs_at_root = self.kind <= Kind::Meta;
+        let is_valid = match self.path.last() {
+            None => true,
+            Some(0) => !belongs_at_root && self.path.len() <= PATH_BYTES_MAX,
+            // The last name has no end.
+            Some(_) => false,
+        };
+        if !is_valid {
             return Err(EnvelopeError::Content("an entry with an invalid path"));
         }
         let numbers = match self.kind {

@@ -36,7 +36,7 @@ impl Life {
         let mut life = Self { heads: open.extract_if(.., |head| head.is_deletion).collect(), ..Self::default() };
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
         if is_legacy {
-            // Nodes of the release before must show the same document.
+            // No head has a lineage, so nodes of release 0.2 may hold the document too. They must show the same fields.
             let last_us = open.iter().map(|head| head.modified_us).max().unwrap_or(0);
             life.heads.extend(open.extract_if(.., |head| head.span.has_ended(last_us)));
             life.since = open.is_empty().then_some(0);
@@ -44,7 +44,9 @@ impl Life {
         open.sort_by_key(|head| (head.span.born_us, Reverse(head.precedence())));
         while let Some((span, deciding)) = deciding_head(&open).map(|head| (head.span, head.dot)) {
             let is_later = |head: &Head| head.dot != deciding && span.has_ended(head.written_us());
-            if !open.iter().any(is_later) && !span.has_ended(deleted_us) {
+            // Any write after the expiry shows that the life has ended: one that has begun the next life, or a delete.
+            let is_last_life = !open.iter().any(is_later) && !span.has_ended(deleted_us);
+            if is_last_life {
                 let since = open.iter().fold(span.since, |since, head| since.min(head.span.since));
                 life.span = Span { born_us: open[0].span.born_us.max(life.earliest_us()), since, ..span };
                 break;
@@ -64,7 +66,8 @@ impl Life {
         };
         let mut writes = lineage.writes.clone();
         if head.is_orphan {
-            // Its coordinator has missed that the lifetime was shortened.
+            // Ann has shortened the lifetime, and the document has expired. Bob's owner has missed that, so his patch names the old
+            // writes as its own life. Readers would get the expired fields back (D4).
             let ended = self.ended.iter().flat_map(|ended| &ended.heads).filter_map(|head| head.lineage.as_ref());
             ended.for_each(|ended| writes.subtract(&ended.writes));
         }
@@ -141,15 +144,17 @@ fn deciding_head(heads: &[Head]) -> Option<&Head> {
     std::iter::successors(last_set, |deciding| outlasting_head(heads, deciding.span)).last()
 }
 
-/// A write after the end of this span that has continued its document, under a longer lifetime that was set concurrently. If it
-/// began another life, that would have the old fields except for those that the first life has replaced (D5).
+/// A write after the end of this span that has continued its document.
+///
+/// Ann sets a lifetime of a minute. Bob sets one of an hour at an owner that is cut off, and patches the document two minutes later.
+/// If his patch began another life, that would have the old fields except for those that Ann's side has replaced (D5).
 fn outlasting_head(heads: &[Head], span: Span) -> Option<&Head> {
     let is_later = |head: &&Head| span.has_ended(head.written_us());
     let continues = |later: &&Head| {
-        !later.is_orphan
-            && !span.has_ended(later.span.born_us)
-            && !later.span.has_ended(span.expires_us)
-            && heads.iter().any(|head| !is_later(&head) && head.shares_writes_with(later))
+        let creates_document = later.is_orphan || span.has_ended(later.span.born_us);
+        let lasts_longer = !later.span.has_ended(span.expires_us);
+        let builds_on_this_life = || heads.iter().any(|head| !is_later(&head) && head.shares_writes_with(later));
+        !creates_document && lasts_longer && builds_on_this_life()
     };
     heads.iter().filter(is_later).filter(continues).max_by_key(|head| head.precedence())
 }

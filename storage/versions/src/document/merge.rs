@@ -97,6 +97,9 @@ impl Document {
 
 impl<'a> Side<'a> {
     /// What PUTs on this side have changed in objects that the other side has removed, sorted.
+    ///
+    /// Ann changes `count` in `{"count":1,"price":3}`, and her PUT writes only that. Bob deletes the document at another owner. His
+    /// delete has not seen her entry, so by the usual rule readers would get `{"count":2}` (D5).
     fn fragments(self, other: Side<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
         let has_twin_there = |dot| {
             let mut attempts = receipts.twins().filter(|all| all.iter().any(|it| fields_dot(it.dot) == dot)).flatten();
@@ -172,19 +175,18 @@ impl<'a> Side<'a> {
 
     /// Whether a write that the removal has not seen has made the object too, and it has lost none of its own values.
     fn is_intact(self, object: &[u8], saved: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
-        let is_made = |it: &Entry<'_>| {
-            it.kind == Kind::Object && saved.binary_search(it).is_err() && merged.binary_search(it).is_ok()
+        let is_made_by_another = |it: &Entry<'_>| {
+            let stays = || merged.binary_search(it).is_ok();
+            it.kind == Kind::Object && saved.binary_search(it).is_err() && stays()
         };
+        if !entries::here(self.entries, object).iter().any(is_made_by_another) {
+            return false;
+        }
         let is_present = in_last_life(self.entries, merged);
-        let is_lost = |it: &Entry<'_>| {
-            it.kind.is_field()
-                && is_present(it)
-                && it.kind != Kind::Object
-                && path::parent(it.path) == Some(object)
-                && !entries::has_field(merged, it.path, &is_present)
-        };
-        entries::here(self.entries, object).iter().any(is_made)
-            && !self.entries[entries::within(self.entries, object)].iter().any(is_lost)
+        let is_own_value =
+            |it: &&Entry<'_>| it.kind.is_field() && it.kind != Kind::Object && path::parent(it.path) == Some(object);
+        let values = self.entries[entries::within(self.entries, object)].iter().filter(is_own_value);
+        values.filter(|it| is_present(it)).all(|it| entries::has_field(merged, it.path, &is_present))
     }
 }
 

@@ -193,8 +193,9 @@ impl Sight {
 
     /// Whether the context is known to cover more of the counters than the totals tell.
     pub(super) fn has_further_runs(&self) -> bool {
-        self.note(FURTHER_RUNS).or(self.note(HIDDEN_RUNS)).is_some()
-            || !self.is_complete() && self.runs().next().is_some()
+        let says_so = self.note(FURTHER_RUNS).or(self.note(HIDDEN_RUNS)).is_some();
+        let is_cut_among_totals = || !self.is_complete() && self.runs().next().is_some();
+        says_so || is_cut_among_totals()
     }
 
     /// Whether the client has seen no other runs.

@@ -87,7 +87,8 @@ fn has_lost(side: Side<'_>, twin: &Receipt, entry: &Entry<'_>, attempt: &Receipt
 }
 
 impl Attempt<'_> {
-    /// Two owners can carry out two writes in opposite orders, so that each has replaced the other. The later one stays.
+    /// Two owners can carry out two writes in opposite orders, so that each has replaced the other. The later one stays. Otherwise
+    /// both would go, and readers would get no value although two were acknowledged.
     fn outlasts(&self, rival: &Self) -> bool {
         let rank = |it: &Self| (it.receipt.dot.counter, it.receipt.dot.actor);
         let collides = |own: &Entry<'_>| {
@@ -100,19 +101,12 @@ impl Attempt<'_> {
     fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: Side<'_>, receipts: &Receipts) {
         self.replaced.iter().take(1).for_each(|_| reached("replaced twins of documents"));
         merged.retain(|entry| self.replaced.binary_search(entry).is_err());
-        let is_twin = |entry: &Entry<'_>| self.twins.iter().any(|twin| fields_dot(twin.dot) == entry.dot);
         // Members come after their object, so they are decided first.
         for place in (0..merged.len()).rev() {
             let entry = merged[place];
             let is_empty = match entry.kind {
                 _ if entry.dot != fields_dot(self.receipt.dot) => false,
-                Kind::Object => {
-                    let members = entries::at(merged, entry.path).end..entries::within(merged, entry.path).end;
-                    !merged[members].iter().any(|member| member.kind.is_field() && !other.context.contains(member.dot))
-                        && !entries::here(other.entries, entry.path)
-                            .iter()
-                            .any(|it| it.kind == Kind::Object && is_twin(it))
-                }
+                Kind::Object => self.is_emptied(entry, merged, other),
                 Kind::Tally => self.leaves_nothing_of(entry, entries::here(merged, entry.path), receipts),
                 _ => false,
             };
@@ -120,6 +114,17 @@ impl Attempt<'_> {
                 merged.remove(place);
             }
         }
+    }
+
+    /// Whether an object of this attempt would only come back empty. Two owners have carried out Ann's PUT, and Bob has deleted the
+    /// document at one of them. The values of the other attempt go with their twins, and readers would get `{}` instead of a 404.
+    fn is_emptied(&self, object: Entry<'_>, merged: &[Entry<'_>], other: Side<'_>) -> bool {
+        let members = entries::at(merged, object.path).end..entries::within(merged, object.path).end;
+        let has_new_member = merged[members].iter().any(|it| it.kind.is_field() && !other.context.contains(it.dot));
+        let is_twin = |entry: &Entry<'_>| self.twins.iter().any(|twin| fields_dot(twin.dot) == entry.dot);
+        let has_twin_there =
+            || entries::here(other.entries, object.path).iter().any(|it| it.kind == Kind::Object && is_twin(it));
+        !has_new_member && !has_twin_there()
     }
 
     /// Whether a twin of this increment was removed, and its tally would only bring the counter back as 0.
@@ -140,7 +145,8 @@ pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContex
 }
 
 impl Object {
-    /// The heads that add nothing to the others but a further attempt of a request. They do not change the ETag.
+    /// The heads that add nothing to the others but a further attempt of a request. They do not change the ETag. Otherwise a client
+    /// that has the answer to its write would get a 412 with that ETag once the other attempt arrives.
     pub(super) fn echoes(&self, document: &Document, life: &Life) -> Vec<Dot> {
         let mut echoes = Vec::new();
         if life.heads.len() < 2 || document.summarized.is_some() {
@@ -154,15 +160,18 @@ impl Object {
             let is_known = |dot| others.iter().any(|other| other.claims(dot));
             let is_news = |entry: Entry<'_>| {
                 let is_change = entry.kind.is_field() || (Kind::Term..=Kind::Meta).contains(&entry.kind);
-                if !is_change || !head.claims(entry.dot) || is_known(entry.dot) {
+                let is_only_of_this_head = || head.claims(entry.dot) && !is_known(entry.dot);
+                if !is_change || !is_only_of_this_head() {
                     return false;
                 }
-                let attempts =
-                    receipts.twins().find(|attempts| attempts.iter().any(|it| fields_dot(it.dot) == entry.dot));
-                attempts.is_none_or(|attempts| match entry.kind {
-                    Kind::Tally => !head.follows(&receipts, is_known),
-                    kind => kind.is_value() && !attempts.iter().any(|attempt| is_known(attempt.dot)),
-                })
+                let has_written_it = |attempts: &&[Receipt]| attempts.iter().any(|it| fields_dot(it.dot) == entry.dot);
+                match receipts.twins().find(has_written_it) {
+                    // It is from a request that no other owner has carried out.
+                    None => true,
+                    // A tally also has the earlier increments of its instance.
+                    Some(_) if entry.kind == Kind::Tally => !head.follows(&receipts, is_known),
+                    Some(attempts) => entry.kind.is_value() && !attempts.iter().any(|it| is_known(it.dot)),
+                }
             };
             if !others.is_empty() && !document.entries.iter().any(is_news) {
                 echoes.push(head.dot);

@@ -36,14 +36,16 @@ impl Object {
         let life = Life::of(held.iter().copied()).at(author.now_us);
         let mut draft = Draft::new(self, &held, &life, (edit, &sight), author, footing);
         let mut entries = draft.finish(&self.context)?;
-        // The PUT of an object comes before a removal that has not seen it (D5).
+        // Ann's PUT has changed `count`, and Bob removes the object without having seen that. He would leave only her `count`. So
+        // the write is drafted again, and spares the object (D5).
         let saved = merge::saved_entries(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&saved, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
             draft = Draft::new(self, &held, &life, (edit, &sight), author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
         }
-        // What a PUT leaves out may have gone with its whole object, by a write that has not arrived.
+        // What a PUT leaves out may have gone with its whole object, by a write that its client has seen and this node has not.
+        // Removing those members one by one would leave the part that another PUT has changed.
         let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
         if may_tear && !merge::torn_objects(&saved, &held, &entries.to_vec(), |_| true).is_empty() {
             draft.refuse()?;

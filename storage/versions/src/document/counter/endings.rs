@@ -31,7 +31,7 @@ impl Draft<'_> {
                 if is_spent || !self.counter_at(entry.path).has_run(Taken::of(*entry).run) {
                     self.discard(entry);
                 }
-            } else if is_shortened && entry.kind == Kind::Tally && self.life.has(entry) && self.keeps(entry) {
+            } else if is_shortened && self.is_counting_tally(entry) {
                 let tally @ Tally { run, total, .. } = Tally::of(*entry);
                 if !self.author.continues(&tally) {
                     let numbers = [run.actor.0, run.origin, entry.dot.counter, zigzag(total)];
@@ -39,5 +39,10 @@ impl Draft<'_> {
                 }
             }
         }
+    }
+
+    /// Whether the entry is a tally of the present life that the write leaves.
+    fn is_counting_tally(&self, entry: &Entry<'_>) -> bool {
+        entry.kind == Kind::Tally && self.life.has(entry) && self.keeps(entry)
     }
 }

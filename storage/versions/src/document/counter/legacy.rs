@@ -51,9 +51,10 @@ impl<'a> Counter<'a> {
     fn receipt(&self, entry: Entry<'a>) -> Receipt<'a> {
         let ([id, amount], counter) = (entry.numbers(), entry.dot.counter);
         let has_it = |tally: &&Tally<'_>| {
-            tally.run.actor == entry.dot.actor
-                && (tally.run.origin..=tally.entry.dot.counter).contains(&counter)
-                && counter > self.taken_of(tally.run).0
+            let is_in_run =
+                tally.run.actor == entry.dot.actor && (tally.run.origin..=tally.entry.dot.counter).contains(&counter);
+            let is_taken = || counter <= self.taken_of(tally.run).0;
+            is_in_run && !is_taken()
         };
         let counted_in = self.tallies.iter().find(has_it).map(|tally| tally.run);
         Receipt { entry, id, amount: from_zigzag(amount), counted_in, is_void: false, is_disputed: false }

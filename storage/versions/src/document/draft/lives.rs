@@ -17,24 +17,40 @@ const ENDED_MAX: usize = 2;
 impl<'a> Draft<'a> {
     /// Removes the heads that the write replaces, and the lives whose end is certain.
     pub(super) fn clear_past(&mut self) {
-        let (life, uncertain) = (self.life, self.uncertain_lives());
-        let heads = || uncertain.iter().flat_map(|ended| &ended.heads);
+        let uncertain = self.uncertain_lives();
         for (place, entry) in self.held.iter().enumerate() {
-            let stays = match entry.kind {
-                Kind::Head | Kind::Deletion => heads().any(|head| head.dot == entry.dot),
-                Kind::Term => {
-                    heads().map(|head| head.span.term).chain([life.span.term]).any(|it| it == entry.dot.counter)
-                }
-                Kind::Meta | Kind::Pruned if life.has(entry) => self.is_alive,
-                _ if life.has(entry) || !entry.is_replaceable() && entry.kind != Kind::Pruned => true,
-                _ if life.all_heads().any(|head| head.claims(entry.dot)) => heads().any(|head| head.claims(entry.dot)),
-                // Its head may be on its way.
-                _ => self.footing.is_exact && life.since.is_none() && !self.author.is_stable(entry),
-            };
-            if !stays {
+            if !self.is_still_needed(entry, &uncertain) {
                 self.remove(place);
             }
         }
+    }
+
+    /// Whether an entry outlasts the clearing of the past. `uncertain`: the ended lives that stay.
+    fn is_still_needed(&self, entry: &Entry<'_>, uncertain: &[&Ended]) -> bool {
+        let (life, kept_heads) = (self.life, || uncertain.iter().flat_map(|ended| &ended.heads));
+        match entry.kind {
+            // The new head stands for those of the present life. Only its own heads say which writes an ended life has.
+            Kind::Head | Kind::Deletion => kept_heads().any(|head| head.dot == entry.dot),
+            // A head without its mark is an orphan, and loses its lifetime.
+            Kind::Term => {
+                kept_heads().map(|head| head.span.term).chain([life.span.term]).any(|it| it == entry.dot.counter)
+            }
+            // Ann's delete has left the metadata of a concurrent write, but no field. The next document must not show it (D4).
+            Kind::Meta | Kind::Pruned if life.has(entry) => self.is_alive,
+            _ if life.has(entry) => true,
+            // The other marks, and the notes of counters, go by rules of their own.
+            kind if !entry.is_replaceable() && kind != Kind::Pruned => true,
+            // It belongs to an ended life. If an absent owner has renewed that, readers must get the field back (D4).
+            _ if life.all_heads().any(|head| head.claims(entry.dot)) => kept_heads().any(|head| head.claims(entry.dot)),
+            _ => self.may_get_a_head(entry),
+        }
+    }
+
+    /// Whether the head of an entry that no head here claims may still arrive. If the entry went now, its removal would spread, and
+    /// the life of that head would lack a field that no client has removed.
+    fn may_get_a_head(&self, entry: &Entry<'_>) -> bool {
+        let all_heads_name_their_writes = self.footing.is_exact && self.life.since.is_none();
+        all_heads_name_their_writes && !self.author.is_stable(entry)
     }
 
     /// The ended lives that another owner may have renewed.
@@ -48,16 +64,21 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Whether an expired value stays although the write gives its field another one. An absent owner may have renewed its
-    /// life, and that would lack the field once a client deletes the new life (D5).
+    /// Whether an expired value stays although the write gives its field another one.
+    ///
+    /// An absent owner has renewed `{"count":1,"price":3}`. Here it has expired, and Ann patches `price` and then deletes her new
+    /// document. If her patch had removed the old `price`, readers would get `{"count":1}` once the renewal arrives (D5).
     pub(super) fn leaves_to_its_life(&self, entry: &Entry<'_>) -> bool {
         let fields = match &self.edit.action {
             Action::Patch(fields) => fields,
             Action::Replace(fields) if self.author.seen.is_some() => fields,
             _ => return false,
         };
-        let is_uncertain = self.footing.is_exact && !self.footing.has_quorum && !self.life.has(entry);
-        is_uncertain && entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
+        let may_miss_renewal = self.footing.is_exact && !self.footing.has_quorum;
+        if !may_miss_renewal || self.life.has(entry) {
+            return false;
+        }
+        entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
     }
 
     /// The expired objects of which the write would leave only what an unseen PUT has changed. An absent owner may have renewed
@@ -79,27 +100,17 @@ impl<'a> Draft<'a> {
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
         let is_shortened = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && is_shortened);
-        if span.term == 0 && is_exact {
-            let is_replaced = |it: &&Entry<'_>| it.kind == Kind::Term && it.dot.counter == self.life.span.term;
-            self.held.iter().find(is_replaced).into_iter().for_each(|term| self.discard(term));
+        let sets_lifetime = span.term == 0;
+        if sets_lifetime && is_exact {
+            self.discard_lifetime_mark();
             if !is_deletion {
                 self.add(&[], Kind::Term, &[]);
                 (span.term, self.trace.has_term) = (author.dot.counter, true);
             }
         }
         let lineage = is_exact.then(|| {
-            let mut writes =
-                if self.is_alive && !is_deletion { self.life.writes_in(context) } else { CausalContext::default() };
-            let previous = writes.highest(author.dot.actor);
-            let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
-            writes.insert_range(after, author.head);
-            let twin = self
-                .life
-                .heads
-                .iter()
-                .find(|head| head.dot == Dot { counter: previous, ..author.dot } && head.has_twin(&self.receipts));
-            let previous = twin.and_then(|head| head.lineage.as_ref()).map_or(previous, |lineage| lineage.previous);
-            Lineage { writes, previous, own_expires_us: author.expires_us, agreed_us: self.footing.agreed_us }
+            let continues_life = self.is_alive && !is_deletion;
+            self.lineage_after(if continues_life { self.life.writes_in(context) } else { CausalContext::default() })
         });
         let (dot, modified_us, write_id) = (author.head, author.now_us, author.metadata.write_id);
         let data = Head { dot, is_deletion, modified_us, write_id, span, is_orphan: false, lineage }.data();
@@ -111,6 +122,27 @@ impl<'a> Draft<'a> {
         });
     }
 
+    /// Ends the present lifetime. A concurrent patch repeats it in its head, and would otherwise keep it in force: a key that Ann has
+    /// deleted and Bob's patch has made anew would expire with the old document (D4).
+    fn discard_lifetime_mark(&mut self) {
+        let is_present = |it: &&Entry<'_>| it.kind == Kind::Term && it.dot.counter == self.life.span.term;
+        self.held.iter().find(is_present).into_iter().for_each(|mark| self.discard(mark));
+    }
+
+    /// The lineage of the write, if its life has had these writes before.
+    fn lineage_after(&self, mut writes: CausalContext) -> Lineage {
+        let author = self.author;
+        let previous = writes.highest(author.dot.actor);
+        let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
+        writes.insert_range(after, author.head);
+        // A client may know the previous write only by its twin. So the lineage names the last one without a twin.
+        let is_previous = |head: &&Head| head.dot == Dot { counter: previous, ..author.dot };
+        let with_twin = self.life.heads.iter().find(|head| is_previous(head) && head.has_twin(&self.receipts));
+        let previous = with_twin.and_then(|head| head.lineage.as_ref()).map_or(previous, |lineage| lineage.previous);
+        Lineage { writes, previous, own_expires_us: author.expires_us, agreed_us: self.footing.agreed_us }
+    }
+
+    /// The span for the head of a write that leaves a field.
     fn span(&self) -> Span {
         let (author, mut span) = (self.author, self.life.span);
         if !self.is_alive {

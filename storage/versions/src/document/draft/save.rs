@@ -19,11 +19,14 @@ impl<'a> Draft<'a> {
             self.refuse()?;
         }
         let removed = self.removed_objects(&changed, &unchanged)?;
-        // A document that has expired here may have been renewed and patched elsewhere.
+        // A document that has expired here may have been renewed elsewhere, and Bob may have patched it there. A value that Ann
+        // only sends back must not win against his.
         let kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
         written.extend(unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)).map(|leaf| (leaf, kind)));
-        // Increments that arrive later would be added to a number that has them already.
-        if written.iter().any(|(leaf, _)| leaf.value.as_deref().and_then(shown::whole).is_some()) && self.lacks_runs() {
+        // Ann has read 100 increments that only a cut-off owner holds, and the PUT would store her 100 as a plain number. Once they
+        // arrive, readers would get 200.
+        let writes_number = written.iter().any(|(leaf, _)| leaf.value.as_deref().and_then(shown::whole).is_some());
+        if writes_number && self.lacks_runs() {
             self.refuse()?;
         }
         self.replace_all_but(&sent, &unchanged)?;
@@ -33,7 +36,8 @@ impl<'a> Draft<'a> {
         let mut objects = path::enclosing(written.iter().map(|(leaf, _)| leaf.path));
         objects.extend(written.iter().filter(|(leaf, _)| leaf.value.is_none()).map(|(leaf, _)| leaf.path));
         objects.into_iter().for_each(|path| self.ensure_object(path));
-        if self.footing.is_exact && !unchanged.is_empty() && !written.is_empty() {
+        let is_partial = !unchanged.is_empty() && !written.is_empty();
+        if self.footing.is_exact && is_partial {
             self.add(&[], Kind::Saved, &[]);
         }
         self.add_metadata();
@@ -42,16 +46,11 @@ impl<'a> Draft<'a> {
 
     /// Divides the values into those to be written, each with its kind, and the unchanged ones.
     fn changes<'n>(&self, sent: &[&'n Node<'n>]) -> Result<Changes<'n>, DocumentError> {
-        // A value that has expired since the read still shows what the client has seen, if its own hash confirms that.
-        let is_stored = |entry: &Entry<'_>| match self.sight.has_each_value() {
-            true => entry.kind.is_field(),
-            false => self.life.shows(entry),
-        };
-        let is_intact = |entry: &Entry<'_>| {
-            is_stored(entry) && self.has_seen(entry) && !self.shown_at(entry.path).any(|it| self.has_seen_part_of(&it))
-        };
+        let is_intact = |entry: &Entry<'_>| self.is_intact(entry);
         let verdicts = self.sight.compare(sent, &shown::nodes_where(self.held, is_intact));
-        let starts_anew = !self.is_alive || self.sight.is_empty() && !self.has_seen_any(&[]);
+        // With nothing to compare it with, a value in doubt counts as changed. The client of a 404 has such a context.
+        let knows_nothing = || self.sight.is_empty() && !self.has_seen_any(&[]);
+        let starts_anew = !self.is_alive || knows_nothing();
         let may_be_removed = self.shown_at(&[]).any(|entry| entry.kind == Kind::Pruned && !self.has_seen(&entry));
         let (mut written, mut unchanged) = (Vec::new(), Vec::new());
         for (&leaf, verdict) in sent.iter().zip(verdicts) {
@@ -68,12 +67,26 @@ impl<'a> Draft<'a> {
         Ok((written, unchanged))
     }
 
+    /// Whether the entry is a field that the client has seen, and that no write has changed since.
+    fn is_intact(&self, entry: &Entry<'_>) -> bool {
+        // A value that has expired since the read still shows what the client has seen, if its own hash confirms that.
+        let is_stored = if self.sight.has_each_value() { entry.kind.is_field() } else { self.life.shows(entry) };
+        // Ann has read 5 + 10, and the tally has grown to 11. The plain 5 is still there, but it is not what she has read.
+        let has_grown = || self.shown_at(entry.path).any(|it| self.has_seen_part_of(&it));
+        is_stored && self.has_seen(entry) && !has_grown()
+    }
+
     /// Decides on a value at a path of which the context does not tell what the client has seen. `None` leaves the field alone.
     fn judge(&self, leaf: &Node<'_>, may_be_removed: bool) -> Result<Option<Kind>, DocumentError> {
         match shown::node(entries::here(self.held, leaf.path), false, |entry| self.life.shows(entry)) {
+            // Changed or not, the document shows what the client sends.
             Some(shown) if spelling::is_same(shown.value.as_deref(), leaf.value.as_deref()) => Ok(None),
+            // Bob has set `jam` to 2, and Ann sends 1. If she has left it alone, writing it undoes Bob's change. If she has set it,
+            // leaving it loses hers.
             Some(_) => self.refuse().map(|()| (!self.is_counter(leaf.path)).then_some(Kind::Doubtful)),
+            // Bob has removed some field. If it was this one, writing it brings it back.
             None if may_be_removed => self.refuse().map(|()| Some(Kind::Value)),
+            // No field has gone since the read, so the client has added this one.
             None => Ok(Some(Kind::Value)),
         }
     }
@@ -85,9 +98,7 @@ impl<'a> Draft<'a> {
         unchanged: &[&Node<'_>],
     ) -> Result<Vec<&'n [u8]>, DocumentError> {
         let mut objects = path::enclosing(changed.iter().copied());
-        // A PUT that changes nothing does not undo a delete. It does bring back what has expired.
-        let is_deleted = self.life.heads.iter().any(|head| head.is_deletion && !self.author.has_seen(head.dot));
-        if objects.is_empty() && (!self.is_alive && !is_deleted || unchanged.len() < self.sight.values()) {
+        if objects.is_empty() && self.changes_without_a_value(unchanged) {
             objects.push(&[]);
         }
         let has_rest = |path: &[u8]| {
@@ -99,11 +110,12 @@ impl<'a> Draft<'a> {
         let is_earlier = |dot| self.is_alive && self.life.has_outlived(dot);
         let is_unseen = |dot| !self.author.has_seen(dot) && !self.twins.contains(dot) && !is_earlier(dot);
         let is_razed = |path| merge::is_razed(self.held, path, is_unseen);
-        objects.retain(|path| {
-            has_rest(path) && (is_razed(path) || self.has_lost_object(path) || !self.has_seen_any(path))
-        });
-        if self.is_behind && !objects.is_empty() && (self.is_alive || self.life.ended.is_empty()) {
-            // They may only have yet to arrive, and then the rest would undo concurrent writes.
+        let is_removed = |path| is_razed(path) || self.has_lost_object(path) || !self.has_seen_any(path);
+        objects.retain(|path| has_rest(path) && is_removed(path));
+        // Ann has read an object from an owner that is cut off now. Here it looks removed, but it has only yet to arrive. Her
+        // unchanged members would undo what Bob has written there since. A document that has expired here has arrived.
+        let has_expired = || !self.is_alive && !self.life.ended.is_empty();
+        if self.is_behind && !objects.is_empty() && !has_expired() {
             return self.refuse().map(|()| Vec::new());
         }
         if objects.iter().any(|path| !is_razed(path) && self.may_have_been_emptied(path, unchanged)) {
@@ -113,9 +125,27 @@ impl<'a> Draft<'a> {
         Ok(if mutant("restores no objects") { Vec::new() } else { objects })
     }
 
+    /// Whether a PUT that writes no value still counts as a change of the whole document.
+    fn changes_without_a_value(&self, unchanged: &[&Node<'_>]) -> bool {
+        // Ann sends back what she has read. That stores a document again that has expired, but it does not undo Bob's delete.
+        let is_deleted = self.life.heads.iter().any(|head| head.is_deletion && !self.author.has_seen(head.dot));
+        let has_expired = !self.is_alive && !is_deleted;
+        // Ann has only taken members out. That is a change like any other, so the rest is written whole.
+        let has_removed_values = || unchanged.len() < self.sight.values();
+        has_expired || has_removed_values()
+    }
+
     /// Whether the client may have changed one member of an object and left another, neither of which has arrived here.
+    ///
+    /// Ann has read `{"count":1,"price":3}` from an owner that is cut off now, and changes `count`. Only that would be written, so
+    /// readers here would get a count without a price (D5).
     fn would_tear(&self, changed: &[&[u8]], unchanged: &[&Node<'_>]) -> bool {
-        if !self.is_behind || !self.is_alive || unchanged.len() >= self.sight.values() {
+        let may_lack_members = self.is_behind && self.is_alive;
+        if !may_lack_members {
+            return false;
+        }
+        let has_only_added = unchanged.len() >= self.sight.values();
+        if has_only_added {
             return false;
         }
         let is_missing = |path: &&[u8]| !self.has_seen_any(path);
@@ -127,17 +157,21 @@ impl<'a> Draft<'a> {
     /// Whether an entry of the object itself is gone that the client has seen.
     fn has_lost_object(&self, path: &[u8]) -> bool {
         let left = self.shown_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
-        self.footing.is_exact && !self.is_behind && left.count() < self.sight.object_entries(path)
+        // If this node is behind, the entry may only have yet to arrive.
+        let can_tell = self.footing.is_exact && !self.is_behind;
+        can_tell && left.count() < self.sight.object_entries(path)
     }
 
-    /// Whether others may have removed only members of the object, which must not return. What survives the removal of an
-    /// object has no entry of its own, whose loss would tell that from a further removal.
+    /// Whether others may have removed only members of the object, which must not return.
+    ///
+    /// A patch of `jam` has survived a delete, and Ann reads `{"jam":1}`. That object has no entry of its own, whose loss would show
+    /// a further removal. If `jam` is gone when she adds `milk`, Bob may have removed the member or the object. Restoring the
+    /// object would bring back a member that he has removed.
     fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&Node<'_>]) -> bool {
         let exists = |path: &[u8]| self.fields_within(path).next().is_some();
-        self.sight.is_complete()
-            && self.sight.object_entries(object) == 0
-            && exists(object)
-            && unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !exists(leaf.path))
+        let had_no_entry = self.sight.is_complete() && self.sight.object_entries(object) == 0;
+        let has_lost_member = || unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !exists(leaf.path));
+        had_no_entry && exists(object) && has_lost_member()
     }
 
     /// Whether an unchanged value is written again. If all members may have been replaced one by one, their successors stay.
@@ -162,29 +196,43 @@ impl<'a> Draft<'a> {
         entries::here(self.held, path).iter().any(|entry| entry.kind == Kind::Tally)
     }
 
-    /// Removes what the client has seen, except for its unchanged values and the objects that it still has. The rivals of
-    /// an unchanged value go only if that is here. Otherwise the field would be missing.
+    /// Removes what the client has seen, except for its unchanged values and the objects that it still has.
     fn replace_all_but(&mut self, sent: &[Entry<'_>], unchanged: &[&Node<'_>]) -> Result<(), DocumentError> {
         for (place, entry) in self.held.iter().enumerate() {
-            let is_unchanged = unchanged.binary_search_by_key(&entry.path, |leaf| leaf.path).is_ok();
-            let stays = entries::here(sent, entry.path).first().is_some_and(|field| match (field.kind, entry.kind) {
-                (_, Kind::Meta) => false,
-                (Kind::Object, kind) => kind == Kind::Object,
-                _ => {
-                    let is_sent = |it: &Entry<'_>| spelling::is_same(Some(it.data), Some(field.data));
-                    let is_rival =
-                        || !is_sent(entry) && self.shown_at(entry.path).any(|it| it.kind.is_value() && is_sent(&it));
-                    is_unchanged && (self.is_counter(entry.path) || !is_rival())
-                }
-            });
-            let is_member = entry.kind.is_value() && !entry.path.is_empty();
-            match stays {
-                true => {}
-                false if is_unchanged && is_member && self.footing.is_exact => self.overrule(entry),
-                false => self.replace_if_seen(place)?,
+            let is_unchanged = || unchanged.binary_search_by_key(&entry.path, |leaf| leaf.path).is_ok();
+            let fate = match entries::here(sent, entry.path).first() {
+                // The client has taken the field out.
+                None => Fate::Replaced,
+                // Each PUT has all of the metadata.
+                Some(_) if entry.kind == Kind::Meta => Fate::Replaced,
+                Some(field) if field.kind == Kind::Object && entry.kind == Kind::Object => Fate::Stays,
+                Some(_) if !is_unchanged() => Fate::Replaced,
+                Some(field) => self.fate_beside_unchanged(entry, field),
+            };
+            match fate {
+                Fate::Stays => {}
+                Fate::Overruled => self.overrule(entry),
+                Fate::Replaced => self.replace_if_seen(place)?,
             }
         }
         Ok(())
+    }
+
+    /// Decides on a stored entry at the path of a field that the client has left unchanged.
+    fn fate_beside_unchanged(&self, entry: &Entry<'_>, field: &Entry<'_>) -> Fate {
+        if field.kind != Kind::Object {
+            let is_sent = |it: &Entry<'_>| spelling::is_same(Some(it.data), Some(field.data));
+            // All entries of a counter together make the number that the client has read.
+            if self.is_counter(entry.path) || is_sent(entry) {
+                return Fate::Stays;
+            }
+            // The value that the client has read is not here, and is not written. Without its rival, the field would be missing.
+            if !self.shown_at(entry.path).any(|it| it.kind.is_value() && is_sent(&it)) {
+                return Fate::Stays;
+            }
+        }
+        let is_member = entry.kind.is_value() && !entry.path.is_empty();
+        if is_member && self.footing.is_exact { Fate::Overruled } else { Fate::Replaced }
     }
 
     /// Hides the rival of an unchanged value. If it were removed, a delete that has seen only the winner would leave the
@@ -196,4 +244,14 @@ impl<'a> Draft<'a> {
     }
 }
 
+/// What a PUT does to a stored entry.
+enum Fate {
+    Stays,
+    /// It stays, but is no conflict any more.
+    Overruled,
+    /// It goes, if the client has seen it.
+    Replaced,
+}
+
+/// The values to be written, each with its kind, and the unchanged ones.
 type Changes<'n> = (Vec<(&'n Node<'n>, Kind)>, Vec<&'n Node<'n>>);
