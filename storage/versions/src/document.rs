@@ -217,6 +217,7 @@ impl Object {
 
     /// Makes the object this document. Without entries it is an empty object.
     pub(crate) fn set_document(&mut self, document: Document) {
+        debug_assert!(document.entries.iter().is_sorted_by(|one, next| one < next), "equal states have equal bytes");
         let life = Life::of(document.entries.iter());
         self.set_only_version(document.version(&life, &self.echoes(&document, &life)));
         self.document = (!document.entries.is_empty()).then(|| Box::new(document));

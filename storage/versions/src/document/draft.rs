@@ -115,6 +115,8 @@ impl<'a> Draft<'a> {
             self.forget_overruled();
         }
         self.add_head(context);
+        debug_assert_eq!(self.added.iter().filter(|it| it.kind.is_head()).count(), 1, "a write leaves one head");
+        debug_assert!(self.added.iter().all(|it| it.kind != Kind::Removal), "the null of a patch is never stored");
         let mut all: Vec<Entry<'_>> = self.staying().chain(self.added.iter()).collect();
         all.sort();
         all.dedup();

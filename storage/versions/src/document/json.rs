@@ -46,6 +46,7 @@ impl Fields {
     fn read(text: &[u8], null: Kind) -> Result<Self> {
         let mut flat = Flattening { entries: Entries::default(), path: Vec::new(), null };
         flat.add(parse(text)?, 0)?;
+        debug_assert!(flat.entries.iter().is_sorted_by(|one, next| one.path < next.path), "a path has one field");
         Ok(Self(Arc::new(flat.entries)))
     }
 }

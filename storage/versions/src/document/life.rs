@@ -51,7 +51,8 @@ impl Life {
                 life.span = Span { born_us: open[0].span.born_us.max(life.earliest_us()), since, ..span };
                 break;
             }
-            let heads = open.extract_if(.., |head| !is_later(head)).collect();
+            let heads: Vec<_> = open.extract_if(.., |head| !is_later(head)).collect();
+            assert!(!heads.is_empty(), "the deciding head belongs to its own life, so the loop ends");
             life.ended.push(Ended { expired_us: span.expires_us, heads });
         }
         open.iter().for_each(|head| life.take_writes_of(head));

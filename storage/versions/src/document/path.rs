@@ -37,6 +37,7 @@ pub(super) fn push(path: &mut Vec<u8>, name: &str) -> Result<(), DocumentError> 
     if path.len() + name.len() >= PATH_BYTES_MAX {
         return Err(DocumentError::PathTooLong);
     }
+    debug_assert!(path.last().is_none_or(|last| *last == 0), "the name before has its end");
     path.extend(name.bytes().map(|byte| byte + 1).chain([0]));
     Ok(())
 }

@@ -25,7 +25,8 @@ impl Object {
         author: &Author<'_>,
         footing: Footing,
     ) -> Result<(CausalContext, Receipt), DocumentError> {
-        debug_assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
+        assert!(author.dot.actor == author.head.actor && author.dot < author.head, "the head follows the fields");
+        assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
         let mut sight = Sight::read(&edit.sight);
         // A PUT removes what its client has taken out of the document that it got. The fields of an ended life were not in that.
         // If they went one by one, a renewal could bring back only the member that another PUT has changed (D5).
@@ -57,6 +58,7 @@ impl Object {
         let receipt = Receipt { amount, sum, trace: draft.trace.encode(), ..receipt };
         let seen = author.seen.map(|seen| self.with_own_write(seen.clone(), author));
         self.context.insert_range(author.knows_after, author.head);
+        debug_assert!(self.context.contains(author.dot), "the context covers the new entries");
         if let (Action::Delete, Some(seen)) = (&edit.action, author.seen.filter(|_| !is_spared)) {
             // This also removes what has yet to arrive. Any other write would lose the fields that it leaves alone.
             self.context.join(seen);

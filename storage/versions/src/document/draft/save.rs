@@ -29,6 +29,8 @@ impl<'a> Draft<'a> {
         if writes_number && self.lacks_runs() {
             self.refuse()?;
         }
+        debug_assert_eq!(written.len() + unchanged.len(), shown::leaves(&nodes).count(), "no value is left out");
+        debug_assert!(unchanged.is_sorted_by_key(|leaf| leaf.path), "the unchanged values are searched by path");
         self.replace_all_but(&sent, &unchanged)?;
         for (leaf, kind) in &written {
             leaf.value.iter().for_each(|value| self.add(leaf.path, *kind, value));
@@ -52,6 +54,7 @@ impl<'a> Draft<'a> {
         let knows_nothing = || self.sight.is_empty() && !self.has_seen_any(&[]);
         let starts_anew = !self.is_alive || knows_nothing();
         let may_be_removed = self.shown_at(&[]).any(|entry| entry.kind == Kind::Pruned && !self.has_seen(&entry));
+        assert_eq!(verdicts.len(), sent.len(), "a value without a verdict would be lost");
         let (mut written, mut unchanged) = (Vec::new(), Vec::new());
         for (&leaf, verdict) in sent.iter().zip(verdicts) {
             let kind = match verdict {

@@ -130,6 +130,7 @@ impl Hashes {
     }
 
     fn new(width: Width, is_grouped: bool, mut all: Vec<u64>) -> Self {
+        assert!(all.len() <= HASHES_MAX, "a sight with more hashes cannot be read");
         all.iter_mut().for_each(|hash| *hash = width.cut(*hash));
         if !is_grouped {
             all.sort_unstable();
