@@ -11,6 +11,37 @@
 //!
 //! Other code sees a document as an object with one sibling, which follows from the entries. Its value is empty until
 //! [`Object::render`] is called.
+//!
+//! # Words
+//!
+//! The code of documents uses these words beside those of `docs/reference/glossary.md`. In its examples, Ann and Bob are clients.
+//!
+//! | word | meaning | file |
+//! |---|---|---|
+//! | **entry** | A part of one write: a path, a kind, a dot and data. It never changes. | `entries.rs` |
+//! | **field** | An entry of which readers get something: an object, a value or a tally. | `entries.rs` |
+//! | **mark** | An entry that only records what a write has done, such as the removal of an object. | `entries.rs` |
+//! | **node**, **leaf** | What readers get at one path. A leaf is a value or an empty object. | `shown.rs` |
+//! | **rival** | A concurrent value at the same path. Readers get one of them, and the others are conflicts. | `shown.rs` |
+//! | **author** | The storage instance that carries out a write. | `author.rs` |
+//! | **footing** | What the author can rely on in the other owners: their cluster version, and what they have seen. | `author.rs` |
+//! | **exact** | Written in the form of cluster version 8 or later, in which a write is refused rather than guessed. | `author.rs` |
+//! | **draft** | A document while a write changes it. | `draft.rs` |
+//! | **behind** | The author lacks writes that the client has seen. | `draft.rs` |
+//! | **sight** | What a client has seen beyond its context: hashes of the values, and the totals of the counters. It is part of the token. | `sight.rs` |
+//! | **intact** | A stored field that the client has seen, and that no write has changed since. | `draft/save.rs` |
+//! | **save** | A PUT with a context. It is **partial** if it leaves some values unchanged, and so writes only the others. | `draft/save.rs` |
+//! | **torn** | An object of which a removal would leave only a **fragment**: what a concurrent partial PUT has written. | `merge.rs` |
+//! | **head** | The entry that stands for a write and all that it builds on. Concurrent writes leave one head each. | `head.rs` |
+//! | **life** | The writes from the creation of a document to its expiry. Readers get only the last life; the others have **ended**. | `life.rs` |
+//! | **span** | When a life began and when it expires, according to one head. | `head.rs` |
+//! | **lineage** | The part of a head that names the writes of its life. Heads from before cluster version 8 have none. | `head.rs` |
+//! | **lifetime mark** | The entry that keeps a lifetime in force. A write that sets another one, or deletes the document, removes it. | `entries.rs` |
+//! | **orphan** | A head whose lifetime mark a concurrent write has removed. It counts as having created the document. | `head.rs` |
+//! | **trace** | The part of a receipt that says how much its attempt has written. | `twins.rs` |
+//! | **run** | The increments that one storage instance has added to one tally. | `counter.rs` |
+//!
+//! The top of `counter.rs` defines the other parts of a counter: *tally*, *taken*, *void* and *carry*.
 
 mod author;
 mod counter;
@@ -115,8 +146,8 @@ impl Document {
     }
 
     /// The one version that stands for the document. It has a value if the document has any field, expired or not.
-    fn version(&self, life: &Life, echoes: &[Dot]) -> Option<Sibling> {
-        let mut heads: Vec<_> = life.heads.iter().filter(|head| !echoes.contains(&head.dot)).collect();
+    fn version(&self, life: &Life, redundant: &[Dot]) -> Option<Sibling> {
+        let mut heads: Vec<_> = life.heads.iter().filter(|head| !redundant.contains(&head.dot)).collect();
         heads.sort_unstable_by_key(|head| (head.is_deletion, head.dot));
         let head = heads.iter().max_by_key(|head| (head.dot.counter, head.dot.actor));
         let last = head.map(|head| head.dot).or_else(|| self.dots().next())?;
@@ -219,17 +250,18 @@ impl Object {
     pub(crate) fn set_document(&mut self, document: Document) {
         debug_assert!(document.entries.iter().is_sorted_by(|one, next| one < next), "equal states have equal bytes");
         let life = Life::of(document.entries.iter());
-        self.set_only_version(document.version(&life, &self.echoes(&document, &life)));
+        self.set_only_version(document.version(&life, &self.redundant_heads(&document, &life)));
         self.document = (!document.entries.is_empty()).then(|| Box::new(document));
     }
 
-    /// Keeps what listings and watches need of a document: its heads and terms, and the length of the JSON.
+    /// Keeps what listings and watches need of a document: its heads and lifetime marks, and the length of the JSON.
     pub(crate) fn summarize_document(&mut self) {
         let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
-        let (mut length, echoes) = (Length::default(), self.echoes(document, &Life::of(document.entries.iter())));
+        let (mut length, redundant) =
+            (Length::default(), self.redundant_heads(document, &Life::of(document.entries.iter())));
         shown::render(&shown::nodes(&self.entries().to_vec()), &mut length);
         let entries = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
-        let entries = entries.filter(|entry| !echoes.contains(&entry.dot)).collect();
+        let entries = entries.filter(|entry| !redundant.contains(&entry.dot)).collect();
         self.set_document(Document { entries, summarized: Some(u32::try_from(length.0).unwrap_or(u32::MAX)) });
     }
 
@@ -239,7 +271,8 @@ impl Object {
         let entries = &self.document.as_ref()?.entries;
         let life = Some(Life::of(entries.iter())).filter(|life| !life.ended.is_empty())?;
         let mut context = life.writes_in(&self.context);
-        let removals = entries.iter().filter(|entry| entry.kind == Kind::Razed && !life.has_outlived(entry.dot));
+        let removals =
+            entries.iter().filter(|entry| entry.kind == Kind::ObjectRemoved && !life.has_outlived(entry.dot));
         let dots = life.heads.iter().map(|head| head.dot).chain(removals.map(|mark| mark.dot));
         dots.filter(|dot| self.context.contains(*dot)).for_each(|dot| context.insert(dot));
         Some(context)

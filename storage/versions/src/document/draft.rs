@@ -17,7 +17,7 @@ use crate::{CausalContext, Dot, Metadata, Object, Receipts, envelope};
 /// How many entries of [`Kind::Object`] a write leaves at one path. Each concurrent creation of the object adds one.
 const OBJECT_ENTRIES_MAX: usize = 16;
 /// How many marks of removed objects a document keeps. Without its mark, a removal still shows in the entries of the object.
-const RAZED_MAX: usize = 16;
+const REMOVAL_MARKS_MAX: usize = 16;
 
 /// A document while a write changes it.
 pub(super) struct Draft<'a> {
@@ -144,19 +144,19 @@ impl<'a> Draft<'a> {
         }
         objects.retain(|object| self.edit.action.removes_object(object));
         objects.dedup_by(|inner, outer| inner.starts_with(outer));
-        objects.truncate(RAZED_MAX);
-        let mut earlier = Vec::from_iter(self.held.iter().filter(|entry| entry.kind == Kind::Razed));
+        objects.truncate(REMOVAL_MARKS_MAX);
+        let mut earlier = Vec::from_iter(self.held.iter().filter(|entry| entry.kind == Kind::ObjectRemoved));
         earlier.sort_by_key(|mark| std::cmp::Reverse(mark.rank()));
         for (later, mark) in (objects.len()..).zip(earlier) {
             // Bob removes an object, and a concurrent patch keeps one member alive. Without the mark, Ann's PUT with an older context
             // would take the object for whole, and write only the member that she has changed. So the mark outlasts such members.
             let is_spent = self.author.is_stable(mark) && !entries::has_field(self.held, mark.path, |_| true);
             let is_removed_again = || objects.iter().any(|it| mark.path.starts_with(it));
-            if later >= RAZED_MAX || is_spent || is_removed_again() {
+            if later >= REMOVAL_MARKS_MAX || is_spent || is_removed_again() {
                 self.discard(mark);
             }
         }
-        objects.into_iter().for_each(|object| self.add(object, Kind::Razed, &[]));
+        objects.into_iter().for_each(|object| self.add(object, Kind::ObjectRemoved, &[]));
     }
 
     /// Whether the write is a delete whose context covers writes that have yet to arrive. It removes those too, so it marks the
@@ -170,15 +170,15 @@ impl<'a> Draft<'a> {
         let mut removed = self.held.iter().zip(&self.kept).filter(|(entry, kept)| !**kept && self.life.shows(entry));
         let is_present = |entry: &Entry<'_>| entry.dot == self.author.dot || self.life.has(entry);
         if removed.any(|(entry, _)| !entries::has_field(all, entry.path, is_present)) {
-            let mark = Entry { path: &[], kind: Kind::Pruned, dot: self.author.dot, data: &[] };
-            all.retain(|entry| entry.kind != Kind::Pruned);
+            let mark = Entry { path: &[], kind: Kind::FieldRemoved, dot: self.author.dot, data: &[] };
+            all.retain(|entry| entry.kind != Kind::FieldRemoved);
             all.insert(all.partition_point(|entry| *entry < mark), mark);
         }
-        if entries::here(all, &[]).iter().any(|entry| entry.kind == Kind::Saved) {
+        if entries::here(all, &[]).iter().any(|entry| entry.kind == Kind::PartialPut) {
             let mut writes: Vec<Dot> =
                 all.iter().filter(|entry| entry.kind.is_field()).map(|entry| entry.dot).collect();
             writes.sort_unstable();
-            all.retain(|entry| entry.kind != Kind::Saved || writes.binary_search(&entry.dot).is_ok());
+            all.retain(|entry| entry.kind != Kind::PartialPut || writes.binary_search(&entry.dot).is_ok());
         }
     }
 

@@ -18,11 +18,11 @@ pub(super) enum Kind {
     /// The same for a write that has left no field.
     Deletion,
     /// Keeps a lifetime in force. A write that sets another one, or deletes the document, removes it.
-    Term,
+    LifetimeMark,
     /// Marks a PUT that has written only what its client had changed.
-    Saved,
+    PartialPut,
     /// Marks the last write that has removed a field.
-    Pruned,
+    FieldRemoved,
     /// The user's metadata.
     Meta,
     /// An object is here, even if it has no members.
@@ -39,7 +39,7 @@ pub(super) enum Kind {
     Carry,
     Ending,
     /// Marks the removal of a whole object.
-    Razed,
+    ObjectRemoved,
     /// Names a concurrent value that a PUT has decided against. That is no conflict any more.
     Overruled,
     /// A `null` in a patch. It is never stored.
@@ -58,12 +58,12 @@ impl Kind {
         Self::Tally,
         Self::Taken,
         Self::Receipt,
-        Self::Term,
-        Self::Saved,
-        Self::Pruned,
+        Self::LifetimeMark,
+        Self::PartialPut,
+        Self::FieldRemoved,
         Self::Void,
         Self::Carry,
-        Self::Razed,
+        Self::ObjectRemoved,
         Self::Overruled,
         Self::Ending,
     ];
@@ -74,7 +74,7 @@ impl Kind {
 
     /// Whether a summary has it.
     pub(super) fn is_summarized(self) -> bool {
-        self <= Self::Term
+        self <= Self::LifetimeMark
     }
 
     pub(super) fn is_value(self) -> bool {
@@ -127,7 +127,7 @@ impl Entry<'_> {
             Kind::Value | Kind::Doubtful | Kind::Removal => return Ok(()),
             Kind::Meta => return envelope::decode_user(self.data).map(drop),
             Kind::Head | Kind::Deletion => return Head::read(*self).map(drop),
-            Kind::Object | Kind::Term | Kind::Saved | Kind::Pruned | Kind::Razed => 0,
+            Kind::Object | Kind::LifetimeMark | Kind::PartialPut | Kind::FieldRemoved | Kind::ObjectRemoved => 0,
             Kind::Tally | Kind::Receipt | Kind::Overruled => 2,
             Kind::Taken | Kind::Void | Kind::Ending => 4,
             Kind::Carry => 5,

@@ -20,8 +20,8 @@ pub(super) struct Span {
     pub(super) set_at: u64,
     /// 0 means never.
     pub(super) expires_us: u64,
-    /// The counter of the [`Kind::Term`] that keeps this expiry in force, or 0.
-    pub(super) term: u64,
+    /// The counter of the [`Kind::LifetimeMark`] that keeps this expiry in force, or 0.
+    pub(super) lifetime_mark: u64,
 }
 
 impl Span {
@@ -67,10 +67,10 @@ impl Head {
         let mut reader = Reader::new(entry.data);
         let [modified_us, write_id, since, set_at, expires_us] = five_numbers(&mut reader)?;
         let (mut span, mut lineage) =
-            (Span { born_us: since.min(modified_us), since, set_at, expires_us, term: 0 }, None);
+            (Span { born_us: since.min(modified_us), since, set_at, expires_us, lifetime_mark: 0 }, None);
         if reader.remaining() > 0 {
-            let [born_us, term, previous, own_expires_us, agreed_us] = five_numbers(&mut reader)?;
-            span = Span { born_us, term, ..span };
+            let [born_us, lifetime_mark, previous, own_expires_us, agreed_us] = five_numbers(&mut reader)?;
+            span = Span { born_us, lifetime_mark, ..span };
             lineage = Some(Lineage { writes: wire::read_context(&mut reader)?, previous, own_expires_us, agreed_us });
         }
         reader.end()?;
@@ -79,10 +79,13 @@ impl Head {
     }
 
     pub(super) fn data(&self) -> Vec<u8> {
-        let (Span { born_us, since, set_at, expires_us, term }, mut data) = (self.span, Vec::with_capacity(160));
+        let (Span { born_us, since, set_at, expires_us, lifetime_mark }, mut data) =
+            (self.span, Vec::with_capacity(160));
         [self.modified_us, self.write_id, since, set_at, expires_us].into_iter().for_each(|it| data.put_varint(it));
         if let Some(Lineage { writes, previous, own_expires_us, agreed_us }) = &self.lineage {
-            [born_us, term, *previous, *own_expires_us, *agreed_us].into_iter().for_each(|it| data.put_varint(it));
+            [born_us, lifetime_mark, *previous, *own_expires_us, *agreed_us]
+                .into_iter()
+                .for_each(|it| data.put_varint(it));
             writes.encode_into(&mut data);
         }
         data
@@ -103,7 +106,7 @@ impl Head {
 
     /// The expiry that was set last counts, or else that of the first creation.
     pub(super) fn precedence(&self) -> impl Ord + use<> {
-        (self.span.set_at, !self.is_orphan, Reverse(self.span.since), self.span.expires_us, self.span.term)
+        (self.span.set_at, !self.is_orphan, Reverse(self.span.since), self.span.expires_us, self.span.lifetime_mark)
     }
 
     /// Whether the write with this dot belongs to the head's life.

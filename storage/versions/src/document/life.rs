@@ -32,10 +32,10 @@ pub(super) struct Ended {
 impl Life {
     pub(super) fn of<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Self {
         let mut open = heads(entries);
-        let is_legacy = open.iter().all(|head| head.lineage.is_none());
+        let has_no_lineage = open.iter().all(|head| head.lineage.is_none());
         let mut life = Self { heads: open.extract_if(.., |head| head.is_deletion).collect(), ..Self::default() };
         let deleted_us = life.heads.iter().map(|deletion| deletion.span.born_us).max().unwrap_or(0);
-        if is_legacy {
+        if has_no_lineage {
             // No head has a lineage, so nodes of release 0.2 may hold the document too. They must show the same fields.
             let last_us = open.iter().map(|head| head.modified_us).max().unwrap_or(0);
             life.heads.extend(open.extract_if(.., |head| head.span.has_ended(last_us)));
@@ -127,9 +127,12 @@ fn heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
     let entries = entries.take_while(|entry| entry.kind.is_summarized());
     let mut heads: Vec<_> = entries.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
     let agreed_us = heads.iter().filter_map(|head| Some(head.lineage.as_ref()?.agreed_us)).max().unwrap_or(0);
-    // After an agreed expiry, a term may be missing only because another owner has reaped it.
-    for head in heads.iter_mut().filter(|head| head.span.term != 0 && !head.span.has_ended(agreed_us)) {
-        if !entries.clone().any(|entry| entry.kind == Kind::Term && entry.dot.counter == head.span.term) {
+    // After an agreed expiry, a lifetime mark may be missing only because another owner has reaped it.
+    for head in heads.iter_mut().filter(|head| head.span.lifetime_mark != 0 && !head.span.has_ended(agreed_us)) {
+        if !entries
+            .clone()
+            .any(|entry| entry.kind == Kind::LifetimeMark && entry.dot.counter == head.span.lifetime_mark)
+        {
             head.orphan();
         }
     }

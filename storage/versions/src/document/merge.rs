@@ -105,49 +105,50 @@ impl<'a> Side<'a> {
             let mut attempts = receipts.twins().filter(|all| all.iter().any(|it| fields_dot(it.dot) == dot)).flatten();
             attempts.any(|attempt| other.context.contains(attempt.dot))
         };
-        let saved = saved_entries(self.entries, |it| !other.context.contains(it.dot) && !has_twin_there(it.dot));
-        if saved.is_empty() {
+        let partial =
+            entries_of_partial_puts(self.entries, |it| !other.context.contains(it.dot) && !has_twin_there(it.dot));
+        if partial.is_empty() {
             return Vec::new();
         }
-        let mut lost = self.shown_fragments(other, &saved, merged);
-        lost.extend(self.hidden_fragments(other, &saved, merged));
+        let mut lost = self.shown_fragments(other, &partial, merged);
+        lost.extend(self.hidden_fragments(other, &partial, merged));
         lost.sort_unstable();
         lost
     }
 
     /// The fragments in ended lives. Such a life may turn out to be renewed, and no later merge could tell that it is torn.
-    fn hidden_fragments(self, other: Side<'_>, saved: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
+    fn hidden_fragments(self, other: Side<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let (life, mut lost) = (Life::of(self.entries.iter().copied()), Vec::new());
         for ended in &life.ended {
             let has = |it: &Entry<'_>| !life.has(it) && ended.heads.iter().any(|head| head.claims(it.dot));
             let is_lost = |it: &Entry<'_>| it.kind.is_field() && has(it) && !entries::has_field(merged, it.path, has);
-            let saved = || saved.iter().copied().filter(has);
-            let mut torn = path::enclosing(saved().map(|entry| entry.path));
+            let partial = || partial.iter().copied().filter(has);
+            let mut torn = path::enclosing(partial().map(|entry| entry.path));
             torn.retain(|object| {
                 self.is_removed(object, other, merged, has)
                     && self.entries[entries::within(self.entries, object)].iter().any(is_lost)
             });
-            lost.extend(saved().filter(|entry| torn.iter().any(|object| entry.path.starts_with(object))));
+            lost.extend(partial().filter(|entry| torn.iter().any(|object| entry.path.starts_with(object))));
         }
         lost
     }
 
-    /// The fragments among the `saved` entries, if an object of the last life is torn.
-    fn shown_fragments(self, other: Side<'_>, saved: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
+    /// The fragments among the entries of `partial` PUTs, if an object of the last life is torn.
+    fn shown_fragments(self, other: Side<'_>, partial: &[Entry<'a>], merged: &[Entry<'_>]) -> Vec<Entry<'a>> {
         let is_present = in_last_life(self.entries, merged);
         let is_removed = |path: &[u8]| {
             self.is_removed(path, other, merged, |_| true) || !entries::has_field(other.entries, path, &is_present)
         };
-        let torn = torn_objects(saved, self.entries, merged, is_removed);
+        let torn = torn_objects(partial, self.entries, merged, is_removed);
         if torn.is_empty() {
             return Vec::new();
         }
         reached("dropped fragments");
         let is_torn = |path: &[u8]| torn.iter().any(|object| path.starts_with(object));
-        let mut intact = path::enclosing(saved.iter().map(|entry| entry.path));
-        intact.retain(|object| self.is_intact(object, saved, merged));
-        let is_kept = |entry: &Entry<'_>| path::parent(entry.path).is_some_and(|it| intact.binary_search(&it).is_ok());
-        let mut lost = Vec::from_iter(saved.iter().copied().filter(|entry| is_torn(entry.path) && !is_kept(entry)));
+        let mut whole = path::enclosing(partial.iter().map(|entry| entry.path));
+        whole.retain(|object| self.stays_whole(object, partial, merged));
+        let is_kept = |entry: &Entry<'_>| path::parent(entry.path).is_some_and(|it| whole.binary_search(&it).is_ok());
+        let mut lost = Vec::from_iter(partial.iter().copied().filter(|entry| is_torn(entry.path) && !is_kept(entry)));
         // An object whose last members go is not left empty.
         for object in path::enclosing(lost.iter().map(|entry| entry.path)).into_iter().rev().filter(|it| is_torn(it)) {
             let is_member = |it: &Entry<'_>| it.path != object && it.kind.is_field() && lost.binary_search(it).is_err();
@@ -170,14 +171,14 @@ impl<'a> Side<'a> {
     ) -> bool {
         let is_gone = |it: &Entry<'_>| it.kind == Kind::Object && counts(it) && merged.binary_search(it).is_err();
         entries::here(self.entries, object).iter().any(is_gone)
-            || is_razed(other.entries, object, |dot| !self.context.contains(dot))
+            || is_marked_removed(other.entries, object, |dot| !self.context.contains(dot))
     }
 
     /// Whether a write that the removal has not seen has made the object too, and it has lost none of its own values.
-    fn is_intact(self, object: &[u8], saved: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
+    fn stays_whole(self, object: &[u8], partial: &[Entry<'_>], merged: &[Entry<'_>]) -> bool {
         let is_made_by_another = |it: &Entry<'_>| {
             let stays = || merged.binary_search(it).is_ok();
-            it.kind == Kind::Object && saved.binary_search(it).is_err() && stays()
+            it.kind == Kind::Object && partial.binary_search(it).is_err() && stays()
         };
         if !entries::here(self.entries, object).iter().any(is_made_by_another) {
             return false;
@@ -191,28 +192,31 @@ impl<'a> Side<'a> {
 }
 
 /// Whether an unseen write has removed this object, or one around it.
-pub(super) fn is_razed(entries: &[Entry<'_>], object: &[u8], is_unseen: impl Fn(Dot) -> bool) -> bool {
+pub(super) fn is_marked_removed(entries: &[Entry<'_>], object: &[u8], is_unseen: impl Fn(Dot) -> bool) -> bool {
     let mut around = path::ancestors(object).chain([object]).flat_map(|path| entries::here(entries, path));
-    around.any(|entry| entry.kind == Kind::Razed && is_unseen(entry.dot))
+    around.any(|entry| entry.kind == Kind::ObjectRemoved && is_unseen(entry.dot))
 }
 
 /// The entries of those unseen PUTs that have written only what their clients had changed.
-pub(super) fn saved_entries<'a>(entries: &[Entry<'a>], is_unseen: impl Fn(&Entry<'_>) -> bool) -> Vec<Entry<'a>> {
-    let marks = entries::here(entries, &[]).iter().filter(|entry| entry.kind == Kind::Saved && is_unseen(entry));
-    let saves: Vec<Dot> = marks.map(|mark| mark.dot).collect();
-    entries.iter().copied().filter(|entry| entry.is_replaceable() && saves.binary_search(&entry.dot).is_ok()).collect()
+pub(super) fn entries_of_partial_puts<'a>(
+    entries: &[Entry<'a>],
+    is_unseen: impl Fn(&Entry<'_>) -> bool,
+) -> Vec<Entry<'a>> {
+    let marks = entries::here(entries, &[]).iter().filter(|entry| entry.kind == Kind::PartialPut && is_unseen(entry));
+    let puts: Vec<Dot> = marks.map(|mark| mark.dot).collect();
+    entries.iter().copied().filter(|entry| entry.is_replaceable() && puts.binary_search(&entry.dot).is_ok()).collect()
 }
 
-/// The removed objects around `saved` entries that have lost a member.
+/// The removed objects around the entries of `partial` PUTs that have lost a member.
 pub(super) fn torn_objects<'a>(
-    saved: &[Entry<'a>],
+    partial: &[Entry<'a>],
     before: &[Entry<'_>],
     after: &[Entry<'_>],
     is_removed: impl Fn(&[u8]) -> bool,
 ) -> Vec<&'a [u8]> {
     let (life, is_present) = (LazyCell::new(|| Life::of(before.iter().copied())), in_last_life(before, after));
     let is_lost = |entry: &Entry<'_>| life.shows(entry) && !entries::has_field(after, entry.path, &is_present);
-    let mut objects = path::enclosing(saved.iter().map(|entry| entry.path));
+    let mut objects = path::enclosing(partial.iter().map(|entry| entry.path));
     objects.retain(|path| is_removed(path) && before[entries::within(before, path)].iter().any(is_lost));
     if mutant("keeps fragments") { Vec::new() } else { objects }
 }

@@ -18,16 +18,16 @@ use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 pub(super) struct Trace {
     /// The number of its values. For an increment: the distance from the first counter of its run.
     pub(super) extent: u64,
-    pub(super) has_term: bool,
+    pub(super) has_lifetime_mark: bool,
 }
 
 impl Trace {
     pub(super) fn of(receipt: &Receipt) -> Self {
-        Self { extent: receipt.trace >> 1, has_term: receipt.trace & 1 == 1 }
+        Self { extent: receipt.trace >> 1, has_lifetime_mark: receipt.trace & 1 == 1 }
     }
 
     pub(super) fn encode(self) -> u64 {
-        self.extent << 1 | u64::from(self.has_term)
+        self.extent << 1 | u64::from(self.has_lifetime_mark)
     }
 }
 
@@ -36,7 +36,7 @@ struct Attempt<'a> {
     receipt: Receipt,
     /// The attempts of its request that the other side has seen.
     twins: Vec<Receipt>,
-    /// Its values, metadata and term, as far as the other side has replaced those of a twin. Sorted.
+    /// Its values, metadata and lifetime mark, as far as the other side has replaced those of a twin. Sorted.
     replaced: Vec<Entry<'a>>,
 }
 
@@ -77,7 +77,7 @@ fn attempts<'a>(side: Side<'a>, other: Side<'_>, receipts: &Receipts) -> Vec<Att
 /// Whether `twin` has written the counterpart of an entry of `attempt`, and this side has it no longer.
 fn has_lost(side: Side<'_>, twin: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
     let was_written = match entry.kind {
-        Kind::Term => Trace::of(twin).has_term,
+        Kind::LifetimeMark => Trace::of(twin).has_lifetime_mark,
         Kind::Meta => true,
         kind => kind.is_value() && Trace::of(twin).extent >= Trace::of(attempt).extent,
     };
@@ -147,19 +147,19 @@ pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContex
 impl Object {
     /// The heads that add nothing to the others but a further attempt of a request. They do not change the ETag. Otherwise a client
     /// that has the answer to its write would get a 412 with that ETag once the other attempt arrives.
-    pub(super) fn echoes(&self, document: &Document, life: &Life) -> Vec<Dot> {
-        let mut echoes = Vec::new();
+    pub(super) fn redundant_heads(&self, document: &Document, life: &Life) -> Vec<Dot> {
+        let mut redundant = Vec::new();
         if life.heads.len() < 2 || document.summarized.is_some() {
-            return echoes;
+            return redundant;
         }
         let (receipts, mut heads) = (self.receipts(), Vec::from_iter(&life.heads));
         heads.sort_unstable_by_key(|head| (head.dot.counter, head.dot.actor));
         for head in heads.iter().filter(|head| head.has_twin(&receipts)) {
             let others: Vec<&Head> =
-                heads.iter().copied().filter(|it| it.dot != head.dot && !echoes.contains(&it.dot)).collect();
+                heads.iter().copied().filter(|it| it.dot != head.dot && !redundant.contains(&it.dot)).collect();
             let is_known = |dot| others.iter().any(|other| other.claims(dot));
             let is_news = |entry: Entry<'_>| {
-                let is_change = entry.kind.is_field() || (Kind::Term..=Kind::Meta).contains(&entry.kind);
+                let is_change = entry.kind.is_field() || (Kind::LifetimeMark..=Kind::Meta).contains(&entry.kind);
                 let is_only_of_this_head = || head.claims(entry.dot) && !is_known(entry.dot);
                 if !is_change || !is_only_of_this_head() {
                     return false;
@@ -174,9 +174,9 @@ impl Object {
                 }
             };
             if !others.is_empty() && !document.entries.iter().any(is_news) {
-                echoes.push(head.dot);
+                redundant.push(head.dot);
             }
         }
-        echoes
+        redundant
     }
 }

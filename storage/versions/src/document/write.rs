@@ -39,8 +39,8 @@ impl Object {
         let mut entries = draft.finish(&self.context)?;
         // Ann's PUT has changed `count`, and Bob removes the object without having seen that. He would leave only her `count`. So
         // the write is drafted again, and spares the object (D5).
-        let saved = merge::saved_entries(&held, |mark| life.has(mark) && !draft.has_seen(mark));
-        let torn = merge::torn_objects(&saved, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
+        let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
+        let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
             draft = Draft::new(self, &held, &life, (edit, &sight), author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
@@ -48,7 +48,7 @@ impl Object {
         // What a PUT leaves out may have gone with its whole object, by a write that its client has seen and this node has not.
         // Removing those members one by one would leave the part that another PUT has changed.
         let may_tear = draft.is_behind && matches!(edit.action, Action::Replace(_));
-        if may_tear && !merge::torn_objects(&saved, &held, &entries.to_vec(), |_| true).is_empty() {
+        if may_tear && !merge::torn_objects(&partial, &held, &entries.to_vec(), |_| true).is_empty() {
             draft.refuse()?;
         }
         check_growth(&entries, &held, edit)?;
@@ -82,7 +82,7 @@ impl Object {
     fn context_after(&self, seen: CausalContext, dot: Dot) -> CausalContext {
         let entries = &self.as_document().entries;
         let (life, twins) = (Life::of(entries.iter()), twins::of_seen(&seen, &self.receipts()));
-        let changes = entries.iter().filter(|it| life.has(it) && (it.kind.is_field() || it.kind == Kind::Pruned));
+        let changes = entries.iter().filter(|it| life.has(it) && (it.kind.is_field() || it.kind == Kind::FieldRemoved));
         let mut unseen =
             changes.map(|it| it.dot).filter(|dot| !seen.contains(*dot) && !twins.contains(*dot)).peekable();
         if unseen.peek().is_some() && !mutant("answers with what others replaced") {

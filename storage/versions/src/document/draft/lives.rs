@@ -32,14 +32,15 @@ impl<'a> Draft<'a> {
             // The new head stands for those of the present life. Only its own heads say which writes an ended life has.
             Kind::Head | Kind::Deletion => kept_heads().any(|head| head.dot == entry.dot),
             // A head without its mark is an orphan, and loses its lifetime.
-            Kind::Term => {
-                kept_heads().map(|head| head.span.term).chain([life.span.term]).any(|it| it == entry.dot.counter)
-            }
+            Kind::LifetimeMark => kept_heads()
+                .map(|head| head.span.lifetime_mark)
+                .chain([life.span.lifetime_mark])
+                .any(|it| it == entry.dot.counter),
             // Ann's delete has left the metadata of a concurrent write, but no field. The next document must not show it (D4).
-            Kind::Meta | Kind::Pruned if life.has(entry) => self.is_alive,
+            Kind::Meta | Kind::FieldRemoved if life.has(entry) => self.is_alive,
             _ if life.has(entry) => true,
             // The other marks, and the notes of counters, go by rules of their own.
-            kind if !entry.is_replaceable() && kind != Kind::Pruned => true,
+            kind if !entry.is_replaceable() && kind != Kind::FieldRemoved => true,
             // It belongs to an ended life. If an absent owner has renewed that, readers must get the field back (D4).
             _ if life.all_heads().any(|head| head.claims(entry.dot)) => kept_heads().any(|head| head.claims(entry.dot)),
             _ => self.may_get_a_head(entry),
@@ -85,8 +86,8 @@ impl<'a> Draft<'a> {
     /// them, so they must stay whole like any other (D5).
     pub(super) fn torn_in_expired_lives(&self) -> Vec<&'a [u8]> {
         let is_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);
-        let saved = merge::saved_entries(self.held, |mark| !self.life.has(mark) && !self.has_seen(mark));
-        let mut objects = path::enclosing(saved.into_iter().filter(is_expired).map(|entry| entry.path));
+        let partial = merge::entries_of_partial_puts(self.held, |mark| !self.life.has(mark) && !self.has_seen(mark));
+        let mut objects = path::enclosing(partial.into_iter().filter(is_expired).map(|entry| entry.path));
         let is_lost = |entry: &Entry<'_>| is_expired(entry) && self.has_seen(entry);
         objects.retain(|path| self.edit.action.removes_object(path) && entries::has_field(self.held, path, is_lost));
         objects
@@ -100,12 +101,12 @@ impl<'a> Draft<'a> {
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
         let is_shortened = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && is_shortened);
-        let sets_lifetime = span.term == 0;
+        let sets_lifetime = span.lifetime_mark == 0;
         if sets_lifetime && is_exact {
             self.discard_lifetime_mark();
             if !is_deletion {
-                self.add(&[], Kind::Term, &[]);
-                (span.term, self.trace.has_term) = (author.dot.counter, true);
+                self.add(&[], Kind::LifetimeMark, &[]);
+                (span.lifetime_mark, self.trace.has_lifetime_mark) = (author.dot.counter, true);
             }
         }
         let lineage = is_exact.then(|| {
@@ -125,7 +126,8 @@ impl<'a> Draft<'a> {
     /// Ends the present lifetime. A concurrent patch repeats it in its head, and would otherwise keep it in force: a key that Ann has
     /// deleted and Bob's patch has made anew would expire with the old document (D4).
     fn discard_lifetime_mark(&mut self) {
-        let is_present = |it: &&Entry<'_>| it.kind == Kind::Term && it.dot.counter == self.life.span.term;
+        let is_present =
+            |it: &&Entry<'_>| it.kind == Kind::LifetimeMark && it.dot.counter == self.life.span.lifetime_mark;
         self.held.iter().find(is_present).into_iter().for_each(|mark| self.discard(mark));
     }
 
@@ -147,7 +149,7 @@ impl<'a> Draft<'a> {
         let (author, mut span) = (self.author, self.life.span);
         if !self.is_alive {
             let (born_us, set_at) = (author.now_us.max(self.life.earliest_us()), self.last_set_at());
-            span = Span { born_us, since: u64::MAX, set_at, expires_us: author.expires_us, term: 0 };
+            span = Span { born_us, since: u64::MAX, set_at, expires_us: author.expires_us, lifetime_mark: 0 };
         }
         // The clock of the creator may have been far ahead.
         span.since = span.since.min(author.dot.counter);
@@ -155,7 +157,7 @@ impl<'a> Draft<'a> {
             return span;
         }
         let set_at = author.now_us.max(span.set_at.max(self.last_set_at()).saturating_add(1));
-        Span { set_at, expires_us: author.expires_us, term: 0, ..span }
+        Span { set_at, expires_us: author.expires_us, lifetime_mark: 0, ..span }
     }
 
     /// A delete passes its time on to the next life, so that no lifetime from before it counts there.

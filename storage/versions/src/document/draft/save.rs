@@ -40,7 +40,7 @@ impl<'a> Draft<'a> {
         objects.into_iter().for_each(|path| self.ensure_object(path));
         let is_partial = !unchanged.is_empty() && !written.is_empty();
         if self.footing.is_exact && is_partial {
-            self.add(&[], Kind::Saved, &[]);
+            self.add(&[], Kind::PartialPut, &[]);
         }
         self.add_metadata();
         Ok(())
@@ -53,7 +53,7 @@ impl<'a> Draft<'a> {
         // With nothing to compare it with, a value in doubt counts as changed. The client of a 404 has such a context.
         let knows_nothing = || self.sight.is_empty() && !self.has_seen_any(&[]);
         let starts_anew = !self.is_alive || knows_nothing();
-        let may_be_removed = self.shown_at(&[]).any(|entry| entry.kind == Kind::Pruned && !self.has_seen(&entry));
+        let may_be_removed = self.shown_at(&[]).any(|entry| entry.kind == Kind::FieldRemoved && !self.has_seen(&entry));
         assert_eq!(verdicts.len(), sent.len(), "a value without a verdict would be lost");
         let (mut written, mut unchanged) = (Vec::new(), Vec::new());
         for (&leaf, verdict) in sent.iter().zip(verdicts) {
@@ -112,8 +112,8 @@ impl<'a> Draft<'a> {
         // No reader's context has the removals of an expired life, but they came before all fields of the present one.
         let is_earlier = |dot| self.is_alive && self.life.has_outlived(dot);
         let is_unseen = |dot| !self.author.has_seen(dot) && !self.twins.contains(dot) && !is_earlier(dot);
-        let is_razed = |path| merge::is_razed(self.held, path, is_unseen);
-        let is_removed = |path| is_razed(path) || self.has_lost_object(path) || !self.has_seen_any(path);
+        let is_marked_removed = |path| merge::is_marked_removed(self.held, path, is_unseen);
+        let is_removed = |path| is_marked_removed(path) || self.has_lost_object(path) || !self.has_seen_any(path);
         objects.retain(|path| has_rest(path) && is_removed(path));
         // Ann has read an object from an owner that is cut off now. Here it looks removed, but it has only yet to arrive. Her
         // unchanged members would undo what Bob has written there since. A document that has expired here has arrived.
@@ -121,7 +121,7 @@ impl<'a> Draft<'a> {
         if self.is_behind && !objects.is_empty() && !has_expired() {
             return self.refuse().map(|()| Vec::new());
         }
-        if objects.iter().any(|path| !is_razed(path) && self.may_have_been_emptied(path, unchanged)) {
+        if objects.iter().any(|path| !is_marked_removed(path) && self.may_have_been_emptied(path, unchanged)) {
             self.refuse()?;
         }
         objects.iter().take(1).for_each(|_| reached("restored objects"));
