@@ -2,6 +2,7 @@
 
 pub(crate) mod add;
 pub(crate) mod batch;
+pub(crate) mod idempotency;
 pub(crate) mod ls;
 pub(crate) mod object;
 mod query;

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::Reach;
 use crate::http::transport::{Reading, silent};
+use crate::idempotency::{AGE, KEY, SERIES, milliseconds};
 use crate::routing::Member;
 use crate::series::Series;
 use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result};
@@ -314,14 +315,16 @@ impl Attempts {
         let endpoint = self.endpoint(self.current);
         let authorization = self.client.authorization(endpoint)?;
         let key = self.idempotency_key.as_deref().filter(|_| request.is_write);
-        // Rounded up: with an age that is too small, a node could overlook that it has forgotten the first attempt.
-        let age = key.filter(|_| self.maybe_applied()).map(|_| (self.attempted.elapsed().as_millis() + 1).to_string());
-        let series = key.and(self.series.as_ref()).and_then(Series::header);
+        let age = key.filter(|_| self.maybe_applied()).map(|_| milliseconds(self.attempted.elapsed()));
+        let request = &*request.after(self.began.elapsed());
+        // A series lets the nodes forget a write once it is answered. The caller may repeat one with its own key later.
+        let series = key.and(self.series.as_ref()).filter(|_| !request.has_header(KEY)).and_then(Series::header);
+        // The headers of the request have precedence over these.
         let headers = [
             ("Authorization", authorization.as_deref()),
-            ("Idempotency-Key", key),
-            ("Idempotency-Age", age.as_deref()),
-            ("Idempotency-Series", series.as_deref()),
+            (KEY, key),
+            (AGE, age.as_deref()),
+            (SERIES, series.as_deref()),
         ];
         match &self.nodes[self.current].way {
             Way::Endpoint(_) => {

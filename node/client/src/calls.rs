@@ -2,6 +2,7 @@
 
 mod add;
 pub(crate) mod batch;
+mod condition;
 pub(crate) mod delete_many;
 pub(crate) mod dump;
 pub(crate) mod items;

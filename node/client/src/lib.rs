@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //! - **K1** All attempts of a write have the same `Idempotency-Key`. If one of them may have been carried out and the call
-//!   fails, [`Error::maybe_applied`] says so.
+//!   fails, [`Error::maybe_applied`] says so. A write with the caller's own key is in no series.
 //! - **K2** An addition or an update is repeated only where it cannot be made twice.
 //! - **K3** An address that the client has learnt from the cluster gets a connection for requests, and with it the access
 //!   token, only after it has confirmed that it belongs to this cluster. Each request names the cluster again.
@@ -15,6 +15,7 @@ mod calls;
 mod client;
 mod error;
 mod http;
+mod idempotency;
 mod routing;
 mod series;
 mod value;
@@ -36,6 +37,7 @@ pub use http::endpoint::Endpoint;
 pub use http::request::{Request, encoded};
 pub use http::response::{Answer, Lines};
 pub use http::tls::Authorities;
+pub use idempotency::IdempotencyKey;
 pub use rondo_api::Problem;
 pub use rondo_api::listing::{Item, Page};
 pub use value::{Entry, IntoValue, Json, Value, Version};

@@ -5,6 +5,7 @@ mod batches;
 mod calls;
 mod commands;
 mod faults;
+mod idempotency;
 mod numbers;
 mod options;
 mod proxy;

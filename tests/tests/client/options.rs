@@ -10,7 +10,7 @@ use super::{names, ok, shared, wait};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-fn run(cluster: &Cluster, line: &str) -> Output {
+pub(super) fn run(cluster: &Cluster, line: &str) -> Output {
     rondo(line.split(' ')).env("RONDO_ENDPOINT", cluster.endpoints()).run()
 }
 
@@ -18,7 +18,7 @@ fn printed(output: Output) -> serde_json::Value {
     serde_json::from_slice(&output.expect(0).stdout).unwrap()
 }
 
-fn refusal<T>(call: impl IntoFuture<Output = rondo_client::Result<T>>) -> Option<ErrorKind> {
+pub(super) fn refusal<T>(call: impl IntoFuture<Output = rondo_client::Result<T>>) -> Option<ErrorKind> {
     wait(call).err().map(|error| error.kind())
 }
 
@@ -113,6 +113,24 @@ fn a_condition_holds_after_the_read_of_an_absent_field() {
 }
 
 #[test]
+fn a_key_without_a_value_can_be_unchanged() {
+    let (_cluster, db) = shared();
+    for bucket in ["plain", "counters", "documents"] {
+        let seen = ok(db.get(bucket, "unwritten"));
+        let delete = || db.delete(bucket, "unwritten").if_unchanged(&seen);
+        let renew = || db.renew(bucket, "unwritten", DAY).if_unchanged(&seen);
+        let in_batch = || ok(db.batch([delete()])).remove(0).err().map(|error| error.kind());
+        assert_eq!((ok(delete()).etag, ok(renew()), in_batch()), (None, None, None));
+        let put = || db.put(bucket, "unwritten", json!({}));
+        let written = ok(put());
+        assert_eq!([refusal(delete()), refusal(renew()), in_batch()], [Some(ErrorKind::ConditionFailed); 3]);
+        let contradictions = [put().if_absent().if_unchanged(&written), put().if_unchanged(&written).if_absent()];
+        assert_eq!(contradictions.map(refusal), [Some(ErrorKind::Refused); 2]);
+        assert_eq!(ok(db.get(bucket, "unwritten")).version.etag, written.etag);
+    }
+}
+
+#[test]
 fn many_keys_are_written_listed_and_deleted() {
     let (cluster, db) = shared();
     let batch = |text: String| rondo(["batch", "--endpoint", &cluster.endpoints()]).stdin(text).run();
@@ -124,6 +142,7 @@ fn many_keys_are_written_listed_and_deleted() {
     assert!(names(db.list("range", "")).is_empty());
     let answers = batch(puts + &line("get", 'z', "") + &line("get", 'a', "")).expect(0).text();
     assert!(answers.lines().count() == 8 && answers.ends_with("\"value\":1.10}\n"), "{answers}");
+    batch(run(&cluster, "dump range").expect(0).text()).expect(0);
     let refused = batch(line("delete", 'z', r#","if_match":"*""#)).expect(1).says(&["1 of 1"]);
     assert!(refused.text().starts_with(r#"{"status":412"#));
 

@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::connection::client::{for_keys, with_deadline};
+use crate::keys::idempotency::Idempotency;
 use crate::keys::object::arguments::{Condition, ObjectArgs};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json};
@@ -39,6 +40,8 @@ pub(crate) struct AddArgs {
     max: Option<i64>,
     #[command(flatten)]
     condition: Condition,
+    #[command(flatten)]
+    idempotency: Idempotency,
     /// Write only if there is no value
     #[arg(long, conflicts_with_all = ["if_match", "if_exists"])]
     if_none_match: bool,
@@ -66,6 +69,7 @@ pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
     let add = if args.if_none_match { add.if_absent() } else { add };
     let add = args.ttl.into_iter().fold(add.field(args.field.as_deref().unwrap_or_default()), |add, ttl| add.ttl(ttl));
     let add = args.w.iter().fold(add, |add, w| add.w(w));
+    let add = args.idempotency.key().into_iter().fold(add, |add, key| add.idempotency_key(key));
     let sum = if args.keep_ttl { add.keep_ttl() } else { add }.await.map_err(failure)?;
     match target.output {
         Output::Json => print_json(&json!({"bucket": name.bucket, "key": name.key, "value": sum})),

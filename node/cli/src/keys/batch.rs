@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use crate::arguments::Target;
 use crate::connection::client::for_batches;
+use crate::keys::idempotency::Idempotency;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print_bytes;
 
@@ -25,13 +26,19 @@ pub(crate) struct BatchArgs {
     #[arg(default_value = "-")]
     file: PathBuf,
     #[command(flatten)]
+    idempotency: Idempotency,
+    #[command(flatten)]
     target: Target,
 }
 
 pub(crate) async fn run(args: &BatchArgs) -> Result<(), Failure> {
     let unreadable = |e| Failure::Failed(format!("{}: the lines cannot be read: {e}", args.file.display()));
     let lines = lines(&read(&args.file).map_err(unreadable)?)?;
-    let answers = for_batches(&args.target.endpoint)?.batch_raw(lines).await?;
+    let client = for_batches(&args.target.endpoint)?;
+    let answers = match args.idempotency.key() {
+        Some(key) => client.batch_raw_with_key(key, lines).await?,
+        None => client.batch_raw(lines).await?,
+    };
     let printed = answers.iter().try_for_each(|answer| print_bytes(&[&answer[..], b"\n"].concat()));
     match answers.iter().filter(|answer| has_failed(answer)).count() {
         0 => printed,

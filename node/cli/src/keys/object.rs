@@ -57,7 +57,7 @@ pub(crate) async fn put(args: &PutArgs) -> Result<(), Failure> {
         .optional("If-None-Match", args.if_none_match.as_deref());
     let with_metadata = |request: Request, (header, value): &(String, String)| request.header(header.clone(), value);
     let request = args.meta.iter().fold(request, with_metadata);
-    let request = request.header("Content-Type", content_type).body(value);
+    let request = args.idempotency.mark(request.header("Content-Type", content_type).body(value))?;
     let result = send(&args.object, request).await.and_then(|answer| written(name, &args.object, answer));
     match (new_key.as_ref().map(|key| format!("key: {key}")), &result) {
         (Some(line), Ok(())) if args.object.target.output == Output::Table => print(&line)?,
@@ -86,7 +86,7 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
         .optional("If-None-Match", args.if_none_match.then_some("*"))
         .flag("keep_ttl", args.keep_ttl);
     let request = request.header("Content-Type", media_type).body(patch);
-    written(name, &args.object, send(&args.object, request).await?)
+    written(name, &args.object, send(&args.object, args.idempotency.mark(request)?).await?)
 }
 
 fn is_list_of_steps(json: &[u8]) -> bool {
@@ -100,7 +100,7 @@ pub(crate) async fn renew(args: &RenewArgs) -> Result<(), Failure> {
         .header("Rondo-Ttl", &args.ttl)
         .optional("Rondo-W", args.w.as_deref())
         .optional("If-Match", args.condition.if_match());
-    written(name, &args.object, send(&args.object, request).await?)
+    written(name, &args.object, send(&args.object, args.idempotency.mark(request)?).await?)
 }
 
 pub(crate) async fn del(args: &DelArgs) -> Result<(), Failure> {
@@ -108,7 +108,7 @@ pub(crate) async fn del(args: &DelArgs) -> Result<(), Failure> {
     let request = request(Method::DELETE, name, &args.object)
         .optional("Rondo-W", args.w.as_deref())
         .optional("If-Match", args.condition.if_match());
-    written(name, &args.object, send(&args.object, request).await?)
+    written(name, &args.object, send(&args.object, args.idempotency.mark(request)?).await?)
 }
 
 fn request(method: Method, name: ObjectName<'_>, args: &ObjectArgs) -> Request {

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::arguments::Target;
 use crate::connection::client::for_keys;
+use crate::keys::idempotency::Idempotency;
 use crate::keys::object::name::{ObjectName, one_too_many};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json};
@@ -31,6 +32,8 @@ pub(crate) struct UpdateArgs {
     #[arg(long)]
     allow_empty: bool,
     #[command(flatten)]
+    idempotency: Idempotency,
+    #[command(flatten)]
     target: Target,
     /// A program that reads the old value and prints the new one. It runs again after a concurrent write
     #[arg(last = true, required = true)]
@@ -44,7 +47,11 @@ pub(crate) async fn run(args: &UpdateArgs) -> Result<(), Failure> {
     };
     let mut failure = None;
     let change = |old: &Entry| args.changed(name, old).map_err(|why| failure.insert(why).message().into());
-    let updated = for_keys(&args.target.endpoint)?.update(name.bucket, name.key, change).await;
+    let client = for_keys(&args.target.endpoint)?;
+    let updated = match args.idempotency.key() {
+        Some(key) => client.update_with_key(key, name.bucket, name.key, change).await,
+        None => client.update(name.bucket, name.key, change).await,
+    };
     let Version { etag, context } = updated.map_err(|error| failure.unwrap_or_else(|| error.into()))?.version;
     match args.target.output {
         Output::Json => print_json(

@@ -3,12 +3,28 @@
 import contextlib
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
+from types import SimpleNamespace
 
 from cluster import Answer, Cluster
 
-Forward = Callable[[], Answer]
+
+@dataclass
+class Forward:
+    """A request. Calling it passes it on."""
+
+    body: bytes
+    send: Callable[[], Answer]
+
+    def __call__(self) -> Answer:
+        return self.send()
+
+
+def answer(*lines: str) -> Answer:
+    """The response to a batch."""
+    return Answer(SimpleNamespace(status=200, headers={}, read="\n".join(lines).encode))
 
 
 @contextlib.contextmanager
@@ -19,13 +35,14 @@ def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
-            if answer := decide(next(numbers), lambda: cluster.send(self.command, self.path, body, **self.headers)):
-                self.send_response(answer.status)
-                for name, value in answer.headers.items():
+            forward = Forward(body or b"", lambda: cluster.send(self.command, self.path, body, **self.headers))
+            if decided := decide(next(numbers), forward):
+                self.send_response(decided.status)
+                for name, value in decided.headers.items():
                     if name.lower() not in ("content-length", "transfer-encoding"):
                         self.send_header(name, value)
                 self.end_headers()
-                self.wfile.write(answer.body)
+                self.wfile.write(decided.body)
 
         do_DELETE = do_HEAD = do_POST = do_GET
 

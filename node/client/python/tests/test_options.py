@@ -78,3 +78,28 @@ def test_an_addition_counts_once_in_a_cluster_without_receipts(cluster: Cluster)
                 add(client)
             assert raised.value.maybe_applied
         assert db.get("sums", "k").value.json() == 4
+
+
+@pytest.mark.parametrize("bucket", ["plain", "counters", "documents"])
+def test_a_key_without_a_value_can_be_unchanged(db: Client, name: str, bucket: str) -> None:
+    seen = db.get(bucket, name)
+    writes = [
+        lambda: db.delete(bucket, name, if_unchanged=seen).etag,
+        lambda: db.delete(bucket, name, if_unchanged=seen, headers={"X-Request-Id": "plain"}).etag,
+        lambda: db.renew(bucket, name, "1h", if_unchanged=seen, after=seen),
+    ]
+    batch = Batch().delete(bucket, name, if_unchanged=seen)
+    assert [write() for write in writes] == [None] * 3 and db.batch(batch)[0].context
+    written = db.put(bucket, name, {})
+    for write in writes:
+        with pytest.raises(ConditionFailed) as raised:
+            write()
+        assert raised.value.problem["etag"] == written.etag and raised.value.problem["context"]
+    with pytest.raises(BatchFailed, match="412"):
+        db.batch(batch)
+    assert db.get(bucket, name).value.expires is None
+
+
+def test_a_call_can_have_another_token(db: Client, name: str) -> None:
+    with pytest.raises(RondoError, match="401"):
+        db.get(name, "k", headers={"Authorization": "Bearer unknown"})

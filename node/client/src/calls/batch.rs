@@ -1,7 +1,7 @@
 //! Many operations in few requests. Only the lines that may still pass are repeated.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -14,7 +14,10 @@ use super::operation::{Operation, Verb};
 use super::stored::Stored;
 use crate::error::Reach;
 use crate::http::response::problem;
-use crate::{Answer, Attempts, Call, Client, Entry, Error, ErrorKind, Problem, Request, Result};
+use crate::idempotency::{KEY, is_mark};
+use crate::{
+    Answer, Attempts, Call, Client, Entry, Error, ErrorKind, IdempotencyKey, Problem, Request, Result, Version,
+};
 
 /// A line without effect. It keeps the place of one that is done, because a node recognises a repeated write by the
 /// `Idempotency-Key` and the number of its line.
@@ -32,7 +35,12 @@ struct Line {
     text: Bytes,
     verb: Verb,
     token: Token,
+    /// Whether a failed condition is a success if the key has no value.
+    only_confirms_absence: bool,
 }
+
+/// The headers with the caller's own idempotency key. There are none without one.
+type Marks = [(String, String)];
 
 impl BatchLine {
     /// Takes a line of JSON as `POST /v1/batch` does, such as one of a dump.
@@ -45,9 +53,16 @@ impl BatchLine {
             key: Cow<'a, str>,
         }
 
+        #[derive(Deserialize)]
+        struct EndOfDump {
+            end: bool,
+        }
+
         let text: Bytes = text.into();
         let text = text.slice_ref(text.trim_ascii());
-        let names = serde_json::from_slice(&text).ok().filter(|_| !text.contains(&b'\n'));
+        let end = || serde_json::from_slice(&text).is_ok_and(|line: EndOfDump| line.end);
+        let nothing = || end().then(|| Names { op: "get".into(), bucket: "".into(), key: "".into() });
+        let names = serde_json::from_slice(&text).ok().or_else(nothing).filter(|_| !text.contains(&b'\n'));
         let Some(Names { op, bucket, key }) = names else {
             return Self(Err(Error::invalid("a line of a batch is one line of JSON with op, bucket and key")));
         };
@@ -56,7 +71,8 @@ impl BatchLine {
             "add" => Verb::Add,
             _ => Verb::Put,
         };
-        Self(Ok(Line { token: Token::of(bucket.as_bytes(), key.as_bytes()), verb, text: text.clone() }))
+        let token = Token::of(bucket.as_bytes(), key.as_bytes());
+        Self(Ok(Line { token, verb, text: text.clone(), only_confirms_absence: false }))
     }
 
     /// Fails if a batch cannot have this line. That tells which line is at fault before any is sent.
@@ -64,13 +80,17 @@ impl BatchLine {
         self.0.map(|line| Self(Ok(line)))
     }
 
-    pub(super) fn of(operation: Result<Operation>) -> Self {
+    fn of(operation: Result<Operation>) -> Self {
         Self(operation.and_then(|operation| {
+            if operation.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(KEY)) {
+                return Err(Error::invalid("a call in a batch has no idempotency key of its own; use batch_with_key"));
+            }
             if let Some(name) = operation.beyond_a_line() {
                 return Err(Error::invalid(format!("{name} works neither in a batch nor with a time of expiry")));
             }
             let token = Token::of(operation.bucket.as_bytes(), operation.key.as_bytes());
-            Ok(Line { text: operation.line(), verb: operation.op, token })
+            let only_confirms_absence = operation.condition.only_confirms_absence(operation.op);
+            Ok(Line { text: operation.line(), verb: operation.op, token, only_confirms_absence })
         }))
     }
 }
@@ -99,21 +119,51 @@ impl Client {
     /// # Errors
     /// If no node has answered any line.
     pub async fn batch(&self, lines: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Result<Entry>>> {
-        let slots = lines.into_iter().map(|line| line.into().0.map(Slot::new)).collect::<Result<_>>()?;
-        Ok(self.carry_out(slots).await?.into_iter().map(|slot| slot.result).collect())
+        Ok(self.carry_out(slots(lines)?, &[]).await?.into_iter().map(|slot| slot.result).collect())
+    }
+
+    /// Like [`batch`](Self::batch), but each operation counts once even if the same batch is sent again with this key. The
+    /// batch is one request, so it has at most 10,000 operations with 64 MiB. An operation that has failed is not repeated
+    /// once a later one on its key is decided.
+    pub async fn batch_with_key(
+        &self,
+        key: impl Into<IdempotencyKey>,
+        lines: impl IntoIterator<Item = impl Into<BatchLine>>,
+    ) -> Result<Vec<Result<Entry>>> {
+        let (marks, slots) = (key.into().headers()?, slots(lines)?);
+        Ok(self.carry_out(slots, &marks).await?.into_iter().map(|slot| slot.result).collect())
     }
 
     /// Like [`batch`](Self::batch), but each result is a line of JSON as `POST /v1/batch` answers it. An operation that may
     /// have been carried out without a clear answer has the status 503 and the `outcome` `unknown`.
     pub async fn batch_raw(&self, lines: Vec<BatchLine>) -> Result<Vec<Bytes>> {
-        let slots = lines.into_iter().map(|line| line.0.map(Slot::new)).collect::<Result<_>>()?;
-        Ok(self.carry_out(slots).await?.into_iter().map(Slot::into_text).collect())
+        Ok(self.carry_out(slots(lines)?, &[]).await?.into_iter().map(Slot::into_text).collect())
     }
 
-    async fn carry_out(&self, mut slots: Vec<Slot>) -> Result<Vec<Slot>> {
+    /// Like [`batch_with_key`](Self::batch_with_key), with the results of [`batch_raw`](Self::batch_raw).
+    pub async fn batch_raw_with_key(
+        &self,
+        key: impl Into<IdempotencyKey>,
+        lines: Vec<BatchLine>,
+    ) -> Result<Vec<Bytes>> {
+        let (marks, slots) = (key.into().headers()?, slots(lines)?);
+        Ok(self.carry_out(slots, &marks).await?.into_iter().map(Slot::into_text).collect())
+    }
+
+    /// Sends a write as a batch of one line, which takes over its idempotency key.
+    pub(super) async fn write_line(&self, mut operation: Operation) -> Result<Version> {
+        let marks = Vec::from_iter(operation.headers.extract_if(.., |(name, _)| is_mark(name)));
+        let slots = slots([BatchLine::of(Ok(operation))])?;
+        Ok(self.carry_out(slots, &marks).await?.remove(0).result?.version)
+    }
+
+    async fn carry_out(&self, mut slots: Vec<Slot>, marks: &Marks) -> Result<Vec<Slot>> {
         let (mut has_results, mut failure) = (false, None);
-        for mut request in requests(&mut slots) {
-            failure = match (failure, self.exchange(&mut request, &mut has_results).await) {
+        // A node knows a line by the key of its request and its place in that, so a batch with a key is not divided.
+        let is_divided = marks.is_empty() || slots.is_empty();
+        let requests = if is_divided { requests(&mut slots) } else { vec![slots.iter_mut().collect()] };
+        for mut request in requests {
+            failure = match (failure, self.exchange(&mut request, marks, &mut has_results).await) {
                 (Some(earlier), Err(error)) => Some(error.after(Error::maybe_applied(&earlier))),
                 (earlier, result) => result.err().or(earlier),
             };
@@ -126,14 +176,14 @@ impl Client {
     }
 
     /// Sends one request with its repetitions. Lines stay open if no node has decided on them in time.
-    async fn exchange(&self, slots: &mut [&mut Slot], has_results: &mut bool) -> Result<()> {
-        let mut attempts = Attempts::new(self, &request(slots));
+    async fn exchange(&self, slots: &mut [&mut Slot], marks: &Marks, has_results: &mut bool) -> Result<()> {
+        let mut attempts = Attempts::new(self, &request(slots, marks));
         let has_additions = slots.iter().any(|slot| slot.line.verb == Verb::Add);
         loop {
-            let exact = has_additions.then(|| self.with_receipts(&request(slots))).flatten();
+            let exact = has_additions.then(|| self.with_receipts(&request(slots, marks))).flatten();
             let has_receipts = exact.is_some();
             slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
-            let request = exact.unwrap_or_else(|| request(slots));
+            let request = exact.unwrap_or_else(|| request(slots, marks));
             let failure = match attempts.attempt(&request).await.and_then(Answer::successful) {
                 Ok(answer) => {
                     *has_results = true;
@@ -147,6 +197,7 @@ impl Client {
                 }
             };
             slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
+            give_up_overtaken(slots);
             if !slots.iter().any(|slot| slot.is_open) {
                 return Err(attempts.last(failure, &request));
             }
@@ -155,6 +206,21 @@ impl Client {
                 attempts.extend();
             }
             attempts.failed(failure).await?;
+        }
+    }
+}
+
+fn slots(lines: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Slot>> {
+    lines.into_iter().map(|line| line.into().0.map(Slot::new)).collect()
+}
+
+/// In a batch that is not divided, the repetition of a line must not come after the later lines on its key.
+fn give_up_overtaken(slots: &mut [&mut Slot]) {
+    let mut decided = HashSet::new();
+    for slot in slots.iter_mut().rev() {
+        slot.is_open &= !decided.contains(&slot.line.token);
+        if !slot.is_open {
+            decided.insert(slot.line.token);
         }
     }
 }
@@ -181,19 +247,19 @@ fn requests(slots: &mut [Slot]) -> Vec<Vec<&mut Slot>> {
     requests.into_iter().map(|(_, lines)| lines).collect()
 }
 
-fn request(slots: &[&mut Slot]) -> Request {
+fn request(slots: &[&mut Slot], marks: &Marks) -> Request {
     let lines = Vec::from_iter(slots.iter().map(|slot| if slot.is_open { &slot.line.text[..] } else { DONE }));
     let mut request = Request::new(Method::POST, "/v1/batch").header("Content-Type", "application/x-ndjson");
     request.is_write = slots.iter().any(|slot| slot.line.verb != Verb::Get);
     request.token = if let [only] = slots { Some(only.line.token) } else { None };
-    request.body(lines.join(&b'\n'))
+    request.with_headers(marks).body(lines.join(&b'\n'))
 }
 
 /// Gives the open lines their results. Returns the failure of one that stays open.
 fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
     let answers = body.split(|&byte| byte == b'\n').chain(std::iter::repeat(&[][..]));
     for (slot, answer) in slots.iter_mut().zip(answers).filter(|(slot, _)| slot.is_open) {
-        match serde_json::from_slice(answer).ok().and_then(result_of) {
+        match serde_json::from_slice(answer).ok().and_then(|stored| result_of(&slot.line, stored)) {
             Some(result) => slot.note(result, Some(body.slice_ref(answer))),
             // The node has ended before it could answer.
             None => slot.note(Err(Error::unanswered(Reach::Sent, "the answer to its line is missing")), None),
@@ -204,11 +270,15 @@ fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
     failures.min_by_key(|failure| !failure.maybe_applied()).cloned()
 }
 
-fn result_of(mut stored: Stored) -> Option<Result<Entry>> {
+fn result_of(line: &Line, mut stored: Stored) -> Option<Result<Entry>> {
     let status = StatusCode::from_u16(stored.status).ok()?;
     let error = (!status.is_success()).then(|| Error::from(problem(status, stored.error.take().unwrap_or_default())));
+    let is_answer = |error: &Error| match line.verb {
+        Verb::Get => is_absence(error) || error.kind() == ErrorKind::Conflict,
+        _ => line.only_confirms_absence && status == StatusCode::PRECONDITION_FAILED && stored.etag.is_none(),
+    };
     Some(match error {
-        Some(error) if !is_absence(&error) && error.kind() != ErrorKind::Conflict => Err(error),
+        Some(error) if !is_answer(&error) => Err(error),
         _ => stored.entry(),
     })
 }
@@ -274,6 +344,15 @@ mod tests {
         };
         assert_eq!([repeated("put", false), repeated("add", true)], [[false, false, true, true, true]; 2]);
         assert_eq!(repeated("add", false), [false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_line_is_not_repeated_after_a_later_one_on_its_key() {
+        let mut slots = Vec::from_iter("aaab".chars().map(|key| slot("put", key, 0)));
+        let mut slots = Vec::from_iter(&mut slots);
+        note_results(&mut slots, &[429, 204, 429, 429].map(|it| json!({"status": it}).to_string()).join("\n").into());
+        give_up_overtaken(&mut slots);
+        assert_eq!(Vec::from_iter(slots.iter().map(|slot| slot.is_open)), [false, false, true, true]);
     }
 
     #[test]

@@ -5,12 +5,13 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use http::StatusCode;
 use serde::Serialize;
 use serde_json::value::to_raw_value;
 
 use self::kinds::{Add, Delete, Edits, Get, HasField, Patch, Put, Renew, Replaces, Stores, Writes};
 use super::operation::{Operation, Verb};
-use crate::{Attempts, BatchLine, Client, Entry, Error, IntoValue, Result, Version};
+use crate::{Attempts, Client, Entry, Error, IdempotencyKey, IntoValue, Result, Version};
 
 /// The kinds of a [`Call`], and the groups of them that share options.
 #[allow(missing_docs, reason = "the methods of `Client` and `Call` describe them")]
@@ -125,17 +126,23 @@ impl<K> Call<K> {
 
     async fn write(self) -> Result<Version> {
         let operation = self.operation?;
-        let Some(request) = operation.request() else {
-            return Ok(self.client.batch([BatchLine::of(Ok(operation))]).await?.remove(0)?.version);
-        };
+        let Some(request) = operation.request() else { return self.client.write_line(operation).await };
         let mut attempts = Attempts::new(&self.client, &request);
-        Version::of_answer(&attempts.succeed(&request).await?).map_err(|error| attempts.last(error, &request))
+        let answer = attempts.send(&request).await?;
+        let is_absent = answer.status == StatusCode::PRECONDITION_FAILED && answer.etag().is_none();
+        let is_confirmed = is_absent && operation.condition.only_confirms_absence(operation.op);
+        let answer = if is_confirmed { Ok(answer) } else { answer.successful() };
+        answer.and_then(|answer| Version::of_answer(&answer)).map_err(|error| attempts.last(error, &request))
     }
 }
 
 impl Call<Renew> {
     async fn renew(self) -> Result<Option<Version>> {
-        self.write().await.map(Some).or_else(|error| if is_absence(&error) { Ok(None) } else { Err(error) })
+        match self.write().await {
+            Ok(version) => Ok(version.etag.is_some().then_some(version)),
+            Err(error) if is_absence(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -163,6 +170,15 @@ impl<K: Writes> Call<K> {
     pub fn w(self, owners: impl Display) -> Self {
         self.set(|operation| operation.w = Some(owners.to_string()))
     }
+
+    /// Names the write, so that it counts once even if the call is made again, by any client. A call in a batch has no key
+    /// of its own: use [`Client::batch_with_key`].
+    pub fn idempotency_key(self, key: impl Into<IdempotencyKey>) -> Self {
+        match key.into().headers() {
+            Ok(headers) => self.set(|operation| operation.headers.extend(headers)),
+            Err(error) => Self { operation: Err(error), ..self },
+        }
+    }
 }
 
 impl<K: Replaces> Call<K> {
@@ -172,20 +188,21 @@ impl<K: Replaces> Call<K> {
     }
 
     /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key was written since an earlier call has seen it.
+    /// If that call has seen no value, the condition is that the key has none.
     pub fn if_unchanged(self, seen: &impl AsRef<Version>) -> Self {
-        self.set(|operation| operation.expect(seen.as_ref().etag.clone()))
+        self.set(|operation| operation.condition.unchanged_since = Some(seen.as_ref().clone()))
     }
 
     /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key has no value.
     pub fn if_exists(self) -> Self {
-        self.set(|operation| _ = operation.if_match.get_or_insert_with(|| "*".into()))
+        self.set(|operation| operation.condition.needs_value = true)
     }
 }
 
 impl<K: Stores> Call<K> {
     /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key has a value.
     pub fn if_absent(self) -> Self {
-        self.set(|operation| operation.expect(None))
+        self.set(|operation| operation.condition.needs_absence = true)
     }
 
     /// Sets the lifetime of the value. It is rounded up to whole seconds.

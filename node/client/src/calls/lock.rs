@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, join};
 use http::Method;
-use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use self::queue::Place;
 use crate::attempts::{Limit, Patience, Pauses};
-use crate::{Client, Error, ErrorKind, Request, Result, Version, encoded};
+use crate::{Client, Error, ErrorKind, Request, Result, Version};
 
 /// The clocks of two nodes can differ by this much, so a lock can seem to expire early.
 const CLOCKS: Duration = Duration::from_secs(2);
@@ -171,8 +170,7 @@ impl Lease {
 
     async fn check_bucket(&self) -> Result<()> {
         let bucket = &self.of.bucket;
-        let properties = self.of.client.send(&Request::get(format!("/v1/buckets/{}", encoded(bucket)))).await?;
-        let properties: Value = properties.successful()?.json()?;
+        let properties = self.of.client.properties(bucket).await?;
         // With a ttl, the fencing numbers would expire and begin again.
         if properties["mode"] != "linearizable" || !properties["ttl"].is_null() {
             let why = format!(

@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use super::condition::Condition;
 use crate::{Entry, Request, Value};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -32,8 +33,8 @@ pub(crate) struct Operation {
     pub(crate) ttl: Option<String>,
     pub(crate) keep_ttl: bool,
     pub(crate) context: Option<String>,
-    pub(crate) if_match: Option<String>,
-    pub(crate) if_none_match: Option<&'static str>,
+    #[serde(skip)]
+    pub(crate) condition: Condition,
     pub(crate) field: Option<String>,
     pub(crate) add: Option<i64>,
     pub(crate) min: Option<i64>,
@@ -56,12 +57,6 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Makes it a condition that the key has this ETag, or no value. The node refuses the latter beside `if_exists`.
-    pub(crate) fn expect(&mut self, etag: Option<String>) {
-        self.if_none_match = etag.is_none().then_some("*");
-        self.if_match = etag.or(self.if_match.take().filter(|any| any == "*"));
-    }
-
     /// The request, or `None` if only a line can say what to store: no header has a time of expiry.
     pub(crate) fn request(&self) -> Option<Request> {
         let request = self.without_value();
@@ -86,7 +81,7 @@ impl Operation {
             Verb::Patch | Verb::Renew => Method::PATCH,
             Verb::Add => Method::POST,
         };
-        let quoted = |etag: &String| if etag == "*" { etag.clone() } else { format!("\"{etag}\"") };
+        let quoted = |etag: &str| if etag == "*" { etag.to_owned() } else { format!("\"{etag}\"") };
         let request = Request::object(method, &self.bucket, &self.key)
             .query("add", self.add.map(|amount| amount.to_string()).as_deref())
             .query("min", self.min.map(|lowest| lowest.to_string()).as_deref())
@@ -98,9 +93,9 @@ impl Operation {
             .optional("Rondo-W", self.w.as_deref())
             .optional("Rondo-Ttl", self.ttl.as_deref())
             .optional("Rondo-Context", self.context.as_deref())
-            .optional("If-Match", self.if_match.as_ref().map(quoted).as_deref())
-            .optional("If-None-Match", self.if_none_match);
-        let request = self.headers.iter().fold(request, |request, (name, text)| request.header(name.clone(), text));
+            .optional("If-Match", self.condition.if_match(self.op).map(quoted).as_deref())
+            .optional("If-None-Match", self.condition.if_none_match(self.op))
+            .with_headers(&self.headers);
         let media_type =
             if self.is_json_patch() { "application/json-patch+json" } else { "application/merge-patch+json" };
         match &self.patch {
@@ -123,6 +118,8 @@ impl Operation {
     /// The line, without the fields that are not set. Nodes of earlier releases do not know all of them.
     pub(crate) fn line(&self) -> Bytes {
         let mut line = json!(self);
+        line["if_match"] = self.condition.if_match(self.op).into();
+        line["if_none_match"] = self.condition.if_none_match(self.op).into();
         if let Some(fields) = line.as_object_mut() {
             fields.retain(|_, value| !value.is_null() && *value != false);
         }

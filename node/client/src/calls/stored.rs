@@ -16,7 +16,7 @@ pub(crate) struct Stored {
     pub(crate) status: u16,
     pub(crate) key: Option<String>,
     pub(crate) error: Option<Problem>,
-    etag: Option<String>,
+    pub(crate) etag: Option<String>,
     context: Option<String>,
     siblings: Vec<Stored>,
     #[serde(deserialize_with = "also_null")]

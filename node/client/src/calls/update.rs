@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use crate::attempts::Pauses;
-use crate::{Client, Entry, Error, ErrorKind, IntoValue, Result, Value};
+use crate::{Client, Entry, Error, ErrorKind, IdempotencyKey, IntoValue, Request, Result, Value, encoded};
 
 /// Most calls of the function.
 const ATTEMPTS_MAX: usize = 100;
@@ -19,6 +19,38 @@ impl Client {
         &self,
         bucket: &str,
         key: &str,
+        change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Result<Entry> {
+        self.update_as(None, bucket, key, change).await
+    }
+
+    /// Like [`update`](Self::update), but the change is made once even if the call is made again with this idempotency key.
+    /// Such a repetition calls `change` too, stores nothing, and returns the present entry. The bucket must be linearizable.
+    pub async fn update_with_key<V: IntoValue>(
+        &self,
+        idempotency_key: impl Into<IdempotencyKey>,
+        bucket: &str,
+        key: &str,
+        change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Result<Entry> {
+        let name = idempotency_key.into();
+        // A repetition writes another value than the first call. Only a register then knows the key after later writes.
+        if self.properties(bucket).await?["mode"] != "linearizable" {
+            let why = format!("an update with an idempotency key needs the bucket {bucket} to be linearizable");
+            return Err(Error::new(ErrorKind::Refused, why));
+        }
+        self.update_as(Some(name), bucket, key, change).await
+    }
+
+    pub(super) async fn properties(&self, bucket: &str) -> Result<serde_json::Value> {
+        self.send(&Request::get(format!("/v1/buckets/{}", encoded(bucket)))).await?.successful()?.json()
+    }
+
+    async fn update_as<V: IntoValue>(
+        &self,
+        name: Option<IdempotencyKey>,
+        bucket: &str,
+        key: &str,
         mut change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
         let mut pauses = Pauses::default();
@@ -28,10 +60,19 @@ impl Client {
             let kept = old.values.last().filter(|_| !V::IS_WHOLE);
             let new = kept.into_iter().fold(new, in_place_of);
             let put = self.put(bucket, key, new.clone()).if_unchanged(&old);
-            match put.set(|operation| operation.is_expiry_exact = kept.is_some()).await {
+            let put = put.set(|operation| operation.is_expiry_exact = kept.is_some());
+            let written = match &name {
+                // Always a line, because a node does not take a line for the repetition of a plain request.
+                Some(name) => self.write_line(put.idempotency_key(name.clone()).operation?).await,
+                None => put.await,
+            };
+            match written {
                 Ok(version) if version.etag.is_some() => return Ok(Entry { version, values: vec![new] }),
                 // The value has expired meanwhile, and nothing was written.
                 Ok(_) => {}
+                Err(error) if name.is_some() && error.name() == Some("idempotency-key-reused") => {
+                    return self.get(bucket, key).await;
+                }
                 Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
                 Err(error) if error.maybe_applied() => {
                     let why = format!("{bucket}/{key} has changed, perhaps by this update");

@@ -59,6 +59,14 @@ impl Request {
         self
     }
 
+    pub(crate) fn with_headers(self, headers: &[(String, String)]) -> Self {
+        headers.iter().fold(self, |request, (name, text)| request.header(name.clone(), text))
+    }
+
+    pub(crate) fn has_header(&self, name: &str) -> bool {
+        self.headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name))
+    }
+
     /// Adds a header if it has a value.
     #[must_use]
     pub fn optional(self, name: &'static str, value: Option<&str>) -> Self {

@@ -111,11 +111,12 @@ fn build(
         builder = builder.header("X-Rondo-Path", path);
     }
     let own = request.headers.iter().map(|(name, value)| (&**name, &**value));
-    let is_new = |name: &str| !own.clone().any(|(given, _)| given.eq_ignore_ascii_case(name));
     let agent = [("User-Agent", Some(concat!("rondo/", env!("CARGO_PKG_VERSION"))))];
-    let further =
-        agent.iter().chain(further).filter_map(|&(name, value)| Some((name, value.filter(|_| is_new(name))?)));
-    let builder = further.chain(own.clone()).fold(builder, |builder, (name, value)| builder.header(name, value));
+    let further = agent
+        .iter()
+        .chain(further)
+        .filter_map(|&(name, value)| Some((name, value.filter(|_| !request.has_header(name))?)));
+    let builder = further.chain(own).fold(builder, |builder, (name, value)| builder.header(name, value));
     builder.body(request.body.clone().into())
 }
 

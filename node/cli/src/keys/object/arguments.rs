@@ -7,6 +7,7 @@ use http::{HeaderName, HeaderValue};
 
 use super::name::{ObjectName, not_empty, one_too_many};
 use crate::arguments::Target;
+use crate::keys::idempotency::Idempotency;
 use crate::terminal::failure::{EXIT_CODES, Failure};
 
 /// How the arguments name the object, for `--help`.
@@ -90,7 +91,7 @@ pub(crate) struct PutArgs {
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     third: Option<String>,
     /// Make a key that no other client has, and print it. The first argument is then only the bucket
-    #[arg(long, conflicts_with_all = ["bucket", "third"])]
+    #[arg(long, conflicts_with_all = ["bucket", "third", "idempotency_key"])]
     pub(crate) new_key: bool,
     /// Read the value from a file
     #[arg(long)]
@@ -109,6 +110,8 @@ pub(crate) struct PutArgs {
     pub(crate) ttl: Option<String>,
     #[command(flatten)]
     pub(crate) condition: Condition,
+    #[command(flatten)]
+    pub(crate) idempotency: Idempotency,
     /// Write only if there is no value
     #[arg(long, value_name = "*", num_args = 0..=1, require_equals = true, default_missing_value = "*")]
     #[arg(value_parser = ["*"], hide_possible_values = true, conflicts_with_all = ["if_match", "if_exists"])]
@@ -135,6 +138,8 @@ pub(crate) struct PatchArgs {
     pub(crate) keep_ttl: bool,
     #[command(flatten)]
     pub(crate) condition: Condition,
+    #[command(flatten)]
+    pub(crate) idempotency: Idempotency,
     /// Write only if there is no value
     #[arg(long, conflicts_with_all = ["if_match", "if_exists"])]
     pub(crate) if_none_match: bool,
@@ -154,6 +159,8 @@ pub(crate) struct DelArgs {
     pub(crate) w: Option<String>,
     #[command(flatten)]
     pub(crate) condition: Condition,
+    #[command(flatten)]
+    pub(crate) idempotency: Idempotency,
 }
 
 /// `rondo renew`.
@@ -172,6 +179,8 @@ pub(crate) struct RenewArgs {
     pub(crate) w: Option<String>,
     #[command(flatten)]
     pub(crate) condition: Condition,
+    #[command(flatten)]
+    pub(crate) idempotency: Idempotency,
 }
 
 impl Condition {

@@ -11,7 +11,8 @@ import httpx
 
 from . import _calls as calls
 from ._batch import Batch, carry_out
-from ._calls import AddOptions, DeleteOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
+from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
+from ._idempotency import IdempotencyOptions
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import AsyncPool, Pools, Use
@@ -63,13 +64,15 @@ class AsyncClient:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
         return await self._run(calls.write(self._nodes, calls.put(bucket, key, value, options)))
 
-    async def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Version:
+    async def delete(self, bucket: str, key: str, **options: Unpack[WriteOptions]) -> Version:
         """Deletes a key. It need not exist."""
         return await self._run(calls.write(self._nodes, calls.delete(bucket, key, options)))
 
-    async def update(self, bucket: str, key: str, change: Callable[[Entry], object]) -> Entry:
+    async def update(
+        self, bucket: str, key: str, change: Callable[[Entry], object], **options: Unpack[IdempotencyOptions]
+    ) -> Entry:
         """Stores what `change`, which may be async, makes of the key. Calls it again after a concurrent write."""
-        return await self._run(calls.update(self._nodes, bucket, key, change))
+        return await self._run(calls.update(self._nodes, bucket, key, change, options))
 
     async def patch(
         self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]
@@ -93,9 +96,9 @@ class AsyncClient:
         """Gives a value a new lifetime, counted from now. Returns `None` if the key has no value."""
         return await self._run(calls.renew(self._nodes, bucket, key, ttl, options))
 
-    async def batch(self, batch: Batch) -> list[Entry]:
+    async def batch(self, batch: Batch, **options: Unpack[IdempotencyOptions]) -> list[Entry]:
         """Carries out many calls in few requests. It is no transaction. Raises `BatchFailed` if any call fails."""
-        return await self._run(carry_out(self._nodes, batch))
+        return await self._run(carry_out(self._nodes, batch, options))
 
     async def delete_many(self, bucket: str, prefix: str, **options: Unpack[DeleteManyOptions]) -> int:
         """Deletes the keys with a prefix, or all with an empty one. Returns how many the last attempt has deleted."""

@@ -6,10 +6,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Self, Unpack
 
 from . import _calls as calls
-from ._calls import AddOptions, DeleteOptions, Level, PatchOptions, PutOptions
+from ._calls import AddOptions, Level, PatchOptions, PutOptions, WriteOptions
 from ._errors import RondoError
 from ._exchange import Line, exchange
-from ._nodes import Attempts, Nodes, Plan
+from ._idempotency import KEY, IdempotencyOptions, marks_of
+from ._nodes import Attempts, Nodes, Plan, check_names
 from ._values import Entry, Version
 
 REQUEST_LINES_MAX = 1000
@@ -40,7 +41,7 @@ class Batch:
     def put(self, bucket: str, key: str, value: object, **options: Unpack[PutOptions]) -> Self:
         return self._with(calls.put(bucket, key, value, options))
 
-    def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Self:
+    def delete(self, bucket: str, key: str, **options: Unpack[WriteOptions]) -> Self:
         return self._with(calls.delete(bucket, key, options))
 
     def patch(self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]) -> Self:
@@ -61,6 +62,8 @@ class Batch:
         return self._with(Line({**line, "op": str(line["op"]).strip().lower()}))
 
     def _with(self, line: Line) -> Self:
+        if KEY in line.headers:
+            raise ValueError("a call in a batch has no idempotency key of its own; give one to the client's `batch`")
         if line.headers:
             raise ValueError("a call in a batch takes neither `quorum` nor `headers`")
         self._lines.append(line)
@@ -84,10 +87,12 @@ def requests(lines: Sequence[Line]) -> Iterator[list[Line]]:
         yield distinct[first:]
 
 
-def carry_out(nodes: Nodes, batch: Batch) -> Plan[list[Entry]]:
-    lines = [copy.copy(line) for line in batch._lines]
-    for request in requests(lines):
-        yield from exchange(Attempts(nodes, "POST"), request)
+def carry_out(nodes: Nodes, batch: Batch, options: IdempotencyOptions) -> Plan[list[Entry]]:
+    check_names(options, IdempotencyOptions)
+    lines, marks = [copy.copy(line) for line in batch._lines], marks_of(options)
+    # A node knows a line by the key of its request and its place in that, so a batch with a key is not divided.
+    for request in [lines] if marks and lines else requests(lines):
+        yield from exchange(Attempts(nodes, "POST", headers=marks), request)
         # In an outage, each further request would take the whole timeout too.
         if any(line.is_open for line in request):
             break

@@ -14,7 +14,8 @@ from typing import Any, TypedDict
 from urllib.parse import quote
 
 from ._errors import ConditionFailed, Conflict, RondoError, Unavailable
-from ._exchange import Line, exchange
+from ._exchange import NO_ETAG, Line, confirms_absence, exchange
+from ._idempotency import IdempotencyOptions, aged, marks_among, marks_of
 from ._lines import from_json, line_of
 from ._nodes import (
     MIN_VERSION,
@@ -46,17 +47,14 @@ class GetOptions(RequestOptions, total=False):
     conflicts: bool
 
 
-class WriteOptions(RequestOptions, total=False):
+class WriteOptions(RequestOptions, IdempotencyOptions, total=False):
     if_unchanged: Version
     if_exists: bool
     w: Level
-
-
-class DeleteOptions(WriteOptions, total=False):
     after: Version | None
 
 
-class PutOptions(DeleteOptions, total=False):
+class PutOptions(WriteOptions, total=False):
     if_absent: bool
     ttl: Lifetime
 
@@ -80,6 +78,15 @@ def own_headers(options: RequestOptions) -> dict[str, str]:
     """The options that the line of a batch cannot have."""
     headers = {name.title(): text for name, text in options.get("headers", {}).items()}
     return headers | ({"Rondo-Quorum": quorum} if (quorum := options.get("quorum")) else {})
+
+
+def write_headers(options: WriteOptions) -> dict[str, str]:
+    """The same for a write."""
+    headers, marks = own_headers(options), marks_of(options)
+    for name, text in marks_among(headers).items():
+        if marks.get(name, text) != text:
+            raise ValueError(f"the header {name} contradicts the argument")
+    return headers | marks
 
 
 def query_of(parameters: Mapping[str, object]) -> str:
@@ -189,19 +196,27 @@ def read(
 
 
 def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Version]:
-    """Sends the line of a batch, because no header can say when exactly a value expires."""
-    if line.headers:
-        return version_of((yield from write_with_headers(nodes, line.fields, line.headers)))
-    yield from exchange(attempts or Attempts(nodes, "POST"), [line])
+    """Sends the line of a batch where it can, because no header can say when exactly a value expires.
+
+    A node does not take a line for the repetition of a plain request. So a write with the caller's key is a plain
+    request if it can be one, as it is in any other client.
+    """
+    if line.headers and "expires" not in line.fields:
+        return (yield from write_with_headers(nodes, line.fields, line.headers))
+    if line.headers.keys() - marks_among(line.headers).keys():
+        raise ValueError("a value with `expires` takes neither `quorum` nor `headers`; give it a `ttl`")
+    return (yield from write_line(attempts or Attempts(nodes, "POST", headers=line.headers), line))
+
+
+def write_line(attempts: Attempts, line: Line) -> Plan[Version]:
+    yield from exchange(attempts, [line])
     if isinstance(line.result, RondoError):
         raise line.result
     return Version(line.result.etag, line.result.context)
 
 
-def write_with_headers(nodes: Nodes, line: Mapping[str, Any], own: Mapping[str, str]) -> Plan[Reply]:
+def write_with_headers(nodes: Nodes, line: Mapping[str, Any], own: Mapping[str, str]) -> Plan[Version]:
     """Sends the request that a line stands for."""
-    if "expires" in line:
-        raise ValueError("a value with `expires` takes neither `quorum` nor `headers`; give it a `ttl`")
     headers, body = {"Rondo-Context": line.get("context"), **condition_headers(line)}, b""
     if line["op"] == "put":
         stored = {"Content-Type": line["content_type"], "Content-Encoding": line["content_encoding"]}
@@ -211,11 +226,17 @@ def write_with_headers(nodes: Nodes, line: Mapping[str, Any], own: Mapping[str, 
     elif line["op"] == "patch":
         kind, member = ("json", "json_patch") if "json_patch" in line else ("merge", "value")
         headers["Content-Type"], body = f"application/{kind}-patch+json", Value.of(line[member]).data
-    query = query_of({name: line.get(name) for name in ("w", "ttl", "keep_ttl")})
-    return nodes.send(line["op"].upper(), path_of(line["bucket"], line["key"]) + query, {**headers, **own}, body)
+    path = path_of(line["bucket"], line["key"]) + query_of({name: line.get(name) for name in ("w", "ttl", "keep_ttl")})
+    method = "PATCH" if line["op"] == "renew" else line["op"].upper()
+    try:
+        return version_of((yield from nodes.send(method, path, {**headers, **own}, body)))
+    except RondoError as error:
+        if not confirms_absence(line, error.problem):
+            raise
+        return Version(None, error.problem["context"])
 
 
-def condition(options: WriteOptions) -> dict[str, str]:
+def condition(op: object, options: WriteOptions) -> dict[str, str]:
     """The condition of a write, as fields of a line. The node refuses one that contradicts itself."""
     fields = {"if_match": "*"} if options.get("if_exists") else {}
     if options.get("if_absent"):
@@ -223,7 +244,8 @@ def condition(options: WriteOptions) -> dict[str, str]:
     if "if_unchanged" in options:
         etag = options["if_unchanged"].etag
         fields |= {"if_match": etag} if etag else {"if_none_match": "*"}
-    return fields
+    # A node refuses this condition on a write that has no effect under it.
+    return {"if_match": NO_ETAG} if op in ("delete", "renew") and fields == {"if_none_match": "*"} else fields
 
 
 def condition_headers(line: Mapping[str, object]) -> dict[str, str]:
@@ -231,10 +253,10 @@ def condition_headers(line: Mapping[str, object]) -> dict[str, str]:
     return {name: "*" if etag == "*" else f'"{etag}"' for name, etag in given.items()}
 
 
-def with_options(line: dict[str, object], options: DeleteOptions) -> Line:
+def with_options(line: dict[str, object], options: WriteOptions) -> Line:
     if (after := options.get("after")) is not None:
         line["context"] = after.context
-    return Line(line | condition(options) | {"w": options.get("w")}, own_headers(options))
+    return Line(line | condition(line["op"], options) | {"w": options.get("w")}, write_headers(options))
 
 
 def in_words(ttl: Lifetime) -> int | str | None:
@@ -250,8 +272,8 @@ def put(bucket: str, key: str, value: object, options: PutOptions) -> Line:
     return with_options(line, options)
 
 
-def delete(bucket: str, key: str, options: DeleteOptions) -> Line:
-    check_names(options, DeleteOptions)
+def delete(bucket: str, key: str, options: WriteOptions) -> Line:
+    check_names(options, WriteOptions)
     return with_options({"op": "delete", "bucket": bucket, "key": key}, options)
 
 
@@ -273,8 +295,18 @@ def edit(line: dict[str, object], options: PatchOptions) -> Line:
     return with_options(line | {"ttl": in_words(options.get("ttl")), "keep_ttl": options.get("keep_ttl")}, options)
 
 
-def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object]) -> Plan[Entry]:
-    deadline, failures = time.monotonic() + nodes.timeout, 0
+def properties(nodes: Nodes, bucket: str) -> Plan[dict[str, Any]]:
+    return (yield from nodes.send("GET", f"/v1/buckets/{escaped(bucket)}")).json()
+
+
+def update(
+    nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object], options: IdempotencyOptions
+) -> Plan[Entry]:
+    check_names(options, IdempotencyOptions)
+    began, failures, marks = time.monotonic(), 0, marks_of(options)
+    # A repetition writes another value than the first call. Only a register then knows the key after later writes.
+    if marks and (yield from properties(nodes, bucket)).get("mode") != "linearizable":
+        raise RondoError(f"an update with an idempotency key needs the bucket {bucket} to be linearizable")
     while True:
         old = yield from get(nodes, bucket, key)
         changed = change(old)
@@ -289,7 +321,9 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
             new = replace(old.values[-1], data=new.data, content_encoding=encoding)
             line = with_options(line_of(bucket, key, new), {"if_unchanged": old})
         try:
-            written = yield from write(nodes, line)
+            written = yield from write_line(
+                Attempts(nodes, "POST", headers=aged(marks, time.monotonic() - began)), line
+            )
             # Without an ETag, the value has expired meanwhile and nothing was written.
             if written.etag:
                 return Entry(written.etag, written.context, (new,))
@@ -297,7 +331,11 @@ def update(nodes: Nodes, bucket: str, key: str, change: Callable[[Entry], object
             # If an earlier attempt was carried out, the change would be made twice.
             if error.maybe_applied:
                 raise
-        if time.monotonic() >= deadline:
+        except RondoError as error:
+            if not marks or kind_of(error) != "idempotency-key-reused":
+                raise
+            return (yield from get(nodes, bucket, key))
+        if time.monotonic() >= began + nodes.timeout:
             raise Unavailable("the key has changed or expired before each attempt to update it")
         yield backoff(failures)
         failures += 1
@@ -314,7 +352,7 @@ def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -
     line, attempts = addition(bucket, key, amount, options), Attempts(nodes, "POST")
     parameters = {name: line.fields.get(name) for name in ("add", "min", "max", "field", "w", "ttl", "keep_ttl")}
     path = path_of(bucket, key) + query_of(parameters)
-    headers = {**read_headers(None, options.get("after"), options), **condition_headers(line.fields)}
+    headers = {"Rondo-Context": line.fields.get("context"), **condition_headers(line.fields), **line.headers}
     if nodes.may_keep_receipts():
         try:
             return int((yield from attempts.send(path, {**headers, MIN_VERSION: RECEIPTS_VERSION})).body)
@@ -333,17 +371,16 @@ def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -
 
 def renew(nodes: Nodes, bucket: str, key: str, ttl: Lifetime, options: WriteOptions) -> Plan[Version | None]:
     check_names(options, WriteOptions)
-    path = path_of(bucket, key) + query_of({"ttl": in_words(ttl), "w": options.get("w")})
+    line = with_options({"op": "renew", "bucket": bucket, "key": key, "ttl": in_words(ttl)}, options)
     try:
-        return version_of(
-            (yield from nodes.send("PATCH", path, condition_headers(condition(options)) | own_headers(options)))
-        )
+        renewed = yield from write_with_headers(nodes, line.fields, line.headers)
     except RondoError as error:
         if kind_of(error) == "siblings":
             raise Conflict("the key has several values", error.problem, error.maybe_applied) from None
         if kind_of(error) not in ("no-such-key", "deleted"):
             raise
         return None
+    return renewed if renewed.etag else None
 
 
 def request(nodes: Nodes, method: str, path: str, body: object, headers: Mapping[str, str] | None) -> Plan[Reply]:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, repeat
+from typing import Any
 
 from ._errors import RondoError, Unavailable
 from ._lines import members, values_in
@@ -15,12 +16,22 @@ from ._values import Entry, Value
 DONE = b'{"end":true}'
 # For a read, these problems are answers.
 ANSWERS = {f"urn:rondo:problem:{name}" for name in ("no-such-key", "no-such-field", "deleted", "siblings")}
+# A line has these beside its problem. The problem of a single request has them as members.
+VERSION = ("etag", "context")
+# No value has this ETag. A write with it as its condition changes nothing, and is told whether the key has a value.
+NO_ETAG = "no-value"
+
+
+def confirms_absence(fields: Mapping[str, object], problem: Mapping[str, object]) -> bool:
+    """Whether the problem is the answer to a write with `NO_ETAG`, and says that the key has no value."""
+    is_refused = problem.get("type") == "urn:rondo:problem:condition-failed"
+    return fields.get("if_match") == NO_ETAG and is_refused and problem.get("etag") is None
 
 
 class Line:
     """A line during the attempts. It is open while it needs another one."""
 
-    def __init__(self, fields: Mapping[str, object], headers: Mapping[str, str] | None = None) -> None:
+    def __init__(self, fields: Mapping[str, Any], headers: Mapping[str, str] | None = None) -> None:
         """With `headers`, it can only be sent as a request of its own."""
         self.fields, self.headers = fields, headers or {}
         self.op, self.name, self.text = fields["op"], (fields["bucket"], fields["key"]), Value.of(fields).data
@@ -31,13 +42,14 @@ class Line:
         """The entry in a line of the response, or the reply that a single request would have failed with."""
         try:
             answer = members(reply.body.decode())
-            status, problem = int(answer["status"]), answer.get("error", "{}")
+            status, version = int(answer["status"]), {name: json.loads(answer.get(name, "null")) for name in VERSION}
+            problem = json.loads(answer.get("error", "{}")) | version
         except (ValueError, LookupError, TypeError):
             return replace(reply, status=502, body=b"")
-        if status >= 300 and not (self.op == "get" and json.loads(problem).get("type") in ANSWERS):
-            return replace(reply, status=status, body=problem.encode())
-        etag, context = (json.loads(answer.get(name, "null")) for name in ("etag", "context"))
-        return Entry(etag, context, values_in(answer))
+        is_answer = problem.get("type") in ANSWERS if self.op == "get" else confirms_absence(self.fields, problem)
+        if status >= 300 and not is_answer:
+            return replace(reply, status=status, body=json.dumps(problem).encode())
+        return Entry(version["etag"], version["context"], values_in(answer))
 
     def note(self, result: Entry | Result, url: str) -> None:
         if isinstance(result, Entry):
@@ -58,6 +70,15 @@ def give_up_doubtful_additions(lines: Sequence[Line]) -> None:
     """Without receipts, a repeated addition could count twice."""
     for line in lines:
         line.is_open &= not (line.op == "add" and line.maybe_applied)
+
+
+def give_up_overtaken(lines: Sequence[Line]) -> None:
+    """A node goes on after a line that has failed. Its repetition would come after the later lines on its key."""
+    decided = set()
+    for line in reversed(lines):
+        line.is_open &= line.name not in decided
+        if not line.is_open:
+            decided.add(line.name)
 
 
 def attempt(attempts: Attempts, lines: Sequence[Line]) -> Plan[dict[Line, Result]]:
@@ -83,6 +104,7 @@ def attempt(attempts: Attempts, lines: Sequence[Line]) -> Plan[dict[Line, Result
                 failures[line] = result
     if not has_receipts:
         give_up_doubtful_additions(lines)
+    give_up_overtaken(lines)
     return failures
 
 

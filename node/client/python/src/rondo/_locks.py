@@ -53,7 +53,7 @@ class Holder:
 
     def take(self, wait: float) -> Plan[None]:
         deadline = time.monotonic() + wait
-        bucket = (yield from self.nodes.send("GET", f"/v1/buckets/{calls.escaped(self.bucket)}")).json()
+        bucket = yield from calls.properties(self.nodes, self.bucket)
         # With a ttl, the fencing numbers would expire and begin again.
         if bucket.get("mode") != "linearizable" or bucket.get("ttl"):
             command = f"rondo bucket set {self.bucket} mode=linearizable"

@@ -15,6 +15,7 @@ from typing import Any, TypedDict, TypeVar
 import httpx
 
 from ._errors import ConditionFailed, RondoError, Unavailable
+from ._idempotency import AGE, KEY, SERIES, aged, marks_among
 from ._series import IdleSeries
 from ._values import Version
 
@@ -176,9 +177,10 @@ class Failure:
 class Attempts:
     """The attempts of one request."""
 
-    def __init__(self, nodes: Nodes, method: str, timeout: float | None = None) -> None:
-        timeout = nodes.timeout if timeout is None else timeout
-        self.nodes, self.method, self.deadline = nodes, method, time.monotonic() + timeout
+    def __init__(self, nodes: Nodes, method: str, timeout: float | None = None, headers: Headers | None = None) -> None:
+        """Each attempt gets the `headers`."""
+        self.nodes, self.method, self.headers, self.began = nodes, method, headers or {}, time.monotonic()
+        self.deadline = self.began + (nodes.timeout if timeout is None else timeout)
         self.node, self.failures, self.maybe_applied = nodes.current, 0, False
         self.not_before = [0.0] * len(nodes.urls)
         self.is_distrusted = [False] * len(nodes.urls)
@@ -209,20 +211,28 @@ class Attempts:
                 self.node = self.nodes.current
             if not self.maybe_applied:
                 self.attempted = time.monotonic()
-            age = int((time.monotonic() - self.attempted) * 1000) + 1 if self.maybe_applied else None
-            marks = {"Idempotency-Key": self.idempotency_key, "Idempotency-Age": age}
-            marks["Idempotency-Series"] = self.series.header() if self.series else None
+            given = {**self.headers, **headers}
             # A node that hangs must leave time for another one.
             seconds = min(self.nodes.attempt_timeout, self.seconds_left() / min(2, len(self.nodes.urls)))
-            return self.request(path, {**marks, **headers}, body, max(seconds, PAUSE_SECONDS_MIN))
+            return self.request(
+                path, {**given, **self.marks(marks_among(given))}, body, max(seconds, PAUSE_SECONDS_MIN)
+            )
 
         result: Result = yield Attempt(max(0.0, self.seconds_left()), request)
         if isinstance(result, Reply) and result.status < 300 and is_web_page(result.headers):
             raise self.not_from_a_node()
         return result
 
+    def marks(self, own: Mapping[str, str]) -> Headers:
+        """The headers by which a node recognises a repetition. The caller's `own` have precedence."""
+        now = time.monotonic()
+        age = int((now - self.attempted) * 1000) + 1 if self.maybe_applied else None
+        # A series lets the nodes forget a write once it is answered. The caller may repeat one with its own key later.
+        series = self.series.header() if self.series and KEY not in own else None
+        return {KEY: self.idempotency_key, AGE: age, SERIES: series, **aged(own, now - self.began)}
+
     def request(self, path: str, headers: Headers, body: bytes, seconds: float) -> httpx.Request:
-        headers = {**headers, "Authorization": f"Bearer {self.nodes.token}" if self.nodes.token else None}
+        headers = {"Authorization": f"Bearer {self.nodes.token}" if self.nodes.token else None, **headers}
         # A stored header need be neither ASCII nor UTF-8.
         given = {name: str(value) for name, value in headers.items() if value is not None}
         sent = {name.encode(): text.encode(errors="surrogateescape") for name, text in given.items()}

@@ -13,7 +13,8 @@ import httpx
 
 from . import _calls as calls
 from ._batch import Batch, carry_out
-from ._calls import AddOptions, DeleteOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
+from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
+from ._idempotency import IdempotencyOptions
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import Pool, Pools, Use
@@ -62,13 +63,15 @@ class Client:
         """Stores bytes, text, a `Value`, or anything else as JSON."""
         return self._run(calls.write(self._nodes, calls.put(bucket, key, value, options)))
 
-    def delete(self, bucket: str, key: str, **options: Unpack[DeleteOptions]) -> Version:
+    def delete(self, bucket: str, key: str, **options: Unpack[WriteOptions]) -> Version:
         """Deletes a key. It need not exist."""
         return self._run(calls.write(self._nodes, calls.delete(bucket, key, options)))
 
-    def update(self, bucket: str, key: str, change: Callable[[Entry], object]) -> Entry:
+    def update(
+        self, bucket: str, key: str, change: Callable[[Entry], object], **options: Unpack[IdempotencyOptions]
+    ) -> Entry:
         """Stores what `change` makes of the key. Calls it again if another client has written meanwhile."""
-        return self._run(calls.update(self._nodes, bucket, key, change))
+        return self._run(calls.update(self._nodes, bucket, key, change, options))
 
     def patch(self, bucket: str, key: str, changes: Mapping[str, object], **options: Unpack[PatchOptions]) -> Version:
         """Sets fields of a JSON document, and removes those that are `None` (RFC 7396)."""
@@ -90,9 +93,9 @@ class Client:
         """Gives a value a new lifetime, counted from now. Returns `None` if the key has no value."""
         return self._run(calls.renew(self._nodes, bucket, key, ttl, options))
 
-    def batch(self, batch: Batch) -> list[Entry]:
+    def batch(self, batch: Batch, **options: Unpack[IdempotencyOptions]) -> list[Entry]:
         """Carries out many calls in few requests. It is no transaction. Raises `BatchFailed` if any call fails."""
-        return self._run(carry_out(self._nodes, batch))
+        return self._run(carry_out(self._nodes, batch, options))
 
     def delete_many(self, bucket: str, prefix: str, **options: Unpack[DeleteManyOptions]) -> int:
         """Deletes the keys with a prefix, or all with an empty one. Returns how many the last attempt has deleted."""
