@@ -6,6 +6,7 @@ mod calls;
 mod commands;
 mod faults;
 mod idempotency;
+mod locks;
 mod numbers;
 mod options;
 mod proxy;

@@ -7,8 +7,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from cluster import eventually
+from relay import answer, relay
 
-from rondo import Client, Locked
+from rondo import Batch, Client, Locked
 
 
 def await_waiters(db: Client, name: str, count: int) -> None:
@@ -66,3 +67,42 @@ def test_a_name_that_leaves_no_room_for_a_queue_is_a_lock_too(db: Client, name: 
     longest = name.ljust(1017, "x")
     with db.lock(longest), pytest.raises(Locked), db.lock(longest, wait=0.2):
         pass
+
+
+def test_waiters_that_never_win_a_write_of_the_queue_keep_their_order(cluster, connect, db, name):
+    def lose(number, forward):
+        nonlocal refused
+        if b'"op":"put"' not in forward.body or b"/queues/" not in forward.body:
+            return forward()
+        refused += 1
+        return answer('{"status":412}')
+
+    def wait(client):
+        with client.lock(name, wait=60) as lock:
+            return lock.fence
+
+    def has_tickets():
+        tickets = db.get("locks", f"fences/fences/ticket/{name}")
+        return bool(tickets) and len(tickets.value.json()) == len(waiters)
+
+    waiters, refused = [], 0
+    with relay(cluster, lose) as url, ThreadPoolExecutor(3) as pool:
+        with db.lock(name):
+            for client in (connect(url), connect(url), db):
+                waiters.append(pool.submit(wait, client))
+                eventually("a ticket", has_tickets)
+                eventually("a lost write", lambda: refused)
+            # The last one has entered the others too, where waiters without tickets see them.
+            await_waiters(db, name, 3)
+        assert [waiter.result() for waiter in waiters] == [2, 3, 4]
+
+
+def test_a_waiter_without_a_ticket_gets_its_turn(db, name):
+    """Such are the waiters of release 0.3.0."""
+    sign, queue = f"fences/fences/waiters/{name}", f"fences/fences/queues/{name}"
+    db.batch(Batch().put("locks", sign, "").put("locks", queue, name))
+    with pytest.raises(Locked), db.lock(name, wait=0.2):
+        pass
+    db.delete("locks", sign)
+    with db.lock(name):
+        assert not db.get("locks", queue)

@@ -1,6 +1,7 @@
 //! A lock in a linearizable bucket: a key with a lifetime, and a counter under `fences/` for its holders.
 
 mod queue;
+mod tickets;
 
 use std::time::{Duration, Instant};
 
