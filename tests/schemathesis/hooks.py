@@ -17,9 +17,9 @@ TTL_SECONDS_MAX = 3650 * 24 * 3600
 CONTEXT = re.compile(r"[A-Za-z0-9_-]{1,4096}")
 CURSOR = re.compile(r"[A-Za-z0-9_-]{1,1381}")
 # The patterns of the document.
-QUOTED = r'"([!#-)+.-~-][!#-+.-~-]*|[*][!#-+.-~-]+)"'
+QUOTED = r'"([!#-)+-~][!#-~]*|[*][!#-~]+)"'
 EXAMPLE = '"6f3c2a91d7e845b0-1795266000123456"'
-IF_MATCH = re.compile(rf"[*]|{QUOTED}( *, *{QUOTED})*")
+IF_MATCH = re.compile(rf"[ ,]*([*]|{QUOTED}( *,[ ,]*{QUOTED})*)[ ,]*")
 ETAG = re.compile(r"s[0-9a-f]{32}|(0|[1-9a-f][0-9a-f]{0,15})-[1-9a-f][0-9a-f]{0,15}")
 # The strings that the document allows for an option or a field.
 SPELLINGS = {

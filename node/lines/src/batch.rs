@@ -262,10 +262,13 @@ impl Line {
     }
 }
 
-/// Adds the quotes that an ETag does not have in JSON.
-fn quoted(etag: String) -> String {
-    let is_header = etag.is_empty() || etag == "*" || etag.ends_with('"');
-    if is_header { etag } else { format!("\"{etag}\"") }
+/// Adds the quotes that ETags do not have in JSON. A list that has some is taken as the header.
+fn quoted(list: String) -> String {
+    if list.trim_end_matches([',', ' ']).ends_with('"') {
+        return list;
+    }
+    let quote = |etag: &str| if matches!(etag, "" | "*") { etag.to_owned() } else { format!("\"{etag}\"") };
+    list.split(',').map(str::trim).map(quote).collect::<Vec<_>>().join(",")
 }
 
 /// Checks a line that stores a key, as far as that is possible without a node. Returns the sizes of its values in bytes.
@@ -307,6 +310,13 @@ mod tests {
         assert_eq!(line.options(), Ok(Options { r, w, ttl, context, if_match, ..Options::default() }));
         let blank = parse(r#"{"op":"get","bucket":"b","key":"k","r":null,"context":""}"#).unwrap().unwrap();
         assert_eq!(blank.options(), Ok(Options::default()));
+    }
+
+    #[test]
+    fn each_etag_of_a_list_gets_its_quotes() {
+        for (sent, header) in [("a-1, b-2,", r#""a-1","b-2","#), (r#""a-1","#, r#""a-1","#), ("*", "*"), ("", "")] {
+            assert_eq!(quoted(sent.into()), header);
+        }
     }
 
     #[test]

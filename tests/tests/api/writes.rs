@@ -112,7 +112,7 @@ fn bad_conditions_and_lifetimes_are_named_and_write_nothing() {
         assert!(problem["allowed"].as_str().is_some_and(|allowed| !allowed.is_empty()), "{problem}");
     };
     for (name, bad) in [
-        ("If-Match", &["", "x", "\"x", "W/1-1", "\"1-1\",", "*, \"1-1\""][..]),
+        ("If-Match", &["", "x", "\"x", "W/1-1", ",", "*, \"1-1\""][..]),
         ("If-None-Match", &["", "\"1-1\"", "x"][..]),
         ("Rondo-Ttl", &["0", "-1", "1.5", "250ms", "1y", "3651d", "soon"][..]),
     ] {

@@ -56,9 +56,9 @@ impl<'a> Preconditions<'a> {
     }
 
     fn if_none_match(&self) -> Result<Option<Condition>, Problem> {
-        match self.if_none_match[..] {
+        match &self.if_none_match[..] {
             [] => Ok(None),
-            ["*"] => Ok(Some(Condition::Absent)),
+            values if elements(values).eq(["*"]) => Ok(Some(Condition::Absent)),
             _ => Err(malformed(&IF_NONE_MATCH, &self.if_none_match, "* on a write (create only)")),
         }
     }
@@ -69,23 +69,40 @@ impl<'a> Preconditions<'a> {
 
     /// The condition in `If-Match`, with those of its ETags that `can_match`.
     fn if_match_among(&self, can_match: fn(&str) -> bool) -> Result<Option<Condition>, Problem> {
-        match self.if_match[..] {
+        match &self.if_match[..] {
             [] => return Ok(None),
-            ["*"] => return Ok(Some(Condition::Present)),
+            values if elements(values).eq(["*"]) => return Ok(Some(Condition::Present)),
             _ => {}
         }
         let allowed = || format!("* or 1 to {} ETags in double quotes", Condition::ETAGS_MAX);
         let problem = || malformed(&IF_MATCH, &self.if_match, allowed());
         let mut etags = Vec::new();
         let mut count = 0;
-        for one in self.if_match.iter().flat_map(|value| value.split(',')) {
-            let opaque = opaque(one.trim()).ok_or_else(problem)?;
+        for one in elements(&self.if_match) {
+            let opaque = opaque(one).ok_or_else(problem)?;
             count += 1;
             // An ETag that does not parse is not one of Rondo's, so no version can match it.
-            etags.extend(ETag::parse(opaque).ok().filter(|_| can_match(one.trim())));
+            etags.extend(ETag::parse(opaque).ok().filter(|_| can_match(one)));
         }
-        if count > Condition::ETAGS_MAX { Err(problem()) } else { Ok(Some(Condition::AnyOf(etags.into()))) }
+        if (1..=Condition::ETAGS_MAX).contains(&count) {
+            Ok(Some(Condition::AnyOf(etags.into())))
+        } else {
+            Err(problem())
+        }
     }
+}
+
+/// The elements of a list that may be spread over several headers. Empty ones do not count (RFC 9110, section 5.6.1.2), and
+/// a comma between quotes is part of its ETag.
+pub(crate) fn elements<'a>(values: &[&'a str]) -> impl Iterator<Item = &'a str> {
+    let of_one = |value: &'a str| {
+        let mut is_quoted = false;
+        value.split(move |letter: char| {
+            is_quoted ^= letter == '"';
+            letter == ',' && !is_quoted
+        })
+    };
+    values.iter().copied().flat_map(of_one).map(str::trim).filter(|element| !element.is_empty())
 }
 
 /// The values of all headers with this name.
@@ -110,7 +127,7 @@ pub(crate) fn refuse(name: &HeaderName, values: &[&str], allowed: &str) -> Resul
 
 /// An empty ETag gets an error of its own, because it mostly comes from a variable that is not set.
 fn malformed(name: &HeaderName, values: &[&str], allowed: impl Into<String>) -> Problem {
-    let is_empty = |value: &&str| value.trim_matches(['"', ' ', '\t']).is_empty();
+    let is_empty = |value: &&str| value.trim_matches(['"', ',', ' ', '\t']).is_empty();
     let Some(empty) = values.iter().copied().find(is_empty) else { return refused(name, values, allowed) };
     let (name, allowed) = (title(name), allowed.into());
     let detail = format!("{name}: the ETag is empty; allowed: {allowed}");
@@ -184,6 +201,17 @@ mod tests {
     }
 
     #[test]
+    fn empty_elements_of_a_list_do_not_count() {
+        let put = |pairs: &[_]| of_put(&headers(pairs)).unwrap();
+        assert_eq!(put(&[("if-match", ",\"a-1\", ,\t\"b-2\",")]), Some(any_of(&["a-1", "b-2"])));
+        assert_eq!(put(&[("if-match", ""), ("if-match", "\"a,b\", \"a-1\"")]), Some(any_of(&["a-1"])));
+        assert_eq!(put(&[("if-match", "*,")]), Some(Condition::Present));
+        assert_eq!(put(&[("if-none-match", ", *")]), Some(Condition::Absent));
+        let most = vec!["\"a-1\""; Condition::ETAGS_MAX].join(",,");
+        assert!(of_put(&headers(&[("if-match", &most)])).is_ok());
+    }
+
+    #[test]
     fn what_is_malformed_empty_or_inapplicable_is_refused_by_name() {
         let named = |problem: Problem| {
             assert_eq!(problem.kind(), Kind::BadParameter);
@@ -192,10 +220,10 @@ mod tests {
             shown["parameter"].as_str().unwrap().to_owned()
         };
         let many = vec!["\"a-1\""; Condition::ETAGS_MAX + 1].join(",");
-        for bad in ["", "a-1", "\"a-1", "\"\"", "\"*\"", "W/a-1", "\"a-1\",", "*,\"a-1\"", "\"a 1\"", "\u{e9}", &many] {
+        for bad in ["", "a-1", "\"a-1", "\"\"", "\"*\"", "W/a-1", ",", "*,\"a-1\"", "\"a 1\"", "\u{e9}", &many] {
             assert_eq!(named(of_put(&headers(&[("if-match", bad)])).unwrap_err()), "If-Match", "{bad}");
         }
-        for bad in ["", "\"a-1\"", "**", "* "] {
+        for bad in ["", "\"a-1\"", "**", "*,*", ","] {
             assert_eq!(named(of_put(&headers(&[("if-none-match", bad)])).unwrap_err()), "If-None-Match", "{bad}");
         }
         let both = headers(&[("if-match", "*"), ("if-none-match", "*")]);

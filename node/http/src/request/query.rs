@@ -21,7 +21,8 @@ impl SupportedParams {
     pub(crate) const NONE: Self = Self { values: &[], flags: &[] };
 }
 
-const MAY_BE_EMPTY: [&str; 4] = ["prefix", "cursor", "after", "delimiter"];
+/// An empty `field` is the JSON Pointer to the whole value (RFC 6901, section 5).
+const MAY_BE_EMPTY: [&str; 5] = ["prefix", "cursor", "after", "delimiter", "field"];
 /// Comes once for each field of an index. An empty one is the empty text.
 const REPEATED: &str = "eq";
 

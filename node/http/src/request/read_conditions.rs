@@ -4,7 +4,7 @@ use rondo_storage::store::Condition;
 use smallvec::SmallVec;
 
 use crate::problem::Problem;
-use crate::request::conditions::Preconditions;
+use crate::request::conditions::{Preconditions, elements};
 
 /// What decides between a 200, a 304 and a 412.
 #[derive(Debug, Default)]
@@ -16,13 +16,10 @@ pub(crate) struct ReadConditions<'a> {
 
 impl<'a> ReadConditions<'a> {
     pub(crate) fn read(sent: &Preconditions<'a>) -> Result<Self, Problem> {
-        let mut known = SmallVec::new();
-        for &text in &sent.if_none_match {
-            let problem = || Problem::parameter("If-None-Match", text, "* or ETags in double quotes");
-            for one in text.split(',').map(str::trim).filter(|_| !text.is_empty()) {
-                known.push(etag_of(one).ok_or_else(problem)?);
-            }
-        }
+        let etag = |text| {
+            etag_of(text).ok_or_else(|| Problem::parameter("If-None-Match", text, "* or ETags in double quotes"))
+        };
+        let known = elements(&sent.if_none_match).map(etag).collect::<Result<_, _>>()?;
         Ok(Self { if_match: sent.of_read()?, known })
     }
 
@@ -58,8 +55,10 @@ mod tests {
         assert_eq!(unchanged("\"b-1\", W/\"a-1\"", "a-1"), Ok(true));
         assert_eq!(unchanged("*", "a-1"), Ok(true));
         assert_eq!(unchanged("\"b-1\"", "a-1"), Ok(false));
+        assert_eq!(unchanged(",\"b,1\", ,\"a-1\",", "a-1"), Ok(true));
+        assert_eq!(unchanged(" , ", "a-1"), Ok(false));
         assert_eq!(unchanged("", "a-1"), Ok(false));
-        for bad in ["a-1", "\"a-1", "\"\"\"", "\"a-1\",", "\"*\""] {
+        for bad in ["a-1", "\"a-1", "\"\"\"", "\"*\""] {
             assert_eq!(unchanged(bad, "a-1"), Err(Kind::BadParameter), "{bad}");
         }
     }

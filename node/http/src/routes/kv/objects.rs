@@ -206,7 +206,7 @@ impl DocumentOptions {
     /// Takes the parameters of a plain request.
     fn read(&mut self, query: &Query<'_>) -> Result<(), Problem> {
         self.wants_conflicts = query.has("conflicts");
-        if self.wants_conflicts && query.has("field") {
+        if self.wants_conflicts && query.get("field").is_some() {
             return Err(Problem::parameter("conflicts", "true", "conflicts or field, not both"));
         }
         self.set(query.get("field"), query.has("keep_ttl"))

@@ -193,7 +193,7 @@ parameters:
     description: The response is a 304 if one of these is the current ETag. Empty counts as absent.
     schema:
       type: string
-      pattern: ^$|^([*]|(W/)?"([!#-)+.-~-][!#-+.-~-]*|[*][!#-+.-~-]+)?")( *, *([*]|(W/)?"([!#-)+.-~-][!#-+.-~-]*|[*][!#-+.-~-]+)?"))*$
+      pattern: '^[ ,]*(([*]|(W/)?"([!#-)+-~][!#-~]*|[*][!#-~]+)?")( *,[ ,]*| *$))*$'
   IfNoneMatchWrite:
     name: If-None-Match
     in: header
@@ -206,7 +206,7 @@ parameters:
       The response is a 412 unless the key has a value (`*`), or has exactly the versions of one of these ETags.
     schema:
       type: string
-      pattern: ^([*]|(W/)?"([!#-)+.-~-][!#-+.-~-]*|[*][!#-+.-~-]+)"( *, *(W/)?"([!#-)+.-~-][!#-+.-~-]*|[*][!#-+.-~-]+)")*)$
+      pattern: '^[ ,]*([*][ ,]*|((W/)?"([!#-)+-~][!#-~]*|[*][!#-~]+)"( *,[ ,]*| *$))+)$'
     example: '"6f3c2a91d7e845b0-1795266000123456"'
   Prefer:
     name: Prefer

@@ -204,7 +204,11 @@ operations:
     errors: [Locked, UnavailableWrite, TimedOut, LowDisk]
 
 parameters:
-  Field: {name: field, in: query, description: A JSON Pointer to a part of the value., schema: {type: string, pattern: ^/}}
+  Field:
+    name: field
+    in: query
+    description: A JSON Pointer to a part of the value. The empty one is the whole value.
+    schema: {type: string, pattern: '^(/|$)'}
   Conflicts:
     name: conflicts
     in: query
