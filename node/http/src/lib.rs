@@ -12,6 +12,7 @@
 //! - **H3** Everything that a client can make the node hold or wait for has a limit in
 //!   [`HttpLimits`](rondo_config::HttpLimits).
 //! - **H4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.
+//! - **H5** A node that is not admitted yet answers only for its probes, pages and log. No handler sees its empty catalogue.
 //!
 //! Deliberately absent: queues in front of the handlers (a request above a limit gets a 429), and JSON around a single
 //! value.

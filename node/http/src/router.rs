@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Versio
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Either, Full};
 use hyper::body::{Body as _, Incoming};
+use rondo_coordinator::Outcome;
 use rondo_server::Service;
 use rondo_server::panics::contained;
 use rondo_traces::Span;
@@ -178,6 +179,10 @@ impl Http {
         check_expectation(rare.among(&parts.headers))?;
         cross_origin::check_post(&state.shared.cors_origins, parts)?;
         let client = access::check(state, parts, found)?;
+        if found.needs_cluster() && state.service().view().is_none() {
+            let problem = state.not_ready();
+            return Err(if parts.method.is_safe() { problem } else { problem.outcome(Outcome::NotApplied) });
+        }
         if rare.are_sent() {
             proxies::check_path(parts)?;
             write_headers::check(parts, body)?;

@@ -8,7 +8,7 @@
 //!   schema with the name of a derived one adds to it.
 //! - `$Name` refers to the component of the kind that belongs in its place.
 //! - `json` is the schema of a body of the type `application/json`.
-//! - `errors` names responses of `errors.yaml`. Those that follow from the scope and from a body need no mention.
+//! - `errors` names responses of `errors.yaml`. Those that follow from the row and from a body need no mention.
 //! - A HEAD is its GET without bodies. `head` has what differs otherwise.
 //!
 //! The document is built of YAML values, which keep their order. Generated clients prefer the first content type.
@@ -110,6 +110,10 @@ fn operation(route: &Route, mut operation: Value, errors: &Value) -> Value {
     let mut names = vec!["BadRequest", "TooLong", "HeadTooLarge"];
     if route.need != Need::Nothing {
         names.extend(["Unauthorized", "Forbidden", "Busy"]);
+    }
+    // A later error with the same status takes the place of this one.
+    if route.needs_cluster() {
+        names.push("NotReady");
     }
     if operation.get("requestBody").is_some() {
         names.extend(["BodyStalled", "TooLarge"]);

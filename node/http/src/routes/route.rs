@@ -24,6 +24,15 @@ pub(crate) struct Route {
     pub(crate) class: Class<'static>,
 }
 
+impl Route {
+    /// Whether the answer depends on the members or the catalogue, which a node lacks until it is admitted. Only probes,
+    /// pages and the log do not: they show why the node waits.
+    pub(crate) fn needs_cluster(&self) -> bool {
+        let is_log = matches!(self.handler, Handler::readLog | Handler::setLogLevel);
+        !is_log && !matches!(self.need, Need::Nothing | Need::Metrics)
+    }
+}
+
 /// A path with its routes.
 #[derive(Debug)]
 pub(crate) struct Path {
@@ -94,6 +103,10 @@ impl Found {
     /// needs, which is one that changes something, if the path has any.
     pub(crate) fn need(self) -> Need {
         self.route.or_else(|| self.path?.routes.last()).map_or(Need::Token, |route| route.need)
+    }
+
+    pub(crate) fn needs_cluster(self) -> bool {
+        self.route.is_some_and(Route::needs_cluster)
     }
 
     pub(crate) fn audit(self) -> Audit {

@@ -29,7 +29,6 @@ const AHEAD_MAX: u64 = 3_600;
 /// `GET /v1/admin/backup`
 pub(crate) async fn last(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let mut last = state.service().backups().last().await;
     if !Client::of(&parts.extensions).sees_backups() {
         last.iter_mut().for_each(|backup| backup.target.clear());
@@ -40,14 +39,12 @@ pub(crate) async fn last(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 /// `GET /v1/admin/backup/definitions`
 pub(crate) async fn definitions(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     Ok(json(&state.service().backups().definitions()))
 }
 
 /// `POST /v1/admin/backup`: notes a complete backup, unless a later one is noted already.
 pub(crate) async fn note(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let Command { body, by, .. } = Command::<FinishedBackup>::read(state, parts, incoming, ALLOWED).await?;
     let backup = checked(body, state.service().wall_us() / 1_000_000)?;
     state.service().backups().note(backup, by).await;
@@ -68,7 +65,6 @@ struct BackupWanted {}
 /// `POST /v1/admin/backups`: this node begins a backup to its `backup_target`.
 pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let Command { by, .. } = Command::<BackupWanted>::read(state, parts, incoming, "{}").await?;
     state.service().backups().begin_job(by).map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
     let mut response = json(&state.service().backups().list().await);
@@ -80,7 +76,6 @@ pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
 pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let partition = partition(rest)?;
-    state.view()?;
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
     let wanted = PageRequest::decode_bounded(&body::collect_small(incoming, limits).await?);
@@ -93,7 +88,6 @@ pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) ->
 /// `POST /v1/admin/backup/survey`: owners catch up in a range of partitions.
 pub(crate) async fn survey(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
     let partitions = decode(&body::collect_small(incoming, limits).await?);
@@ -106,7 +100,6 @@ pub(crate) async fn survey(Call { state, parts, incoming, .. }: Call<'_>) -> Han
 /// `POST /v1/admin/backup/finding`
 pub(crate) async fn report(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let allowed = r#"{"finding":"restored", "foreign" or "plain"}"#;
     let Command { body, .. } = Command::<BackupFinding>::read(state, parts, incoming, allowed).await?;
     state.service().backups().report(body.finding);

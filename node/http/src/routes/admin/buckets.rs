@@ -51,7 +51,6 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
 /// `PUT /v1/buckets/{bucket}`: changes the properties that are in the body.
 pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
     let name = bucket_name(parts, rest)?;
-    state.view()?;
     let fields = fields(&json_body::read(state, parts, incoming).await?)?;
     change(state, &name, Some(fields)).await
 }
@@ -59,7 +58,6 @@ pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> 
 /// `DELETE /v1/buckets/{bucket}`: sets the properties back to the defaults. The data stays.
 pub(crate) async fn reset(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     let name = bucket_name(parts, rest)?;
-    state.view()?;
     change(state, &name, None).await
 }
 

@@ -38,7 +38,6 @@ pub(crate) struct StartedRepair {
 /// `GET /v1/repair`
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let service = state.service();
     let (status, scrub, members) = (service.anti_entropy().status(), service.scrubber().status(), service.members());
     let work = |is_running| if is_running { "running" } else { "idle" }.to_owned();
@@ -72,7 +71,6 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 /// `POST /v1/admin/repair`: begins a comparison with all peers at once. Answers 202 with their names.
 pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     if parse_request(&json_body::read(state, parts, incoming).await?)?.scrub {
         state.service().scrubber().request_pass();
     }

@@ -74,7 +74,6 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 /// `POST /v1/tokens`: creates a token. Only this response has its text.
 pub(crate) async fn create(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let sent = json_body::read(state, parts, incoming).await?;
     let mut wanted = parse::<Wanted>(&sent, ALLOWED)?;
     let given = wanted.token.take();
@@ -126,7 +125,6 @@ fn check_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
 /// `POST /v1/admin/tokens`: brings back a token of a backup. It replaces none, and the request can be repeated.
 pub(crate) async fn restore(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let saved: SavedToken = parse(&json_body::read(state, parts, incoming).await?, "a token of a backup")?;
     let (name, grant) = checked_saved(&saved)?;
     check_version(state, &grant)?;

@@ -57,7 +57,6 @@ impl BatchRequest {
         refuse_choices(&parts.headers)?;
         check_type(&parts.headers)?;
         let idempotency = IdempotencyKey::read(&parts.headers)?;
-        state.view()?;
         let bytes_max = BYTES_MAX.min(state.shared.in_flight.upload_bytes_max(&client));
         let limits = BodyLimits { bytes_max, stall: state.limits().body_stall() };
         let mut held = state.admit(Class::Upload, &client)?;

@@ -14,7 +14,6 @@ use crate::routes::{Call, HandlerResult};
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &["n"], flags: &[] })?;
     let n = query.get("n").map(replicas).transpose()?.unwrap_or(state.service().buckets().defaults().n);
-    state.view()?;
     let report = state.service().staleness(n).await;
     Ok(json(&body(&report, &state.service().members())))
 }

@@ -16,9 +16,7 @@ use crate::routes::{Call, HandlerResult};
 /// `GET /v1/transfers`: asks every member, and waits for a second at most.
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    state.view()?;
     let transfers = state.service().admin().transfers().await;
-    // The topology may have changed in the meantime.
     let view = state.view()?;
     let is_down = |node| view.liveness(node) == Liveness::Down;
     Ok(json(&shown(view.topology(), &is_down, &transfers)))

@@ -85,10 +85,8 @@ impl ObjectRequest {
     ) -> Result<Box<Self>, Problem> {
         let bucket = state.service().bucket(key.bucket());
         let options = headers.request_options(query, &bucket, state.limits())?;
-        // Without a view the service would fail as busy. A node that is still starting answers `not-ready` instead.
         let write = kind == RequestKind::Write;
         let nothing_begun = |problem: Problem| if write { problem.outcome(Outcome::NotApplied) } else { problem };
-        state.view().map_err(nothing_begun)?;
         let tokens = state.tokens()?;
         let (context, sight) = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?.unzip();
         let (sight, sets_lifetime) = (sight.unwrap_or_default(), headers.ttl.is_some() || query.has("ttl"));

@@ -139,7 +139,6 @@ impl<'a> StateRequest<'a> {
         timing: &'a mut RequestTiming,
     ) -> Result<Self, Problem> {
         params::refuse_metadata(&parts.headers)?;
-        http.view()?;
         let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
         let bucket = http.service().bucket(key.bucket());
         let options = headers.request_options(&Query::default(), &bucket, http.limits())?;

@@ -5,7 +5,6 @@ operations:
     tags: [Buckets]
     summary: Lists the buckets that hold data or whose properties were set
     responses: {200: {description: 'The buckets, sorted by name.', json: $BucketList}}
-    errors: [NotReady]
   getBucket:
     tags: [Buckets]
     summary: Reads the properties of a bucket

@@ -10,7 +10,6 @@ operations:
     tags: [Cluster]
     summary: Members, partitions and health
     responses: {200: {description: The cluster as this node sees it., json: $Cluster}}
-    errors: [NotReady]
   getRepair:
     tags: [Cluster]
     summary: Progress of anti-entropy and scrub on this node
@@ -18,19 +17,17 @@ operations:
       200:
         description: What was done since the node started, and the sync status with each node that shares keys with it.
         json: $Repair
-    errors: [NotReady]
   beginRepair:
     tags: [Cluster]
     summary: Compares this node's data with all its peers now
     description: Nodes also compare their data on their own every few seconds, so this request is never necessary.
     requestBody: {required: false, json: $RepairWanted}
     responses: {202: {description: The names of the nodes that this one is compared with., json: $RepairBegun}}
-    errors: [MediaType, NotReady, TimedOut]
+    errors: [MediaType, TimedOut]
   getLastBackup:
     tags: [Backups]
     summary: The last complete backup
     responses: {200: {description: The last complete backup that any member knows of., json: $LastBackup}}
-    errors: [NotReady]
   noteBackup:
     tags: [Backups]
     summary: Notes a complete backup on all members
@@ -38,7 +35,7 @@ operations:
     parameters: [$RondoBy]
     requestBody: {required: true, json: $FinishedBackup}
     responses: {200: {description: The last complete backup., json: $LastBackup}}
-    errors: [MediaType, NotReady, TimedOut]
+    errors: [MediaType, TimedOut]
   reportBackupFinding:
     tags: [Backups]
     summary: Lets the status show what `rondo backup` or `rondo restore` has found
@@ -46,7 +43,7 @@ operations:
     parameters: [$RondoBy]
     requestBody: {required: true, json: $BackupFinding}
     responses: {200: {description: The finding., json: $BackupFinding}}
-    errors: [MediaType, NotReady, TimedOut]
+    errors: [MediaType, TimedOut]
   surveyPartitions:
     tags: [Backups]
     summary: Lets owners catch up in a range of partitions, for `rondo backup`
@@ -56,7 +53,7 @@ operations:
       200:
         description: An owner of each partition, and the digest of its rows.
         content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
-    errors: [MediaType, NotReady, TimedOut]
+    errors: [MediaType, TimedOut]
   copyPartition:
     tags: [Backups]
     summary: The next rows of a partition, for `rondo backup`
@@ -71,7 +68,6 @@ operations:
     tags: [Members]
     summary: Partitions that move between members
     responses: {200: {description: What every member copies and removes at the moment., json: $Transfers}}
-    errors: [NotReady]
   getEvents:
     tags: [Members]
     summary: History of the members
@@ -109,7 +105,7 @@ operations:
         description: The change was accepted, and begins within 10 s.
         headers: {Location: $Progress}
         json: $AcceptedChange
-    errors: &refused [NoSuchMember, ChangeRefused, MediaType, NotReady]
+    errors: &refused [NoSuchMember, ChangeRefused, MediaType]
   stay:
     tags: [Members]
     summary: Lets a member that is leaving stay
@@ -199,7 +195,6 @@ operations:
       200:
         description: The owners by their place in `members`, and the later owners of partitions that move.
         json: $Ring
-    errors: [NotReady]
   getConsole:
     tags: [Node]
     summary: The console, for a browser
@@ -226,7 +221,6 @@ operations:
       200:
         description: The token and the partition of the key, its owners in order, and its fallbacks.
         json: $Place
-    errors: [NotReady]
   getStaleness:
     tags: [Cluster]
     summary: Estimate of how stale reads are
@@ -235,7 +229,6 @@ operations:
         description: >-
           An estimate from the latencies that this node has measured. `estimates` is empty if there are too few samples.
         json: $Staleness
-    errors: [NotReady]
   getLocal:
     tags: [Cluster]
     summary: What this node's disk holds of a key
@@ -253,7 +246,6 @@ operations:
       200:
         description: Rates and latencies of the last five seconds, of the members that answer within a second.
         json: $Nodes
-    errors: [NotReady]
   getReplicas:
     tags: [Cluster]
     summary: What the disk of each member holds of a key
@@ -261,7 +253,6 @@ operations:
       200:
         description: The owners in their order, then other members that hold something. Nothing is repaired.
         json: $Replicas
-    errors: [NotReady]
   drain:
     tags: [Members]
     summary: Lets a member send its clients elsewhere
@@ -281,12 +272,11 @@ operations:
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $UpgradeWanted}
     responses: {200: {description: 'The upgrade after the command. With `plan`: as it is.', json: $Upgrade}}
-    errors: [ChangeRefused, MediaType, NotReady]
+    errors: [ChangeRefused, MediaType]
   getBackups:
     tags: [Backups]
     summary: The backups in this node's `backup_target`
     responses: {200: {description: 'The last 100 backups, the newest one first.', json: $BackupList}}
-    errors: [NotReady]
   beginBackup:
     tags: [Backups]
     summary: Begins a backup to the `backup_target` of this node
@@ -294,12 +284,11 @@ operations:
     parameters: [$RondoBy]
     requestBody: {required: true, json: {type: object, additionalProperties: false}}
     responses: {202: {description: The backup has begun., json: $BackupList}}
-    errors: [BackupRefused, MediaType, NotReady]
+    errors: [BackupRefused, MediaType]
   getBackupDefinitions:
     tags: [Backups]
     summary: What a backup has beside the rows
     responses: {200: {description: Bucket properties and access tokens., json: $BackupDefinitions}}
-    errors: [NotReady]
   getLivez:
     tags: [Node]
     summary: 'Liveness probe: whether the process answers'

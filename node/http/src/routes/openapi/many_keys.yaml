@@ -172,7 +172,6 @@ operations:
           Events of the kinds `put`, `delete`, `conflict`, `expire` and `gap`, until the client disconnects, or until an
           event `end`.
         content: {text/event-stream: {schema: {type: string}}}
-    errors: [NotReady]
     head: {operationId: headWatch}
 
 schemas:
