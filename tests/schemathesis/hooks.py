@@ -14,6 +14,7 @@ N = 3
 SHORT = re.compile(r"0*([1-9]|[1-9][0-9]|[1-9][0-9]{2}|1[0-9]{3})ms|0*[1-2]s")
 TTL = re.compile(r"0*[1-9][0-9]*[smhd]?")
 TTL_SECONDS_MAX = 3650 * 24 * 3600
+AGE = re.compile(r"[0-9]+")
 CONTEXT = re.compile(r"[A-Za-z0-9_-]{1,4096}")
 CURSOR = re.compile(r"[A-Za-z0-9_-]{1,1381}")
 # The patterns of the document.
@@ -101,6 +102,12 @@ def before_call(context, case, kwargs):
     if case.method == "PUT" and text(case.headers, "If-None-Match") == "*":
         # Only one condition is allowed.
         case.headers.pop("If-Match", None)
+    if not text(case.headers, "Idempotency-Key"):
+        # Only a write with a name can be a repetition.
+        if AGE.fullmatch(str((case.headers or {}).get("Idempotency-Age"))):
+            del case.headers["Idempotency-Age"]
+        if CONTEXT.fullmatch(text(case.query, "repeats") or ""):
+            del case.query["repeats"]
     if text(case.headers, "If-Match") == "0":
         # The generator falls back to 0: it has its own format for this header, and cannot combine that with a pattern.
         case.headers["If-Match"] = "*"

@@ -159,6 +159,11 @@ impl Problem {
         Self::new(Kind::BadParameter, detail).naming(name, &value).allowing(allowed)
     }
 
+    pub(crate) fn with_detail(mut self, detail: &str) -> Self {
+        self.0.members.detail = detail.into();
+        self
+    }
+
     pub(crate) fn naming(mut self, name: &str, value: &str) -> Self {
         self.0.members.parameter = Some(name.into());
         self.0.members.value = Some(value.into());

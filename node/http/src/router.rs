@@ -26,7 +26,7 @@ use crate::auth::{access, cluster, cross_origin, hosts, proxies};
 use crate::connection::unread_body::{self, RequestBody, UnreadBody};
 use crate::problem::{Kind, Problem};
 use crate::request::rare_headers::RareHeaders;
-use crate::request::{min_version, path, write_headers};
+use crate::request::{body, min_version, path, write_headers};
 use crate::routes::Call;
 use crate::routes::bulk::compress;
 use crate::routes::kv::objects;
@@ -120,6 +120,9 @@ impl Http {
                 echo = cluster::confirm(&mut parts.headers, || service.cluster_id())?;
             }
             let (route, mut permit) = self.admit(&mut parts, &mut incoming, found, rare)?;
+            if route.refuses_body() && !incoming.is_end_stream() {
+                Box::pin(body::refuse(&mut incoming, self.state.limits().body_stall())).await?;
+            }
             let (state, rest, rare) = (&self.state, found.rest(parts.uri.path()), rare.among(&parts.headers));
             let (incoming, timing, permit) = (&mut incoming, &mut timing, &mut permit);
             route.handler.answer(Call { state, parts: &parts, rare, incoming, rest, id: &id, timing, permit }).await

@@ -37,6 +37,8 @@ const ANNOUNCED_MAX: usize = 4 << 20;
 /// From this size on, a body of unknown length gets room for its limit. Unused room takes no memory, but each buffer that
 /// is outgrown stays resident for a while.
 const DOUBLING_MAX: usize = 1 << 20;
+/// Maximum size of a body that says nothing.
+const UNUSED_BYTES_MAX: usize = 16;
 
 /// Reads the whole body. A single piece is returned without a copy. Several pieces are joined in one buffer.
 pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &mut Permit) -> Result<Bytes, Problem> {
@@ -120,6 +122,23 @@ pub(crate) fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem
 /// [`collect`] for small bodies, which do not count as uploads in flight.
 pub(crate) async fn collect_small<B: Upload>(body: &mut B, limits: BodyLimits) -> Result<Bytes, Problem> {
     collect(body, limits, &mut Permit::Free).await
+}
+
+/// Reads the body of a request that takes none, and refuses it unless it [says nothing](check_unused).
+pub(crate) async fn refuse<B: Upload>(body: &mut B, stall: Duration) -> Result<(), Problem> {
+    match collect_small(body, BodyLimits { bytes_max: UNUSED_BYTES_MAX, stall }).await {
+        Err(problem) if problem.kind() == Kind::ValueTooLarge => Err(unused()),
+        read => check_unused(&read?),
+    }
+}
+
+/// Refuses a body that would be ignored. Some libraries send `{}` or `null` if their caller gives them none.
+pub(crate) fn check_unused(body: &[u8]) -> Result<(), Problem> {
+    if matches!(body.trim_ascii(), b"" | b"{}" | b"null") { Ok(()) } else { Err(unused()) }
+}
+
+fn unused() -> Problem {
+    Problem::new(Kind::BadRequest, "this request takes no body, only parameters and headers; nothing was done")
 }
 
 #[cfg(test)]

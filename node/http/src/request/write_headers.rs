@@ -3,7 +3,7 @@
 
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, HeaderValue, Method};
 
 use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
@@ -26,6 +26,11 @@ pub(crate) fn check(parts: &Parts, body: &mut RequestBody) -> Result<(), Problem
             "if" => "If-Match, If-None-Match or If-Unmodified-Since",
             "if-match" | "if-none-match" | "if-unmodified-since" if !has_key => {
                 "conditions on requests to /v1/kv/{bucket}/{key}"
+            }
+            "idempotency-age"
+                if !value.is_empty() && headers.get("idempotency-key").is_none_or(HeaderValue::is_empty) =>
+            {
+                "Idempotency-Age with the Idempotency-Key of the first attempt"
             }
             // Only values are stored with their encoding.
             "content-encoding" if object.is_none() && parts.method != Method::DELETE && is_coding(&text()) => {

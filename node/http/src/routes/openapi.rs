@@ -232,6 +232,19 @@ mod tests {
         assert_eq!(missing.collect::<Vec<_>>(), [("LOCK", state), ("UNLOCK", state), ("GET", "/ui")]);
     }
 
+    #[test]
+    fn a_route_has_a_body_or_refuses_one() {
+        let document = parsed();
+        for path in PATHS {
+            // Terraform's handler decides by the name.
+            let is_checked = |route: &&Route| route.need != Need::Nothing && !path.template.contains("terraform");
+            for route in path.routes.iter().filter(is_checked) {
+                let body = &document["paths"][path.template][route.method.to_lowercase()]["requestBody"];
+                assert_eq!(body.is_null(), route.refuses_body(), "{route:?}");
+            }
+        }
+    }
+
     /// Generated clients have functions and classes of these names. A renamed type or row would rename them.
     #[test]
     fn the_released_operations_and_schemas_keep_their_names() {

@@ -31,6 +31,16 @@ impl Route {
         let is_log = matches!(self.handler, Handler::readLog | Handler::setLogLevel);
         !is_log && !matches!(self.need, Need::Nothing | Need::Metrics)
     }
+
+    /// Whether the router refuses a body, because the handler would ignore it. Probes and pages answer whatever comes.
+    pub(crate) fn refuses_body(&self) -> bool {
+        match self.handler {
+            Handler::addToObject => true,
+            // The DELETE of a lock has a body.
+            Handler::deleteState => false,
+            _ => matches!(self.method, "GET" | "DELETE") && self.need != Need::Nothing,
+        }
+    }
 }
 
 /// A path with its routes.

@@ -175,6 +175,9 @@ async fn note_repetition(
     context: &str,
     timing: &mut RequestTiming,
 ) -> Result<(), Problem> {
+    if asked.idempotency_key.is_none() {
+        return Err(Problem::parameter("repeats", context, "repeats with the Idempotency-Key of the first attempt"));
+    }
     let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
     let (seen, _) = asked.tokens.open_with_sight(&asked.key, context).map_err(refused)?;
     if asked.bucket.holds_documents() {

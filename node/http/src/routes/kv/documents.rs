@@ -8,9 +8,11 @@ use rondo_ring::ClusterVersion;
 use rondo_storage::versions::{ETag, Object, Sibling, document};
 
 use crate::problem::{Kind, Problem};
+use crate::routes::kv::get;
 use crate::routes::kv::objects::{CONTEXT, DocumentOptions, JSON, ObjectRequest, header_text, quoted};
 use crate::routes::kv::siblings::push;
 use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
 
 pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflicts");
 
@@ -37,6 +39,42 @@ pub(crate) fn narrow(
         (version.value, version.metadata.content_type) = (Some(part.clone()), JSON.into());
     }
     Ok(())
+}
+
+/// Names an array as the cause of a failed addition. The owner keeps an array as one value, so it says only that it has found
+/// no number, although a GET with the same pointer may return one.
+pub(super) async fn explain_not_a_number(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    problem: Problem,
+    timing: &mut RequestTiming,
+) -> Problem {
+    let field = &asked.document.field;
+    let Some(place) = field.iter().position(|name| name == "-" || name.parse::<usize>().is_ok()) else {
+        return problem;
+    };
+    let Ok(read) = get::fetch(state, asked, timing).await else { return problem };
+    let value = read.object.live(state.service().wall_us()).find_map(|version| version.value.as_deref());
+    if !value.is_some_and(|value| leads_through_array(value, field, place)) {
+        return problem;
+    }
+    problem.with_detail(
+        "the field is inside an array, and add does not reach into arrays; keep the number in an object, or change it with a \
+         JSON Patch in a linearizable bucket; nothing was written",
+    )
+}
+
+/// Whether one of the names from `first` on is looked up in an array.
+fn leads_through_array(value: &[u8], names: &[String], first: usize) -> bool {
+    let mut part = document::select(value, &names[..first]);
+    for name in &names[first..] {
+        match part {
+            Ok(Some([b'[', ..])) => return true,
+            Ok(Some(json)) => part = document::select(json, std::slice::from_ref(name)),
+            Ok(None) | Err(_) => break,
+        }
+    }
+    false
 }
 
 fn with_conflicts(value: &[u8], object: &Object) -> Bytes {

@@ -22,11 +22,11 @@ use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
 use crate::routes::HandlerResult;
 use crate::routes::kv::documents::sight_version;
-use crate::routes::kv::get;
 use crate::routes::kv::objects::{self, CONTEXT, EXPIRES, HINTED, ObjectRequest, SIBLINGS, failed, header_text};
 use crate::routes::kv::operation::{Write, WriteKind};
 use crate::routes::kv::registers;
 use crate::routes::kv::siblings::rfc3339;
+use crate::routes::kv::{documents, get};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -57,7 +57,12 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         Some(Action::Replace(fields)) => Some(fields.clone()),
         _ => None,
     };
-    let written = carry_out(state, write, timing).await?;
+    let written = match carry_out(state, write, timing).await {
+        Err(problem) if problem.kind() == Kind::NotANumber => {
+            return Err(Box::pin(documents::explain_not_a_number(state, asked, problem, timing)).await);
+        }
+        written => written?,
+    };
     // The write has succeeded, so a read that fails only leaves the preference unapplied.
     if (kind, preferred) == (WriteKind::Patch, PreferredReturn::Representation)
         && let Ok(response) = Box::pin(read_back(state, asked, &written.answer, timing)).await
