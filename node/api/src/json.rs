@@ -7,6 +7,10 @@ use bytes::Bytes;
 use rondo_text::Container;
 use serde_json::value::RawValue;
 
+/// The media type of a JSON Merge Patch (RFC 7396).
+pub const MERGE_PATCH_TYPE: &str = "application/merge-patch+json";
+/// The media type of a JSON Patch (RFC 6902).
+pub const JSON_PATCH_TYPE: &str = "application/json-patch+json";
 /// Longest text in a field that is no value, in bytes. It is also the default limit of a request's head.
 pub const TEXT_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of fields in an object.
@@ -17,6 +21,8 @@ pub const NAME_BYTES_MAX: usize = 255;
 const SHOWN_BYTES_MAX: usize = 100;
 /// A part up to this size is copied, so that it does not keep a far larger text in memory.
 const COPIED_BYTES_MAX: usize = 1 << 20;
+/// The operations of a JSON Patch.
+const PATCH_OPS: [&str; 6] = ["add", "remove", "replace", "move", "copy", "test"];
 
 /// The text of a JSON value. The parts that [`fields`](Self::fields) and [`items`](Self::items) return have valid syntax.
 #[derive(Clone, Debug)]
@@ -112,6 +118,20 @@ impl Json {
         self.parts(Container::Array, count_max, &JsonError::Limit(count_max, "items"))
     }
 
+    /// Whether the value seems to be the steps of a JSON Patch (RFC 6902), valid or not. As a merge patch, they would replace
+    /// the whole value. An empty list counts, because that is the JSON Patch between equal values. Reads only the first item.
+    pub fn looks_like_json_patch(&self) -> bool {
+        let mut reader = serde_json::Deserializer::from_slice(&self.0);
+        let stop = |_: Option<&RawValue>, item: &RawValue| Err(Self(self.0.slice_ref(item.get().as_bytes())).is_step());
+        self.0.starts_with(b"[") && matches!(Container::Array.each(&mut reader, stop, |_| false), Ok(()) | Err(true))
+    }
+
+    fn is_step(&self) -> bool {
+        let fields = self.fields().unwrap_or_default();
+        let field = |wanted: &str| fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
+        field("op").is_some_and(|op| field("path").is_some() || PATCH_OPS.contains(&&*op.shown()))
+    }
+
     /// The items of a list, or the names and values of an object in turn.
     fn parts<'a>(&'a self, of: Container, count_max: usize, too_many: &JsonError) -> Result<Vec<Self>, JsonError> {
         let (mut reader, mut parts) = (serde_json::Deserializer::from_slice(&self.0), Vec::new());
@@ -166,6 +186,16 @@ mod tests {
             assert_eq!(Json::new(&written).text_bytes(bytes - 1), Err(JsonError::Limit(bytes - 1, "bytes")));
         }
         assert_eq!(json(r#""a\nb""#).text_bytes(3).unwrap(), "a\nb");
+    }
+
+    #[test]
+    fn the_steps_of_a_patch_are_told_from_other_lists() {
+        for steps in [" [ ] ", r#"[{"path":"","\u006fp":"spam"},1]"#, r#"[{"op":"add","value":1}]"#] {
+            assert!(json(steps).looks_like_json_patch(), "{steps}");
+        }
+        for other in ["", "[", "[1]", "[[]]", "[{}]", r#"[{"op":"sum"}]"#, r#"[{"path":"/"}]"#, r#"{"op":"add"}"#] {
+            assert!(!json(other).looks_like_json_patch(), "{other}");
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use rondo_storage::key::KeyError;
 use rondo_text::is_word;
 
 use fields::Fields;
-use rondo_api::json::{Json, JsonError, TEXT_BYTES_MAX};
+use rondo_api::json::{JSON_PATCH_TYPE, Json, JsonError, MERGE_PATCH_TYPE, TEXT_BYTES_MAX};
 use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX};
 pub use version::{Content, Expiry, Version};
 
@@ -176,21 +176,7 @@ impl Line {
             }
         }
         match (&*op, fields.get("siblings")) {
-            ("patch", _) => {
-                fields.refuse(&[&version::FIELDS[1..], &["siblings"]], "on a put only")?;
-                let text = |patch: &Json| {
-                    let fits = patch.raw().len() <= value_bytes_max;
-                    fits.then(|| patch.to_bytes()).ok_or(LineError::ValueTooLarge(value_bytes_max))
-                };
-                match (fields.get("value"), fields.get("json_patch")) {
-                    (Some(patch), None) => text(patch).map(Operation::Patch),
-                    (None, Some(patch)) => text(patch).map(Operation::JsonPatch),
-                    (Some(value), Some(_)) => {
-                        Err(LineError::field("value", &value.shown(), "value or json_patch, not both"))
-                    }
-                    (None, None) => Err(LineError::Malformed("missing field `value` or `json_patch`".into())),
-                }
-            }
+            ("patch", _) => self.patch(value_bytes_max),
             ("add", _) => {
                 fields.refuse(&[version::FIELDS, &["siblings"]], "on a put only")?;
                 let number = fields.get("add").ok_or_else(|| LineError::Malformed("missing field `add`".into()))?;
@@ -217,6 +203,33 @@ impl Line {
                 Ok(if self.is_read() { Operation::Get } else { Operation::Delete })
             }
             _ => Err(LineError::field("op", &self.op, "put, get, delete, patch, add")),
+        }
+    }
+
+    fn patch(&self, bytes_max: usize) -> Result<Operation, LineError> {
+        let fields = &self.fields;
+        fields.refuse(&[&["text", "base64", "content_encoding", "meta", "expires", "siblings"]], "on a put only")?;
+        let (patch, operation, own_type): (_, fn(Bytes) -> Operation, _) =
+            match (fields.get("value"), fields.get("json_patch")) {
+                (Some(patch), None) => (patch, Operation::Patch, MERGE_PATCH_TYPE),
+                (None, Some(patch)) => (patch, Operation::JsonPatch, JSON_PATCH_TYPE),
+                (Some(value), Some(_)) => {
+                    return Err(LineError::field("value", &value.shown(), "value or json_patch, not both"));
+                }
+                (None, None) => return Err(LineError::Malformed("missing field `value` or `json_patch`".into())),
+            };
+        match fields.text("content_type")? {
+            _ if patch.raw().len() > bytes_max => Err(LineError::ValueTooLarge(bytes_max)),
+            Some(sent) if !sent.eq_ignore_ascii_case(own_type) => {
+                Err(LineError::field("content_type", &sent, own_type))
+            }
+            None if own_type == MERGE_PATCH_TYPE && patch.looks_like_json_patch() => {
+                let allowed = format!(
+                    "the steps of a JSON Patch as json_patch, or content_type {MERGE_PATCH_TYPE} if the list is to replace the value"
+                );
+                Err(LineError::field("value", &patch.shown(), allowed))
+            }
+            _ => Ok(operation(patch.to_bytes())),
         }
     }
 

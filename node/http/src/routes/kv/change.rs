@@ -1,8 +1,10 @@
 //! PUT, POST, PATCH and DELETE of one key. Each handler turns its request into an [`Operation`].
 
+use bytes::Bytes;
 use http::StatusCode;
-use http::header::LOCATION;
+use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
+use rondo_api::json::{JSON_PATCH_TYPE, Json, MERGE_PATCH_TYPE};
 use rondo_coordinator::{ConsistencyLevel, Failure, Outcome};
 use rondo_lines::batch::Addition;
 use rondo_storage::Key;
@@ -93,8 +95,8 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     }
     asked.restart_timeout(state);
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
-    let patch = if is_json_patch(parts) { Operation::JsonPatch } else { Operation::Patch };
-    let write = Write::new(state, &asked, body.map_or(Operation::Renew, patch), condition)?;
+    let operation = body.map_or(Ok(Operation::Renew), |body| patch_of(parts, body))?;
+    let write = Write::new(state, &asked, operation, condition)?;
     write::answer(state, Write { preferred, ..write }, timing).await
 }
 
@@ -149,10 +151,24 @@ fn check_refresh(
     Ok(condition)
 }
 
-/// Only the type tells the two kinds of patch apart: an array is also a merge patch, which replaces the whole value.
-fn is_json_patch(parts: &Parts) -> bool {
-    let sent = parts.headers.get(http::header::CONTENT_TYPE).map(|sent| sent.as_bytes().to_ascii_lowercase());
-    sent.is_some_and(|sent| sent.starts_with(b"application/json-patch"))
+/// Only the type tells the two kinds of patch apart: an array is also a merge patch, which replaces the whole value. So steps
+/// that come with neither type are refused.
+fn patch_of(parts: &Parts, body: Bytes) -> Result<Operation, Problem> {
+    let sent =
+        parts.headers.get(CONTENT_TYPE).map(|sent| String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase());
+    let sent = sent.unwrap_or_default();
+    if sent.starts_with("application/json-patch") {
+        return Ok(Operation::JsonPatch(body));
+    }
+    if sent.starts_with("application/merge-patch") || !Json::new(&body).looks_like_json_patch() {
+        return Ok(Operation::Patch(body));
+    }
+    let detail = format!(
+        "the body looks like a JSON Patch, and as a merge patch it would replace the whole value; send it as \
+         {JSON_PATCH_TYPE} to apply its steps in a linearizable bucket, or as {MERGE_PATCH_TYPE} to store the list"
+    );
+    let problem = Problem::new(Kind::MediaType, detail).naming("Content-Type", &sent).outcome(Outcome::NotApplied);
+    Err(problem.allowing(format!("{JSON_PATCH_TYPE}, {MERGE_PATCH_TYPE}")))
 }
 
 async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<(), Problem> {

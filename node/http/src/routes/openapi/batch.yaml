@@ -141,6 +141,10 @@ schemas:
       min: {type: integer, format: int64, description: The lowest sum that is allowed.}
       max: {type: integer, format: int64, description: The highest sum that is allowed.}
       json_patch: $JsonPatch
+      content_type:
+        description: >-
+          A `value` that looks like the steps of a JSON Patch is refused, unless this is `application/merge-patch+json`.
+        type: string
   BatchQuorum:
     description: Same as the query parameter with this name.
     oneOf: [{type: integer, minimum: 1, maximum: 7}, {enum: [one, quorum, all, local-quorum]}]

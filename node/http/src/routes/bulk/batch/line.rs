@@ -297,6 +297,8 @@ mod tests {
             (r#""op":"get","if_match":"a 1""#, "if_match"),
             (r#""op":"patch","value":{},"min":0"#, "min"),
             (r#""op":"patch","value":{},"json_patch":[]"#, "value"),
+            (r#""op":"patch","value":[]"#, "value"),
+            (r#""op":"patch","value":[],"content_type":"application/json""#, "content_type"),
             (r#""op":"add","add":1,"json_patch":[]"#, "json_patch"),
             (r#""op":"get","context":"\n""#, "context"),
         ] {
