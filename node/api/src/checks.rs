@@ -90,4 +90,23 @@ impl Advice {
     pub fn is_critical(&self) -> bool {
         self.severity == "critical"
     }
+
+    /// The data that a member's finding names. Members of all releases send only the sentence, in which the bucket follows the
+    /// key or the fields. Those can have any text, so the last mention counts.
+    pub fn subject(&self) -> Option<Subject<'_>> {
+        let rest = self.problem.rsplit_once(" in bucket ").map_or("", |(_, rest)| rest);
+        let bucket = rest.split(' ').next().unwrap_or_default();
+        let subjects = [(Check::Keys, Subject::Key { bucket }), (Check::Index, Subject::Index { bucket })];
+        subjects.into_iter().find(|(check, _)| self.check == Check::ALL[*check as usize].0).map(|(_, subject)| subject)
+    }
+}
+
+/// What an [`Advice`] names that not every client may know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants describe their field")]
+pub enum Subject<'a> {
+    /// A key of this bucket.
+    Key { bucket: &'a str },
+    /// The indexed fields of this bucket.
+    Index { bucket: &'a str },
 }

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use checks::{Advice, Check};
+pub use checks::{Advice, Check, Subject};
 pub use fields::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
 pub use problem::Problem;
 pub use regions::Region;

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue};
+use rondo_api::Subject;
 use rondo_server::{Readiness, Scope, Sender, TokenRefused};
 
 use crate::admission::Class;
@@ -49,6 +50,21 @@ impl Client {
 
     pub(crate) fn sender(&self) -> Option<&Sender> {
         self.0.as_deref()
+    }
+
+    /// Whether the client may know of this bucket and its properties.
+    pub(crate) fn sees_bucket(&self, bucket: &str) -> bool {
+        self.sender().is_none_or(|sender| sender.grant.has_bucket(bucket))
+    }
+
+    /// Whether the client may know what a finding names. A token that can only write learns no keys.
+    pub(crate) fn sees(&self, subject: Subject<'_>) -> bool {
+        match subject {
+            Subject::Index { bucket } => self.sees_bucket(bucket),
+            Subject::Key { bucket } => self.sender().is_none_or(|sender| {
+                [Scope::Read, Scope::Admin, Scope::Backup].iter().any(|scope| sender.grant.allows(*scope, Some(bucket)))
+            }),
+        }
     }
 
     /// Whether the client may know where the backups are.

@@ -16,7 +16,6 @@ pub(crate) mod transfers;
 pub(crate) mod way_out;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use rondo_api::reports::Findings;
 use rondo_api::{Cluster, Disk, Member, Partitions};
@@ -25,8 +24,9 @@ use rondo_gossip::NodeInfo;
 use rondo_ring::regions::zone_within;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, Replication, ReplicationFactor, TopologyMember, View};
-use rondo_server::{Delay, ReapingStatus, Sender, Service};
+use rondo_server::{Delay, ReapingStatus, Service};
 
+use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
@@ -63,18 +63,17 @@ impl Health {
 /// `GET /v1/cluster`
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let sender = parts.extensions.get::<Arc<Sender>>().cloned();
     let findings = state.service().overview().findings(&*state.view()?).await;
-    let is_shown = |bucket: &str| sender.as_ref().is_none_or(|sender| sender.grant.has_bucket(bucket));
-    Ok(json(&checked(state, findings, is_shown)?))
+    Ok(json(&checked(state, findings, &Client::of(&parts.extensions))?))
 }
 
-/// The cluster as this node sees it, with the results of all checks. `is_shown` selects the buckets that may be named.
+/// The cluster as this node sees it, with the results of all checks. It names only what the client may know.
 pub(crate) fn checked(
     state: &HttpState,
     findings: BTreeMap<NodeId, Findings>,
-    is_shown: impl Fn(&str) -> bool,
+    client: &Client,
 ) -> Result<Cluster, Problem> {
+    let is_shown = |bucket: &str| client.sees_bucket(bucket);
     let view = state.view()?;
     let service = state.service();
     // No bucket has an empty name, so these are the properties of a bucket that has none of its own.
@@ -84,7 +83,7 @@ pub(crate) fn checked(
     let set = service.buckets().all();
     let buckets = || set.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
     let named = || buckets().filter(|(name, _)| is_shown(name));
-    let of_buckets = quorum_check::check(service, &view, &findings, &is_shown);
+    let of_buckets = quorum_check::check(service, &view, &findings, is_shown);
     let at_best = if of_buckets.is_empty() { Health::Healthy } else { Health::Degraded };
     let health = match quorum_check::do_defaults_fail(service, &view, &findings) {
         true => Health::Unavailable,
@@ -113,12 +112,9 @@ pub(crate) fn checked(
         members: members(&service.members(), &view, is_failing),
     };
     let way_out = WayOut::of(&view, &Writes::of(service, &view), &findings);
-    add_advice(
-        &mut cluster,
-        &names_of_down(&view),
-        way_out,
-        of_buckets.into_iter().chain(findings.values().flat_map(|found| found.advice.clone())),
-    );
+    let of_members = findings.values().flat_map(|found| &found.advice);
+    let of_members = of_members.map(|found| advice::shown(found, |subject| client.sees(subject)));
+    add_advice(&mut cluster, &names_of_down(&view), way_out, of_buckets.into_iter().chain(of_members));
     // These members have given their own advice.
     let waiting = findings.iter().filter(|(_, found)| health == Health::Unavailable && !found.untrusted.is_empty());
     let waiting = waiting.filter_map(|(node, _)| present(&view, *node));
@@ -267,6 +263,7 @@ fn share(owned: usize, replicas: usize) -> f64 {
 pub(crate) mod tests {
     use super::*;
     use std::collections::BTreeSet;
+    use std::sync::Arc;
 
     use rondo_ring::topology::{Change, Facts};
     use rondo_ring::{Layout, PartitionCount};

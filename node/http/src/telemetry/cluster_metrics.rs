@@ -8,6 +8,7 @@ use rondo_api::{Advice, Check, Member, Partitions, Region, Upgrade};
 use rondo_metrics::{gauge, gauges};
 use rondo_server::{Progress, Readiness};
 
+use crate::auth::access::Client;
 use crate::routes::admin::upgrade;
 use crate::routes::cluster;
 use crate::state::HttpState;
@@ -32,7 +33,7 @@ pub(crate) struct ClusterMetrics {
 impl ClusterMetrics {
     pub(crate) fn of(state: &HttpState) -> Self {
         let service = state.service();
-        let checked = cluster::checked(state, service.overview().own_findings(), |_| true).ok();
+        let checked = cluster::checked(state, service.overview().own_findings(), &Client::ANYONE).ok();
         let regions = checked.iter().flat_map(|seen| seen.regions.clone()).collect();
         let (cluster, advice) = checked.map(|seen| ((seen.members, seen.partitions), seen.advice)).unzip();
         let is_ready = service.readiness() == Readiness::Ready;

@@ -15,7 +15,7 @@ use rondo_storage::versions::{Conflict, Metadata, Sibling};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::background::workers::Worker;
-use crate::observe::events::{EventKind, EventLog};
+use crate::observe::events::{EventKind, EventLog, LATE_WRITES};
 use crate::request::drive::Driver;
 
 /// The bucket that receives late writes, each under the key `BUCKET/KEY`.
@@ -34,8 +34,7 @@ pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) 
         tokio::time::sleep(INTERVAL).await;
         let (moved, failed) = worker.work(move_all(&driver, &worker)).await;
         for (bucket, keys) in moved {
-            let detail =
-                format!("{keys} keys of {bucket} from before its mode changed are now in {LATE_WRITES_BUCKET}");
+            let detail = format!("{keys} keys of {bucket}{LATE_WRITES} are now in {LATE_WRITES_BUCKET}");
             tracing::warn!("{detail}");
             history.note_own(EventKind::Refused, &detail);
         }

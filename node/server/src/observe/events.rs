@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +31,8 @@ const EVENTS_MAX: usize = 10_000;
 const LINES_MAX: usize = 2 * EVENTS_MAX;
 /// The rest of a longer text is left out.
 const TEXT_CHARS_MAX: usize = 1_000;
+/// Follows the number of keys and their bucket in the event about late writes.
+pub(crate) const LATE_WRITES: &str = " from before its mode changed";
 const FILE: &str = "events.jsonl";
 
 /// What has happened.
@@ -96,6 +98,19 @@ pub struct Event {
     pub detail: String,
     /// Who requested it. Empty if it happened by itself.
     pub by: String,
+}
+
+impl Event {
+    /// Where `detail` has the name of a bucket. Histories of all releases have only the sentence.
+    pub fn bucket_in_detail(&self) -> Option<Range<usize>> {
+        let (before, rest) = match self.kind {
+            EventKind::Resizing | EventKind::Resized => ("bucket ", &self.detail[..]),
+            EventKind::Refused => (" keys of ", self.detail.split_once(LATE_WRITES)?.0),
+            _ => return None,
+        };
+        let start = rest.find(before)? + before.len();
+        Some(start..rest.find(',').unwrap_or(rest.len()).max(start))
+    }
 }
 
 /// The events that are kept, by their numbers.

@@ -6,10 +6,11 @@ use http::request::Parts;
 use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_coordinator::{Bucket, FieldError};
 use rondo_gossip::catalogue::EditError;
-use rondo_server::{BucketError, BucketUsage, Sender};
+use rondo_server::{BucketError, BucketUsage};
 use serde_json::{Map, Value};
 
 use crate::admission::Reason;
+use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::json_body;
 use crate::request::path;
@@ -26,9 +27,8 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let counted = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
     let as_of = rfc3339(service.wall_us().saturating_sub(counted.age.as_micros() as u64));
     let properties: Vec<Arc<Bucket>> = counted.buckets.keys().map(|name| service.bucket(name)).collect();
-    let sender = parts.extensions.get::<Arc<Sender>>();
-    let is_shown = |name: &str| sender.is_none_or(|sender| sender.grant.has_bucket(name));
-    let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| is_shown(name));
+    let client = Client::of(&parts.extensions);
+    let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| client.sees_bucket(name));
     let buckets = listed.map(|((name, &BucketUsage { keys, bytes, tombstones, siblings }), properties)| ListedBucket {
         name: name.clone(),
         properties: &**properties,

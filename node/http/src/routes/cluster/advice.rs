@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_api::{Advice, Check, Cluster};
+use rondo_api::{Advice, Check, Cluster, Subject};
 
 use crate::routes::cluster::regions;
 use crate::routes::cluster::way_out::WayOut;
@@ -29,6 +29,17 @@ pub(crate) fn add_advice(
         _ => "Some keys lack an owner. Requests with the default N, R and W work.",
     };
     cluster.verdict = verdict.into();
+}
+
+/// A member's finding, without the names that the client may not know. The finding itself stays, so that the verdict is the
+/// same for every client.
+pub(super) fn shown(advice: &Advice, may_know: impl Fn(Subject<'_>) -> bool) -> Advice {
+    let problem = match advice.subject().filter(|subject| !may_know(*subject)) {
+        Some(Subject::Key { .. }) => "a key that this access token may not read is very large, or was damaged",
+        Some(Subject::Index { .. }) => "an index of another bucket is being built",
+        None => &advice.problem,
+    };
+    Advice { problem: problem.into(), ..advice.clone() }
 }
 
 /// Whether the whole region of a member is down. It then gets one advice for all.
@@ -141,6 +152,19 @@ mod tests {
     #[test]
     fn a_healthy_cluster_needs_nothing() {
         assert_eq!(advised(cluster("healthy", "up"), WayOut::Remove, &[]), "Everything is all right.");
+    }
+
+    #[test]
+    fn a_finding_keeps_its_check_and_loses_the_names_that_the_client_may_not_know() {
+        let key = Check::Keys.advice("key \"ann\" in bucket payroll was damaged on n1", "Restore it");
+        let index = Check::Index.advice("n1 has built 7 % of the index of /ann in bucket payroll", "Wait");
+        for found in [key, index] {
+            assert_eq!(shown(&found, |_| true), found);
+            let hidden = shown(&found, |_| false);
+            assert!(
+                hidden.check == found.check && !["ann", "payroll"].iter().any(|name| hidden.problem.contains(name))
+            );
+        }
     }
 
     #[test]

@@ -21,10 +21,18 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let before = query.get("before").map(before).transpose()?;
     // One event more than the page has shows whether there is a next page.
     let mut events = state.service().history().newest(before, limit + 1);
-    if !Client::of(&parts.extensions).sees_backups() {
+    let client = Client::of(&parts.extensions);
+    events.iter_mut().for_each(|event| hide_bucket(event, |bucket| client.sees_bucket(bucket)));
+    if !client.sees_backups() {
         events.iter_mut().filter(|event| event.kind == EventKind::Backup).for_each(hide_target);
     }
     Ok(json(&page(events, limit)))
+}
+
+fn hide_bucket(event: &mut Event, is_shown: impl Fn(&str) -> bool) {
+    if let Some(name) = event.bucket_in_detail().filter(|name| !is_shown(&event.detail[name.clone()])) {
+        event.detail.replace_range(name, "(hidden)");
+    }
 }
 
 /// The detail of a backup is `NAME with COUNT keys in TARGET`.
@@ -84,6 +92,22 @@ mod tests {
             (&json!("recovered"), &json!(null), &json!("ada"))
         );
         assert!(shown["next"].is_null(), "there are no more");
+    }
+
+    #[test]
+    fn only_the_buckets_of_the_client_are_named() {
+        for (kind, detail) in [
+            (EventKind::Resizing, "bucket NAME, from n=3 to n=2"),
+            (EventKind::Resized, "bucket NAME, n=2"),
+            (EventKind::Refused, "7 keys of NAME from before its mode changed are now in rondo.late-writes"),
+            (EventKind::Refused, "2 members would remain, but a bucket has 3 owners"),
+        ] {
+            for (bucket, shown) in [("shop", "shop"), ("payroll", "(hidden)")] {
+                let mut event = Event { kind, detail: detail.replace("NAME", bucket), ..event(1, "") };
+                hide_bucket(&mut event, |bucket| bucket == "shop");
+                assert_eq!(event.detail, detail.replace("NAME", shown));
+            }
+        }
     }
 
     #[test]

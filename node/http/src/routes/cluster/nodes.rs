@@ -1,10 +1,8 @@
 //! `/v1/nodes`: what all members do at the moment.
 
-use std::sync::Arc;
-
 use rondo_api::nodes::Nodes;
-use rondo_server::Sender;
 
+use crate::auth::access::Client;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
@@ -12,10 +10,9 @@ use crate::routes::{Call, HandlerResult};
 /// `GET /v1/nodes`: asks every member, and waits for a second at most. An access token shows only its own buckets.
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &[], flags: &["history"] })?;
-    let sender = parts.extensions.get::<Arc<Sender>>().cloned();
-    let is_shown = |bucket: &str| sender.as_ref().is_none_or(|sender| sender.grant.has_bucket(bucket));
+    let client = Client::of(&parts.extensions);
     let (overview, view) = (state.service().overview(), state.view()?);
     let history = async { if query.has("history") { Some(overview.history(&view).await) } else { None } };
-    let (nodes, history) = tokio::join!(overview.nodes(is_shown), history);
+    let (nodes, history) = tokio::join!(overview.nodes(|bucket| client.sees_bucket(bucket)), history);
     Ok(json(&Nodes { history, ..nodes.ok_or_else(|| state.not_ready())? }))
 }

@@ -9,6 +9,7 @@ use rondo_api::reports::{Findings, Lags, Question};
 use rondo_api::{Advice, Check};
 use rondo_coordinator::Now;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
+use rondo_storage::Key;
 use rondo_storage::store::{KeyTrouble, LARGE_ROW_BYTES, StoreStatus};
 
 use super::lag::Outages;
@@ -113,26 +114,13 @@ impl Reporter {
     }
 
     fn troubled_keys(&self, this: &str) -> impl Iterator<Item = Advice> {
-        self.parts.store.recovery().troubled_keys().into_iter().take(NAMED_MAX).map(move |(key, trouble)| {
-            let key = format!("key {:?} in bucket {}", key.key(), key.bucket());
-            match trouble {
-                KeyTrouble::Large => Check::Keys.advice(
-                    format!("the versions of {key} take more than {} MiB on {this}", LARGE_ROW_BYTES >> 20),
-                    "At that node, read the key and write one value with its context, or delete it",
-                ),
-                KeyTrouble::Undecodable => Check::Keys.advice(
-                    format!("{key} was damaged on {this}, and no other owner has sent a copy"),
-                    "If this lasts, restore the key from a backup, write it again, or delete it",
-                ),
-            }
-        })
+        let keys = self.parts.store.recovery().troubled_keys().into_iter().take(NAMED_MAX);
+        keys.map(move |(key, trouble)| troubled_key(this, &key, trouble))
     }
 
     fn unfinished_indexes(&self, this: &str) -> impl Iterator<Item = Advice> {
         self.parts.store.indexes().unfinished().into_iter().take(NAMED_MAX).map(move |(index, percent)| {
-            let (bucket, fields) = (&index.bucket, Vec::from_iter(index.fields.pointers()).join(", "));
-            let problem = format!("{this} has built {percent} % of the index of {fields} in bucket {bucket}");
-            Check::Index.advice(problem, "Wait. Queries use the owners that have finished")
+            unfinished_index(this, &index.bucket, &Vec::from_iter(index.fields.pointers()).join(", "), percent)
         })
     }
 
@@ -183,6 +171,26 @@ impl Reporter {
         let remedy = "rondo transfers shows which member it waits for. Mend that member, or remove it";
         Some(Check::Move.advice(format!("a move is stuck: {why}"), remedy))
     }
+}
+
+/// [`Advice::subject`] reads the bucket from this sentence, and from that of [`unfinished_index`].
+fn troubled_key(this: &str, key: &Key, trouble: KeyTrouble) -> Advice {
+    let key = format!("key {:?} in bucket {}", key.key(), key.bucket());
+    match trouble {
+        KeyTrouble::Large => Check::Keys.advice(
+            format!("the versions of {key} take more than {} MiB on {this}", LARGE_ROW_BYTES >> 20),
+            "At that node, read the key and write one value with its context, or delete it",
+        ),
+        KeyTrouble::Undecodable => Check::Keys.advice(
+            format!("{key} was damaged on {this}, and no other owner has sent a copy"),
+            "If this lasts, restore the key from a backup, write it again, or delete it",
+        ),
+    }
+}
+
+fn unfinished_index(this: &str, bucket: &str, fields: &str, percent: u8) -> Advice {
+    let problem = format!("{this} has built {percent} % of the index of {fields} in bucket {bucket}");
+    Check::Index.advice(problem, "Wait. Queries use the owners that have finished")
 }
 
 fn kept_documents(view: &View, this: &str, store: &StoreStatus) -> Option<Advice> {
@@ -241,6 +249,18 @@ impl Overview<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rondo_api::Subject;
+
+    #[test]
+    fn a_finding_about_data_tells_its_bucket_whatever_its_keys_and_fields_are_called() {
+        let (bucket, misleading) = ("payroll", "/a in bucket shop b");
+        for trouble in [KeyTrouble::Large, KeyTrouble::Undecodable] {
+            let advice = troubled_key("n1", &Key::new(bucket, misleading).unwrap(), trouble);
+            assert_eq!(advice.subject(), Some(Subject::Key { bucket }));
+        }
+        assert_eq!(unfinished_index("n1", bucket, misleading, 7).subject(), Some(Subject::Index { bucket }));
+        assert_eq!(Check::Disk.advice("a write failed", "Look").subject(), None);
+    }
 
     #[test]
     fn progress_and_the_end_of_the_work_end_a_standstill() {
