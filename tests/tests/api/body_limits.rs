@@ -95,13 +95,14 @@ fn a_line_is_taken_at_each_limit_and_refused_at_ten_times() {
     let meta = |bytes| format!(r#"{{"a":{}}}"#, text(bytes));
     for factor in [1, 10] {
         for (field, value, refusal) in [
+            // This comes first, because expired versions are refused once the key has a value.
+            ("siblings", list(r#"{"text":"","expires":"2001-01-01T00:00:00Z"}"#, factor * 100), 400),
             ("key", text(factor * 1_024), 414),
             ("bucket", text(factor * 255), 400),
             ("content_type", text(factor * 1_024), 400),
             ("content_encoding", text(factor * 1_024), 400),
             ("meta", object(factor * 32), 431),
             ("meta", meta(factor * 4_095), 431),
-            ("siblings", list(r#"{"text":"","expires":"2001-01-01T00:00:00Z"}"#, factor * 100), 400),
             ("value", text(factor * VALUE_BYTES - 2), 413),
             ("text", text(factor * VALUE_BYTES), 413),
             ("siblings.base64", text(factor * VALUE_BYTES / 3 * 4), 413),

@@ -1,6 +1,7 @@
 //! `POST /v1/batch`: many operations in one request. Not a transaction: every line is handled like a request of its
 //! own.
 
+mod expired;
 mod line;
 mod replace;
 mod run;
@@ -23,6 +24,7 @@ use crate::router::Body;
 use crate::routes::Call;
 use crate::routes::bulk::stream::{self, NDJSON};
 use crate::telemetry::request_id::IdempotencyKey;
+use expired::ExpiredPuts;
 pub(crate) use line::refusal;
 
 const LINES_MAX: usize = 10_000;
@@ -33,6 +35,7 @@ struct BatchRequest {
     lines: Vec<Bytes>,
     /// The `Idempotency-Key` of the batch, from which its lines get theirs.
     idempotency: Option<IdempotencyKey>,
+    expired_puts: ExpiredPuts,
     request_id: String,
     /// The trace that every operation carries to the other nodes.
     trace: Option<Arc<Trace>>,
@@ -66,8 +69,8 @@ impl BatchRequest {
         let text = json_body::decoded(&body?)?;
         held.grow_to(text.len().min(bytes_max))?;
         let lines = lines(&text)?;
-        let trace = timing.trace.clone();
-        Ok(Self { lines, idempotency, request_id: id.to_owned(), trace, client, _admitted: admitted, _held: held })
+        let (expired_puts, request_id, trace) = (ExpiredPuts::of(&parts.headers), id.to_owned(), timing.trace.clone());
+        Ok(Self { lines, idempotency, expired_puts, request_id, trace, client, _admitted: admitted, _held: held })
     }
 }
 

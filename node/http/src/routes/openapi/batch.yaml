@@ -60,7 +60,9 @@ schemas:
         propertyNames: {pattern: '^[A-Za-z0-9_-]+$'}
         additionalProperties: $HeaderText
       expires: &expires
-        description: When the value expires; null if never. Nothing is written if the time has passed.
+        description: >-
+          When the value expires; null if never. If the time has passed, nothing is written, and the line is a 412 if the key
+          has a value.
         type: [string, 'null']
         format: date-time
       siblings:

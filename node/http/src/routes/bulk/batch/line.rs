@@ -32,6 +32,7 @@ use crate::telemetry::metrics;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
 
+use super::BatchRequest;
 use super::replace::replace;
 
 /// Request headers, and the fields of a line that stand for them.
@@ -93,21 +94,20 @@ fn refuse_ttl(operation: &LineOperation, headers: &RondoHeaders<'_>) -> Result<(
 /// Carries out a line. Returns its status, and the line of the response without its line end.
 pub(super) async fn answer(
     state: &HttpState,
+    batch: &BatchRequest,
     line: Parsed,
-    client: &Client,
     idempotency_key: Option<IdempotencyKey>,
-    id: &str,
     timing: &mut RequestTiming,
 ) -> (u16, Vec<u8>) {
     let name = name(&line);
     let answer = match line {
         Ok(None) => Ok(write::empty()),
-        Ok(Some(line)) => carry_out(state, client, line, idempotency_key, timing).await,
+        Ok(Some(line)) => carry_out(state, batch, line, idempotency_key, timing).await,
         Err(error) => Err(error.into()),
     };
     match answer {
         Ok(response) => (response.status().as_u16(), succeeded(name.as_ref(), response).await),
-        Err(problem) => failed(name.as_ref(), problem, id),
+        Err(problem) => failed(name.as_ref(), problem, &batch.request_id),
     }
 }
 
@@ -125,7 +125,7 @@ fn check_access(state: &HttpState, line: &Line, client: &Client) -> Result<(), P
 
 async fn carry_out(
     state: &HttpState,
-    client: &Client,
+    BatchRequest { client, expired_puts, .. }: &BatchRequest,
     line: Line,
     idempotency_key: Option<IdempotencyKey>,
     timing: &mut RequestTiming,
@@ -147,14 +147,17 @@ async fn carry_out(
             let known = ReadConditions::read(&conditions)?;
             return get::read(state, &asked, &ResponseFormat::Value(None), &known, timing).await;
         }
-        LineOperation::Replace(versions) => return Box::pin(replace(state, *asked, versions, timing)).await,
+        LineOperation::Replace(versions) => {
+            return Box::pin(replace(state, *asked, versions, *expired_puts, timing)).await;
+        }
         LineOperation::Put(Content { value, metadata, expiry }) => {
             let (condition, now_us) = (conditions.of_put()?, state.service().wall_us());
+            let put = Operation::Put(value, metadata);
             if expiry.has_passed(now_us) {
-                return Ok(write::empty());
+                return Box::pin(expired_puts.answer(state, &asked, put, condition, timing)).await;
             }
             asked.options.ttl = expiry.lifetime(asked.options.ttl, now_us)?;
-            (Operation::Put(value, metadata), condition)
+            (put, condition)
         }
         LineOperation::Patch(patch) => (Operation::Patch(patch), conditions.of_put()?),
         LineOperation::JsonPatch(patch) => (Operation::JsonPatch(patch), conditions.of_put()?),

@@ -7,6 +7,7 @@ use rondo_coordinator::{Bucket, Outcome};
 use rondo_lines::batch::{Content, SIBLINGS_MAX, Version};
 use rondo_storage::versions::{CausalContext, Citations, Conflict, Dot, ETag};
 
+use super::expired::ExpiredPuts;
 use crate::problem::Problem;
 use crate::request::params::RequestKind;
 use crate::routes::HandlerResult;
@@ -20,7 +21,7 @@ use crate::telemetry::request_timing::RequestTiming;
 
 const _: () = assert!(SIBLINGS_MAX == Bucket::SIBLINGS_MAX as usize);
 
-/// Stores the versions that have not expired. If there is none, nothing is written.
+/// Stores the versions that have not expired. If there is none, the line counts as a put that has expired.
 ///
 /// The first version is written with the context of a read, so it replaces what the key had. No version replaces another. In a
 /// last-writer-wins bucket, the last one counts.
@@ -28,12 +29,15 @@ pub(super) async fn replace(
     state: &HttpState,
     mut asked: ObjectRequest,
     versions: Vec<Version>,
+    expired_puts: ExpiredPuts,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
     let now_us = state.service().wall_us();
-    let line = Line { versions: live(state, &asked, versions, now_us)?, name: asked.idempotency_key, now_us };
+    let line = Line { versions: live(state, &asked, &versions, now_us)?, name: asked.idempotency_key, now_us };
     if line.versions.is_empty() {
-        return Ok(empty());
+        asked.idempotency_key = line.name.map(|name| name.of_line(0));
+        let first = put(&asked, versions[0].content(asked.value_bytes_max(state))?);
+        return expired_puts.answer(state, &asked, first, None, timing).await;
     }
     let mut ids = Vec::new();
     for index in 0..line.versions.len() {
@@ -82,42 +86,46 @@ pub(super) async fn replace(
 }
 
 /// The versions of a line that were alive at `now_us`.
-struct Line {
+struct Line<'v> {
     /// Each with its place in the line. That names its write, and must stay the same if another version expires.
-    versions: Vec<(usize, Version)>,
+    versions: Vec<(usize, &'v Version)>,
     name: Option<IdempotencyKey>,
     now_us: u64,
 }
 
-impl Line {
+impl Line<'_> {
     /// The write of one version. Gives `asked` the name and the lifetime of that version.
     fn write<'a>(&self, state: &HttpState, asked: &'a mut ObjectRequest, index: usize) -> Result<Write<'a>, Problem> {
         let (place, version) = &self.versions[index];
-        let Content { value, mut metadata, expiry } = version.content(asked.value_bytes_max(state))?;
+        let content = version.content(asked.value_bytes_max(state))?;
         asked.idempotency_key = self.name.map(|name| name.of_line(*place));
-        asked.options.ttl = expiry.lifetime(None, self.now_us)?;
-        if asked.bucket.holds_documents() {
-            // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
-            metadata.content_encoding.clear();
-        }
-        Write::new(state, asked, Operation::Put(value, metadata), None)
+        asked.options.ttl = content.expiry.lifetime(None, self.now_us)?;
+        Write::new(state, asked, put(asked, content), None)
     }
 }
 
+fn put(asked: &ObjectRequest, Content { value, mut metadata, .. }: Content) -> Operation {
+    if asked.bucket.holds_documents() {
+        // The versions come from another kind of bucket. A document keeps only their JSON and their user metadata.
+        metadata.content_encoding.clear();
+    }
+    Operation::Put(value, metadata)
+}
+
 /// Checks all versions before the first one is written. Returns those that have not expired, with their places.
-fn live(
+fn live<'v>(
     state: &HttpState,
     asked: &ObjectRequest,
-    versions: Vec<Version>,
+    versions: &'v [Version],
     now_us: u64,
-) -> Result<Vec<(usize, Version)>, Problem> {
+) -> Result<Vec<(usize, &'v Version)>, Problem> {
     let count_max = usize::from(asked.bucket.max_siblings);
     if versions.len() > count_max {
         let allowed = format!("1 to {count_max} versions (the bucket's max_siblings)");
         return Err(Problem::parameter("siblings", &format!("{} versions", versions.len()), allowed));
     }
     let mut live = Vec::new();
-    for (place, version) in versions.into_iter().enumerate() {
+    for (place, version) in versions.iter().enumerate() {
         let Content { expiry, .. } = version.content(asked.value_bytes_max(state))?;
         if !expiry.has_passed(now_us) {
             expiry.lifetime(None, now_us)?;

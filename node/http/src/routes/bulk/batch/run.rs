@@ -87,10 +87,9 @@ impl Run {
             let (name, operation, began) = (line::name(&line), line::metric(&line), Instant::now());
             let (idempotency, mut timing) =
                 (idempotency.map(|key| key.of_line(index)), RequestTiming::of(trace.clone()));
-            let (status, text) =
-                contained(request_id, line::answer(&state, line, client, idempotency, request_id, &mut timing))
-                    .await
-                    .unwrap_or_else(|panicked| line::failed(name.as_ref(), panicked.into(), request_id));
+            let (status, text) = contained(request_id, line::answer(&state, &batch, line, idempotency, &mut timing))
+                .await
+                .unwrap_or_else(|panicked| line::failed(name.as_ref(), panicked.into(), request_id));
             let (status, text) = match operation == Operation::Get {
                 // The result of a write must arrive in any case.
                 false => (status, text.into()),
