@@ -62,6 +62,11 @@ impl Problem {
     pub fn name(&self) -> Option<&str> {
         self.kind.strip_prefix("urn:rondo:problem:")
     }
+
+    /// Whether a line of a batch was refused because its value has expired.
+    pub fn is_expired_put(&self) -> bool {
+        self.status == 412 && self.parameter.as_deref() == Some("expires")
+    }
 }
 
 impl fmt::Display for Problem {

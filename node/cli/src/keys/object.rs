@@ -3,13 +3,13 @@
 pub(crate) mod arguments;
 pub(crate) mod name;
 
-use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use rondo_api::ValueForm;
+use rondo_api::json::Json;
 use rondo_api::versions::SiblingList;
 use rondo_client::{Answer, Request};
 use serde_json::value::RawValue;
@@ -75,7 +75,7 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
     if patch.is_empty() {
         return Err(Failure::Usage("the patch is empty".into()));
     }
-    if !args.json_patch && is_list_of_steps(&patch) {
+    if !args.json_patch && Json::new(&patch).looks_like_json_patch() {
         return Err(Failure::Usage("these steps would become the new value; apply them with --json-patch".into()));
     }
     let media_type = if args.json_patch { "application/json-patch+json" } else { "application/merge-patch+json" };
@@ -87,11 +87,6 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
         .flag("keep_ttl", args.keep_ttl);
     let request = request.header("Content-Type", media_type).body(patch);
     written(name, &args.object, send(&args.object, args.idempotency.mark(request)?).await?)
-}
-
-fn is_list_of_steps(json: &[u8]) -> bool {
-    let steps: Vec<BTreeMap<String, &RawValue>> = serde_json::from_slice(json).unwrap_or_default();
-    !steps.is_empty() && steps.iter().all(|step| step.contains_key("op") && step.contains_key("path"))
 }
 
 pub(crate) async fn renew(args: &RenewArgs) -> Result<(), Failure> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::Method;
+use rondo_api::Problem;
 use rondo_client::{BatchLine, Endpoint, Request};
 use tokio::sync::{mpsc, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
@@ -91,7 +92,10 @@ async fn put(nodes: &Nodes<'_>, bucket: &str, record: &Record) -> rondo_client::
     // The writes of a key go to one node. With W=1, another one might not know the previous write, and make a sibling.
     let (client, w) = (nodes.client.via(lane(record).into()), nodes.options.w.as_deref());
     if record.kind == RecordKind::Operation {
-        return client.batch([BatchLine::raw(with_w(&record.value, w))]).await?.remove(0).map(drop);
+        return match client.batch([BatchLine::raw(with_w(&record.value, w))]).await?.remove(0) {
+            Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Ok(()),
+            result => result.map(drop),
+        };
     }
     let request = Request::object(Method::PUT, bucket, &record.key).optional("Rondo-W", w);
     let request = request.header("Content-Type", "application/json").body(record.value.clone());

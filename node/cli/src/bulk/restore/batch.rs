@@ -1,6 +1,6 @@
 //! Writes versions with `POST /v1/batch`.
 
-use rondo_api::push;
+use rondo_api::{Problem, push};
 use rondo_client::{BatchLine, Entry, Error};
 use rondo_lines::push_version;
 use rondo_storage::store::BlindPut;
@@ -65,6 +65,7 @@ pub(super) async fn send(nodes: &Nodes<'_>, lines: Vec<Vec<u8>>) -> Result<Vec<O
 fn outcome(result: Result<Entry, Error>) -> Outcome {
     match result {
         Ok(entry) => entry.version.context.map_or(Outcome::Expired, Outcome::Stored),
+        Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Outcome::Expired,
         Err(error) if error.may_pass() => Outcome::Unavailable(error.message().into()),
         Err(error) => Outcome::Refused(error.message().into()),
     }
