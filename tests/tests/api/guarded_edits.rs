@@ -25,14 +25,14 @@ fn claim(worker: &str) -> Value {
 }
 
 /// Sends a batch of one line, and returns its result.
-fn line(node: &Node, path: &str, mut line: Value) -> Value {
+pub(super) fn line(node: &Node, path: &str, mut line: Value) -> Value {
     let (bucket, key) = path.split_once('/').unwrap();
     (line["bucket"], line["key"]) = (bucket.into(), key.into());
     request("POST", &node.url("/v1/batch")).body(line.to_string()).send().expect(200).json()
 }
 
 #[track_caller]
-fn check_refused(request: Request, status: u16, cause: &str) {
+pub(super) fn check_refused(request: Request, status: u16, cause: &str) {
     let problem = request.send().problem(status);
     assert!(problem["detail"].as_str().unwrap().contains(cause), "{problem}");
 }

@@ -182,7 +182,7 @@ fn a_line_can_replace_all_versions_and_name_its_end() {
         (line(json!({"siblings": [{"text": "x"}], "text": "y"})), "text"),
     ];
     let answers = batch(&[&[passed, end], &bad.clone().map(|(line, _)| line)[..]].concat());
-    assert_eq!((&answers[0]["status"], &answers[1]), (&json!(204), &json!({"status": 204})));
+    assert_eq!((&answers[0]["status"], &answers[1]), (&json!(412), &json!({"status": 204})));
     for (answer, (line, name)) in answers[2..].iter().zip(bad) {
         assert_eq!((&answer["status"], &answer["error"]["parameter"]), (&json!(400), &json!(name)), "{line}");
     }

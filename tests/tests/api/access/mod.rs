@@ -4,6 +4,7 @@
 
 mod backups;
 mod exposure;
+mod other_buckets;
 
 use std::fs;
 use std::path::{Path, PathBuf};
