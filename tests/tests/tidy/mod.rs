@@ -163,6 +163,8 @@ fn tests_do_not_sleep() {
         "tests/src/wait.rs" | "node/peers/tests/sockets/support.rs" => Vec::new(),
         // The time of the simulator is virtual.
         _ if path.starts_with("tests/sim/src/") => Vec::new(),
+        // Benchmarks are no tests: they measure for a given time.
+        _ if path.starts_with("tests/bench/") => Vec::new(),
         _ if path.contains("/tests/") || path.starts_with("tests/") => code::sleeps(text),
         _ => code::sleeps(code::tests_of(text)),
     };
