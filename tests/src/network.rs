@@ -17,6 +17,10 @@ use crate::{Cluster, Node};
 /// The node that opened a connection, and the node that accepted it.
 pub type Cut = (usize, usize);
 
+/// In a [`Cut`], every node that has joined after the start. Such a node has no proxy, so only the connections that it opens
+/// can be cut.
+pub const NEW_NODE: usize = usize::MAX;
+
 #[derive(Default)]
 struct State {
     /// The peer ports behind the proxies.
@@ -127,8 +131,8 @@ impl Shared {
     /// Waits while the connections from this sender to this node are cut.
     fn pass(&self, from: Option<NodeId>, to: usize) {
         let is_cut = |state: &mut State| {
-            let from = from.and_then(|id| state.nodes.get(&id));
-            from.is_some_and(|&from| state.cuts.contains(&(from, to)))
+            let from = from.map(|id| state.nodes.get(&id).copied().unwrap_or(NEW_NODE));
+            from.is_some_and(|from| state.cuts.contains(&(from, to)))
         };
         let mut state = self.lock();
         if is_cut(&mut state) {

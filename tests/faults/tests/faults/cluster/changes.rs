@@ -2,6 +2,7 @@
 
 use rondo_sim::exclusions::Loss;
 use rondo_sim::history::At;
+use rondo_tests::network::NEW_NODE;
 use rondo_tests::{eventually, holds, request};
 use serde_json::json;
 
@@ -36,6 +37,27 @@ impl World {
         eventually(BACK, "partitions to move", || {
             let cluster = request("GET", &self.cluster[0].url("/v1/cluster")).try_send()?.json();
             holds(cluster["moving"] == true, || cluster.to_string())
+        });
+    }
+
+    /// Waits until the newest node has begun to copy a partition from this one, and has not finished.
+    fn until_it_is_a_source(&self, source: usize) {
+        let (from, to) = (self.cluster[source].name(), self.cluster.nodes().last().unwrap().name());
+        eventually(BACK, "a copy from the source", || {
+            let transfers = request("GET", &self.cluster[0].url("/v1/transfers")).try_send()?.json();
+            let mut active = transfers["active"].as_array().into_iter().flatten();
+            let is_copied = active.any(|it| it["phase"] == "filling" && it["from"] == from && it["to"] == to);
+            holds(is_copied, || transfers.to_string())
+        });
+    }
+
+    /// Cuts a node off from the other founders for a while. Then all cuts end.
+    fn cut_off_under_load(&mut self, victim: usize) {
+        self.with_fault(victim, |world| {
+            world.network.isolate(victim);
+            world.count("partitions");
+            world.under_load(fault_duration() * 2);
+            world.network.heal();
         });
     }
 }
@@ -85,25 +107,25 @@ fn joins_and_leaves_fail_no_request() {
     world.judge(&["joins", "leaves"]).is_good();
 }
 
-/// The source of the new node's data is killed, and later cut off, while it is copied.
+/// A source of the new node's data is killed, and later cut off, while it is copied. Then a node is cut off while another one
+/// leaves.
 #[test]
 fn joins_and_leaves_with_kills_and_partitions_lose_nothing() {
     let mut world = World::start(4);
     world.under_load(fault_duration() / 4);
+    // The new node must reach the voter with the smallest id, which begins the moves.
+    let source = world.last_by_id(&[1, 2, 3]);
+    // A copy takes only milliseconds. Holding back its questions keeps it open until both faults have met it.
+    world.network.cut([(NEW_NODE, source)]);
     world.cluster.add(&[]);
-    for victim in [1, 2] {
-        world.until_it_moves();
-        world.killed_under_load(victim);
-    }
+    world.until_it_is_a_source(source);
+    world.killed_under_load(source);
+    world.until_it_is_a_source(source);
+    world.cut_off_under_load(source);
     world.cluster.still();
     world.begin_to_leave(3, 0);
     world.until_it_moves();
-    world.with_fault(2, |world| {
-        world.network.cut(world.others(2).into_iter().flat_map(|other| [(2, other), (other, 2)]));
-        world.count("partitions");
-        world.under_load(fault_duration() * 2);
-        world.network.heal();
-    });
+    world.cut_off_under_load(2);
     world.until_it_has_left(3);
     world.cluster.still();
     world.under_load(fault_duration() / 4);

@@ -264,6 +264,11 @@ impl World {
         }
     }
 
+    /// Returns that one of these founders which has the greatest id.
+    pub(crate) fn last_by_id(&self, among: &[usize]) -> usize {
+        *self.ids.values().rfind(|node| among.contains(node)).expect("a founder")
+    }
+
     /// Returns the numbers of all other nodes.
     pub(crate) fn others(&self, node: usize) -> Vec<usize> {
         (0..self.ids.len()).filter(|&other| other != node).collect()
