@@ -216,6 +216,7 @@ impl World {
         }
         let reaped: u64 = self.running().map(|(_, process)| process.store.status().reaped_total).sum();
         self.history.add("rows reaped", reaped as usize);
+        self.count_only_copies();
         self.judge_moves();
         self.violated(catalogue::NAME, self.lost_changes());
         self.violated(upgrades::ENDS, self.awaits_upgrade().then(|| "the cluster version has not risen".into()));

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use rondo_ring::NodeId;
 use rondo_ring::topology::{Change, ChangeRefused, Role};
+use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
+use rondo_storage::store::Store;
+use rondo_storage::versions::Dot;
 
 use crate::exclusions::{self, Extent, Loss};
 use crate::plan::members::MemberChange;
@@ -90,7 +93,22 @@ impl World {
         let away = self.random.duration(Duration::from_secs(6), Duration::from_secs(20));
         self.start_later(node, away);
         self.nodes[node].removable_until = self.now + away + REQUEST_AGE_MAX;
+        let only_here = self.history.keys.iter().filter(|(key, _)| self.owners(key) == [node]);
+        let writes = only_here.flat_map(|(_, of_key)| &of_key.acknowledged);
+        self.nodes[node].only_copies = writes.map(|it| (it.write.key.clone(), it.dot)).collect();
         self.begin_request(Change::Remove(member))
+    }
+
+    /// Counts the writes that only an absent member had, and those of them that any disk has in the end.
+    pub(crate) fn count_only_copies(&mut self) {
+        let is_stored = |(key, dot): &&(Key, Dot)| {
+            let mut objects = self.running().filter_map(|(_, process)| Store::decode(&process.store.stored(key)));
+            objects.any(|object| object.context.contains(*dot))
+        };
+        let only_copies = self.nodes.iter().flat_map(|node| &node.only_copies);
+        let (absent, back) = (only_copies.clone().count(), only_copies.filter(is_stored).count());
+        self.history.add("only copies on absent members", absent);
+        self.history.add("only copies that came back", back);
     }
 
     pub(crate) fn members_with(&self, role: Role) -> Vec<NodeId> {

@@ -10,8 +10,10 @@ use rondo_http::Http;
 use rondo_peers::{PeerServer, SimulatedSession};
 use rondo_ring::{ClusterVersion, NodeId, PartitionCount};
 use rondo_server::{MembershipEnd, Server, ServerError, Service};
+use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::{DataDirectory, Store};
+use rondo_storage::versions::Dot;
 
 use crate::exclusions;
 use crate::history::At;
@@ -63,6 +65,8 @@ pub(crate) struct Node {
     pub(crate) paused_until: At,
     /// Until this time, a request to remove the node may be carried out as soon as it is down.
     pub(crate) removable_until: At,
+    /// The acknowledged writes of which it was the only owner when its removal was requested.
+    pub(crate) only_copies: Vec<(Key, Dot)>,
     pub(crate) process: Option<Process>,
 }
 
@@ -121,6 +125,7 @@ impl World {
             blocked_until: At::ZERO,
             paused_until: At::ZERO,
             removable_until: At::ZERO,
+            only_copies: Vec::new(),
             process: None,
         });
         index

@@ -172,13 +172,24 @@ mutants! {
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 21, registers::SERVED;
 }
 
-/// The mutant lets `remove` give up the only copies, as a recovery does. They stay lost when their owner returns.
+/// The mutant lets `remove` give up the only copies, as a recovery does. None of them is back after their owner has returned.
+/// The real code refuses the removal, and has all of them again.
 #[test]
 fn a_member_that_was_given_up_brings_nothing_back() {
+    let only_copies = |report: &rondo_sim::Report| {
+        ["only copies on absent members", "only copies that came back"].map(|what| report.happened[what])
+    };
     for seed in 0..2 {
         let report = run(Setup { mutant: "gives up majorities", ..scenes::removal_of_an_only_owner(seed) });
+        // A node that stayed away would violate a further invariant.
+        let losses = [acknowledged::NAME, read_your_writes::NAME];
+        assert!(report.violations.iter().all(|it| losses.contains(&it.invariant)), "{}", report.complaint());
         assert!(report.violations.iter().any(|it| it.invariant == acknowledged::NAME), "{}", report.complaint());
+        let [absent, back] = only_copies(&report);
+        assert!(absent > 1 && back == 0, "{back} of {absent} are back");
     }
+    let [absent, back] = only_copies(&run(scenes::removal_of_an_only_owner(0)));
+    assert!(absent > 1 && back == absent, "{back} of {absent} are back");
 }
 
 /// The seeds make the second branch shorter than the first, as long, and longer.
