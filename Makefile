@@ -198,7 +198,8 @@ $(RELEASES)/rondo-%:
 
 UPGRADE_TEST = cargo test --workspace --test binary --test faults -- --ignored --nocapture
 
-upgrade: $(addprefix $(RELEASES)/rondo-,167efcc f0c303f cd124273) ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
+upgrade: $(addprefix $(RELEASES)/rondo-,167efcc f0c303f cd124273 1e644291) ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
+	RONDO_PREVIOUS_BINARY=$(abspath $(word 4,$^)) $(UPGRADE_TEST) upgrade::rolling:: stored::manual_ --skip first_release
 	RONDO_PREVIOUS_BINARY=$(abspath $(word 3,$^)) $(UPGRADE_TEST) upgrade::rolling:: stored::manual_ --skip first_release
 	RONDO_PREVIOUS_BINARY=$(abspath $(word 2,$^)) $(UPGRADE_TEST) upgrade::rolling:: upgrade::takeover:: --skip first_release
 	RONDO_FIRST_BINARY=$(abspath $<) $(UPGRADE_TEST) first_release

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rondo_ring::ClusterVersion;
 use rondo_tests::{Cluster, Load, Node, command, copy_directory, eventually, holds};
 
 use super::cluster_version::{PATIENCE, SETTLE, run, wait_for};
@@ -105,7 +106,8 @@ fn manual_the_way_back_is_held_open_and_then_closed() {
     let mut old = command(&previous());
     old.args(["server", "--bootstrap-expect", "1", "--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"]);
     let refused = old.arg("--data-dir").arg(&directory).output().unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("has format 3"), "{refused:?}");
+    let cause = format!("has format {}", ClusterVersion::HIGHEST.directory_format());
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(&cause), "{refused:?}");
     assert_eq!(refused.status.code(), Some(1));
     cluster[2].restart();
 

@@ -28,7 +28,9 @@ const COMMANDS: &str = "status, status --ready, members, ring, ring k, hints, ls
     load records, put c/k v, get c/k, put c/k v --if-none-match, del c/k, get c/k2, get k --bucket b, put k v --bucket c, \
     del k --bucket c, inspect b/k, transfers, backup backups, backup ls backups, backup verify backups, restore backups, \
     bucket set docs conflict=merge, patch docs/k {}, add docs/n, get docs/n, ls b --reverse, token create t --scope read, \
-    token ls, token revoke t, upgrade finish, upgrade hold";
+    token ls, token revoke t, upgrade finish, upgrade hold, renew b/k --ttl 1h, batch operations, ls b --values, \
+    bucket set docs keep_changes=1d indexes={\"all\":[\"\"]}, ls docs --index all --gte 0, watch docs --once --state place, \
+    regions eu=2 --wait, regions";
 
 pub(super) type Facts = BTreeSet<String>;
 
@@ -156,6 +158,7 @@ fn answers(node: &Node, facts: &mut Facts) {
 /// Exit codes and JSON of the commands. One that a release does not understand promises nothing.
 fn outputs(binary: &Path, cluster: &Cluster, facts: &mut Facts) {
     fs::write(cluster.directory().join("records"), "{\"key\":\"a\",\"value\":1}\n").unwrap();
+    fs::write(cluster.directory().join("operations"), r#"{"op":"get","bucket":"b","key":"k"}"#).unwrap();
     for line in COMMANDS.split(", ") {
         let output = try_run(binary, cluster.directory(), &cluster[0].url(""), &format!("{line} --output json"));
         if let Some(code) = output.status.code().filter(|&code| code != 2) {

@@ -11,5 +11,6 @@ mod sample;
 mod scripts;
 mod stored;
 mod version_7;
+mod version_8;
 
 pub(super) use stored::cluster_of_version_6;

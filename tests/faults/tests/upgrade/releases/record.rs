@@ -12,7 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::fixture::{files_in, folder, now_s, replace_in_records};
-use super::{chart, interface, sample, version_7};
+use super::{chart, interface, sample, version_7, version_8};
 
 #[test]
 #[ignore = "writes the fixtures of the commit RONDO_RELEASE, whose binary is RONDO_RELEASE_BINARY"]
@@ -31,13 +31,18 @@ fn manual_record_a_release() {
     fs::write(made.path().join("rondo.toml"), configuration(&binary)).unwrap();
     for ending in ["clean", "killed"] {
         let dir = TempDir::new().unwrap();
-        let mut cluster = sample::cluster_of(&binary, dir.path());
+        // Only one ending has regions, so that both forms of the topology are recorded.
+        let has_regions = ending == "killed" && offered.contains("command rondo regions");
+        let mut cluster = sample::cluster_of(&binary, dir.path(), has_regions.then_some(version_8::REGIONS));
         if ending == "killed" {
             replace_a_disk(&mut cluster);
         }
         let has_copies = ending == "clean" && offered.contains("command rondo backup");
-        let mut seen =
-            if has_copies { write_with_copies(&cluster, &binary, dir.path()) } else { sample::write(&cluster) };
+        let mut seen = if has_copies {
+            write_with_copies(&cluster, &binary, dir.path())
+        } else {
+            sample::write(&cluster, &binary)
+        };
         sample::end(&mut cluster, &seen, ending);
         seen["ended_s"] = now_s().into();
         fs::write(dir.path().join("seen.json"), seen.to_string()).unwrap();
@@ -79,12 +84,16 @@ fn replace_a_disk(cluster: &mut Cluster) {
     cluster.settled(&[0, 1, 2], "healthy");
 }
 
-/// Writes the sample, a full backup, one that builds on it, an encrypted one, and a dump of each bucket.
+/// Writes the sample, a full backup, those that build on it, an encrypted one, and a dump of each bucket.
 fn write_with_copies(cluster: &Cluster, binary: &Path, dir: &Path) -> Value {
-    let (seen, rondo) = (sample::write(cluster), |line: &str| run(binary, dir, &cluster.endpoints(), line));
+    let (seen, rondo) = (sample::write(cluster, binary), |line: &str| run(binary, dir, &cluster.endpoints(), line));
     rondo("backup backups");
     rondo("put odd/later increment --w all");
     rondo("backup backups --since latest");
+    if version_8::is_in(&seen) {
+        // From format 3 on, a backup has no index for a partition in which nothing has changed.
+        rondo("backup backups --since latest");
+    }
     if version_7::is_in(&seen) {
         let identity = age::x25519::Identity::generate();
         fs::write(dir.join("backup.key"), identity.to_string().expose_secret()).unwrap();

@@ -1,4 +1,5 @@
-//! A program that uses every public item of the Rust client of cd124273. It never runs: the test is that it compiles.
+//! A program that uses every public item of the Rust clients of cd124273 and 1e644291. It never runs: the test is that it
+//! compiles.
 //!
 //! No line may change or go. Each release adds its new items. Generic arguments have only the bounds that the release
 //! demanded, so a further bound fails too.
@@ -256,4 +257,76 @@ fn errors(error: &Error, problem: Problem) {
     is::<(u16, Cow<'static, str>, Option<Cow<'static, str>>)>((problem.status, problem.title, problem.outcome));
     is::<[Option<u8>; 3]>([problem.required, problem.acked, problem.n]);
     is::<[Option<String>; 3]>([problem.parameter, problem.value, problem.allowed]);
+}
+
+/// The items that 1e644291 has added, or given to further kinds of calls.
+mod of_1e644291 {
+    use std::path::PathBuf;
+
+    use rondo_client::kinds::Renew;
+    use rondo_client::{DeleteMany, FieldValue, Head, new_key};
+
+    use super::*;
+
+    fn traits() {
+        implement!(Head, FieldValue: Clone + Debug + Send + Sync + 'static);
+        implement!(Head: Default + AsRef<Version>);
+        implement!(DeleteMany, Renew: Debug + Send + Sync);
+        implement!(Renew: Writes + Replaces);
+        implement!(Add: Replaces);
+        implement!(Call<Renew>: IntoFuture<Output = Result<Option<Version>>, IntoFuture: Send + 'static>);
+        implement!(DeleteMany: IntoFuture<Output = Result<u64>, IntoFuture: Send + 'static>);
+        implement!(&str, &String, String, bool, serde_json::Value, &serde_json::Value: Into<FieldValue>);
+        implement!(i8, i16, i32, i64, u8, u16, u32, u64, usize, f32, f64: Into<FieldValue>);
+    }
+
+    fn calls<S: Serialize>(client: &Client, request: &Request) {
+        is::<fn(&Client, &str, &str, S) -> Call<Patch>>(Client::json_patch);
+        is::<fn(&Client, &str, &str, Duration) -> Call<Renew>>(Client::renew);
+        is::<fn(&Client, Duration) -> Client>(Client::checking);
+        is::<fn() -> Result<String>>(new_key);
+        is::<fn(BatchLine) -> Result<BatchLine>>(BatchLine::checked);
+        gives::<Vec<Bytes>>(client.batch_raw(Vec::<BatchLine>::new()));
+        gives::<Lines>(client.open(request));
+        gives::<Answer>(client.send_once_waiting(request, Duration::ZERO));
+    }
+
+    fn options<K, R: Replaces, S: Stores, P: Into<PathBuf>>() {
+        is::<fn(Call<K>, &str) -> Call<K>>(Call::quorum);
+        is::<fn(Call<K>, &str, &str) -> Call<K>>(Call::header);
+        is::<fn(Call<R>) -> Call<R>>(Call::if_exists);
+        is::<fn(Call<S>) -> Call<S>>(Call::if_absent);
+        is::<[fn(Call<Add>, i64) -> Call<Add>; 2]>([Call::<Add>::min, Call::<Add>::max]);
+        is::<fn(Locking, Duration) -> Locking>(Locking::hold);
+        is::<fn(Watching, P) -> Watching>(Watching::state);
+        is::<fn(Watching) -> Watching>(Watching::once);
+    }
+
+    fn reads(get: Call<Get>, Head { version, bytes, modified, value, .. }: Head) {
+        is::<fn(Call<Get>, &Entry) -> Call<Get>>(Call::if_changed);
+        is::<fn(Call<Get>) -> Call<Get>>(Call::conflicts);
+        gives::<Head>(get.head());
+        is::<(Version, Option<u64>, Option<Value>)>((version, bytes, value));
+        is::<Option<i64>>(modified.map(|time| time.as_second()));
+    }
+
+    fn deletes<D: Display>() {
+        is::<fn(&Client, &str, &str) -> DeleteMany>(Client::delete_many);
+        is::<[fn(DeleteMany, &str) -> DeleteMany; 2]>([DeleteMany::after, DeleteMany::end]);
+        is::<[fn(DeleteMany, D) -> DeleteMany; 2]>([DeleteMany::r, DeleteMany::w]);
+    }
+
+    fn queries<V: Into<FieldValue>, S: Into<String>>(page: Page<'static>) {
+        is::<FieldValue>(FieldValue::NULL);
+        is::<fn(S) -> FieldValue>(FieldValue::literal);
+        is::<fn(Listing, &str) -> Listing>(Listing::index);
+        is::<[fn(Listing, V) -> Listing; 5]>([Listing::eq, Listing::gt, Listing::gte, Listing::lt, Listing::lte]);
+        is::<fn(Listing) -> Listing>(Listing::skipped);
+        is::<fn(Listing, u64) -> Listing>(Listing::limit);
+        is::<fn(&Items<Listed>) -> usize>(Items::skipped);
+        is::<fn(&Dump) -> usize>(Dump::skipped);
+        is::<fn(&Lines) -> usize>(Lines::skipped);
+        is::<Option<usize>>(page.skipped);
+        is::<fn(&DumpLine) -> Result<Vec<Value>>>(DumpLine::values);
+    }
 }

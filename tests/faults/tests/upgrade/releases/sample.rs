@@ -8,7 +8,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use rondo_tests::{Answer, Cluster, Node, Request, encode, eventually, holds, request};
 use serde_json::{Map, Value, json};
 
-use super::version_7;
+use super::fixture::NODES;
+use super::{version_7, version_8};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) const PLAIN_KEYS: usize = 300;
@@ -18,13 +19,16 @@ pub(super) const HINTS: usize = 20;
 const SETTINGS: &str = "partitions = 8\nworker_threads = 1\n\
     [storage]\nmemtable_bytes = 16384\ntable_bytes = 16384\nlog_segment_bytes = 32768\nlog_bytes_max = 262144\n";
 
-/// Starts three nodes of a release. Their secret is written to `dir`.
-pub(super) fn cluster_of(binary: &Path, dir: &Path) -> Cluster {
-    let (secret, settings) = (dir.join("secret"), dir.join("settings.toml"));
+/// Starts three nodes of a release, in these regions or without any. Their secret and settings are written to `dir`.
+pub(super) fn cluster_of(binary: &Path, dir: &Path, regions: Option<[&str; 3]>) -> Cluster {
+    let (secret, settings) = (dir.join("secret"), NODES.map(|name| dir.join(format!("{name}.toml"))));
     super::record::run(binary, dir, "", "config secret secret");
-    fs::write(&settings, SETTINGS).unwrap();
-    let flags = ["--cluster-secret-file", secret.to_str().unwrap(), "--config", settings.to_str().unwrap()];
-    let cluster = Cluster::builder(3).default_settings().binary(binary).arguments(&flags).start();
+    for (node, file) in settings.iter().enumerate() {
+        let region = regions.map(|regions| format!("region = {:?}\n", regions[node]));
+        fs::write(file, region.unwrap_or_default() + SETTINGS).unwrap();
+    }
+    let builder = Cluster::builder(3).default_settings().binary(binary).configurations(&settings);
+    let cluster = builder.arguments(&["--cluster-secret-file", secret.to_str().unwrap()]).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster
 }
@@ -35,8 +39,9 @@ pub(super) fn plain_value(number: usize) -> Option<String> {
     (!number.is_multiple_of(7)).then(|| format!("{word} {number} ").repeat(60))
 }
 
-/// Writes the sample, as far as the release has its features. Returns what clients have seen and kept.
-pub(super) fn write(cluster: &Cluster) -> Value {
+/// Writes the sample, as far as the cluster has its features. Commands come from the binary `release`. Returns what clients
+/// have seen and kept.
+pub(super) fn write(cluster: &Cluster, release: &Path) -> Value {
     let node = &cluster[0];
     let (properties, mut paths) = (write_properties(cluster), Vec::new());
     write_plain(node);
@@ -69,8 +74,12 @@ pub(super) fn write(cluster: &Cluster) -> Value {
         "cursor": node.get("/v1/kv/plain?limit=10").json()["next"],
         "token": token.expect_any(&[201, 404, 501]).json()["token"],
     });
-    if node.get("/v1/cluster").json()["upgrade"]["cluster_version"].as_u64() >= Some(7) {
+    let version = node.get("/v1/cluster").json()["upgrade"]["cluster_version"].as_u64();
+    if version >= Some(7) {
         version_7::write(cluster, &mut seen);
+    }
+    if version >= Some(8) {
+        version_8::write(cluster, release, &mut seen);
     }
     seen
 }
@@ -163,6 +172,9 @@ pub(super) fn check_content(node: &Node, seen: &Value) {
         let now = node.get(&format!("/v1/buckets/{bucket}")).json();
         before.as_object().unwrap().iter().for_each(|(name, value)| assert_eq!(&now[name], value, "{bucket} {name}"));
     }
+    if version_8::is_in(seen) {
+        version_8::check_content(node);
+    }
 }
 
 /// Checks the upgraded cluster itself, also with what clients have kept. This changes the sample.
@@ -189,6 +201,9 @@ pub(super) fn check_cluster(cluster: &mut Cluster, seen: &Value) {
 
     if version_7::is_in(seen) {
         version_7::check_cluster(cluster, seen);
+    }
+    if version_8::is_in(seen) {
+        version_8::check_cluster(cluster, seen);
     }
 
     cluster[0].variable("RONDO_REQUIRE_TOKENS", &seen["token"].is_string().to_string());

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::fixture::{FIRST, Fixture, NODES, files_in, now_s, releases};
 use super::record::run;
-use super::{migration, sample, version_7};
+use super::{migration, sample, version_7, version_8};
 use crate::upgrade::cluster_version::wait_for;
 use crate::upgrade::rolling::previous;
 
@@ -38,6 +38,9 @@ fn start_with(fixture: &Fixture, prepare: impl Fn(&mut Node)) -> Cluster {
     for name in NODES {
         cluster.add_with(|node| {
             node.variable("RONDO_CLUSTER_SECRET_FILE", secret.to_str().unwrap());
+            if let Some(region) = version_8::region_of(&fixture.seen, name) {
+                node.variable("RONDO_REGION", region);
+            }
             copy_directory(&fixture.path(name), node.data_dir());
             prepare(node);
         });
@@ -97,7 +100,7 @@ fn finish_upgrade(cluster: &Cluster) {
 
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs the shim for clocks")]
-fn requests_and_lifetimes_of_a_release_are_remembered_before_and_after_the_version_rises() {
+fn requests_lifetimes_and_changes_of_a_release_are_remembered_before_and_after_the_version_rises() {
     for (ending, finishes) in [("clean", false), ("killed", true)] {
         for fixture in with_version_7(ending) {
             let cluster = start_after(&fixture, 2);
@@ -106,6 +109,11 @@ fn requests_and_lifetimes_of_a_release_are_remembered_before_and_after_the_versi
             }
             version_7::check_soon(&cluster, &fixture.seen);
             version_7::check_cluster(&cluster, &fixture.seen);
+            if version_8::is_in(&fixture.seen) {
+                version_8::check_soon(&cluster, binary(), &fixture.seen);
+                version_8::check_cluster(&cluster, &fixture.seen);
+                version_8::check_equal_hashes(&cluster, &fixture.seen);
+            }
         }
     }
 }
@@ -117,6 +125,9 @@ fn days_later_and_in_the_new_version_only_the_values_with_lifetimes_are_gone() {
         let mut cluster = start_after(&fixture, 3 * 86_400);
         finish_upgrade(&cluster);
         version_7::check_expired(&cluster[2]);
+        if version_8::is_in(&fixture.seen) {
+            version_8::check_expired(&cluster, binary(), &fixture.seen);
+        }
         sample::check_cluster(&mut cluster, &fixture.seen);
     }
 }
@@ -197,8 +208,8 @@ fn manual_a_cluster_of_the_first_release_is_migrated_and_that_release_then_refus
     let first = PathBuf::from(std::env::var_os("RONDO_FIRST_BINARY").expect("RONDO_FIRST_BINARY names the binary"));
     for ending in ["clean", "killed"] {
         let dir = tempfile::tempdir().unwrap();
-        let mut cluster = sample::cluster_of(&first, dir.path());
-        let seen = sample::write(&cluster);
+        let mut cluster = sample::cluster_of(&first, dir.path(), None);
+        let seen = sample::write(&cluster, &first);
         sample::end(&mut cluster, &seen, ending);
 
         let rows = migration::migrated_rows(cluster[0].data_dir());
@@ -217,13 +228,13 @@ fn manual_a_cluster_of_the_first_release_is_migrated_and_that_release_then_refus
 #[ignore = "needs the binary of the previous release: make upgrade"]
 fn manual_the_previous_release_opens_what_this_one_writes_until_the_version_rises() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = sample::cluster_of(&previous(), dir.path());
+    let mut cluster = sample::cluster_of(&previous(), dir.path(), None);
     for index in [0, 2] {
         cluster[index].binary(None);
         cluster[index].restart();
     }
     cluster.settled(&[0, 1, 2], "healthy");
-    let seen = sample::write(&cluster);
+    let seen = sample::write(&cluster, binary());
     sample::end(&mut cluster, &seen, "clean");
     cluster.nodes_mut().iter_mut().for_each(|node| node.binary(Some(&previous())));
     cluster.start_missing();
@@ -232,4 +243,7 @@ fn manual_the_previous_release_opens_what_this_one_writes_until_the_version_rise
     cluster[0].restart();
     cluster.settled(&[0, 1, 2], "healthy");
     version_7::check_soon(&cluster, &seen);
+    if version_8::is_in(&seen) {
+        version_8::check_soon(&cluster, &previous(), &seen);
+    }
 }

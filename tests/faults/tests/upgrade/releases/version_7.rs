@@ -5,8 +5,7 @@
 use rondo_tests::{Cluster, Node, request};
 use serde_json::{Value, json};
 
-use super::dialogue::play;
-use super::sample::facts;
+use super::dialogue::{note_answers, paths, play};
 
 const VALUES: &str = r#"
     n1 PUT large/replaced?w=all first-LARGE
@@ -182,10 +181,6 @@ pub(super) fn is_in(seen: &Value) -> bool {
     seen["contexts"].is_object()
 }
 
-fn paths(dialogue: &str) -> impl Iterator<Item = String> {
-    dialogue.lines().filter_map(|line| Some(format!("/v1/kv/{}", line.trim().split([' ', '?']).nth(2)?)))
-}
-
 /// Writes this part, and adds what clients have seen and kept to `seen`.
 pub(super) fn write(cluster: &Cluster, seen: &mut Value) {
     let node = &cluster[0];
@@ -193,12 +188,7 @@ pub(super) fn write(cluster: &Cluster, seen: &mut Value) {
     let lasting = [VALUES, CONTEXTS, REQUESTS].concat();
     play(cluster, &[LIFETIMES, &lasting].concat(), &mut seen["contexts"]);
     node.object("PUT", "docs", "meta").header("Rondo-Meta-Owner", "me").w("all").body("{}").send().expect(204);
-    for path in paths(&lasting).chain(["/v1/kv/docs/meta".into()]) {
-        let answer = node.get(&path);
-        if answer.status != 404 {
-            seen["answers"][path] = facts(&answer);
-        }
-    }
+    note_answers(node, &(lasting + "n1 GET docs/meta"), seen);
     seen["lifetimes"] = lifetimes(node);
 }
 
