@@ -248,3 +248,10 @@ pub trait Replicas {
 
 /// The callback that takes a reply.
 pub type ReplyTo = Box<dyn FnOnce(Result<ReplicaReply, ReplicaError>) + Send>;
+
+/// Gives a topology the cluster version that users have.
+#[cfg(test)]
+fn at_highest_version(mut topology: rondo_ring::Topology) -> std::sync::Arc<rondo_ring::Topology> {
+    topology.set_cluster_version(rondo_ring::ClusterVersion::HIGHEST);
+    topology.into()
+}

@@ -247,7 +247,7 @@ mod tests {
         };
         let n = ReplicationFactor::new(3).unwrap();
         let topology = Topology::found((0..6).map(member).collect(), PartitionCount::new(16).unwrap(), n);
-        let topology = Arc::new(topology.unwrap());
+        let topology = crate::at_highest_version(topology.unwrap());
         // Nodes 0 and 3 are in one zone.
         let first_asked = |of_neighbour: Liveness, token: u64| {
             let liveness = |node| if node == NodeId(3) { of_neighbour } else { Liveness::Up };

@@ -65,7 +65,7 @@ impl Visibility {
 mod tests {
     use super::Visibility::{AmongThoseUp, Everywhere, Partial};
     use super::*;
-    use rondo_ring::{Layout, Member, PartitionCount};
+    use rondo_ring::{Layout, Member, PartitionCount, Topology};
 
     #[test]
     fn a_write_is_visible_once_the_other_owners_are_no_read_quorum() {
@@ -73,7 +73,8 @@ mod tests {
             (1..).zip(["a", "a", "b"]).map(|(id, zone)| Member { id: NodeId(id), zone: zone.into(), weight: 1 });
         let layout = Layout::found(members.collect(), PartitionCount::new(8).unwrap(), Bucket::default().n).unwrap();
         let liveness = |node| if node == NodeId(2) { Liveness::Down } else { Liveness::Up };
-        let (view, key) = (View::of_layout(NodeId(1), layout.into(), liveness), Key::new("b", "k").unwrap());
+        let topology = crate::at_highest_version(Topology::fixed(layout.into()));
+        let (view, key) = (View::new(NodeId(1), topology, liveness), Key::new("b", "k").unwrap());
         for (r, holders, expected) in [
             ("quorum", &[1, 9][..], Partial),
             ("quorum", &[1, 2], Everywhere),

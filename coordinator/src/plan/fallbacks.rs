@@ -102,7 +102,7 @@ mod tests {
         let members = (1..=7).map(|id| Member { id: NodeId(id), zone: zone(id), weight: 1 }).collect();
         let n = ReplicationFactor::new(3).unwrap();
         let layout = Layout::found(members, PartitionCount::new(8).unwrap(), n).unwrap();
-        Arc::new(View::of_layout(NodeId(1), Arc::new(layout), liveness))
+        Arc::new(View::new(NodeId(1), crate::at_highest_version(Topology::fixed(layout.into())), liveness))
     }
 
     fn n() -> ReplicationFactor {

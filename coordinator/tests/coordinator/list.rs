@@ -16,11 +16,13 @@ use rondo_coordinator::{
 use rondo_ring::topology::{Change, Copied, Facts, Handover};
 use rondo_ring::{
     Layout, Liveness, Member, NodeId, PartitionCount, PartitionId, PartitionSet, Random, ReplicationFactor, Token,
-    Topology, TopologyMember, View,
+    TopologyMember, View,
 };
 use rondo_storage::engine::Order;
 use rondo_storage::store::{ListPage, Listed, Selection, Store};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Sibling};
+
+use crate::clusters::{at_version, founded, view_of};
 
 mod searches;
 mod selections;
@@ -34,7 +36,7 @@ fn view(nodes: u128, this: u128, down: Option<NodeId>) -> Arc<View> {
     let n = ReplicationFactor::new(3).unwrap();
     let layout = Arc::new(Layout::found(members, PartitionCount::new(16).unwrap(), n).unwrap());
     let liveness = |node| if Some(node) == down { Liveness::Down } else { Liveness::Up };
-    Arc::new(View::of_layout(NodeId(this), layout, liveness))
+    view_of(NodeId(this), layout, liveness)
 }
 
 fn write(object: &mut Object, context: &CausalContext, dot: u64, value: Option<usize>, expires_us: u64) {
@@ -310,7 +312,7 @@ fn a_listing_follows_its_partitions() {
     };
     let (n, q) = (ReplicationFactor::new(3).unwrap(), PartitionCount::new(16).unwrap());
     for seed in 0..40_u8 {
-        let old = Topology::found((1..=4).map(member).collect(), q, n).unwrap();
+        let old = founded((1..=4).map(member).collect(), q, n);
         let changes = vec![Change::Join(member(5)), Change::Join(member(6))];
         let installed = (1..=6).map(|id| (NodeId(id), old.epoch())).collect();
         let join = Facts { changes, installed, ..Facts::default() };

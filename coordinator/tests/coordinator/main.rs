@@ -1,5 +1,6 @@
 //! Tests of the machines of requests.
 
+mod clusters;
 mod list;
 mod machines;
 mod messages;

@@ -4,6 +4,7 @@
 
 mod silence;
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -16,12 +17,14 @@ use rondo_coordinator::{
     ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want, Write, WriteAnswer,
     WriteRequest,
 };
-use rondo_ring::{Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
+use rondo_ring::{ClusterVersion, Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::MemoryEngine;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, StoreError, Stored, WallClock};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Metadata, Object};
+
+use crate::clusters::view_of;
 
 const SLOPPY: QuorumKind = QuorumKind::Sloppy;
 const STRICT: QuorumKind = QuorumKind::Strict;
@@ -40,6 +43,8 @@ struct World {
     stores: Vec<Store>,
     unreachable: BTreeSet<NodeId>,
     down: BTreeSet<NodeId>,
+    /// The number of PUTs so far.
+    puts: Cell<u64>,
 }
 
 impl World {
@@ -48,13 +53,14 @@ impl World {
         let members = (1..=nodes).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
         let layout = Arc::new(Layout::found(members, q, n()).unwrap());
         let store = |i| Store::over(Arc::new(MemoryEngine::new()), Arc::new(FixedClock), ActorId(i), q);
-        let stores = (1..=nodes as u64).map(store).collect();
-        Self { layout, stores, unreachable: BTreeSet::new(), down: BTreeSet::new() }
+        let stores: Vec<_> = (1..=nodes as u64).map(store).collect();
+        stores.iter().for_each(|store| store.follow_cluster_version(ClusterVersion::HIGHEST));
+        Self { layout, stores, unreachable: BTreeSet::new(), down: BTreeSet::new(), puts: Cell::new(0) }
     }
 
     fn view(&self, node: NodeId) -> Arc<View> {
         let state = |id| if self.down.contains(&id) { Liveness::Down } else { Liveness::Up };
-        Arc::new(View::of_layout(node, self.layout.clone(), state))
+        view_of(node, self.layout.clone(), state)
     }
 
     fn owners(&self) -> Vec<NodeId> {
@@ -201,7 +207,10 @@ impl World {
     }
 
     fn put(&self, node: NodeId, w: u8, quorum: QuorumKind, value: &str) -> Result<WriteAnswer, Failure> {
-        self.run_write(node, request(w, quorum, change(Some(value))))
+        // Each request has an id of its own, as on a node. A store would take the second one for a repetition of the first.
+        self.puts.set(self.puts.get() + 1);
+        let origin = Origin::Client { write_id: NonZeroU64::new(self.puts.get() << 32).unwrap() };
+        self.run_write(node, WriteRequest { origin, ..request(w, quorum, change(Some(value))) })
     }
 
     fn get(&self, node: NodeId, r: u8, quorum: QuorumKind) -> Result<ReadAnswer, Failure> {

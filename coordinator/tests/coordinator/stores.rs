@@ -14,12 +14,14 @@ use rondo_coordinator::{
     ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Write, WriteAnswer,
     WriteRequest,
 };
-use rondo_ring::{Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
+use rondo_ring::{ClusterVersion, Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::engine::memory::MemoryEngine;
 use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, Stored, Ttl, WallClock};
 use rondo_storage::versions::{ActorId, CausalContext, ConcurrentDots, Conflict, ETag, Metadata, Object};
+
+use crate::clusters::{at_version, view_of};
 
 /// A clock that advances by a microsecond each time it is read.
 struct Ticks(Mutex<u64>);
@@ -40,6 +42,7 @@ impl WallClock for Ticks {
 
 struct Cluster {
     layout: Arc<Layout>,
+    version: ClusterVersion,
     stores: Vec<Store>,
     /// One clock for each store.
     clocks: Vec<Arc<Ticks>>,
@@ -49,6 +52,11 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
+        Self::at(ClusterVersion::HIGHEST)
+    }
+
+    /// A cluster that is held at this version.
+    fn at(version: ClusterVersion) -> Self {
         let (q, n) = (PartitionCount::new(8).unwrap(), ReplicationFactor::new(3).unwrap());
         let members = (1..=3).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
         let layout = Arc::new(Layout::found(members, q, n).unwrap());
@@ -56,12 +64,13 @@ impl Cluster {
         let clocks: Vec<_> = (1..=3).map(|i| Arc::new(Ticks(Mutex::new(1_000_000 * i)))).collect();
         let store =
             |(clock, i): (&Arc<Ticks>, u64)| Store::over(Arc::new(MemoryEngine::new()), clock.clone(), ActorId(i), q);
-        let stores = clocks.iter().zip(1..).map(store).collect();
-        Self { layout, stores, clocks, away: None }
+        let stores: Vec<_> = clocks.iter().zip(1..).map(store).collect();
+        stores.iter().for_each(|store| store.follow_cluster_version(version));
+        Self { layout, version, stores, clocks, away: None }
     }
 
     fn view(&self, node: u128) -> Arc<View> {
-        Arc::new(View::of_layout(NodeId(node), self.layout.clone(), |_| Liveness::Up))
+        at_version(&view_of(NodeId(node), self.layout.clone(), |_| Liveness::Up), self.version)
     }
 
     fn store(&self, node: NodeId) -> &Store {
@@ -398,10 +407,15 @@ fn a_blind_write_replaces_what_its_coordinator_has_missed() {
 /// C12: one client sends blind writes through any node, and each misses an owner. Every quorum holds only the last one.
 #[test]
 fn a_blind_write_replaces_every_write_that_was_acknowledged_before() {
+    for version in ClusterVersion::LOWEST.0..=ClusterVersion::HIGHEST.0 {
+        write_blindly_in_every_way(Cluster::at(ClusterVersion(version)));
+    }
+}
+
+fn write_blindly_in_every_way(mut cluster: Cluster) {
     let ways = [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)];
     let steps: Vec<_> = ways.into_iter().flat_map(|way| [(way, true), (way, false)]).collect();
     let pairs = steps.iter().flat_map(|first| steps.iter().flat_map(move |second| [first, second]));
-    let mut cluster = Cluster::new();
     for (turn, &((node, away), is_put)) in pairs.enumerate() {
         let value = is_put.then(|| turn.to_string());
         cluster.away = Some(NodeId(away));
@@ -415,7 +429,12 @@ fn a_blind_write_replaces_every_write_that_was_acknowledged_before() {
             let mut merged = held(one);
             merged.merge(held(other));
             let values: Vec<_> = merged.live(0).filter_map(|version| version.value.clone()).collect();
-            assert_eq!(values, value.as_slice(), "owners {one} and {other} in turn {turn}");
+            assert_eq!(
+                values,
+                value.as_slice(),
+                "owners {one} and {other} in turn {turn}, version {}",
+                cluster.version
+            );
         }
     }
 }

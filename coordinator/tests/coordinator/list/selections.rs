@@ -4,12 +4,6 @@ use rondo_ring::ClusterVersion;
 
 use super::*;
 
-fn at_version(view: &View, version: ClusterVersion) -> Arc<View> {
-    let mut topology = Topology::clone(view.topology());
-    topology.set_cluster_version(version);
-    Arc::new(View::new(view.this(), Arc::new(topology), |node| view.liveness(node)))
-}
-
 /// The names of the keys and folders on all pages.
 fn names(world: &World, view: &Arc<View>, dice: &mut Random, mut request: ListRequest) -> Vec<String> {
     let mut all = Vec::new();
@@ -45,7 +39,7 @@ fn expected(world: &World, request: &ListRequest) -> Vec<String> {
 fn every_selection_gives_what_the_model_holds() {
     for seed in 0..400_u16 {
         let mut dice = Random::new(seed.into());
-        let version = if seed % 4 == 0 { ClusterVersion::FIRST } else { ClusterVersion::SELECTIONS };
+        let version = if seed % 4 == 0 { ClusterVersion::FIRST } else { ClusterVersion::HIGHEST };
         let view = at_version(&view(3 + u128::from(seed % 3), 1, None), version);
         let mut world = World::random(&mut dice, &view, 60);
         let victim = NodeId(1 + dice.index(3) as u128);
@@ -105,12 +99,12 @@ fn a_folder_costs_one_row_of_each_replica_and_a_deleted_one_is_not_shown() {
         (1..=3)
             .for_each(|node| drop(world.replicas.entry(NodeId(node)).or_default().insert(key.clone(), object.clone())));
     }
-    assert_eq!(cost(&world, ClusterVersion::SELECTIONS), (vec!["a/".into(), "b/".into(), "c/".into()], 3, 9));
+    assert_eq!(cost(&world, ClusterVersion::HIGHEST), (vec!["a/".into(), "b/".into(), "c/".into()], 3, 9));
     let (folders, pages, _) = cost(&world, ClusterVersion::FIRST);
     assert_eq!((folders.len(), pages), (3, 3 * 4));
     for (_, object) in world.replicas.get_mut(&NodeId(2)).unwrap().iter_mut().filter(|(key, _)| key.starts_with('b')) {
         write(object, &object.context.clone(), 1_000, None, 0);
     }
-    let (folders, pages, _) = cost(&world, ClusterVersion::SELECTIONS);
+    let (folders, pages, _) = cost(&world, ClusterVersion::HIGHEST);
     assert!(folders == ["a/", "c/"] && pages < 20, "{folders:?} with {pages} pages");
 }

@@ -18,21 +18,7 @@ fn a_write_is_forwarded_to_the_next_owner_only_where_that_is_safe() {
     );
     let (third, sent) = forwards(&write.on_event(Event::Wake, ms(401))).pop().unwrap();
     assert_eq!((third, sent.change.metadata.write_id), (owners[2], 77));
-    let Updated { dot, context, .. } = updated();
-    let answer = WriteAnswer {
-        dot,
-        context,
-        siblings: 1,
-        modified_us: 7,
-        expires_us: 9,
-        acks: 2,
-        n: 3,
-        hinted: 0,
-        sloppy: false,
-        sum: None,
-        has_counters: false,
-        citations: Default::default(),
-    };
+    let answer = success();
     let actions = write.on_event(reply(third, ReplicaReply::Forwarded(Ok(answer.clone()))), ms(500));
     assert_eq!(write_answer(&actions), Some(Ok(answer.clone())));
     assert!(write.on_event(reply(second, ReplicaReply::Forwarded(Ok(answer))), ms(900)).is_empty());
@@ -90,21 +76,7 @@ fn owners_to_whom_it_came_too_late_are_asked_again() {
     let actions = write.on_event(expired(owners[2]), ms(at));
     assert_eq!(write_answer(&actions), None);
     assert_eq!(forwards(&write.on_event(Event::Wake, ms(at + 101))).pop().unwrap().0, owners[1]);
-    let Updated { dot, context, .. } = updated();
-    let answer = WriteAnswer {
-        dot,
-        context,
-        siblings: 1,
-        modified_us: 7,
-        expires_us: 9,
-        acks: 2,
-        n: 3,
-        hinted: 0,
-        sloppy: false,
-        sum: None,
-        has_counters: false,
-        citations: Default::default(),
-    };
+    let answer = success();
     let actions = write.on_event(reply(owners[1], ReplicaReply::Forwarded(Ok(answer.clone()))), ms(at + 110));
     assert_eq!(write_answer(&actions), Some(Ok(answer)));
 }
@@ -246,14 +218,14 @@ fn a_condition_is_judged_by_the_next_owner_in_the_order_of_all_nodes() {
         let members = (1..=3).map(|id| Member { id: NodeId(id), zone: zone(id).into(), weight: 1 }).collect();
         Arc::new(Layout::found(members, PartitionCount::new(8).unwrap(), n()).unwrap())
     };
-    let view_of = |alone: u128| {
+    let with_alone = |alone: u128| {
         let layout = layout_with(alone);
         let first = layout.owners(layout.partition_of(key().token()))[0];
-        let view = Arc::new(View::of_layout(first, layout, |_| Liveness::Up));
+        let view = view_of(first, layout, |_| Liveness::Up);
         let owners = view.owners(key().token(), n()).to_vec();
         (owners[1] == NodeId(alone)).then_some((view, owners))
     };
-    let (view, owners) = (1..=3).find_map(view_of).expect("the second owner is alone in its zone");
+    let (view, owners) = (1..=3).find_map(with_alone).expect("the second owner is alone in its zone");
     let (mut write, _) = put_if(&view, 2, client(), Some(Condition::Absent));
     let read = voted(Object::default(), 2, 3);
     write.on_event(Event::CaughtUp(Box::new(Ok(read))), ms(1));

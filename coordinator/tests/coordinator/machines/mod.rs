@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod distance;
+mod earlier_versions;
 mod forwards;
 mod latency;
 mod moves;
@@ -30,6 +31,8 @@ use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{BlindPut, Change, Condition, StoreError, Stored, Updated};
 use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, Metadata, Object, Sibling};
 
+use crate::clusters::{at_version, founded, view_of};
+
 const DEADLINE: Now = Duration::from_secs(5);
 
 fn ms(ms: u64) -> Now {
@@ -48,13 +51,13 @@ fn key() -> Key {
 fn views(down: usize) -> (Arc<View>, Arc<View>, Vec<NodeId>) {
     let members = (1..=5).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
     let layout = Arc::new(Layout::found(members, PartitionCount::new(8).unwrap(), n()).unwrap());
-    let table = View::of_layout(NodeId(1), layout.clone(), |_| Liveness::Up);
+    let table = view_of(NodeId(1), layout.clone(), |_| Liveness::Up);
     let owners = table.owners(key().token(), n()).to_vec();
     let other = (1..=5).map(NodeId).find(|node| !owners.contains(node)).unwrap();
     let state = |node: NodeId| {
         if owners[owners.len() - down..].contains(&node) { Liveness::Down } else { Liveness::Up }
     };
-    let view = |node| Arc::new(View::of_layout(node, layout.clone(), state));
+    let view = |node| view_of(node, layout.clone(), state);
     (view(owners[0]), view(other), owners.clone())
 }
 
@@ -62,7 +65,7 @@ fn views(down: usize) -> (Arc<View>, Arc<View>, Vec<NodeId>) {
 fn view_with_last(liveness: Liveness) -> (Arc<View>, Vec<NodeId>) {
     let (view, _, owners) = views(0);
     let state = |node: NodeId| if node == owners[2] { liveness } else { Liveness::Up };
-    (Arc::new(View::of_layout(owners[0], view.topology().current().clone(), state)), owners)
+    (view_of(owners[0], view.topology().current().clone(), state), owners)
 }
 
 fn written(base: &Object, actor: u64, counter: u64) -> Object {
@@ -86,6 +89,26 @@ fn updated() -> Updated {
         hinted: 0,
         has_counters: false,
         citations: Default::default(),
+    }
+}
+
+/// The answer of an owner that has carried out a forwarded write.
+fn success() -> WriteAnswer {
+    let Updated { dot, context, modified_us, expires_us, hinted, has_counters, citations, .. } = updated();
+    let (siblings, acks, n, sloppy, sum) = (1, 2, 3, false, None);
+    WriteAnswer {
+        dot,
+        context,
+        siblings,
+        modified_us,
+        expires_us,
+        acks,
+        n,
+        hinted,
+        sloppy,
+        sum,
+        has_counters,
+        citations,
     }
 }
 
@@ -156,6 +179,15 @@ fn value(from: NodeId, value: ReplicaValue) -> Event {
 
 fn digest(object: &Object) -> ReplicaValue {
     ReplicaValue::Digest(Object::digest(&object.encode()).unwrap())
+}
+
+/// The result of the read before a write.
+fn found(object: Object) -> Event {
+    Event::CaughtUp(Box::new(Ok(voted(object, 2, 3))))
+}
+
+fn change_here(actions: &Actions) -> Option<&Change> {
+    actions.iter().find_map(|a| if let Action::UpdateHere { change, .. } = a { Some(&**change) } else { None })
 }
 
 fn write_answer(actions: &Actions) -> Option<Result<WriteAnswer, Failure>> {

@@ -1,6 +1,5 @@
 //! C17: writes that another owner may have carried out.
 
-use rondo_ring::{ClusterVersion, Topology};
 use rondo_storage::versions::{ETag, Receipt, Receipts};
 
 use super::*;
@@ -9,20 +8,6 @@ fn keyed(w: u8, quorum: QuorumKind) -> (Write, Actions) {
     let mut request = write_request(w, quorum, client());
     request.change.metadata.write_id = 1 << 63;
     Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO)
-}
-
-fn with_receipts(view: &View) -> Arc<View> {
-    let mut topology = Topology::clone(view.topology());
-    topology.set_cluster_version(ClusterVersion::EXACT_WRITES);
-    Arc::new(View::new(view.this(), topology.into(), |_| Liveness::Up))
-}
-
-fn change_here(actions: &Actions) -> Option<&Change> {
-    actions.iter().find_map(|a| if let Action::UpdateHere { change, .. } = a { Some(&**change) } else { None })
-}
-
-fn found(object: Object) -> Event {
-    Event::CaughtUp(Box::new(Ok(voted(object, 2, 3))))
 }
 
 #[test]
@@ -78,7 +63,7 @@ fn a_slow_read_does_not_fail_a_forwarded_write() {
     let origin = Origin::Peer { exclusive_until: ms(400), begin_until: ms(400) };
     let mut request = write_request(2, QuorumKind::Strict, origin);
     request.change.metadata.write_id = 1 << 63;
-    let (mut write, _) = Write::start(request, &with_receipts(&views(0).0), &CoordinatorOptions::default(), Now::ZERO);
+    let (mut write, _) = Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO);
     let actions = write.on_event(found(Object::default()), ms(600));
     assert!(matches!(actions[..], [Action::UpdateHere { begin_until: DEADLINE, .. }]), "{actions:?}");
 }
@@ -86,25 +71,11 @@ fn a_slow_read_does_not_fail_a_forwarded_write() {
 #[test]
 fn after_two_attempts_only_a_marked_one_is_a_success() {
     let (_, view, owners) = views(0);
-    let (mut write, actions) = put(&with_receipts(&view), 2, client());
+    let (mut write, actions) = put(&view, 2, client());
     let asked = |actions: &Actions| forwards(actions).pop().map(|(to, sent)| (to, sent.change.attempt.is_repeated));
     assert_eq!(asked(&actions), Some((owners[0], false)));
     assert_eq!(asked(&write.on_event(Event::Wake, ms(400))), Some((owners[1], true)));
-    let Updated { dot, context, modified_us, expires_us, hinted, .. } = updated();
-    let answer = WriteAnswer {
-        dot,
-        context,
-        siblings: 1,
-        modified_us,
-        expires_us,
-        acks: 2,
-        n: 3,
-        hinted,
-        sloppy: false,
-        sum: None,
-        has_counters: false,
-        citations: Default::default(),
-    };
+    let answer = success();
     let done = || reply(owners[0], ReplicaReply::Forwarded(Ok(answer.clone())));
     let actions = write.on_event(done(), ms(450));
     assert_eq!((asked(&actions), write_answer(&actions)), (Some((owners[0], true)), None));
@@ -120,8 +91,7 @@ fn a_forwarded_write_may_begin_late_only_if_a_receipt_would_stop_it() {
         let mut request = write_request(2, QuorumKind::Strict, origin);
         let change = &mut request.change;
         (change.metadata.write_id, change.condition, change.attempt.is_repeated) = (1 << 63, condition, is_repeated);
-        let (mut write, _) =
-            Write::start(request, &with_receipts(&views(0).0), &CoordinatorOptions::default(), Now::ZERO);
+        let (mut write, _) = Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO);
         let actions = write.on_event(found(Object::default()), ms(500));
         let limit = |a: &Action| if let Action::UpdateHere { begin_until, .. } = a { Some(*begin_until) } else { None };
         assert_eq!(actions.iter().find_map(limit), Some(expected));

@@ -23,10 +23,7 @@ impl Regions {
             let zone = format!("{}/z{id}", ["eu", "us"][id as usize % 2]);
             TopologyMember { id: NodeId(id), name: id.to_string(), zone, weight: 1, role: Role::Normal }
         };
-        let topology = Topology::found((0..8).map(member).collect(), PartitionCount::new(8).unwrap(), six());
-        let mut topology = topology.unwrap();
-        topology.set_cluster_version(ClusterVersion::REGIONS);
-        let topology = Arc::new(topology);
+        let topology = Arc::new(founded((0..8).map(member).collect(), PartitionCount::new(8).unwrap(), six()));
         let view = View::new(NodeId(0), topology.clone(), |_| Liveness::Up);
         let nodes = view.owners(key().token(), six()).iter().copied().chain(view.fallbacks(key().token(), six()));
         let (eu, us) = nodes.partition(|node| node.0 % 2 == 0);
@@ -98,6 +95,15 @@ fn a_write_with_a_key_reads_its_region_and_the_store_is_told_so() {
     let actions = write.on_event(Event::Updated(Err(StoreError::Behind(CausalContext::default()))), ms(1));
     let (asked, change) = catch_up(&mut write, actions);
     assert_eq!((asked.len(), change.findings.is_local), (5, false), "a key that is full needs all regions");
+}
+
+/// A mark without its site would hide the overwrites of the other region, which this write has not seen.
+#[test]
+fn a_local_overwrite_is_not_marked_before_the_version_that_knows_sites() {
+    let regions @ Regions { us, .. } = &Regions::new();
+    let (_, actions) = start(&at_version(&regions.view(us[0], &[]), ClusterVersion::OVERWRITES), |_| {});
+    let metadata = &change_here(&actions).unwrap().metadata;
+    assert_eq!((metadata.is_overwrite, metadata.site), (false, None));
 }
 
 #[test]
