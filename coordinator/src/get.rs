@@ -31,7 +31,7 @@ use crate::options::CoordinatorOptions;
 use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::quorum::Decision;
 use crate::timers::Timers;
-use crate::{Action, Actions, Event, Now};
+use crate::{Action, Actions, Event, Now, StepNumber};
 use repair::{Held, MergedReplies};
 
 /// A client's read.
@@ -409,7 +409,12 @@ impl Read {
             (_, true) => now + self.timers.background(),
             (_, false) => self.request.deadline,
         };
-        actions.push(Action::Send { to, request: ReplicaRequest::Read { key, want }, deadline });
+        actions.push(Action::Send {
+            step: StepNumber::default(),
+            to,
+            request: ReplicaRequest::Read { key, want },
+            deadline,
+        });
     }
 
     /// Returns how long to wait for the replica: its own limit, or a shorter one of an owner that could replace it.
@@ -432,10 +437,15 @@ impl Read {
             (replica.holds, replica.pending) = (Held::Digest(digest), Pending::Repair);
             let (key, durability, to) = (self.request.key.clone(), Durability::Fsync, replica.node);
             if to == self.plan.this {
-                actions.push(Action::MergeHere { key, object, durability });
+                actions.push(Action::MergeHere { step: StepNumber::default(), key, object, durability });
             } else {
                 let request = ReplicaRequest::Merge { key, object, durability };
-                actions.push(Action::Send { to, request, deadline: now + self.timers.background() });
+                actions.push(Action::Send {
+                    step: StepNumber::default(),
+                    to,
+                    request,
+                    deadline: now + self.timers.background(),
+                });
             }
         }
     }

@@ -59,6 +59,7 @@ pub mod quorum;
 pub mod register;
 pub mod sites;
 pub mod staleness;
+mod step;
 mod timers;
 pub mod trace;
 mod traffic_limits;
@@ -78,6 +79,7 @@ pub use message::{
 pub use options::{CoordinatorOptions, OptionError};
 pub use put::{Locality, Origin, Write, WriteRequest};
 pub use register::{Register, RegisterAnswer, RegisterRequest};
+pub use step::StepNumber;
 pub use trace::Trace;
 pub use traffic_limits::TrafficLimits;
 pub use visibility::Visibility;
@@ -97,6 +99,7 @@ pub type Now = Duration;
 /// A task for the driver. It answers each `Send`, `CatchUp`, `UpdateHere`, `HintHere`, `MergeHere`, `ReadHere` and
 /// `MayHedge` with exactly one event of its kind (`UpdateHere` with `Updated`, then with `Durable` if that was `Ok`). If
 /// this node's store refuses an operation because the partition has other owners, the event is [`Event::Moved`] instead.
+/// Each event goes to the machine together with the [number](Self::step) of its action.
 ///
 /// Every operation on a store, here or on another node, carries the epoch with which it was planned: `planned` of the
 /// state machine, as it is when the machine returns the action.
@@ -104,6 +107,8 @@ pub type Now = Duration;
 pub enum Action {
     /// Read, modify and write the key in this node's store.
     UpdateHere {
+        /// The number to return with the result.
+        step: StepNumber,
         /// The key to write.
         key: Key,
         /// The client's write.
@@ -118,6 +123,8 @@ pub enum Action {
     /// Apply the write to the hints that this node keeps for the key's owners, none of which can be reached, and keep
     /// the result as hints. Answered as `UpdateHere`.
     UpdateHints {
+        /// The number to return with the result.
+        step: StepNumber,
         /// The key to write.
         key: Key,
         /// The client's write.
@@ -129,6 +136,8 @@ pub enum Action {
     },
     /// Keep a hint here for an owner that missed the write.
     HintHere {
+        /// The number to return with the result.
+        step: StepNumber,
         /// The owner that missed it.
         target: NodeId,
         /// The key of the write.
@@ -140,6 +149,8 @@ pub enum Action {
     },
     /// Merge an envelope into this node's store.
     MergeHere {
+        /// The number to return with the result.
+        step: StepNumber,
         /// The key to merge into.
         key: Key,
         /// The envelope to merge.
@@ -148,7 +159,7 @@ pub enum Action {
         durability: Durability,
     },
     /// Run this read, starting with its [`begin`](Read::begin).
-    CatchUp(Box<Read>),
+    CatchUp(StepNumber, Box<Read>),
     /// Read the key from this node's store.
     ReadHere {
         /// The key to read.
@@ -161,6 +172,8 @@ pub enum Action {
     },
     /// Send one request to another node.
     Send {
+        /// The number to return with the result.
+        step: StepNumber,
         /// The node to ask.
         to: NodeId,
         /// The request to send.
@@ -180,6 +193,26 @@ pub enum Action {
     AnswerRead(Result<ReadAnswer, Failure>),
     /// Deliver `Event::Wake` at this time. Replaces an earlier `WakeAt`.
     WakeAt(Now),
+}
+
+impl Action {
+    /// The number to return with each event that answers this action.
+    pub fn step(&self) -> StepNumber {
+        match self {
+            Self::UpdateHere { step, .. }
+            | Self::UpdateHints { step, .. }
+            | Self::HintHere { step, .. }
+            | Self::MergeHere { step, .. }
+            | Self::CatchUp(step, _)
+            | Self::Send { step, .. } => *step,
+            Self::ReadHere { .. }
+            | Self::ReadHintsHere { .. }
+            | Self::MayHedge { .. }
+            | Self::AnswerWrite(_)
+            | Self::AnswerRead(_)
+            | Self::WakeAt(_) => StepNumber::default(),
+        }
+    }
 }
 
 /// The result of an [`Action`].

@@ -213,12 +213,6 @@ impl Plan {
         self.write_set().filter(|owner| owner.liveness == Liveness::Down).map(|owner| owner.node).collect()
     }
 
-    /// Returns the other owners that a write still waits for, and that have no fallback.
-    pub(crate) fn silent_in_write_set(&self) -> NodeList {
-        let silent = |owner: &&Owner| owner.node != self.this && self.quorum.awaits(owner.node);
-        self.write_set().filter(silent).map(|owner| owner.node).collect()
-    }
-
     fn is_reachable(&self, owner: &Owner) -> bool {
         owner.node != self.this && owner.liveness != Liveness::Down
     }

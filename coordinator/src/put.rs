@@ -13,6 +13,7 @@ mod forward;
 mod hints;
 mod locality;
 mod moves;
+mod steps;
 
 use std::sync::Arc;
 
@@ -33,10 +34,11 @@ use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
 pub use crate::timers::CLIENT_PATIENCE_MIN;
 use crate::timers::Timers;
-use crate::{Action, Actions, Event, Now};
+use crate::{Action, Actions, Event, Now, StepNumber};
 pub(crate) use coordination::{Coordination, LocalState};
-use forward::{Forwarding, Probes};
+use forward::Forwarding;
 pub use locality::Locality;
+use steps::{Step, Steps, Task};
 
 /// A write from a client or from another node.
 #[derive(Clone, Debug)]
@@ -102,7 +104,8 @@ pub struct Write {
     pub(crate) exclusive_until: Now,
     /// When the write reached this node.
     pub(crate) began: Now,
-    pub(crate) probes: Probes,
+    steps: Steps,
+    has_probed: bool,
     pub(crate) answered: bool,
 }
 
@@ -136,7 +139,8 @@ impl Write {
             fallbacks,
             exclusive_until,
             began: now,
-            probes: Probes::default(),
+            steps: Steps::default(),
+            has_probed: false,
             answered: false,
         };
         let mut actions = Actions::new();
@@ -191,7 +195,8 @@ impl Write {
         let begin_until = self.begin_until();
         let (key, change) = (self.request.key.clone(), Box::new(self.request.change.clone()));
         tracing::trace!(target: "rondo::step", "update {key:?} here");
-        actions.push(Action::UpdateHere { key, change, n: self.request.n, hint_for, begin_until });
+        let step = self.steps.open(self.plan.this, Task::Update);
+        actions.push(Action::UpdateHere { step, key, change, n: self.request.n, hint_for, begin_until });
     }
 
     /// Returns the latest time at which this node may begin to write.
@@ -203,44 +208,63 @@ impl Write {
         }
     }
 
-    /// Handles an event and returns the actions that follow.
-    pub fn on_event(&mut self, event: Event, now: Now) -> Actions {
+    /// Handles an event that answers the action with this number, and returns the actions that follow. [`Event::Wake`] answers
+    /// none, so any number will do.
+    pub fn on_event(&mut self, number: StepNumber, event: Event, now: Now) -> Actions {
         let mut actions = Actions::new();
-        match (&mut self.role, event) {
-            (_, Event::Wake) if now >= self.request.deadline => {
-                self.time_out(&mut actions);
-                self.give_up_retries(now, &mut actions);
-            }
-            (_, Event::Reply { from, result }) if self.probes.take_reply(from, &result) => {}
-            (Role::Forwarding(_), event) => self.on_forward_event(event, now, &mut actions),
-            (_, Event::Updated(Ok(updated))) => self.on_updated(updated, now, &mut actions),
-            (_, Event::Updated(Err(StoreError::Behind(missing)))) => self.ask_owners(Some(missing), now, &mut actions),
-            (_, Event::Updated(Err(refused))) => self.on_store_error(refused, now, &mut actions),
-            (_, Event::Durable(result)) => {
-                if !self.note_first_round(result.is_ok()) {
-                    self.on_committed(result.is_ok(), now, &mut actions);
-                }
-            }
-            (_, Event::Reply { from, result }) => self.on_reply(from, &result, now, &mut actions),
-            (_, Event::Wake) => {
-                self.replace_silent_owners(now, &mut actions);
-                self.retry(now, &mut actions);
-            }
-            (Role::Coordinating(c), Event::Hinted(result)) => {
-                c.on_hinted(result.is_ok());
-                self.decide(now, &mut actions);
-            }
-            (_, Event::CaughtUp(read)) => self.on_caught_up(*read, now, &mut actions),
-            (Role::Coordinating(Coordination { local: LocalState::CatchingUp, .. }), Event::MergedHere(result)) => {
-                self.on_catch_up_merged(result, now, &mut actions);
-            }
-            (_, Event::MergedHere(result)) => self.on_committed(result.is_ok(), now, &mut actions),
-            (_, Event::Moved(owners)) => self.on_moved_here(&owners, now, &mut actions),
-            (_, Event::OtherN(n)) => self.on_other_n(n, now, &mut actions),
-            // These are events of a read.
-            (_, Event::ReadHere(_) | Event::NotReadHere | Event::MayHedge(_)) => {}
+        if matches!(event, Event::Wake) {
+            self.on_wake(now, &mut actions);
+        } else if let Some(step) = self.steps.close(number) {
+            self.on_result(step, event, now, &mut actions);
         }
         actions
+    }
+
+    fn on_wake(&mut self, now: Now, actions: &mut Actions) {
+        if now >= self.request.deadline {
+            self.time_out(actions);
+            self.give_up_retries(now, actions);
+        } else if matches!(self.role, Role::Forwarding(_)) {
+            self.on_forward_event(Event::Wake, now, actions);
+        } else {
+            self.replace_silent_owners(now, actions);
+            self.retry(now, actions);
+        }
+    }
+
+    fn on_result(&mut self, step: Step, event: Event, now: Now, actions: &mut Actions) {
+        let is_here = step.node == self.plan.this;
+        match (step.task, event) {
+            (Task::Probe, _) => {}
+            (Task::Forward, event) if matches!(self.role, Role::Forwarding(_)) => {
+                self.on_forward_event(event, now, actions);
+            }
+            (Task::Forward, _) => {}
+            (Task::Update | Task::Merge, event) if is_here && step.is_outdated => {
+                if let Some(overwriting) = &mut self.coordination().overwriting {
+                    overwriting.is_first_durable |= matches!(event, Event::Durable(Ok(())) | Event::MergedHere(Ok(())));
+                }
+            }
+            (_, Event::Updated(Ok(updated))) => {
+                self.steps.keep_open(step);
+                self.on_updated(updated, now, actions);
+            }
+            (_, Event::Updated(Err(StoreError::Behind(missing)))) => self.ask_owners(Some(missing), now, actions),
+            (_, Event::Updated(Err(refused))) => self.on_store_error(refused, now, actions),
+            (_, Event::Durable(result)) => self.on_committed(result.is_ok(), now, actions),
+            (_, Event::Reply { result, .. }) => self.on_reply(step, &result, now, actions),
+            (_, Event::Hinted(result)) => {
+                self.coordination().hinted += u8::from(result.is_ok());
+                self.decide(now, actions);
+            }
+            (_, Event::CaughtUp(read)) => self.on_caught_up(*read, now, actions),
+            (Task::MergeRead, Event::MergedHere(result)) => self.on_catch_up_merged(result, now, actions),
+            (_, Event::MergedHere(result)) => self.on_committed(result.is_ok(), now, actions),
+            (_, Event::Moved(owners)) => self.on_moved_here(step, &owners, now, actions),
+            (_, Event::OtherN(n)) => self.on_other_n(n, now, actions),
+            // These are events of a read.
+            (_, Event::ReadHere(_) | Event::NotReadHere | Event::MayHedge(_) | Event::Wake) => {}
+        }
     }
 
     /// Sends the queued write to all reachable owners at once, not only to W of them. A suspect owner gets it too: if
@@ -263,17 +287,17 @@ impl Write {
     }
 
     pub(crate) fn send_to(&mut self, owners: &[NodeId], object: &Bytes, now: Now, actions: &mut Actions) {
-        owners.iter().for_each(|&owner| self.plan.quorum.ask(owner));
-        self.send_merges(owners, object, now, actions);
-        self.coordination().waiting += owners.len() as u8;
+        for &owner in owners {
+            self.plan.quorum.ask(owner);
+            let step = self.steps.open(owner, Task::Merge);
+            self.send_merge(step, owner, object, now, actions);
+        }
     }
 
-    pub(crate) fn send_merges(&self, to: &[NodeId], object: &Bytes, now: Now, actions: &mut Actions) {
+    pub(crate) fn send_merge(&self, step: StepNumber, to: NodeId, object: &Bytes, now: Now, actions: &mut Actions) {
         let deadline = self.request.deadline.max(now + self.timers.background());
-        for &to in to {
-            let (key, object, durability) = (self.request.key.clone(), object.clone(), self.request.change.durability);
-            actions.push(Action::Send { to, request: ReplicaRequest::Merge { key, object, durability }, deadline });
-        }
+        let (key, object, durability) = (self.request.key.clone(), object.clone(), self.request.change.durability);
+        actions.push(Action::Send { step, to, request: ReplicaRequest::Merge { key, object, durability }, deadline });
     }
 
     /// Records whether the write became durable here.
@@ -285,28 +309,20 @@ impl Write {
     }
 
     /// Handles another node's reply, or the error that replaces it.
-    fn on_reply(&mut self, from: NodeId, result: &Result<ReplicaReply, ReplicaError>, now: Now, actions: &mut Actions) {
-        let instead_of = self.fallbacks.replaced_owner(from);
-        if instead_of.is_none() && self.is_fallback() {
-            // This is a late reply of an owner that was asked to coordinate this write.
-            return;
-        }
-        if self.coordination().is_forward_reply(from, result) {
-            return;
-        }
+    fn on_reply(&mut self, step: Step, result: &Result<ReplicaReply, ReplicaError>, now: Now, actions: &mut Actions) {
+        let from = step.node;
+        let instead_of = self.fallbacks.replaced_owner(from).filter(|_| step.task == Task::Hint);
         if let Ok(ReplicaReply::Moved(owners)) = result
-            && self.on_moved(from, owners, now, actions)
+            && self.on_moved(step, owners, now, actions)
         {
             return;
         }
         if self.may_accept_later(result) && instead_of.is_none() && self.is_needed(from) {
-            return self.schedule_retry(from, now, actions);
+            return self.schedule_retry(step, now, actions);
         }
         let merged = matches!(result, Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)));
-        let coordination = self.coordination();
-        coordination.waiting = coordination.waiting.saturating_sub(1);
-        coordination.hinted += u8::from(merged && instead_of.is_some());
-        if self.is_outdated(from) && merged {
+        self.coordination().hinted += u8::from(merged && instead_of.is_some());
+        if step.is_outdated && merged {
             return;
         }
         result.iter().for_each(|reply| self.note_concurrent(reply));
@@ -426,13 +442,7 @@ impl Write {
 
     /// Returns true once the write is answered and nothing is outstanding that could change a replica.
     pub fn is_finished(&self) -> bool {
-        self.answered
-            && match &self.role {
-                Role::Coordinating(c) => {
-                    c.waiting == 0 && matches!(c.local, LocalState::Durable | LocalState::NotStored)
-                }
-                Role::Forwarding(_) => true,
-            }
+        self.answered && !self.steps.has_work_left()
     }
 
     pub(crate) fn coordination(&mut self) -> &mut Coordination {

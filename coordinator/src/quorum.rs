@@ -280,12 +280,6 @@ impl Quorum {
         self.owners.iter().any(|known| known.node == owner && known.vote == Vote::Failed)
     }
 
-    /// Returns true if the owner has not replied and no fallback was asked for it.
-    pub fn awaits(&self, owner: NodeId) -> bool {
-        let silent = |known: &Owner| known.node == owner && matches!(known.vote, Vote::Open | Vote::Asked);
-        self.owners.iter().any(silent) && !self.fallbacks.iter().any(|fallback| fallback.owner == owner)
-    }
-
     /// Returns true if a reply of the owner, or of a fallback for it, is outstanding and would count.
     pub(crate) fn is_pending(&self, owner: NodeId) -> bool {
         self.count(self.set_of(|node| node == owner), &[Vote::Asked, Vote::FallbackAsked]) > 0

@@ -40,7 +40,6 @@ use rondo_storage::store::{Consulted, Operation, Proposal, Proposed, StoreError,
 use rondo_storage::versions::{Dot, Round};
 use smallvec::SmallVec;
 
-use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
 use crate::forwarder::Forwarder;
@@ -49,6 +48,7 @@ use crate::options::CoordinatorOptions;
 use crate::plan::{Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
 use crate::timers::Timers;
+use crate::{Now, StepNumber};
 use agreement::Agreement;
 use forwarding::Forwarding;
 use leading::Leading;
@@ -100,10 +100,6 @@ impl ForwardedProposal {
         Ok(RegisterRequest { key, n, operation, reached, was_attempted, is_leased: false, deadline, origin })
     }
 }
-
-/// A step of a request. An event answers one step, and means nothing in a later one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StepNumber(u32);
 
 /// A task for the driver. It answers each `ReadHere`, `ProposeHere`, `Elect` and `Send` with one event of its kind and with
 /// the number of the step.
@@ -303,7 +299,7 @@ impl Register {
 
     /// Goes on to another step. What the ones before have asked for does not count any more.
     fn enter(&mut self, step: Step) {
-        (self.step, self.number) = (step, StepNumber(self.number.0 + 1));
+        (self.step, self.number) = (step, self.number.next());
     }
 
     /// Leads here, or hands the request to the leader.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rondo_coordinator::staleness::Delays;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Now, Origin, QuorumKind, Read, ReadRequest,
-    ReplicaReply, ReplicaRequest, ReplicaValue, Want, Write, WriteRequest,
+    ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Want, Write, WriteRequest,
 };
 use rondo_ring::{Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -92,7 +92,7 @@ impl Cluster {
 
 /// A step of the trial.
 enum Task {
-    Write(Event),
+    Write(StepNumber, Event),
     /// The write can be read at a replica from now on.
     Visible(usize, Bytes),
     BeginRead,
@@ -117,8 +117,8 @@ impl Run<'_> {
             let ((now, _), task) = self.agenda.pop_first().expect("a state machine without an answer has a task");
             self.now = now;
             match task {
-                Task::Write(event) => {
-                    let actions = self.write.on_event(event, now);
+                Task::Write(step, event) => {
+                    let actions = self.write.on_event(step, event, now);
                     self.act_for_write(actions);
                 }
                 Task::Visible(replica, object) => self.holds[replica] = Some(object),
@@ -146,14 +146,18 @@ impl Run<'_> {
     fn act_for_write(&mut self, actions: Actions) {
         for action in actions {
             match action {
-                Action::UpdateHere { .. } => {
+                Action::UpdateHere { step, .. } => {
                     let updated = updated();
-                    self.replicate(self.trial.writer, updated.object.clone(), Event::Durable(Ok(())));
-                    self.after(0.0, Task::Write(Event::Updated(Ok(updated))));
+                    self.replicate(
+                        self.trial.writer,
+                        updated.object.clone(),
+                        Task::Write(step, Event::Durable(Ok(()))),
+                    );
+                    self.after(0.0, Task::Write(step, Event::Updated(Ok(updated))));
                 }
-                Action::Send { to, request: ReplicaRequest::Merge { object, .. }, .. } => {
+                Action::Send { step, to, request: ReplicaRequest::Merge { object, .. }, .. } => {
                     let event = Event::Reply { from: to, result: Ok(ReplicaReply::Merged) };
-                    self.replicate(self.cluster.index(to), object, event);
+                    self.replicate(self.cluster.index(to), object, Task::Write(step, event));
                 }
                 Action::AnswerWrite(answer) => {
                     answer.expect("no operation fails in a trial");
@@ -165,10 +169,10 @@ impl Run<'_> {
         }
     }
 
-    fn replicate(&mut self, replica: usize, object: Bytes, acknowledged: Event) {
+    fn replicate(&mut self, replica: usize, object: Bytes, acknowledged: Task) {
         let delays = self.trial.delays[replica];
         self.after(delays.write_ms, Task::Visible(replica, object));
-        self.after(delays.write_ms + delays.ack_ms, Task::Write(acknowledged));
+        self.after(delays.write_ms + delays.ack_ms, acknowledged);
     }
 
     /// Runs a step of the read. Once the read is answered, returns whether it has seen the write.

@@ -165,9 +165,8 @@ mod tests {
         let (owner, by) = (fresh().read_set[1].node, NodeId(99));
         let mut plan = fresh();
         plan.quorum.add_fallback(owner, by);
-        assert!(!plan.quorum.awaits(owner));
         plan.quorum.fail(by);
-        assert!(plan.quorum.awaits(owner) && plan.quorum.decision() == Decision::Undecided);
+        assert!(plan.quorum.is_open(owner) && plan.quorum.decision() == Decision::Undecided);
         plan.quorum.ack(owner);
         assert_eq!((plan.quorum.acked(), plan.quorum.counts_fallbacks()), (1, false));
         let mut plan = fresh();

@@ -32,7 +32,7 @@ use rondo_storage::store::{BlindPut, Change, StoreError, Updated};
 use rondo_storage::versions::{CausalContext, Conflict};
 use smallvec::SmallVec;
 
-use super::{LocalState, Origin, Write};
+use super::{LocalState, Origin, Task, Write};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
@@ -63,7 +63,7 @@ impl Write {
     pub(crate) fn catch_up(&mut self, now: Now, actions: &mut Actions) {
         self.coordination().local = LocalState::CatchingUp;
         let read = self.quorum_read(None, self.request.deadline, now);
-        actions.push(Action::CatchUp(Box::new(read)));
+        actions.push(Action::CatchUp(self.steps.open(self.plan.this, Task::Read), Box::new(read)));
     }
 
     /// Creates a read of what a majority of the owners holds.
@@ -92,7 +92,8 @@ impl Write {
             Ok(ReadAnswer { object, .. }) if object.context.is_empty() => self.update(actions),
             Ok(ReadAnswer { object, .. }) => {
                 let (key, object) = (self.request.key.clone(), object.encode());
-                actions.push(Action::MergeHere { key, object, durability: Durability::Fsync });
+                let step = self.steps.open(self.plan.this, Task::MergeRead);
+                actions.push(Action::MergeHere { step, key, object, durability: Durability::Fsync });
             }
             Err(_) => {
                 self.coordination().local = LocalState::NotStored;
@@ -134,23 +135,6 @@ impl Write {
         }
     }
 
-    /// Returns true if this reply is for an earlier round. The owner's next reply counts.
-    pub(crate) fn is_outdated(&mut self, from: NodeId) -> bool {
-        let outdated = &mut self.coordination().outdated;
-        let index = outdated.iter().position(|&node| node == from);
-        index.map(|index| outdated.swap_remove(index)).is_some()
-    }
-
-    /// Records whether the version of the first round became durable here, after the second round has begun. Returns
-    /// false if the result does not belong to the first round.
-    pub(crate) fn note_first_round(&mut self, is_durable: bool) -> bool {
-        let is_late = self.is_outdated(self.plan.this);
-        if let Some(overwriting) = self.coordination().overwriting.as_mut().filter(|_| is_late) {
-            overwriting.is_first_durable = is_durable;
-        }
-        is_late
-    }
-
     /// Returns the state after this node's store has refused the write, or has failed to make it durable. If that was
     /// the second round, the version of the first one may be durable here, and owners that missed it get a hint.
     pub(crate) fn local_after_failure(&mut self) -> LocalState {
@@ -172,9 +156,7 @@ impl Write {
         let is_exclusive = now < self.exclusive_until;
         // A fallback does not report what the owner holds. Sloppy quorums need not share a node anyway.
         let is_sloppy = !self.fallbacks.asked().is_empty();
-        let late = self.plan.silent_in_write_set();
         let (needs_majority, is_delete) = (self.needs_majority(), self.request.change.value.is_none());
-        let this = self.plan.this;
         let coordination = self.coordination();
         let (Some(overwriting), Some(updated)) = (&mut coordination.overwriting, &mut coordination.updated) else {
             return false;
@@ -198,16 +180,13 @@ impl Write {
         }
         let is_rewritten = is_earlier && !is_delete;
         overwriting.has_begun = true;
-        coordination.outdated.extend(late);
-        if coordination.local == LocalState::Committing {
-            coordination.outdated.push(this);
-        }
         overwriting.is_first_durable = coordination.local == LocalState::Durable;
         overwriting.first_object = updated.object.clone();
         updated.cover(&uncovered);
         if !is_rewritten {
             overwriting.first_object = updated.object.clone();
         }
+        self.steps.outdate(|_| true);
         self.plan.quorum.reset_votes();
         if is_rewritten {
             self.rewrite(actions);
@@ -247,7 +226,7 @@ impl Write {
     pub(crate) fn merge_here(&mut self, object: Bytes, actions: &mut Actions) {
         self.plan.quorum.ask(self.plan.this);
         let (key, durability) = (self.request.key.clone(), self.request.change.durability);
-        actions.push(Action::MergeHere { key, object, durability });
+        actions.push(Action::MergeHere { step: self.steps.open(self.plan.this, Task::Merge), key, object, durability });
     }
 
     /// Writes a new version. Its dot is later than those of all versions that it replaces, this write's first one

@@ -7,7 +7,6 @@ use rondo_storage::versions::CausalContext;
 use smallvec::SmallVec;
 
 use crate::answer::Outcome;
-use crate::message::{Refusal, ReplicaError, ReplicaReply};
 
 /// The state of the write in this node's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,12 +27,10 @@ pub(crate) enum LocalState {
 pub(crate) struct Coordination {
     pub(crate) local: LocalState,
     pub(crate) updated: Option<Updated>,
-    /// The number of outstanding replies from other nodes and of hints that are being written here.
-    pub(crate) waiting: u8,
     /// True once this node's store has queued the write, or if a node that was asked before may have begun it.
     pub(crate) may_be_elsewhere: bool,
-    /// Owners that had no room for the write. Mostly none.
-    pub(crate) retries: Option<Box<Retries>>,
+    /// The wake-ups since a node has first refused for the moment.
+    pub(crate) retries: Option<u8>,
     /// Owners that get a hint here as soon as the write is durable here.
     pub(crate) missed_owners: SmallVec<[NodeId; 1]>,
     /// Hints kept so far, except those in the batch of this node's own write.
@@ -42,22 +39,8 @@ pub(crate) struct Coordination {
     pub(crate) unseen_siblings: u32,
     /// Whether the write has gone on without replacing all that a strict one would.
     pub(crate) is_incomplete: bool,
-    /// Nodes that were asked to coordinate this write and have not replied. Mostly none.
-    pub(crate) forwarded: Vec<NodeId>,
-    /// Owners, possibly including this node, whose next acknowledgement does not count. It is for what they were sent
-    /// before the last round, or before they began to receive the partition.
-    pub(crate) outdated: Vec<NodeId>,
     /// Versions that owners keep beside this one. Mostly none.
     pub(crate) overwriting: Option<Box<Overwriting>>,
-}
-
-/// The owners to ask again.
-#[derive(Debug, Default)]
-pub(crate) struct Retries {
-    pub(super) owners: Vec<NodeId>,
-    /// True if this node's own store is to be asked again.
-    pub(super) here: bool,
-    pub(super) rounds: u8,
 }
 
 /// The versions that owners kept beside the write.
@@ -80,34 +63,14 @@ impl Coordination {
         Self {
             local,
             updated: None,
-            waiting: 0,
             may_be_elsewhere: false,
             retries: None,
             missed_owners: SmallVec::new(),
             hinted: 0,
             unseen_siblings: 0,
             is_incomplete: false,
-            forwarded: Vec::new(),
-            outdated: Vec::new(),
             overwriting: None,
         }
-    }
-
-    /// Returns true if this is the reply to the request to coordinate the write. The owner also replies to the merge
-    /// that was sent later. The first error counts here, and so does every reply that a merge never gets.
-    pub(super) fn is_forward_reply(&mut self, from: NodeId, result: &Result<ReplicaReply, ReplicaError>) -> bool {
-        let Some(index) = self.forwarded.iter().position(|&node| node == from) else { return false };
-        let is_forward =
-            matches!(result, Err(_) | Ok(ReplicaReply::Forwarded(_) | ReplicaReply::Refused(Refusal::Expired)));
-        if is_forward {
-            self.forwarded.swap_remove(index);
-        }
-        is_forward
-    }
-
-    pub(super) fn on_hinted(&mut self, kept: bool) {
-        self.waiting = self.waiting.saturating_sub(1);
-        self.hinted += u8::from(kept);
     }
 
     /// Returns the number of durable hints. Those in the batch of this node's own write count once it is durable.

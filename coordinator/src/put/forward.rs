@@ -30,14 +30,13 @@ use rondo_ring::{ClusterVersion, Liveness, NodeId};
 use smallvec::SmallVec;
 
 use super::catch_up::learning::is_repeatable;
-use super::{Coordination, LocalState, Origin, Role, Write};
+use super::{Coordination, LocalState, Origin, Role, Task, Write};
 use crate::answer::{Failure, Outcome};
 use crate::message::{MovedOwners, ReplicaReply};
 use crate::plan::Plan;
 use crate::{Action, Actions, Event, Now};
 pub(crate) use attempts::Forwarding;
 use attempts::{BEGUN_MAX, ForwardContext};
-pub(crate) use probes::Probes;
 
 impl Write {
     /// Returns true if a client's conditional write goes to another owner although this node is an owner.
@@ -166,10 +165,10 @@ impl Write {
             let (request, plan, timers) = (&self.request, &self.plan, &self.timers);
             let (quorum, exclusive_until) = (&plan.quorum, self.exclusive_until);
             let marks = marks_repetitions(plan);
-            let (probes, fallbacks) = (&self.probes, self.fallbacks.available());
+            let (steps, fallbacks) = (&self.steps, self.fallbacks.available());
             let context = ForwardContext {
                 request,
-                probes,
+                steps,
                 fallbacks,
                 quorum,
                 epoch: plan.epoch,
@@ -179,7 +178,13 @@ impl Write {
                 marks,
                 now,
             };
+            let first = actions.len();
             step(forwarding, &context, actions);
+            for action in &mut actions[first..] {
+                if let Action::Send { step, to, .. } = action {
+                    *step = self.steps.open(*to, Task::Forward);
+                }
+            }
             self.answered = matches!(actions.last(), Some(Action::AnswerWrite(_)));
         }
         if let (Role::Forwarding(forwarding), false) = (&self.role, self.answered)
@@ -194,11 +199,9 @@ impl Write {
     fn coordinate_here(&mut self, now: Now, actions: &mut Actions) {
         let Role::Forwarding(forwarding) = &self.role else { return };
         self.fallbacks.exclude(&forwarding.nodes.asked);
-        let (may_be_elsewhere, forwarded) =
-            (forwarding.outcome() == Outcome::Unknown, forwarding.nodes.waiting.to_vec());
+        let may_be_elsewhere = forwarding.outcome() == Outcome::Unknown;
         self.request.change.attempt.is_repeated |= may_be_elsewhere && marks_repetitions(&self.plan);
-        self.role =
-            Role::Coordinating(Coordination { may_be_elsewhere, forwarded, ..Coordination::new(LocalState::Updating) });
+        self.role = Role::Coordinating(Coordination { may_be_elsewhere, ..Coordination::new(LocalState::Updating) });
         if self.plan.owns() { self.coordinate(now, actions) } else { self.coordinate_as_fallback(now, actions) }
     }
 }

@@ -20,8 +20,7 @@ use rondo_ring::NodeId;
 use rondo_simulation::reached;
 use smallvec::SmallVec;
 
-use super::coordination::Retries;
-use super::{Coordination, LocalState, Origin, Role, Write, vote};
+use super::{LocalState, Origin, Role, Step, Task, Write, vote};
 use crate::message::ReplicaRequest;
 use crate::quorum::Decision;
 use crate::{Action, Actions, Now};
@@ -39,15 +38,9 @@ impl Write {
     }
 
     /// Schedules another attempt. The owner still counts as one that has not replied.
-    pub(crate) fn schedule_retry(&mut self, owner: NodeId, now: Now, actions: &mut Actions) {
-        let this = self.plan.this;
-        let busy = self.coordination().retries.get_or_insert_default();
-        if owner == this {
-            busy.here = true;
-        } else {
-            busy.owners.push(owner);
-        }
-        let pause = PAUSE * (1 << busy.rounds);
+    pub(super) fn schedule_retry(&mut self, refused: Step, now: Now, actions: &mut Actions) {
+        self.steps.follow_up(refused, Task::AskAgain);
+        let pause = PAUSE * (1 << *self.coordination().retries.get_or_insert(0));
         actions.push(Action::WakeAt((now + pause).min(self.request.deadline)));
     }
 
@@ -57,14 +50,17 @@ impl Write {
         if coordination.local == LocalState::NotStored {
             return self.give_up_retries(now, actions);
         }
-        let Some(busy) = &mut coordination.retries else { return };
-        let (mut owners, here) = (std::mem::take(&mut busy.owners), std::mem::take(&mut busy.here));
-        busy.rounds = (busy.rounds + 1).min(DOUBLINGS_MAX);
-        let refused = owners.len();
-        owners.retain(|owner| self.plan.takes_writes(*owner));
-        coordination.waiting -= (refused - owners.len()) as u8;
-        if let Some(object) = coordination.updated.as_ref().map(|updated| updated.object.clone()) {
-            self.send_merges(&owners, &object, now, actions);
+        let Some(rounds) = &mut coordination.retries else { return };
+        *rounds = (*rounds + 1).min(DOUBLINGS_MAX);
+        let object = coordination.updated.as_ref().map(|updated| updated.object.clone());
+        let mut here = false;
+        for paused in self.steps.close_all(Task::AskAgain) {
+            if paused.node == self.plan.this {
+                here |= !paused.is_outdated;
+            } else if let Some(object) = object.as_ref().filter(|_| self.plan.takes_writes(paused.node)) {
+                let step = self.steps.follow_up(paused, Task::Merge);
+                self.send_merge(step, paused.node, object, now, actions);
+            }
         }
         if here {
             self.repeat_here(now, actions);
@@ -73,13 +69,11 @@ impl Write {
 
     /// Gives up on the busy owners: each has missed the write and gets a hint instead.
     pub(crate) fn give_up_retries(&mut self, now: Now, actions: &mut Actions) {
-        let Role::Coordinating(Coordination { retries: busy, waiting, .. }) = &mut self.role else { return };
-        let Retries { owners, here, .. } = busy.as_mut().map(|busy| std::mem::take(&mut **busy)).unwrap_or_default();
-        *waiting = waiting.saturating_sub(owners.len() as u8);
-        if here {
+        let (paused, this) = (self.steps.close_all(Task::AskAgain), self.plan.this);
+        if paused.iter().any(|step| step.node == this && !step.is_outdated) {
             self.coordination().local = self.local_after_failure();
         }
-        for owner in owners {
+        for owner in paused.iter().map(|step| step.node).filter(|&node| node != this) {
             vote(&mut self.plan.quorum, owner, false);
             self.on_missed(owner, now, actions);
         }
@@ -108,9 +102,9 @@ impl Write {
         let key = self.request.key.clone();
         let coordination = self.coordination();
         let Some(object) = coordination.durable_object() else { return };
-        for target in coordination.missed_owners.drain(..) {
-            coordination.waiting += 1;
-            actions.push(Action::HintHere { target, key: key.clone(), object: object.clone(), durability });
+        for target in std::mem::take(&mut coordination.missed_owners) {
+            let step = self.steps.open(self.plan.this, Task::HintHere);
+            actions.push(Action::HintHere { step, target, key: key.clone(), object: object.clone(), durability });
         }
     }
 
@@ -142,9 +136,8 @@ impl Write {
         let deadline = self.request.deadline.max(now + self.timers.background());
         let coordination = self.coordination();
         let Some(object) = coordination.updated.as_ref().map(|updated| updated.object.clone()) else { return };
-        coordination.waiting += 1;
         let request = ReplicaRequest::Hint { target, key, object, durability };
-        actions.push(Action::Send { to, request, deadline });
+        actions.push(Action::Send { step: self.steps.open(to, Task::Hint), to, request, deadline });
     }
 
     /// Asks one more fallback for each owner whose vote is outstanding, if the quorum is sloppy (C18). The first of them
@@ -192,6 +185,7 @@ impl Write {
         }
         self.wake_at_deadline(actions);
         let (key, change) = (self.request.key.clone(), Box::new(self.request.change.clone()));
-        actions.push(Action::UpdateHints { key, change, hint_for, begin_until: self.begin_until() });
+        let step = self.steps.open(this, Task::Update);
+        actions.push(Action::UpdateHints { step, key, change, hint_for, begin_until: self.begin_until() });
     }
 }

@@ -13,7 +13,7 @@ use rondo_ring::{Epoch, NodeId, Phase, ReplicationFactor};
 use rondo_storage::store::StoreError;
 use smallvec::SmallVec;
 
-use super::{Coordination, LocalState, Role, Write};
+use super::{Coordination, LocalState, Role, Step, Task, Write};
 use crate::answer::Outcome;
 use crate::message::{MovedOwners, Refusal, ReplicaError, ReplicaReply};
 use crate::plan::{Fallbacks, Owner, Plan, Purpose};
@@ -27,13 +27,12 @@ impl Write {
     }
 
     /// Handles the refusal of this node's own store. The store may be the last one to learn of a move.
-    pub(crate) fn on_moved_here(&mut self, owners: &MovedOwners, now: Now, actions: &mut Actions) {
-        let this = self.plan.this;
-        if self.follow(this, owners, now, actions) {
+    pub(super) fn on_moved_here(&mut self, step: Step, owners: &MovedOwners, now: Now, actions: &mut Actions) {
+        if self.follow(owners, now, actions) {
             self.repeat_here(now, actions);
         } else if owners.since <= self.plan.epoch && !self.answered {
-            self.schedule_retry(this, now, actions);
-        } else if self.coordination().local == LocalState::Committing {
+            self.schedule_retry(step, now, actions);
+        } else if step.task == Task::Merge {
             self.on_committed(false, now, actions);
         } else {
             self.on_store_error(StoreError::Moved, now, actions);
@@ -66,15 +65,13 @@ impl Write {
     }
 
     /// Handles another owner's refusal. Returns false if the owner cannot be asked again.
-    pub(crate) fn on_moved(&mut self, from: NodeId, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
-        if self.coordination().local == LocalState::NotStored || !self.follow(from, owners, now, actions) {
+    pub(super) fn on_moved(&mut self, step: Step, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
+        if self.coordination().local == LocalState::NotStored || !self.follow(owners, now, actions) {
             return false;
         }
-        let coordination = self.coordination();
-        coordination.waiting = coordination.waiting.saturating_sub(1);
         // If the refusal is outdated, the owner was already sent what it needs.
-        if !self.is_outdated(from) {
-            self.plan.quorum.reopen(from);
+        if !step.is_outdated {
+            self.plan.quorum.reopen(step.node);
         }
         self.send_to_open(now, actions);
         self.decide(now, actions);
@@ -93,14 +90,14 @@ impl Write {
 
     /// Continues with the present owners. Returns false if the refused operation cannot be repeated. After the deadline
     /// the remaining owners get hints, which find the partition's owners by themselves.
-    fn follow(&mut self, from: NodeId, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
+    fn follow(&mut self, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
         if now >= self.request.deadline {
             return false;
         }
         let before = self.plan.clone();
         let can_repeat = self.plan.follow(owners);
         if self.plan.epoch > before.epoch {
-            self.forget_votes(from, &before, owners.phase);
+            self.forget_votes(&before, owners.phase);
             self.on_new_owners(&before, now, actions);
         }
         can_repeat
@@ -108,17 +105,16 @@ impl Write {
 
     /// Forgets the votes of owners that may have removed the write since, and ignores their outstanding replies. A receiver
     /// begins with nothing. And any number of moves may have passed: an owner that was coming or going may have gone, and
-    /// returned without the write. The reply of the owner that has just refused is not outstanding any more.
-    fn forget_votes(&mut self, refuser: NodeId, before: &Plan, phase: Phase) {
-        let Role::Coordinating(coordination) = &mut self.role else { return };
+    /// returned without the write.
+    fn forget_votes(&mut self, before: &Plan, phase: Phase) {
         let receives = |node| phase == Phase::Filling && !self.plan.reads_from(node);
         let has_fallback = |node| self.fallbacks.asked().iter().any(|(_, owner)| *owner == node);
         let is_doubtful =
             |&node: &NodeId| receives(node) || (!before.quorum.is_in_all_sets(node) && !has_fallback(node));
         let doubtful: NodeList = self.plan.write_set().map(|owner| owner.node).filter(is_doubtful).collect();
         for node in doubtful {
-            if node != refuser && node != self.plan.this && before.quorum.is_asked(node) {
-                coordination.outdated.push(node);
+            if node != self.plan.this {
+                self.steps.outdate(|step| step.node == node && matches!(step.task, Task::Merge | Task::AskAgain));
             }
             self.plan.quorum.reopen(node);
         }

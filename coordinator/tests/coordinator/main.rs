@@ -1,6 +1,7 @@
 //! Tests of the machines of requests.
 
 mod clusters;
+mod driven;
 mod list;
 mod machines;
 mod messages;

@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, Now, Origin, Outcome, QuorumKind, Read,
-    ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want, Write, WriteAnswer,
-    WriteRequest,
+    ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Want, Write,
+    WriteAnswer, WriteRequest,
 };
 use rondo_ring::{ClusterVersion, Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -25,6 +25,7 @@ use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, StoreErro
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Metadata, Object};
 
 use crate::clusters::view_of;
+use crate::driven::DrivenWrite;
 
 const SLOPPY: QuorumKind = QuorumKind::Sloppy;
 const STRICT: QuorumKind = QuorumKind::Strict;
@@ -108,9 +109,10 @@ impl World {
         }
     }
 
-    fn carry_out(&self, node: NodeId, actions: Actions, answered: &mut impl FnMut(Action)) -> Vec<Event> {
-        let mut events = Vec::new();
+    fn carry_out(&self, node: NodeId, actions: Actions, answered: &mut impl FnMut(Action)) -> Vec<(StepNumber, Event)> {
+        let mut numbered = Vec::new();
         for action in actions {
+            let (step, mut events) = (action.step(), Vec::new());
             match action {
                 Action::UpdateHere { key, change, hint_for, .. } => {
                     events.extend(updated(|done| {
@@ -122,11 +124,11 @@ impl World {
                         self.store(node).hints().update(&key, &change, &hint_for, Epoch::ANY, || Some(done))
                     }));
                 }
-                Action::CatchUp(_) => panic!("these tests have no condition that an owner judges"),
-                Action::HintHere { target, key, object, durability } => {
+                Action::CatchUp(..) => panic!("these tests have no condition that an owner judges"),
+                Action::HintHere { target, key, object, durability, .. } => {
                     events.push(Event::Hinted(self.keep(node, target, &key, &object, durability)));
                 }
-                Action::MergeHere { key, object, durability } => {
+                Action::MergeHere { key, object, durability, .. } => {
                     events.push(Event::MergedHere(self.merge(node, &key, &object, durability)));
                 }
                 Action::ReadHere { key } => events.push(Event::ReadHere(self.store(node).stored(&key))),
@@ -143,8 +145,9 @@ impl World {
                 Action::MayHedge { .. } => events.push(Event::MayHedge(true)),
                 Action::WakeAt(_) => {}
             }
+            numbered.extend(events.into_iter().map(|event| (step, event)));
         }
-        events
+        numbered
     }
 
     fn merge(&self, node: NodeId, key: &Key, object: &Bytes, durability: Durability) -> Result<(), StoreError> {
@@ -199,8 +202,8 @@ impl World {
             }
         };
         let mut events = VecDeque::from(self.carry_out(node, actions, &mut take));
-        while let Some(event) = events.pop_front() {
-            events.extend(self.carry_out(node, write.on_event(event, Now::ZERO), &mut take));
+        while let Some((step, event)) = events.pop_front() {
+            events.extend(self.carry_out(node, write.on_event(step, event, Now::ZERO), &mut take));
         }
         assert!(write.is_finished());
         answer.unwrap()
@@ -235,7 +238,7 @@ impl World {
             }
         };
         let mut events = VecDeque::from(self.carry_out(node, actions, &mut take));
-        while let Some(event) = events.pop_front() {
+        while let Some((_, event)) = events.pop_front() {
             events.extend(self.carry_out(node, read.on_event(event, Now::ZERO), &mut take));
         }
         assert!(read.is_finished());
@@ -460,12 +463,7 @@ fn the_next_one_is_asked_where_one_refuses() {
 fn a_silent_owner_is_stood_in_for_after_a_while() {
     let world = World::new(5);
     let (owners, fallbacks) = (world.owners(), world.fallbacks());
-    let (mut write, _) = Write::start(
-        request(2, SLOPPY, change(Some("red"))),
-        &world.view(owners[0]),
-        &CoordinatorOptions::default(),
-        Now::ZERO,
-    );
+    let (mut write, _) = DrivenWrite::start(request(2, SLOPPY, change(Some("red"))), &world.view(owners[0]));
     let of_update = updated(|done| {
         world.store(owners[0]).update(&key(), &change(Some("red")), &[], Epoch::ANY, IoMode::Blocking, || Some(done))
     });

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, Now, Origin, Outcome, QuorumKind, Read,
-    ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Write, WriteAnswer,
+    ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Write, WriteAnswer,
     WriteRequest,
 };
 use rondo_ring::{ClusterVersion, Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
@@ -78,9 +78,10 @@ impl Cluster {
     }
 
     /// Carries out a node's actions and returns the resulting events. Answers go to `answered`.
-    fn carry_out(&self, node: NodeId, actions: Actions, answered: &mut impl FnMut(Action)) -> Vec<Event> {
-        let mut events = Vec::new();
+    fn carry_out(&self, node: NodeId, actions: Actions, answered: &mut impl FnMut(Action)) -> Vec<(StepNumber, Event)> {
+        let mut numbered = Vec::new();
         for action in actions {
+            let (step, mut events) = (action.step(), Vec::new());
             match action {
                 Action::UpdateHere { key, change, .. } => {
                     let (done, is_done) = channel();
@@ -91,14 +92,14 @@ impl Cluster {
                     events.push(Event::Updated(updated));
                     events.extend(queued.then(|| Event::Durable(is_done.recv().unwrap())));
                 }
-                Action::MergeHere { key, object, durability } => {
+                Action::MergeHere { key, object, durability, .. } => {
                     events.push(Event::MergedHere(self.merge(node, &key, &object, durability).map(drop)));
                 }
-                Action::CatchUp(mut read) => {
+                Action::CatchUp(_, mut read) => {
                     let actions = read.begin(Now::ZERO);
                     events.push(Event::CaughtUp(Box::new(self.run_read(node, *read, actions))));
                 }
-                Action::HintHere { target, key, object, durability } => {
+                Action::HintHere { target, key, object, durability, .. } => {
                     let kept =
                         self.store(node).hints().keep(target, &key, &object, durability, || Some(Box::new(|_| ())));
                     events.push(Event::Hinted(kept));
@@ -115,8 +116,9 @@ impl Cluster {
                 Action::MayHedge { .. } => events.push(Event::MayHedge(true)),
                 Action::WakeAt(_) => {}
             }
+            numbered.extend(events.into_iter().map(|event| (step, event)));
         }
-        events
+        numbered
     }
 
     /// Returns the versions that stay beside the merged ones.
@@ -193,8 +195,8 @@ impl Cluster {
             }
         };
         let mut events = VecDeque::from(self.carry_out(node, actions, &mut take));
-        while let Some(event) = events.pop_front() {
-            events.extend(self.carry_out(node, write.on_event(event, Now::ZERO), &mut take));
+        while let Some((step, event)) = events.pop_front() {
+            events.extend(self.carry_out(node, write.on_event(step, event, Now::ZERO), &mut take));
         }
         assert!(write.is_finished());
         answer.unwrap()
@@ -216,7 +218,7 @@ impl Cluster {
             }
         };
         let mut events = VecDeque::from(self.carry_out(node, actions, &mut take));
-        while let Some(event) = events.pop_front() {
+        while let Some((_, event)) = events.pop_front() {
             events.extend(self.carry_out(node, read.on_event(event, Now::ZERO), &mut take));
         }
         assert!(read.is_finished());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, List, ListAction, ListEvent, ListRequest,
-    Now, Origin, QuorumKind, Read, ReadRequest, ReplicaReply, ReplicaRequest, Want, Write, WriteRequest,
+    Now, Origin, QuorumKind, Read, ReadRequest, ReplicaReply, ReplicaRequest, StepNumber, Want, Write, WriteRequest,
 };
 use rondo_ring::{Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -122,7 +122,7 @@ fn serve_from(store: &Store, request: ReplicaRequest) {
             if let Ok(request) = write.into_request(Duration::ZERO, Now::ZERO) {
                 drop(store.update(&request.key, &request.change, &[], Epoch::ANY, IoMode::Blocking, done));
                 let (mut write, actions) = Write::start(request, view(), &CoordinatorOptions::default(), Now::ZERO);
-                drive(actions, &ReplicaReply::Merged, |event, now| write.on_event(event, now));
+                drive(actions, &ReplicaReply::Merged, |step, event, now| write.on_event(step, event, now));
             }
         }
         ReplicaRequest::Register(message) => registers::serve(store, *message),
@@ -141,7 +141,7 @@ pub(crate) fn take(reply: &ReplicaReply) {
         deadline: DEADLINE,
     };
     let (mut read, actions) = Read::start(request, view(), |_| None, &options, Now::ZERO);
-    assert_eq!(drive(actions, reply, |event, now| read.on_event(event, now)), 1);
+    assert_eq!(drive(actions, reply, |_, event, now| read.on_event(event, now)), 1);
 
     let origin = Origin::Client { write_id: NonZeroU64::MIN };
     let w = ConsistencyLevel::All;
@@ -156,16 +156,17 @@ pub(crate) fn take(reply: &ReplicaReply) {
         locality: Default::default(),
     };
     let (mut write, actions) = Write::start(request, view(), &options, Now::ZERO);
-    assert_eq!(drive(actions, reply, |event, now| write.on_event(event, now)), 1);
+    assert_eq!(drive(actions, reply, |step, event, now| write.on_event(step, event, now)), 1);
     list(reply, &options);
     registers::take(reply);
 }
 
 /// Answers a machine's actions until it has no more. Returns how often it has answered the client.
-fn drive(first: Actions, reply: &ReplicaReply, mut on_event: impl FnMut(Event, Now) -> Actions) -> usize {
+fn drive(first: Actions, reply: &ReplicaReply, mut on_event: impl FnMut(StepNumber, Event, Now) -> Actions) -> usize {
     let (mut actions, mut now, mut wake, mut answers) = (VecDeque::from_iter(first), Now::ZERO, None, 0);
     for _ in 0..EVENTS_MAX {
         now += STEP;
+        let step = actions.front().map(Action::step).unwrap_or_default();
         let event = match actions.pop_front() {
             Some(Action::AnswerRead(_) | Action::AnswerWrite(_)) => {
                 answers += 1;
@@ -180,12 +181,12 @@ fn drive(first: Actions, reply: &ReplicaReply, mut on_event: impl FnMut(Event, N
                 Event::ReadHere(Stored::Found(object().encode()))
             }
             Some(Action::UpdateHere { .. } | Action::UpdateHints { .. }) => {
-                actions.extend(on_event(Event::Updated(Ok(updated())), now));
+                actions.extend(on_event(step, Event::Updated(Ok(updated())), now));
                 Event::Durable(Ok(()))
             }
             Some(Action::HintHere { .. }) => Event::Hinted(Ok(())),
             Some(Action::MergeHere { .. }) => Event::MergedHere(Ok(())),
-            Some(Action::CatchUp(_)) => Event::CaughtUp(Box::new(Err(Failure::Busy))),
+            Some(Action::CatchUp(..)) => Event::CaughtUp(Box::new(Err(Failure::Busy))),
             Some(Action::MayHedge { .. }) => Event::MayHedge(true),
             None => match wake.take() {
                 Some(at) => {
@@ -195,7 +196,7 @@ fn drive(first: Actions, reply: &ReplicaReply, mut on_event: impl FnMut(Event, N
                 None => return answers,
             },
         };
-        actions.extend(on_event(event, now));
+        actions.extend(on_event(step, event, now));
     }
     panic!("the request never ends");
 }

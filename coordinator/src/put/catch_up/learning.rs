@@ -17,7 +17,7 @@ use rondo_storage::versions::{CausalContext, Metadata, Object, Series};
 
 use crate::answer::{Failure, ReadAnswer};
 use crate::bucket::QuorumKind;
-use crate::put::{LocalState, Origin, Write};
+use crate::put::{LocalState, Origin, Task, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
@@ -65,7 +65,7 @@ impl Write {
         self.coordination().local = LocalState::CatchingUp;
         let patience = if self.needs_read() { self.request.deadline } else { now + self.brief_patience(now) };
         let read = self.quorum_read(missing, patience.min(self.request.deadline), now).before_write();
-        actions.push(Action::CatchUp(Box::new(read)));
+        actions.push(Action::CatchUp(self.steps.open(self.plan.this, Task::Read), Box::new(read)));
     }
 
     /// Takes the result of that read. Returns false if the write has to fail without it.

@@ -3,11 +3,10 @@
 use rondo_ring::{Epoch, NodeId, View};
 use smallvec::SmallVec;
 
-use super::Probes;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::forwarder::{Forwarder, Limits};
 use crate::message::{ForwardedWrite, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
-use crate::put::WriteRequest;
+use crate::put::{Steps, Task, WriteRequest};
 use crate::quorum::Quorum;
 use crate::timers::Timers;
 use crate::{Action, Actions, Now};
@@ -18,7 +17,7 @@ pub(super) const BEGUN_MAX: usize = 3;
 /// The data that every step needs about its write.
 pub(super) struct ForwardContext<'a> {
     pub(super) request: &'a WriteRequest,
-    pub(super) probes: &'a Probes,
+    pub(super) steps: &'a Steps,
     pub(super) fallbacks: &'a [NodeId],
     pub(super) quorum: &'a Quorum,
     /// The epoch of the owners that are asked.
@@ -290,14 +289,19 @@ impl Forwarding {
         }
         let deadline = context.request.deadline;
         let limits = self.nodes.ask(to, context.view, context.timers, context.now, deadline);
-        actions.push(Action::Send { to, request: forwarded(context, limits, is_first), deadline });
+        actions.push(Action::Send {
+            step: Default::default(),
+            to,
+            request: forwarded(context, limits, is_first),
+            deadline,
+        });
         self.schedule_wake(context, actions);
     }
 
     /// Takes the first candidate that is not silent. A fallback passes silent ones only if the fallbacks alone can reach W.
     fn take_candidate(&mut self, context: &ForwardContext<'_>) -> Option<NodeId> {
-        let index = self.nodes.candidates.iter().rposition(|&node| !context.probes.is_silent(node))?;
-        let fallbacks = context.fallbacks.iter().filter(|&&node| !context.probes.is_silent(node)).count();
+        let index = self.nodes.candidates.iter().rposition(|&node| !context.steps.awaits(node, Task::Probe))?;
+        let fallbacks = context.fallbacks.iter().filter(|&&node| !context.steps.awaits(node, Task::Probe)).count();
         let can_succeed =
             !context.fallbacks.contains(&self.nodes.candidates[index]) || fallbacks >= context.quorum.required().into();
         (can_succeed || index + 1 == self.nodes.candidates.len()).then(|| self.nodes.candidates.remove(index))

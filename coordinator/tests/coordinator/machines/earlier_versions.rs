@@ -41,7 +41,7 @@ fn without_receipts_a_forwarded_write_never_begins_late() {
         let mut request = write_request(2, QuorumKind::Strict, origin);
         request.change.metadata.write_id = 1 << 63;
         let view = at_version(&views(0).0, version);
-        let (mut write, _) = Write::start(request, &view, &CoordinatorOptions::default(), Now::ZERO);
+        let (mut write, _) = DrivenWrite::start(request, &view);
         let actions = write.on_event(found(Object::default()), ms(1));
         assert!(matches!(actions[..], [Action::UpdateHere { begin_until, .. }] if begin_until == ms(400)));
     }

@@ -100,7 +100,7 @@ fn late_owners_get_a_second_turn_before_this_node_takes_their_place() {
     let this = view.fallbacks(key().token(), n())[0];
     let view = Arc::new(View::new(this, view.topology().clone(), |_| Liveness::Up));
     let request = write_request(2, QuorumKind::Sloppy, client());
-    let (mut write, mut actions) = Write::start(request, &view, &CoordinatorOptions::default(), Now::ZERO);
+    let (mut write, mut actions) = DrivenWrite::start(request, &view);
     let mut asked = Vec::new();
     while let Some((to, _)) = forwards(&actions).pop() {
         asked.push(to);

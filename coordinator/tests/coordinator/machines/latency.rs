@@ -85,12 +85,12 @@ impl Surroundings {
             Action::Send { to, .. } if self.dead == Some(to) => {
                 Event::Reply { from: to, result: Err(ReplicaError::NotSent) }
             }
-            Action::Send { to, request, deadline } => {
+            Action::Send { to, request, deadline, .. } => {
                 let at = now + self.delays.get(&to).copied().unwrap_or(ms(1));
                 let result = if at < deadline { Ok(reply_to(&request, is_busy)) } else { Err(ReplicaError::TimedOut) };
                 return (at.min(deadline), Event::Reply { from: to, result });
             }
-            Action::CatchUp(mut read) => {
+            Action::CatchUp(_, mut read) => {
                 let (at, answer) = self.run(now, read.begin(now), &mut |event, now| read.on_event(event, now));
                 return (at, Event::CaughtUp(Box::new(read_answer(&vec![answer]).unwrap())));
             }

@@ -22,8 +22,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, ForwardedWrite, Now, Origin, Outcome,
-    QuorumKind, Read, ReadAnswer, ReadRequest, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want,
-    Write, WriteAnswer, WriteRequest,
+    QuorumKind, Read, ReadAnswer, ReadRequest, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue,
+    StepNumber, Want, WriteAnswer, WriteRequest,
 };
 use rondo_ring::{Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -32,6 +32,7 @@ use rondo_storage::store::{BlindPut, Change, Condition, StoreError, Stored, Upda
 use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, Metadata, Object, Sibling};
 
 use crate::clusters::{at_version, founded, view_of};
+use crate::driven::DrivenWrite;
 
 const DEADLINE: Now = Duration::from_secs(5);
 
@@ -112,14 +113,14 @@ fn success() -> WriteAnswer {
     }
 }
 
-fn put(view: &Arc<View>, w: u8, origin: Origin) -> (Write, Actions) {
+fn put(view: &Arc<View>, w: u8, origin: Origin) -> (DrivenWrite, Actions) {
     put_if(view, w, origin, None)
 }
 
-fn put_if(view: &Arc<View>, w: u8, origin: Origin, condition: Option<Condition>) -> (Write, Actions) {
+fn put_if(view: &Arc<View>, w: u8, origin: Origin, condition: Option<Condition>) -> (DrivenWrite, Actions) {
     let mut request = write_request(w, QuorumKind::Strict, origin);
     request.change.condition = condition;
-    Write::start(request, view, &CoordinatorOptions::default(), Now::ZERO)
+    DrivenWrite::start(request, view)
 }
 
 fn write_request(w: u8, quorum: QuorumKind, origin: Origin) -> WriteRequest {

@@ -5,7 +5,7 @@ use super::*;
 use rondo_coordinator::{MovedOwners, ZonedNode};
 use rondo_ring::Epoch;
 
-fn merged(write: &mut Write, from: NodeId) -> Actions {
+fn merged(write: &mut DrivenWrite, from: NodeId) -> Actions {
     write.on_event(reply(from, ReplicaReply::Merged), ms(2))
 }
 
@@ -121,7 +121,7 @@ fn a_write_does_not_follow_forever() {
     let [here, other] = moving.stays;
     let (mut write, _) = moving.write(here, 0, 2);
     write.on_event(Event::Durable(Ok(())), ms(2));
-    let refuse = |write: &mut Write, since| {
+    let refuse = |write: &mut DrivenWrite, since| {
         let owners = MovedOwners { since: Epoch(since), ..*moving.refusal(3, write.planned()) };
         write.on_event(reply(other, ReplicaReply::Moved(Box::new(owners))), ms(2))
     };
@@ -298,7 +298,7 @@ fn a_condition_is_judged_by_a_present_owner() {
     let judge = |step| moving.view(moving.outsider, step).owners(key().token(), n())[0];
     let view = moving.view(judge(0), 0);
     let (mut write, actions) = put_if(&view, 2, client(), Some(Condition::Absent));
-    assert!(matches!(actions.last(), Some(Action::CatchUp(_))), "{actions:?}");
+    assert!(matches!(actions.last(), Some(Action::CatchUp(..))), "{actions:?}");
     let read = voted(Object::default(), 2, 3);
     write.on_event(Event::CaughtUp(Box::new(Ok(read))), ms(1));
     let others: Vec<ZonedNode> =
@@ -409,7 +409,7 @@ fn a_fallback_that_becomes_an_owner_counts_once() {
     let moving = Move::new();
     let [here, other] = moving.stays;
     let request = write_request(2, QuorumKind::Sloppy, client());
-    let (mut write, _) = Write::start(request, &moving.view(here, 0), &CoordinatorOptions::default(), Now::ZERO);
+    let (mut write, _) = DrivenWrite::start(request, &moving.view(here, 0));
     write.on_event(Event::Updated(Ok(updated())), ms(1));
     write.on_event(Event::Durable(Ok(())), ms(2));
     let lost = Event::Reply { from: moving.source, result: Err(ReplicaError::NotSent) };

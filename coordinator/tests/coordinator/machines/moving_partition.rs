@@ -80,7 +80,7 @@ impl Move {
     }
 
     /// Starts a write at an owner, up to the moment at which the other owners get it.
-    pub(crate) fn write(&self, node: NodeId, step: usize, w: u8) -> (Write, Vec<NodeId>) {
+    pub(crate) fn write(&self, node: NodeId, step: usize, w: u8) -> (DrivenWrite, Vec<NodeId>) {
         let (mut write, _) = put(&self.view(node, step), w, client());
         let actions = write.on_event(Event::Updated(Ok(updated())), ms(1));
         (write, merged_at(&actions))

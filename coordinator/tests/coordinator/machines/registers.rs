@@ -1,7 +1,7 @@
 //! A leader that hears from only some of the owners.
 
 use rondo_coordinator::register::{
-    Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterReply, StepNumber,
+    Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterReply,
 };
 use rondo_coordinator::{Register, RegisterRequest};
 use rondo_storage::store::{Group, Judgement, Operation, Proposed};

@@ -4,16 +4,16 @@ use rondo_storage::versions::{ETag, Receipt, Receipts};
 
 use super::*;
 
-fn keyed(w: u8, quorum: QuorumKind) -> (Write, Actions) {
+fn keyed(w: u8, quorum: QuorumKind) -> (DrivenWrite, Actions) {
     let mut request = write_request(w, quorum, client());
     request.change.metadata.write_id = 1 << 63;
-    Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO)
+    DrivenWrite::start(request, &views(0).0)
 }
 
 #[test]
 fn a_write_with_a_key_builds_on_what_a_quorum_holds() {
     let (mut write, mut actions) = keyed(2, QuorumKind::Strict);
-    let Some(Action::CatchUp(mut read)) = actions.pop() else { panic!("no read") };
+    let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read") };
     assert_eq!(reads(&read.begin(Now::ZERO), Want::Digest).len(), 2, "a slow owner must not delay it");
     let theirs = written(&Object::default(), 2, 5);
     let actions = write.on_event(found(theirs.clone()), ms(1));
@@ -63,7 +63,7 @@ fn a_slow_read_does_not_fail_a_forwarded_write() {
     let origin = Origin::Peer { exclusive_until: ms(400), begin_until: ms(400) };
     let mut request = write_request(2, QuorumKind::Strict, origin);
     request.change.metadata.write_id = 1 << 63;
-    let (mut write, _) = Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO);
+    let (mut write, _) = DrivenWrite::start(request, &views(0).0);
     let actions = write.on_event(found(Object::default()), ms(600));
     assert!(matches!(actions[..], [Action::UpdateHere { begin_until: DEADLINE, .. }]), "{actions:?}");
 }
@@ -91,7 +91,7 @@ fn a_forwarded_write_may_begin_late_only_if_a_receipt_would_stop_it() {
         let mut request = write_request(2, QuorumKind::Strict, origin);
         let change = &mut request.change;
         (change.metadata.write_id, change.condition, change.attempt.is_repeated) = (1 << 63, condition, is_repeated);
-        let (mut write, _) = Write::start(request, &views(0).0, &CoordinatorOptions::default(), Now::ZERO);
+        let (mut write, _) = DrivenWrite::start(request, &views(0).0);
         let actions = write.on_event(found(Object::default()), ms(500));
         let limit = |a: &Action| if let Action::UpdateHere { begin_until, .. } = a { Some(*begin_until) } else { None };
         assert_eq!(actions.iter().find_map(limit), Some(expected));

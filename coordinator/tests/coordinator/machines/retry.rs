@@ -3,7 +3,7 @@
 use super::*;
 
 struct Writing {
-    write: Write,
+    write: DrivenWrite,
     /// The other owners of the key.
     owners: Vec<NodeId>,
     now: Now,
@@ -101,7 +101,7 @@ fn when_time_is_over_it_has_missed_the_write() {
 fn after_a_failed_second_round_it_gets_the_last_version() {
     let mut writing = Writing::begin(2);
     writing.on_event(Event::Durable(Ok(())));
-    let kept: CausalContext = [Dot { actor: ActorId(0), counter: 1 }].into_iter().collect();
+    let kept: CausalContext = [Dot { actor: ActorId(9), counter: 9 }].into_iter().collect();
     let concurrent = ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }));
     writing.on_event(reply(writing.owners[0], concurrent));
     let second = Updated { object: written(&Object::default(), 1, 2).encode(), ..updated() };
@@ -173,7 +173,7 @@ fn a_read_waits_for_the_busy_owner_that_has_what_the_client_has_seen() {
 }
 
 /// Lets the disk of this node be too slow, and the two other owners be unreachable. Returns the last actions.
-fn refused_everywhere(write: &mut Write, owners: &[NodeId], now: Now) -> Actions {
+fn refused_everywhere(write: &mut DrivenWrite, owners: &[NodeId], now: Now) -> Actions {
     write.on_event(Event::Updated(Err(StoreError::GivenUp)), now);
     write.on_event(Event::Reply { from: owners[1], result: Err(ReplicaError::NotSent) }, now);
     write.on_event(Event::Reply { from: owners[2], result: Err(ReplicaError::NotSent) }, now)

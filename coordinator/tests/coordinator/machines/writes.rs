@@ -104,11 +104,11 @@ fn a_failed_condition_ends_the_write_where_it_was_judged() {
 }
 
 /// An owner acknowledges the write and reports another version that it kept beside it.
-fn concurrent(write: &mut Write, from: NodeId, at: Now) -> Actions {
+fn concurrent(write: &mut DrivenWrite, from: NodeId, at: Now) -> Actions {
     reports(write, from, Dot { actor: ActorId(9), counter: 9 }, at)
 }
 
-fn reports(write: &mut Write, from: NodeId, kept: Dot, at: Now) -> Actions {
+fn reports(write: &mut DrivenWrite, from: NodeId, kept: Dot, at: Now) -> Actions {
     let kept = [kept].into_iter().collect();
     write.on_event(
         reply(from, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }))),
@@ -126,7 +126,7 @@ fn the_answer_counts_the_siblings_that_only_another_owner_has() {
     let (view, _, owners) = views(0);
     let mut request = write_request(2, QuorumKind::Strict, client());
     request.change.context = Some(CausalContext::default());
-    let (mut write, _) = Write::start(request, &view, &CoordinatorOptions::default(), Now::ZERO);
+    let (mut write, _) = DrivenWrite::start(request, &view);
     write.on_event(Event::Updated(Ok(updated())), ms(1));
     write.on_event(Event::Durable(Ok(())), ms(1));
     let actions = concurrent(&mut write, owners[1], ms(2));
@@ -163,6 +163,25 @@ fn the_second_round_has_acknowledgements_of_its_own() {
     assert_eq!(write_answer(&write.on_event(reply(owners[1], ReplicaReply::Merged), ms(5))), None);
     let answer = write_answer(&write.on_event(Event::Durable(Ok(())), ms(6)));
     assert_eq!(answer.unwrap().unwrap().acks, 2);
+}
+
+/// Replies can overtake each other. That of the second round counts at once, and that of the first one never.
+#[test]
+fn an_acknowledgement_counts_for_the_round_that_has_asked_for_it() {
+    let (view, _, owners) = views(0);
+    let step_to = |actions: &Actions, owner| {
+        actions.iter().find(|action| matches!(action, Action::Send { to, .. } if *to == owner)).unwrap().step()
+    };
+    for (round, is_answered) in [(0, false), (1, true)] {
+        let (mut write, _) = put(&view, 2, client());
+        let first = write.on_event(Event::Updated(Ok(updated())), ms(1));
+        write.on_event(Event::Durable(Ok(())), ms(1));
+        let second = reports(&mut write, owners[1], Dot { actor: ActorId(0), counter: 1 }, ms(2));
+        write.on_event(Event::MergedHere(Ok(())), ms(3));
+        let step = step_to([&first, &second][round], owners[2]);
+        let actions = write.answer(step, reply(owners[2], ReplicaReply::Merged), ms(4));
+        assert_eq!(write_answer(&actions).is_some(), is_answered, "round {round}");
+    }
 }
 
 /// The store refuses the second round before the first one is durable. What becomes durable then is the first version, so

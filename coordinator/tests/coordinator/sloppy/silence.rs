@@ -22,7 +22,7 @@ impl Side<'_> {
         node: NodeId,
         mut now: Now,
         mut actions: Actions,
-        mut step: impl FnMut(Event, Now) -> Actions,
+        mut on_event: impl FnMut(StepNumber, Event, Now) -> Actions,
     ) -> (Now, Action) {
         let (mut events, mut order, mut wake_at) = (BTreeMap::new(), 0.., Now::MAX);
         loop {
@@ -31,14 +31,16 @@ impl Side<'_> {
                     Action::AnswerRead(_) | Action::AnswerWrite(_) => return (now, action),
                     Action::WakeAt(at) => wake_at = at,
                     action => {
+                        let step = action.step();
                         let (at, results) = self.carry_out(node, action, now);
-                        events.extend(results.into_iter().map(|event| ((at, order.next()), event)));
+                        events.extend(results.into_iter().map(|event| ((at, order.next()), (step, event))));
                     }
                 }
             }
             let next = events.first_entry().filter(|next| next.key().0 < wake_at);
             now = next.as_ref().map_or_else(|| std::mem::replace(&mut wake_at, Now::MAX), |next| next.key().0);
-            actions = step(next.map_or(Event::Wake, |next| next.remove()), now);
+            let (step, event) = next.map_or((StepNumber::default(), Event::Wake), |next| next.remove());
+            actions = on_event(step, event, now);
         }
     }
 
@@ -54,18 +56,21 @@ impl Side<'_> {
                 let at = now + ROUND_TRIP + self.owner_delay * self.world.owners().contains(&to).into();
                 (at, vec![Event::Reply { from: to, result: Ok(self.world.serve(to, request)) }])
             }
-            Action::CatchUp(mut read) => {
-                let ran = self.run(node, now, read.begin(now), |event, now| read.on_event(event, now));
+            Action::CatchUp(_, mut read) => {
+                let ran = self.run(node, now, read.begin(now), |_, event, now| read.on_event(event, now));
                 let (at, Action::AnswerRead(result)) = ran else { unreachable!() };
                 (at, vec![Event::CaughtUp(Box::new(result))])
             }
-            local => (now, self.world.carry_out(node, Actions::from_iter([local]), &mut drop)),
+            local => {
+                let events = self.world.carry_out(node, Actions::from_iter([local]), &mut drop);
+                (now, events.into_iter().map(|(_, event)| event).collect())
+            }
         }
     }
 
     fn write(&self, node: NodeId, request: WriteRequest, now: Now) -> (Now, Result<WriteAnswer, Failure>) {
         let (mut write, actions) = Write::start(request, &self.world.view(node), &CoordinatorOptions::default(), now);
-        let ran = self.run(node, now, actions, |event, now| write.on_event(event, now));
+        let ran = self.run(node, now, actions, |step, event, now| write.on_event(step, event, now));
         let (at, Action::AnswerWrite(result)) = ran else { unreachable!() };
         (at, result)
     }
@@ -74,7 +79,7 @@ impl Side<'_> {
         let (r, options) = (ConsistencyLevel::Count(r), CoordinatorOptions::default());
         let request = ReadRequest { key: key(), n: n(), r, quorum: SLOPPY, at_least: None, deadline: 5 * SECOND };
         let (mut read, actions) = Read::start(request, &self.world.view(node), |_| None, &options, Now::ZERO);
-        let ran = self.run(node, Now::ZERO, actions, |event, now| read.on_event(event, now));
+        let ran = self.run(node, Now::ZERO, actions, |_, event, now| read.on_event(event, now));
         let (at, Action::AnswerRead(result)) = ran else { unreachable!() };
         (at, result.map(|answer| texts(&answer.object)))
     }

@@ -14,8 +14,8 @@ use futures_util::FutureExt;
 use rondo_coordinator::get::{Read, ReadRequest};
 use rondo_coordinator::put::{Write, WriteRequest};
 use rondo_coordinator::{
-    Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedOwners, Now, ReadAnswer, Replicas, Trace,
-    WriteAnswer,
+    Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedOwners, Now, ReadAnswer, Replicas,
+    StepNumber, Trace, WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, View};
@@ -64,7 +64,8 @@ pub(crate) struct Driver {
 trait Machine: Send + 'static {
     type Answer: Send + 'static;
 
-    fn on_event(&mut self, event: Event, now: Now) -> Actions;
+    /// Handles an event that answers the action with this number.
+    fn on_event(&mut self, step: StepNumber, event: Event, now: Now) -> Actions;
     fn is_finished(&self) -> bool;
     /// The epoch that every operation carries.
     fn planned(&self) -> Epoch;
@@ -78,8 +79,8 @@ trait Machine: Send + 'static {
 impl Machine for Write {
     type Answer = WriteAnswer;
 
-    fn on_event(&mut self, event: Event, now: Now) -> Actions {
-        Self::on_event(self, event, now)
+    fn on_event(&mut self, step: StepNumber, event: Event, now: Now) -> Actions {
+        Self::on_event(self, step, event, now)
     }
 
     fn is_finished(&self) -> bool {
@@ -110,7 +111,7 @@ impl Machine for Write {
 impl Machine for Read {
     type Answer = ReadAnswer;
 
-    fn on_event(&mut self, event: Event, now: Now) -> Actions {
+    fn on_event(&mut self, _: StepNumber, event: Event, now: Now) -> Actions {
         Self::on_event(self, event, now)
     }
 
@@ -295,7 +296,7 @@ impl<M: Machine> RunningMachine<M> {
     /// Waits for events, or for the time at which the machine wants to be woken, and handles them.
     fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Poll::Ready(events) = self.mailbox.poll_take(context) {
-            events.into_iter().for_each(|event| self.on_event(event));
+            events.into_iter().for_each(|(step, event)| self.on_event(step, event));
             return Poll::Ready(());
         }
         let (Some(at), clock) = (self.wake_at, self.driver.clock) else { return Poll::Pending };
@@ -306,18 +307,18 @@ impl<M: Machine> RunningMachine<M> {
                 .poll(context)
         );
         (self.wake_at, self.timer) = (None, None);
-        self.on_event(Event::Wake);
+        self.on_event(StepNumber::default(), Event::Wake);
         Poll::Ready(())
     }
 
-    fn on_event(&mut self, event: Event) {
+    fn on_event(&mut self, step: StepNumber, event: Event) {
         let now = self.driver.clock.now();
         self.now = now;
         self.steps.note(now.saturating_sub(self.began), &event);
         if matches!(event, Event::Durable(Ok(()))) {
             self.driver.commits.record(now, now.saturating_sub(self.began), 1);
         }
-        let actions = self.machine.on_event(event, now);
+        let actions = self.machine.on_event(step, event, now);
         self.carry_out(actions);
     }
 
@@ -328,62 +329,65 @@ impl<M: Machine> RunningMachine<M> {
         for action in actions {
             match M::answer(action) {
                 Ok(answer) => self.answer = Some(answer),
-                Err(Action::UpdateHere { key, change, n, hint_for, begin_until }) => {
+                Err(Action::UpdateHere { step, key, change, n, hint_for, begin_until }) => {
                     let (planned, in_time) = (self.machine.planned(), self.in_time(begin_until));
                     let (driver, written) = (self.driver.clone(), key.clone());
                     let may_begin = move || in_time() && driver.other_n(&written, n).is_none();
-                    let (at_once, later) = (self.update_event(&key, n), self.deliver(self.update_event(&key, n)));
-                    let durable = self.deliver_commit(Event::Durable);
+                    let (at_once, later) = (self.update_event(&key, n), self.deliver(step, self.update_event(&key, n)));
+                    let durable = self.deliver_commit(step, Event::Durable);
                     let result = self.driver.local.update(key, change, hint_for, planned, may_begin, later, durable);
-                    updated = result.map(at_once);
+                    updated = result.map(|result| (step, at_once(result)));
                 }
                 Err(action) => self.act(action),
             }
         }
-        if let Some(updated) = updated {
-            self.on_event(updated);
+        if let Some((step, updated)) = updated {
+            self.on_event(step, updated);
         }
     }
 
     fn act(&mut self, action: Action) {
-        let (local, planned) = (&self.driver.local, self.machine.planned());
+        let (local, planned, step) = (&self.driver.local, self.machine.planned(), action.step());
         match action {
-            Action::UpdateHints { key, change, hint_for, begin_until } => {
+            Action::UpdateHints { key, change, hint_for, begin_until, .. } => {
                 let in_time = self.in_time(begin_until);
-                let updated = self.deliver(self.store_event(&key, Event::Updated));
-                let durable = self.deliver_commit(Event::Durable);
+                let updated = self.deliver(step, self.store_event(&key, Event::Updated));
+                let durable = self.deliver_commit(step, Event::Durable);
                 local.update_hints(key, *change, hint_for, planned, in_time, updated, durable);
             }
-            Action::HintHere { target, key, object, durability } => {
-                local.keep_hint(target, key, object, durability, self.deliver_commit(Event::Hinted));
+            Action::HintHere { target, key, object, durability, .. } => {
+                local.keep_hint(target, key, object, durability, self.deliver_commit(step, Event::Hinted));
             }
-            Action::MergeHere { key, object, durability } => {
+            Action::MergeHere { key, object, durability, .. } => {
                 let event = |merged: Result<_, _>| Event::MergedHere(merged.map(drop));
-                let merged = self.deliver_commit(self.store_event(&key, event));
+                let merged = self.deliver_commit(step, self.store_event(&key, event));
                 local.merge(key, object, durability, planned, merged);
             }
             Action::ReadHere { key } => {
                 let event = |read: Result<_, _>| read.map_or(Event::NotReadHere, Event::ReadHere);
-                let read = self.deliver(self.store_event(&key, event));
+                let read = self.deliver(step, self.store_event(&key, event));
                 local.read(key, planned, read);
             }
             Action::ReadHintsHere { key } => {
                 let event = |hints: KeyHints| Event::ReadHere(hints.stored);
-                local.read_hints(key, self.deliver(move |read: Result<_, _>| read.map_or(Event::NotReadHere, event)));
+                local.read_hints(
+                    key,
+                    self.deliver(step, move |read: Result<_, _>| read.map_or(Event::NotReadHere, event)),
+                );
             }
-            Action::CatchUp(mut read) => {
+            Action::CatchUp(_, mut read) => {
                 let began = self.driver.clock.now();
                 let actions = read.begin(began);
                 let reading = self.driver.run(*read, actions, self.trace.clone(), began);
-                let caught_up = self.deliver(|read| Event::CaughtUp(Box::new(read)));
+                let caught_up = self.deliver(step, |read| Event::CaughtUp(Box::new(read)));
                 rondo_host::spawn(async move { caught_up(reading.await.result) });
             }
-            Action::Send { to, request, deadline } => {
-                let reply = Box::new(self.deliver(move |result| Event::Reply { from: to, result }));
+            Action::Send { to, request, deadline, .. } => {
+                let reply = Box::new(self.deliver(step, move |result| Event::Reply { from: to, result }));
                 self.steps.ask(self.now.saturating_sub(self.began), to);
                 self.driver.replicas.send(to, request, planned, self.trace.as_deref(), deadline, reply);
             }
-            Action::MayHedge { late } => self.mailbox.put(Event::MayHedge(self.driver.may_hedge(late))),
+            Action::MayHedge { late } => self.mailbox.put(step, Event::MayHedge(self.driver.may_hedge(late))),
             Action::WakeAt(at) => (self.wake_at, self.timer) = (Some(at), None),
             Action::UpdateHere { .. } | Action::AnswerWrite(_) | Action::AnswerRead(_) => {
                 unreachable!("`carry_out` handles updates and the machine's own kind of answer")
@@ -426,22 +430,22 @@ impl<M: Machine> RunningMachine<M> {
         }
     }
 
-    /// Returns a callback that delivers its result to the machine, as this event.
-    fn deliver<R, E>(&self, event: E) -> impl FnOnce(R) + Send + use<M, R, E>
+    /// Returns a callback that delivers its result to the machine, as this event of the step.
+    fn deliver<R, E>(&self, step: StepNumber, event: E) -> impl FnOnce(R) + Send + use<M, R, E>
     where
         E: FnOnce(R) -> Event + Send,
     {
         let mailbox = self.mailbox.clone();
-        move |result| mailbox.put(event(result))
+        move |result| mailbox.put(step, event(result))
     }
 
     /// Like `deliver`, for results of the engine's writer, which are delivered together.
-    fn deliver_commit<R, E>(&self, event: E) -> impl FnOnce(R) + Send + use<M, R, E>
+    fn deliver_commit<R, E>(&self, step: StepNumber, event: E) -> impl FnOnce(R) + Send + use<M, R, E>
     where
         E: FnOnce(R) -> Event + Send,
     {
         let (acks, mailbox) = (self.driver.acks.clone(), self.mailbox.clone());
-        move |result| acks.put(mailbox, event(result))
+        move |result| acks.put(mailbox, step, event(result))
     }
 }
 

@@ -4,26 +4,26 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
-use rondo_coordinator::Event;
+use rondo_coordinator::{Event, StepNumber};
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
-/// The queue of events for one machine. They come from its own thread, from the peers, from the disk
-/// threads and from the engine's writer.
+/// The queue of events for one machine, each with the number of its action. They come from its own thread, from the peers, from the
+/// disk threads and from the engine's writer.
 #[derive(Default)]
 pub(crate) struct Mailbox(Mutex<Inbox>);
 
 #[derive(Default)]
 struct Inbox {
-    events: SmallVec<[Event; 1]>,
+    events: SmallVec<[(StepNumber, Event); 1]>,
     waker: Option<Waker>,
 }
 
 impl Mailbox {
-    pub(crate) fn put(&self, event: Event) {
+    pub(crate) fn put(&self, step: StepNumber, event: Event) {
         let waker = {
             let mut inbox = self.0.lock();
-            inbox.events.push(event);
+            inbox.events.push((step, event));
             inbox.waker.take()
         };
         if let Some(waker) = waker {
@@ -32,7 +32,7 @@ impl Mailbox {
     }
 
     /// Takes all queued events. Waits for the first.
-    pub(crate) fn poll_take(&self, context: &mut Context<'_>) -> Poll<SmallVec<[Event; 1]>> {
+    pub(crate) fn poll_take(&self, context: &mut Context<'_>) -> Poll<SmallVec<[(StepNumber, Event); 1]>> {
         let mut inbox = self.0.lock();
         if inbox.events.is_empty() {
             match &mut inbox.waker {
@@ -52,7 +52,7 @@ impl Mailbox {
 /// which delivers all that are queued. The queue is bounded, because each accepted write is acknowledged once.
 #[derive(Default)]
 pub(crate) struct Acknowledgements {
-    waiting: Mutex<Vec<(Arc<Mailbox>, Event)>>,
+    waiting: Mutex<Vec<(Arc<Mailbox>, StepNumber, Event)>>,
     first: Notify,
 }
 
@@ -65,10 +65,10 @@ impl Acknowledgements {
     }
 
     /// Can be called from any thread.
-    pub(crate) fn put(&self, mailbox: Arc<Mailbox>, event: Event) {
+    pub(crate) fn put(&self, mailbox: Arc<Mailbox>, step: StepNumber, event: Event) {
         let is_first = {
             let mut waiting = self.waiting.lock();
-            waiting.push((mailbox, event));
+            waiting.push((mailbox, step, event));
             waiting.len() == 1
         };
         if is_first {
@@ -81,7 +81,7 @@ impl Acknowledgements {
         loop {
             self.first.notified().await;
             std::mem::swap(&mut mailboxes, &mut *self.waiting.lock());
-            mailboxes.drain(..).for_each(|(mailbox, event)| mailbox.put(event));
+            mailboxes.drain(..).for_each(|(mailbox, step, event)| mailbox.put(step, event));
         }
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_coordinator::put::Origin;
-use rondo_coordinator::register::{RegisterAction, RegisterEvent, StepNumber};
-use rondo_coordinator::{Failure, Now, Register, RegisterAnswer, RegisterRequest, Trace};
+use rondo_coordinator::register::{RegisterAction, RegisterEvent};
+use rondo_coordinator::{Failure, Now, Register, RegisterAnswer, RegisterRequest, StepNumber, Trace};
 use rondo_ring::{Epoch, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Operation, StoreError};
