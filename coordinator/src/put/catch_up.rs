@@ -181,15 +181,14 @@ impl Write {
         let is_rewritten = is_earlier && !is_delete;
         overwriting.has_begun = true;
         overwriting.is_first_durable = coordination.local == LocalState::Durable;
-        overwriting.first_object = updated.object.clone();
-        updated.cover(&uncovered);
         if !is_rewritten {
-            overwriting.first_object = updated.object.clone();
+            updated.cover(&uncovered);
         }
+        overwriting.first_object = updated.object.clone();
         self.steps.outdate(|_| true);
         self.plan.quorum.reset_votes();
         if is_rewritten {
-            self.rewrite(actions);
+            self.rewrite(&uncovered, actions);
         } else {
             self.resend(now, actions);
         }
@@ -231,9 +230,10 @@ impl Write {
 
     /// Writes a new version. Its dot is later than those of all versions that it replaces, this write's first one
     /// included.
-    fn rewrite(&mut self, actions: &mut Actions) {
+    fn rewrite(&mut self, rivals: &CausalContext, actions: &mut Actions) {
         let first = self.coordination().updated.as_ref().map(|updated| (updated.context.clone(), updated.dot));
         (self.request.change.context, self.request.change.findings.first_round) = first.unzip();
+        self.request.change.context.iter_mut().for_each(|context| context.join(rivals));
         self.update(actions);
     }
 }

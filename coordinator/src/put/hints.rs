@@ -137,7 +137,10 @@ impl Write {
         let coordination = self.coordination();
         let Some(object) = coordination.updated.as_ref().map(|updated| updated.object.clone()) else { return };
         let request = ReplicaRequest::Hint { target, key, object, durability };
-        actions.push(Action::Send { step: self.steps.open(to, Task::Hint), to, request, deadline });
+        let is_outdated = matches!(coordination.local, LocalState::Updating | LocalState::CatchingUp);
+        let step = self.steps.open(to, Task::Hint);
+        self.steps.outdate(|it| is_outdated && it.number == step);
+        actions.push(Action::Send { step, to, request, deadline });
     }
 
     /// Asks one more fallback for each owner whose vote is outstanding, if the quorum is sloppy (C18). The first of them

@@ -143,7 +143,7 @@ impl Write {
     /// owners get the new one.
     fn send_to_open(&mut self, now: Now, actions: &mut Actions) {
         let Coordination { local, updated: Some(updated), .. } = self.coordination() else { return };
-        if *local == LocalState::Updating {
+        if matches!(local, LocalState::Updating | LocalState::CatchingUp) {
             return;
         }
         let object = updated.object.clone();

@@ -174,6 +174,19 @@ fn reply(from: NodeId, reply: ReplicaReply) -> Event {
     Event::Reply { from, result: Ok(reply) }
 }
 
+/// An owner acknowledges the write and reports another version that it kept beside it.
+fn concurrent(write: &mut DrivenWrite, from: NodeId, at: Now) -> Actions {
+    reports(write, from, Dot { actor: ActorId(9), counter: 9 }, at)
+}
+
+fn reports(write: &mut DrivenWrite, from: NodeId, kept: Dot, at: Now) -> Actions {
+    let kept = [kept].into_iter().collect();
+    write.on_event(
+        reply(from, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }))),
+        at,
+    )
+}
+
 fn value(from: NodeId, value: ReplicaValue) -> Event {
     reply(from, ReplicaReply::Value(value))
 }

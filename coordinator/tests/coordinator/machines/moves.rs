@@ -291,6 +291,20 @@ fn a_second_round_follows_too() {
     }
 }
 
+/// A PUT must not cover a later one with its first dot, because that one may cover it too, and both would be gone. The store
+/// has refused the later dot here, so the new owner gets the first version as it was.
+#[test]
+fn a_new_owner_gets_the_first_version_as_it_was() {
+    let moving = Move::new();
+    let [here, other] = moving.stays;
+    let (mut write, _) = moving.write(here, 0, 2);
+    write.on_event(Event::Durable(Ok(())), ms(2));
+    assert_eq!(updates(&concurrent(&mut write, other, ms(2))), 1);
+    write.on_event(Event::Updated(Err(StoreError::Engine(EngineError::Busy))), ms(3));
+    let sent = merges(&write.on_event(moving.refuses(moving.source, 1, write.planned()), ms(4)));
+    assert!(sent.contains(&(moving.receiver, Object::decode(&updated().object).unwrap())), "{sent:?}");
+}
+
 /// C13: the condition goes to the first of the present owners, which judges all others as well.
 #[test]
 fn a_condition_is_judged_by_a_present_owner() {

@@ -103,19 +103,6 @@ fn a_failed_condition_ends_the_write_where_it_was_judged() {
     }
 }
 
-/// An owner acknowledges the write and reports another version that it kept beside it.
-fn concurrent(write: &mut DrivenWrite, from: NodeId, at: Now) -> Actions {
-    reports(write, from, Dot { actor: ActorId(9), counter: 9 }, at)
-}
-
-fn reports(write: &mut DrivenWrite, from: NodeId, kept: Dot, at: Now) -> Actions {
-    let kept = [kept].into_iter().collect();
-    write.on_event(
-        reply(from, ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: kept, values: 1, document: None }))),
-        at,
-    )
-}
-
 fn covers(actions: &Actions) -> bool {
     actions.iter().any(|action| matches!(action, Action::UpdateHere { .. } | Action::MergeHere { .. }))
 }
@@ -240,4 +227,22 @@ fn a_refused_second_round_leaves_the_hints_of_the_first() {
     let actions = write.on_event(lost, ms(4));
     let object = Object::decode(&updated().object).unwrap();
     assert_eq!(hints_here(&actions), [(owners[2], object)]);
+}
+
+/// An owner fails while the store gives the write a later dot. Its fallback gets the first version, which must not cover the later
+/// write. So that acknowledgement does not count for the second round either.
+#[test]
+fn a_fallback_gets_the_first_version_as_it_was() {
+    let (view, _, owners) = views(0);
+    let (mut write, _) = DrivenWrite::start(write_request(2, QuorumKind::Sloppy, client()), &view);
+    write.on_event(Event::Updated(Ok(updated())), ms(1));
+    write.on_event(Event::Durable(Ok(())), ms(1));
+    assert!(covers(&concurrent(&mut write, owners[1], ms(2))));
+    let sent = sends(&write.on_event(Event::Reply { from: owners[2], result: Err(ReplicaError::Lost) }, ms(3)));
+    let [(fallback, ReplicaRequest::Hint { object, .. })] = &sent[..] else { panic!("{sent:?}") };
+    assert_eq!(*object, updated().object);
+    write.on_event(Event::Updated(Ok(updated())), ms(4));
+    write.on_event(Event::Durable(Ok(())), ms(5));
+    assert_eq!(write_answer(&write.on_event(reply(*fallback, ReplicaReply::Merged), ms(6))), None);
+    assert!(write_answer(&write.on_event(reply(*fallback, ReplicaReply::Merged), ms(7))).unwrap().unwrap().sloppy);
 }
