@@ -7,10 +7,12 @@
 //! it. `hints.rs` handles owners that miss the write, `catch_up.rs` versions that the coordinator lacks, and `moves.rs`
 //! owners that change meanwhile. `locality.rs` has the rules of `local-quorum` and `each-quorum`.
 
+mod additions;
 mod catch_up;
 mod coordination;
 mod forward;
 mod hints;
+mod kind;
 mod locality;
 mod moves;
 mod steps;
@@ -35,8 +37,10 @@ use crate::quorum::{Decision, Quorum};
 pub use crate::timers::CLIENT_PATIENCE_MIN;
 use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now, StepNumber};
+use additions::{Identity, Instructions};
 pub(crate) use coordination::{Coordination, LocalState};
 use forward::Forwarding;
+use kind::{FirstRead, Kind};
 pub use locality::Locality;
 use steps::{Step, Steps, Task};
 
@@ -95,6 +99,9 @@ impl ForwardedWrite {
 #[derive(Debug)]
 pub struct Write {
     pub(crate) request: WriteRequest,
+    kind: Kind,
+    identity: Identity,
+    instructions: Instructions,
     pub(crate) plan: Plan,
     pub(crate) timers: Timers,
     pub(crate) role: Role,
@@ -131,8 +138,16 @@ impl Write {
             Origin::Client { .. } => now + CLIENT_PATIENCE_MIN,
         };
         let timers = Timers::new(options, plan.reach());
+        let mut identity = Identity::of(&request.change);
+        let kind = Kind::of(&request, &identity, &plan);
+        if !kind.needs_majority {
+            identity.leave_series(request.origin);
+        }
         let mut write = Self {
             request,
+            kind,
+            identity,
+            instructions: Instructions::new(&kind, &plan),
             plan,
             timers,
             role,
@@ -144,13 +159,17 @@ impl Write {
             answered: false,
         };
         let mut actions = Actions::new();
-        if write.is_conditional() && !view.distances().is_empty() {
+        if write.kind.is_conditional() && !view.distances().is_empty() {
             // A judge may have to read farther than W reaches.
             write.timers = write.timers.reaching(write.plan.anew(write.votes_to_read()).reach());
         }
-        write.mark_if_weak();
         write.begin(now, &mut actions);
         (write, actions)
+    }
+
+    /// Decides the kind again, after a forward or a move.
+    fn decide_kind(&mut self) {
+        self.kind = Kind::of(&self.request, &self.identity, &self.plan);
     }
 
     /// Coordinates the write, or hands it to a node that may.
@@ -176,14 +195,12 @@ impl Write {
             return self.decide(now, actions);
         }
         self.wake_at_deadline(actions);
-        self.mark_if_overwrite(now);
-        if self.is_conditional() {
-            return self.catch_up(now, actions);
+        self.settle_mark(now);
+        match self.kind.first_read {
+            FirstRead::ForCondition => self.catch_up(now, actions),
+            FirstRead::Quorum => self.ask_owners(None, now, actions),
+            FirstRead::None => self.update(actions),
         }
-        if self.reads_first() {
-            return self.ask_owners(None, now, actions);
-        }
-        self.update(actions);
     }
 
     /// Writes to this node's store. The batch contains a hint for each owner that is down, unless a fallback keeps it.
@@ -193,7 +210,9 @@ impl Write {
         let missing = |owner: &&Owner| owner.liveness == Liveness::Down && self.plan.quorum.has_failed(owner.node);
         let hint_for = self.plan.write_set().filter(missing).map(|owner| owner.node).collect();
         let begin_until = self.begin_until();
-        let (key, change) = (self.request.key.clone(), Box::new(self.request.change.clone()));
+        let Role::Coordinating(Coordination { overwriting, .. }) = &self.role else { return };
+        let rewrite = overwriting.as_ref().and_then(|overwriting| overwriting.rewrite.as_ref());
+        let (key, change) = (self.request.key.clone(), self.change_for_store(rewrite));
         tracing::trace!(target: "rondo::step", "update {key:?} here");
         let step = self.steps.open(self.plan.this, Task::Update);
         actions.push(Action::UpdateHere { step, key, change, n: self.request.n, hint_for, begin_until });
@@ -203,7 +222,7 @@ impl Write {
     pub(crate) fn begin_until(&self) -> Now {
         match self.request.origin {
             Origin::Client { .. } => Now::MAX,
-            Origin::Peer { .. } if self.may_begin_late() => self.request.deadline,
+            Origin::Peer { .. } if self.kind.may_begin_late => self.request.deadline,
             Origin::Peer { begin_until, .. } => begin_until,
         }
     }

@@ -25,14 +25,15 @@
 pub(crate) mod learning;
 
 use bytes::Bytes;
-use rondo_ring::{ClusterVersion, Liveness, NodeId};
-use rondo_simulation::mutant;
+use rondo_ring::{Liveness, NodeId};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, StoreError, Updated};
+use rondo_storage::store::{StoreError, Updated};
 use rondo_storage::versions::{CausalContext, Conflict};
 use smallvec::SmallVec;
 
-use super::{LocalState, Origin, Task, Write};
+use super::additions::Rewrite;
+use super::kind::Rivals;
+use super::{Coordination, LocalState, Origin, Task, Write};
 use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
@@ -42,23 +43,6 @@ use crate::plan::{Fallbacks, Owner, Plan};
 use crate::{Action, Actions, Now};
 
 impl Write {
-    pub(crate) fn is_conditional(&self) -> bool {
-        self.request.change.condition.is_some()
-    }
-
-    /// Whether the new version may hide concurrent ones of its kind, and be hidden by them (C16). That takes a read or a
-    /// second round with a majority: only this puts it after every write that was acknowledged before.
-    pub(crate) fn is_plain_overwrite(&self, now: Now) -> bool {
-        let change = &self.request.change;
-        let is_plain = change.value.is_some() && change.edit.is_none() && change.conflict == Conflict::Siblings;
-        is_plain
-            && overwrites(change)
-            && (self.needs_majority() || mutant("overwrites without a majority"))
-            && (now < self.exclusive_until || self.reads_first())
-            && self.plan.scope.view.cluster_version() >= ClusterVersion::OVERWRITES
-            && !mutant("shows every overwrite")
-    }
-
     /// Reads what a quorum holds, before the condition is judged.
     pub(crate) fn catch_up(&mut self, now: Now, actions: &mut Actions) {
         self.coordination().local = LocalState::CatchingUp;
@@ -85,7 +69,7 @@ impl Write {
         if read.is_ok() {
             self.note_reach_of_read();
         }
-        if !self.is_conditional() && self.on_owners_read(&read) {
+        if !self.kind.is_conditional() && self.on_owners_read(&read) {
             return self.update(actions);
         }
         match read {
@@ -116,17 +100,17 @@ impl Write {
     /// Records the versions that an owner kept beside the write. The write covers them, or its answer counts them.
     pub(crate) fn note_concurrent(&mut self, reply: &ReplicaReply) {
         let ReplicaReply::MergedConcurrent(concurrent) = reply else { return };
-        if self.answered || self.is_fallback() || self.request.change.edit.is_some() {
+        if self.answered || self.is_fallback() {
             return;
         }
-        // A second round has a context, but its rivals are still no siblings.
-        if !overwrites(&self.request.change) && !self.request.change.metadata.is_overwrite {
+        let is_hidden = self.instructions.is_overwrite || self.request.change.conflict == Conflict::Lww;
+        let is_rewritten = self.coordination().overwriting.as_ref().is_some_and(|it| it.rewrite.is_some());
+        if self.kind.rivals == Rivals::Siblings || is_rewritten && !is_hidden {
             let unseen = &mut self.coordination().unseen_siblings;
             *unseen = concurrent.values.max(*unseen);
             return;
         }
-        if self.reads_first() {
-            // The write has replaced all that was acknowledged before it began.
+        if self.kind.rivals != Rivals::ReplacedInSecondRound {
             return;
         }
         let overwriting = self.coordination().overwriting.get_or_insert_default();
@@ -156,7 +140,7 @@ impl Write {
         let is_exclusive = now < self.exclusive_until;
         // A fallback does not report what the owner holds. Sloppy quorums need not share a node anyway.
         let is_sloppy = !self.fallbacks.asked().is_empty();
-        let (needs_majority, is_delete) = (self.needs_majority(), self.request.change.value.is_none());
+        let (needs_majority, is_delete) = (self.kind.needs_majority, self.request.change.value.is_none());
         let coordination = self.coordination();
         let (Some(overwriting), Some(updated)) = (&mut coordination.overwriting, &mut coordination.updated) else {
             return false;
@@ -231,15 +215,11 @@ impl Write {
     /// Writes a new version. Its dot is later than those of all versions that it replaces, this write's first one
     /// included.
     fn rewrite(&mut self, rivals: &CausalContext, actions: &mut Actions) {
-        let first = self.coordination().updated.as_ref().map(|updated| (updated.context.clone(), updated.dot));
-        (self.request.change.context, self.request.change.findings.first_round) = first.unzip();
-        self.request.change.context.iter_mut().for_each(|context| context.join(rivals));
+        if let Coordination { updated: Some(first), overwriting: Some(overwriting), .. } = self.coordination() {
+            let mut context = first.context.clone();
+            context.join(rivals);
+            overwriting.rewrite = Some(Rewrite { first: first.dot, context });
+        }
         self.update(actions);
     }
-}
-
-/// Returns true if the write replaces versions that its client has not seen.
-fn overwrites(change: &Change) -> bool {
-    let is_blind = change.context.is_none() && (change.value.is_none() || change.blind == BlindPut::Overwrite);
-    change.condition.is_none() && (is_blind || change.conflict == Conflict::Lww)
 }

@@ -48,6 +48,8 @@ pub(crate) struct Coordination {
 pub(crate) struct Overwriting {
     /// The versions to cover.
     pub(super) uncovered: CausalContext,
+    /// What the store needs if the second round makes a new version.
+    pub(super) rewrite: Option<super::additions::Rewrite>,
     /// True once the second round has begun. There is no third.
     pub(super) has_begun: bool,
     /// The object to keep for owners that missed the write, if only the first round is durable here.

@@ -29,7 +29,6 @@ use rondo_ring::view::NodeList;
 use rondo_ring::{ClusterVersion, Liveness, NodeId};
 use smallvec::SmallVec;
 
-use super::catch_up::learning::is_repeatable;
 use super::{Coordination, LocalState, Origin, Role, Task, Write};
 use crate::answer::{Failure, Outcome};
 use crate::message::{MovedOwners, ReplicaReply};
@@ -42,7 +41,7 @@ impl Write {
     /// Returns true if a client's conditional write goes to another owner although this node is an owner.
     pub(crate) fn is_judged_elsewhere(&self) -> bool {
         let is_from_client = matches!(self.request.origin, Origin::Client { .. });
-        self.is_conditional() && is_from_client && self.judging_owners().first() != Some(&self.plan.this)
+        self.kind.is_conditional() && is_from_client && self.judging_owners().first() != Some(&self.plan.this)
     }
 
     /// Returns the owners that may judge the condition, in the order in which every node asks them.
@@ -63,7 +62,7 @@ impl Write {
 
     /// Returns the owners that may coordinate a write that this node's store has refused.
     pub(crate) fn other_coordinators(&self) -> SmallVec<[NodeId; 7]> {
-        if !self.is_conditional() {
+        if !self.kind.is_conditional() {
             return self.reachable_coordinators();
         }
         let mut owners = self.judging_order();
@@ -73,7 +72,7 @@ impl Write {
 
     /// Returns the nodes that may coordinate the write, in the order in which they are asked.
     pub(crate) fn coordinators(&self) -> SmallVec<[NodeId; 7]> {
-        if self.is_conditional() {
+        if self.kind.is_conditional() {
             return self.judging_owners();
         }
         if self.plan.owns() {
@@ -113,8 +112,8 @@ impl Write {
             self.coordination().local = LocalState::NotStored;
             return self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions);
         };
-        self.request.change.metadata.write_id = write_id.get();
-        let begun_max = if is_repeatable(&self.request.change) { BEGUN_MAX } else { 1 };
+        self.identity.write_id = write_id.get();
+        let begun_max = if self.kind.is_repeatable { BEGUN_MAX } else { 1 };
         let mut forwarding = Forwarding::new(self.plan.this, candidates, begun_max);
         forwarding.will_pass = will_pass;
         self.role = Role::Forwarding(Box::new(forwarding));
@@ -168,6 +167,7 @@ impl Write {
             let (steps, fallbacks) = (&self.steps, self.fallbacks.available());
             let context = ForwardContext {
                 request,
+                identity: &self.identity,
                 steps,
                 fallbacks,
                 quorum,
@@ -200,7 +200,8 @@ impl Write {
         let Role::Forwarding(forwarding) = &self.role else { return };
         self.fallbacks.exclude(&forwarding.nodes.asked);
         let may_be_elsewhere = forwarding.outcome() == Outcome::Unknown;
-        self.request.change.attempt.is_repeated |= may_be_elsewhere && marks_repetitions(&self.plan);
+        self.identity.is_repeated |= may_be_elsewhere && marks_repetitions(&self.plan);
+        self.decide_kind();
         self.role = Role::Coordinating(Coordination { may_be_elsewhere, ..Coordination::new(LocalState::Updating) });
         if self.plan.owns() { self.coordinate(now, actions) } else { self.coordinate_as_fallback(now, actions) }
     }

@@ -187,7 +187,7 @@ impl Write {
             return self.decide(now, actions);
         }
         self.wake_at_deadline(actions);
-        let (key, change) = (self.request.key.clone(), Box::new(self.request.change.clone()));
+        let (key, change) = (self.request.key.clone(), self.change_for_store(None));
         let step = self.steps.open(this, Task::Update);
         actions.push(Action::UpdateHints { step, key, change, hint_for, begin_until: self.begin_until() });
     }

@@ -4,16 +4,14 @@
 //! time. So a local write hides only overwrites of its own site, and its store does not take what it has read for a quorum.
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{ClusterVersion, NodeId, View};
+use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
-use rondo_storage::versions::Metadata;
 
+use super::kind::Reach;
 use super::{Write, WriteRequest};
-use crate::Now;
 use crate::bucket::{Conditions, QuorumKind};
 use crate::consistency_level::ConsistencyLevel;
 use crate::plan::Purpose;
-use crate::sites::site;
 
 /// What a write with `local-quorum` depends on. It does not travel: each node that gets the write fills it in.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,23 +40,9 @@ impl WriteRequest {
 }
 
 impl Write {
-    /// Whether W is a strict majority, of all owners or of those in the client's site.
-    pub(crate) fn needs_majority(&self) -> bool {
-        self.request.quorum == QuorumKind::Strict && (self.needs_most_owners() || self.is_local())
-    }
-
-    fn needs_most_owners(&self) -> bool {
-        usize::from(self.plan.quorum.required()) > self.plan.read_set.len() / 2
-    }
-
-    /// Whether W is a majority of the client's site, and none of all owners.
-    fn is_local(&self) -> bool {
-        self.request.w == ConsistencyLevel::LocalQuorum && !self.needs_most_owners()
-    }
-
     /// Whether an owner may coordinate the write. One in another site could only pass it back, unless fallbacks count.
     pub(crate) fn may_coordinate(&self, owner: NodeId) -> bool {
-        let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.is_conditional();
+        let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
         takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(owner)
     }
 
@@ -70,7 +54,10 @@ impl Write {
     /// Whether the store has asked for a majority of all owners, because a key of a local write is full. It can do without.
     pub(crate) fn asks_for_room(&self) -> bool {
         let change = &self.request.change;
-        self.is_local() && change.findings.is_final && change.edit.is_none() && !self.is_conditional()
+        self.kind.reach == Reach::Site
+            && self.instructions.findings.is_final
+            && change.edit.is_none()
+            && !self.kind.is_conditional()
     }
 
     /// The votes of a read before the write. They meet every earlier write with the same W from the same site.
@@ -86,18 +73,7 @@ impl Write {
 
     /// Tells the store how far that read has reached.
     pub(crate) fn note_reach_of_read(&mut self) {
-        self.request.change.findings.is_local =
-            self.is_local() && self.request.stays_in_site() && !self.asks_for_room();
-    }
-
-    /// Marks a plain overwrite. One that only its site has to take also gets the mark of that site (V8).
-    pub(crate) fn mark_if_overwrite(&mut self, now: Now) {
-        let (view, is_local) = (&self.plan.scope.view, self.is_local());
-        let may_name_site = view.cluster_version() >= ClusterVersion::REGIONS && !mutant("marks no local overwrite");
-        let is_overwrite = self.is_plain_overwrite(now) && (may_name_site || !is_local);
-        let metadata = &mut self.request.change.metadata;
-        metadata.is_overwrite = is_overwrite;
-        metadata.site =
-            (is_overwrite && is_local).then(|| Metadata::mark_of(site(view.topology(), self.plan.scope.entry)));
+        self.instructions.findings.is_local =
+            self.kind.reach == Reach::Site && self.request.stays_in_site() && !self.asks_for_room();
     }
 }

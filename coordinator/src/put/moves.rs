@@ -97,6 +97,7 @@ impl Write {
         let before = self.plan.clone();
         let can_repeat = self.plan.follow(owners);
         if self.plan.epoch > before.epoch {
+            self.decide_kind();
             self.forget_votes(&before, owners.phase);
             self.on_new_owners(&before, now, actions);
         }
@@ -158,6 +159,7 @@ impl Write {
     /// Begins the write again. This node has not stored it, but a node that was asked before this one may have.
     pub(crate) fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
         self.plan = self.plan.anew(self.plan.scope.purpose);
+        self.decide_kind();
         let (view, key) = (&self.plan.scope.view, &self.request.key);
         self.fallbacks = Fallbacks::new(view, key.token(), self.plan.scope.n, self.request.quorum);
         self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<SmallVec<[NodeId; 7]>>());

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::forwarder::{Forwarder, Limits};
 use crate::message::{ForwardedWrite, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
-use crate::put::{Steps, Task, WriteRequest};
+use crate::put::{Identity, Steps, Task, WriteRequest};
 use crate::quorum::Quorum;
 use crate::timers::Timers;
 use crate::{Action, Actions, Now};
@@ -17,6 +17,7 @@ pub(super) const BEGUN_MAX: usize = 3;
 /// The data that every step needs about its write.
 pub(super) struct ForwardContext<'a> {
     pub(super) request: &'a WriteRequest,
+    pub(super) identity: &'a Identity,
     pub(super) steps: &'a Steps,
     pub(super) fallbacks: &'a [NodeId],
     pub(super) quorum: &'a Quorum,
@@ -284,7 +285,7 @@ impl Forwarding {
             return;
         }
         let is_first = self.nodes.waiting.is_empty() && self.lost_replies == 0 && self.unconfirmed.is_none();
-        if is_first && context.marks && !context.request.change.attempt.is_repeated {
+        if is_first && context.marks && !context.identity.is_repeated {
             self.unmarked = Some(to);
         }
         let deadline = context.request.deadline;
@@ -344,9 +345,9 @@ impl Forwarding {
 }
 
 fn forwarded(context: &ForwardContext<'_>, limits: Limits, is_first: bool) -> ReplicaRequest {
-    let WriteRequest { key, change, n, w, quorum, .. } = context.request;
+    let WriteRequest { key, n, w, quorum, .. } = context.request;
     let Limits { remaining_ms, start_within_ms } = limits;
-    let mut change = change.clone();
+    let mut change = context.identity.given_to(context.request);
     change.attempt.is_repeated |= !is_first && context.marks;
     ReplicaRequest::Forward(Box::new(ForwardedWrite {
         key: key.clone(),

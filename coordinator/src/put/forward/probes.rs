@@ -14,7 +14,7 @@ impl Write {
     /// Sends the probes after half of the patience. Before that, it brings the requested wake-up forward.
     pub(super) fn probe(&mut self, now: Now, actions: &mut Actions) {
         let Role::Forwarding(forwarding) = &self.role else { return };
-        if self.answered || self.has_probed || self.fallbacks.available().is_empty() || self.is_conditional() {
+        if self.answered || self.has_probed || self.fallbacks.available().is_empty() || self.kind.is_conditional() {
             return;
         }
         let due = self.began + self.timers.forward_patience() / 2;
