@@ -178,6 +178,16 @@ pub enum Failure {
     Moved(Box<MovedOwners>),
 }
 
+impl Failure {
+    /// Whether the attempt that has failed in this way may have taken effect.
+    pub(crate) fn outcome(&self) -> Outcome {
+        match self {
+            Self::Unavailable { outcome, .. } | Self::TimedOut { outcome, .. } => *outcome,
+            _ => Outcome::NotApplied,
+        }
+    }
+}
+
 impl Quorum {
     /// Returns the failure of a request that cannot get these votes.
     pub(crate) fn unavailable(&self, outcome: Outcome) -> Failure {

@@ -39,7 +39,7 @@ use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now, StepNumber};
 use additions::{Identity, Instructions};
 pub(crate) use coordination::{Coordination, LocalState};
-use forward::Forwarding;
+use forward::{Forwarding, Stall};
 use kind::{FirstRead, Kind};
 pub use locality::Locality;
 use steps::{Step, Steps, Task};
@@ -179,7 +179,7 @@ impl Write {
         } else if self.is_sent_to_fallback() {
             self.coordinate_as_fallback(now, actions);
         } else {
-            self.forward(self.coordinators(), false, now, actions);
+            self.forward(self.coordinators(), Stall::None, now, actions);
         }
     }
 
@@ -244,7 +244,7 @@ impl Write {
             self.time_out(actions);
             self.give_up_retries(now, actions);
         } else if matches!(self.role, Role::Forwarding(_)) {
-            self.on_forward_event(Event::Wake, now, actions);
+            self.on_forward_wake(now, actions);
         } else {
             self.replace_silent_owners(now, actions);
             self.retry(now, actions);
@@ -255,8 +255,8 @@ impl Write {
         let is_here = step.node == self.plan.this;
         match (step.task, event) {
             (Task::Probe, _) => {}
-            (Task::Forward, event) if matches!(self.role, Role::Forwarding(_)) => {
-                self.on_forward_event(event, now, actions);
+            (Task::Forward, Event::Reply { from, result }) if matches!(self.role, Role::Forwarding(_)) => {
+                self.on_forward_reply(from, result, now, actions);
             }
             (Task::Forward, _) => {}
             (Task::Update | Task::Merge, event) if is_here && step.is_outdated => {
@@ -420,7 +420,7 @@ impl Write {
                 if !self.answered && is_from_client && not_applied && (will_pass || !self.is_fallback()) {
                     // A fallback coordinates only after all owners were asked.
                     let others = if self.is_fallback() { SmallVec::new() } else { self.other_coordinators() };
-                    return self.forward(others, will_pass, now, actions);
+                    return self.forward(others, if will_pass { Stall::Seen } else { Stall::None }, now, actions);
                 }
                 // The sender learns that it may ask again.
                 if will_pass && !is_from_client {

@@ -23,122 +23,56 @@
 //! know yet that it has become an owner is asked again after a while.
 
 mod attempts;
+mod candidates;
 mod probes;
+mod report;
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{ClusterVersion, Liveness, NodeId};
-use smallvec::SmallVec;
+use rondo_ring::{ClusterVersion, NodeId};
 
-use super::{Coordination, LocalState, Origin, Role, Task, Write};
+use super::{Coordination, LocalState, Origin, Role, Task, Write, WriteRequest};
 use crate::answer::{Failure, Outcome};
-use crate::message::{MovedOwners, ReplicaReply};
-use crate::plan::Plan;
-use crate::{Action, Actions, Event, Now};
-pub(crate) use attempts::Forwarding;
-use attempts::{BEGUN_MAX, ForwardContext};
+use crate::forwarder::Limits;
+use crate::message::{ForwardedWrite, MovedOwners, ReplicaError, ReplicaReply, ReplicaRequest};
+use crate::{Action, Actions, Now};
+use attempts::{Context, Next};
+pub(super) use attempts::{Forwarding, Stall};
 
 impl Write {
-    /// Returns true if a client's conditional write goes to another owner although this node is an owner.
-    pub(crate) fn is_judged_elsewhere(&self) -> bool {
-        let is_from_client = matches!(self.request.origin, Origin::Client { .. });
-        self.kind.is_conditional() && is_from_client && self.judging_owners().first() != Some(&self.plan.this)
-    }
-
-    /// Returns the owners that may judge the condition, in the order in which every node asks them.
-    fn judging_order(&self) -> SmallVec<[NodeId; 7]> {
-        let mut owners = self.plan.read_set.clone();
-        owners.retain(|owner| owner.liveness != Liveness::Down && self.may_coordinate(owner.node));
-        owners.sort_by_key(|owner| (owner.liveness, owner.rank));
-        owners.iter().map(|owner| owner.node).collect()
-    }
-
-    /// Returns the first owners of this order. This node is the last of them.
-    fn judging_owners(&self) -> SmallVec<[NodeId; 7]> {
-        let mut owners = self.judging_order();
-        let this = owners.iter().position(|&owner| owner == self.plan.this);
-        owners.truncate(this.map_or(owners.len(), |at| at + 1));
-        owners
-    }
-
-    /// Returns the owners that may coordinate a write that this node's store has refused.
-    pub(crate) fn other_coordinators(&self) -> SmallVec<[NodeId; 7]> {
-        if !self.kind.is_conditional() {
-            return self.reachable_coordinators();
-        }
-        let mut owners = self.judging_order();
-        owners.retain(|owner| *owner != self.plan.this);
-        owners
-    }
-
-    /// Returns the nodes that may coordinate the write, in the order in which they are asked.
-    pub(crate) fn coordinators(&self) -> SmallVec<[NodeId; 7]> {
-        if self.kind.is_conditional() {
-            return self.judging_owners();
-        }
-        if self.plan.owns() {
-            return SmallVec::from_slice(&[self.plan.this]);
-        }
-        let mut owners = self.reachable_coordinators();
-        owners.extend(self.coordinating_fallbacks());
-        owners
-    }
-
-    /// Returns true if another node sent the write to this node as a fallback. It does so in a sloppy quorum if it has
-    /// reached no owner.
-    pub(crate) fn is_sent_to_fallback(&self) -> bool {
-        matches!(self.request.origin, Origin::Peer { .. }) && self.fallbacks.available().contains(&self.plan.this)
-    }
-
-    /// Returns the fallbacks that may coordinate the write if no owner does, in the order in which they are asked. The
-    /// list ends with this node if it is one of them.
-    fn coordinating_fallbacks(&self) -> SmallVec<[NodeId; 4]> {
-        let mut order: SmallVec<[NodeId; 4]> = self.fallbacks.available().iter().rev().copied().collect();
-        if let Some(index) = order.iter().position(|&node| node == self.plan.this) {
-            order.truncate(index + 1);
-        }
-        order
-    }
-
-    /// Forwards the write to one of the candidates, or fails if there are none. A write from another node is refused
-    /// with the present owners. `will_pass` is true if this node has refused it for a reason that does not last.
-    pub(crate) fn forward(
-        &mut self,
-        candidates: SmallVec<[NodeId; 7]>,
-        will_pass: bool,
-        now: Now,
-        actions: &mut Actions,
-    ) {
+    /// Forwards the write to one of the candidates, or fails if there are none. A write from another node is refused with the
+    /// present owners: its sender decides who else gets it (C1).
+    pub(super) fn forward(&mut self, candidates: NodeList, stall: Stall, now: Now, actions: &mut Actions) {
         let Origin::Client { write_id } = self.request.origin else {
             self.coordination().local = LocalState::NotStored;
             return self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions);
         };
         self.identity.write_id = write_id.get();
-        let begun_max = if self.kind.is_repeatable { BEGUN_MAX } else { 1 };
-        let mut forwarding = Forwarding::new(self.plan.this, candidates, begun_max);
-        forwarding.will_pass = will_pass;
-        self.role = Role::Forwarding(Box::new(forwarding));
-        self.with_forwarding(now, actions, Forwarding::ask_next);
+        self.role = Role::Forwarding(Box::new(Forwarding::new(candidates, stall)));
+        self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
 
-    /// Handles an event of a write that this node has forwarded.
-    pub(crate) fn on_forward_event(&mut self, event: Event, now: Now, actions: &mut Actions) {
-        if let Event::Reply { result: Ok(ReplicaReply::Forwarded(Err(Failure::Moved(owners)))), .. } = &event {
-            self.find_coordinators(owners);
-        }
-        if let Role::Forwarding(forwarding) = &self.role
-            && forwarding.is_pausing
-            && !self.answered
-            && (forwarding.nodes.next_ask_at..self.exclusive_until).contains(&now)
-        {
+    /// Handles a wake-up before the deadline.
+    pub(super) fn on_forward_wake(&mut self, now: Now, actions: &mut Actions) {
+        let has_paused = matches!(&self.role, Role::Forwarding(forwarding) if forwarding.has_paused(now));
+        if has_paused && !self.answered && now < self.exclusive_until {
             self.role = Role::Coordinating(Coordination::new(LocalState::NotStored));
             return self.begin_anew(now, actions);
         }
-        self.with_forwarding(now, actions, |forwarding, context, actions| match event {
-            Event::Wake => forwarding.on_wake(context, actions),
-            Event::Reply { from, result } => forwarding.on_reply(from, result, context, actions),
-            // No other event results from an action of a forwarded write.
-            _ => {}
-        });
+        self.advance_forwarding(now, actions, Forwarding::on_wake);
+    }
+
+    /// Handles the reply of a node that was asked to coordinate the write.
+    pub(super) fn on_forward_reply(
+        &mut self,
+        from: NodeId,
+        result: Result<ReplicaReply, ReplicaError>,
+        now: Now,
+        actions: &mut Actions,
+    ) {
+        if let Ok(ReplicaReply::Forwarded(Err(Failure::Moved(owners)))) = &result {
+            self.find_coordinators(owners);
+        }
+        self.advance_forwarding(now, actions, |forwarding, context| forwarding.on_reply(from, result, context));
     }
 
     /// Replaces the candidates if the partition has other owners by now.
@@ -154,45 +88,53 @@ impl Write {
         }
     }
 
-    fn with_forwarding(
+    /// Lets the attempts decide what comes next, and carries that out.
+    fn advance_forwarding(
         &mut self,
         now: Now,
         actions: &mut Actions,
-        step: impl FnOnce(&mut Forwarding, &ForwardContext<'_>, &mut Actions),
+        decide: impl FnOnce(&mut Forwarding, &Context<'_>) -> Next,
     ) {
-        if let (Role::Forwarding(forwarding), false) = (&mut self.role, self.answered) {
-            let (request, plan, timers) = (&self.request, &self.plan, &self.timers);
-            let (quorum, exclusive_until) = (&plan.quorum, self.exclusive_until);
-            let marks = marks_repetitions(plan);
-            let (steps, fallbacks) = (&self.steps, self.fallbacks.available());
-            let context = ForwardContext {
-                request,
-                identity: &self.identity,
-                steps,
-                fallbacks,
-                quorum,
-                epoch: plan.epoch,
-                view: &plan.scope.view,
-                timers,
-                exclusive_until,
-                marks,
-                now,
-            };
-            let first = actions.len();
-            step(forwarding, &context, actions);
-            for action in &mut actions[first..] {
-                if let Action::Send { step, to, .. } = action {
-                    *step = self.steps.open(*to, Task::Forward);
-                }
+        let is_first_unmarked = self.marks_repetitions() && !self.identity.is_repeated;
+        let (Role::Forwarding(forwarding), false) = (&mut self.role, self.answered) else { return };
+        let context = Context {
+            plan: &self.plan,
+            timers: &self.timers,
+            steps: &self.steps,
+            fallbacks: self.fallbacks.available(),
+            is_repeatable: self.kind.is_repeatable,
+            is_first_unmarked,
+            deadline: self.request.deadline,
+            exclusive_until: self.exclusive_until,
+            now,
+        };
+        let wake_at = match decide(forwarding, &context) {
+            Next::Answer(result) => return self.answer(result, actions),
+            Next::CoordinateHere => return self.coordinate_here(now, actions),
+            Next::Wait => None,
+            Next::WakeAt(at) => Some(at),
+            Next::Ask { to, limits, is_first, wake_at } => {
+                self.send_forward(to, limits, is_first, actions);
+                Some(wake_at)
             }
-            self.answered = matches!(actions.last(), Some(Action::AnswerWrite(_)));
+        };
+        let probes_at = self.probes_due_at().unwrap_or(Now::MAX);
+        let latest = if now < probes_at { probes_at.min(self.request.deadline) } else { self.request.deadline };
+        actions.extend(wake_at.map(|at| Action::WakeAt(at.min(latest))));
+        if now >= probes_at {
+            self.send_probes(actions);
         }
-        if let (Role::Forwarding(forwarding), false) = (&self.role, self.answered)
-            && forwarding.is_own_turn
-        {
-            self.coordinate_here(now, actions);
-        }
-        self.probe(now, actions);
+    }
+
+    fn send_forward(&mut self, to: NodeId, limits: Limits, is_first: bool, actions: &mut Actions) {
+        let WriteRequest { ref key, n, w, quorum, deadline, .. } = self.request;
+        let Limits { remaining_ms, start_within_ms } = limits;
+        let mut identity = self.identity;
+        identity.is_repeated |= !is_first && self.marks_repetitions();
+        let (key, change, is_local) = (key.clone(), identity.given_to(&self.request), self.request.stays_in_site());
+        let write = ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local };
+        let step = self.steps.open(to, Task::Forward);
+        actions.push(Action::Send { step, to, request: ReplicaRequest::Forward(Box::new(write)), deadline });
     }
 
     /// Coordinates the write here, because no node that was asked has done so. Some of them may have begun it.
@@ -200,13 +142,14 @@ impl Write {
         let Role::Forwarding(forwarding) = &self.role else { return };
         self.fallbacks.exclude(&forwarding.nodes.asked);
         let may_be_elsewhere = forwarding.outcome() == Outcome::Unknown;
-        self.identity.is_repeated |= may_be_elsewhere && marks_repetitions(&self.plan);
+        self.identity.is_repeated |= may_be_elsewhere && self.marks_repetitions();
         self.decide_kind();
         self.role = Role::Coordinating(Coordination { may_be_elsewhere, ..Coordination::new(LocalState::Updating) });
         if self.plan.owns() { self.coordinate(now, actions) } else { self.coordinate_as_fallback(now, actions) }
     }
-}
 
-fn marks_repetitions(plan: &Plan) -> bool {
-    plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
+    /// Whether the owners understand the mark of a repetition.
+    fn marks_repetitions(&self) -> bool {
+        self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
+    }
 }

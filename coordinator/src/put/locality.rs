@@ -3,13 +3,12 @@
 //! Any two majorities of one site share an owner, so its clients get all that majorities give. But another site goes on at the same
 //! time. So a local write hides only overwrites of its own site, and its store does not take what it has read for a quorum.
 
-use rondo_ring::view::NodeList;
 use rondo_ring::{NodeId, View};
 use rondo_simulation::mutant;
 
 use super::kind::Reach;
 use super::{Write, WriteRequest};
-use crate::bucket::{Conditions, QuorumKind};
+use crate::bucket::Conditions;
 use crate::consistency_level::ConsistencyLevel;
 use crate::plan::Purpose;
 
@@ -40,17 +39,6 @@ impl WriteRequest {
 }
 
 impl Write {
-    /// Whether an owner may coordinate the write. One in another site could only pass it back, unless fallbacks count.
-    pub(crate) fn may_coordinate(&self, owner: NodeId) -> bool {
-        let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
-        takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(owner)
-    }
-
-    /// The other owners that may do so, without those that are down.
-    pub(crate) fn reachable_coordinators(&self) -> NodeList {
-        self.plan.reachable_in_read_set().into_iter().filter(|&owner| self.may_coordinate(owner)).collect()
-    }
-
     /// Whether the store has asked for a majority of all owners, because a key of a local write is full. It can do without.
     pub(crate) fn asks_for_room(&self) -> bool {
         let change = &self.request.change;

@@ -1,363 +1,333 @@
-//! The attempts of a forwarded write: which node is asked next, and what their replies mean for the client.
+//! The attempts of a forwarded write: which node is asked next, and when the client is answered. Each event leads to one
+//! [decision](Next), which `forward.rs` carries out.
 
-use rondo_ring::{Epoch, NodeId, View};
-use smallvec::SmallVec;
+use rondo_ring::NodeId;
+use rondo_ring::view::NodeList;
 
+use super::report::{Reason, Report};
+use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::forwarder::{Forwarder, Limits};
-use crate::message::{ForwardedWrite, Refusal, ReplicaError, ReplicaReply, ReplicaRequest};
-use crate::put::{Identity, Steps, Task, WriteRequest};
-use crate::quorum::Quorum;
+use crate::message::{ReplicaError, ReplicaReply};
+use crate::plan::Plan;
+use crate::put::steps::{Steps, Task};
 use crate::timers::Timers;
-use crate::{Action, Actions, Now};
 
 /// The maximum number of owners that may have begun one write.
-pub(super) const BEGUN_MAX: usize = 3;
+const BEGUN_MAX: usize = 3;
 
-/// The data that every step needs about its write.
-pub(super) struct ForwardContext<'a> {
-    pub(super) request: &'a WriteRequest,
-    pub(super) identity: &'a Identity,
+/// What every decision needs to know of its write.
+pub(super) struct Context<'a> {
+    pub(super) plan: &'a Plan,
+    pub(super) timers: &'a Timers,
     pub(super) steps: &'a Steps,
     pub(super) fallbacks: &'a [NodeId],
-    pub(super) quorum: &'a Quorum,
-    /// The epoch of the owners that are asked.
-    pub(super) epoch: Epoch,
-    pub(super) view: &'a View,
-    pub(super) timers: &'a Timers,
+    pub(super) is_repeatable: bool,
+    /// Whether later attempts are marked as repetitions, and the first one is not.
+    pub(super) is_first_unmarked: bool,
+    pub(super) deadline: Now,
     pub(super) exclusive_until: Now,
-    /// Whether the owners understand the mark of a repetition.
-    pub(super) marks: bool,
     pub(super) now: Now,
 }
 
-/// The nodes that were asked to coordinate the write, and their replies.
+/// What the write does next.
 #[derive(Debug)]
-pub(crate) struct Forwarding {
-    /// After an owner has finally refused, its `next_ask_at` is when silent owners are given up.
+#[allow(clippy::large_enum_variant, reason = "a box would cost each forwarded write an allocation")]
+pub(super) enum Next {
+    /// It waits for a reply, or for the wake-up that it has requested before.
+    Wait,
+    /// It waits for a reply until this time, or until its deadline.
+    WakeAt(Now),
+    /// It is sent to a node, and then waits in the same way. `is_first`: no node that was asked before can have begun it.
+    Ask { to: NodeId, limits: Limits, is_first: bool, wake_at: Now },
+    /// It is this node's turn.
+    CoordinateHere,
+    /// It ends.
+    Answer(Result<WriteAnswer, Failure>),
+}
+
+/// The nodes that were asked to coordinate the write, and what they have reported.
+#[derive(Debug, Default)]
+pub(in crate::put) struct Forwarding {
+    /// After an owner has rejected the write, its `next_ask_at` is when silent owners are given up.
     pub(super) nodes: Forwarder,
-    /// Owners that refused because the request arrived too late, or because they do not know yet that they are owners.
-    /// They have not begun the write and may be asked again.
-    expired: SmallVec<[NodeId; 7]>,
-    /// The answer of the owner that carried out the write.
+    /// Nodes that were asked at a [bad moment](Reason::BadMoment).
+    to_ask_again: NodeList,
+    unmarked: Unmarked,
+    /// The number of nodes that may have begun the write, and whose result will not be known.
+    in_doubt: usize,
+    /// The answer of the owner that has carried out the write.
     written: Option<WriteAnswer>,
-    /// The node whose attempt is not marked as a repetition.
-    unmarked: Option<NodeId>,
-    /// Its answer, while it is asked again because another attempt is under way.
-    unconfirmed: Option<WriteAnswer>,
-    /// The number of nodes that may have begun the write and whose result will not be known.
-    lost_replies: usize,
-    /// A final failure from an owner. After it no other owner is asked.
+    /// A failure after which no other node is asked.
     final_failure: Option<Failure>,
-    /// The last refusal of an owner that has not begun the write.
+    /// The failure for the client if all nodes decline.
     last_refusal: Option<Failure>,
-    this: NodeId,
-    /// The most nodes that may have begun the write.
-    begun_max: usize,
-    /// True once it is this node's turn to coordinate the write.
-    pub(super) is_own_turn: bool,
-    /// True if a node has refused for a reason that does not last: a slow disk, or the fence of the bucket.
-    pub(super) will_pass: bool,
-    /// True if all nodes have refused, and the write begins again at `next_ask_at`.
-    pub(super) is_pausing: bool,
+    stall: Stall,
+}
+
+/// The attempt that is not marked as a repetition.
+#[derive(Debug, Default)]
+#[allow(clippy::large_enum_variant, reason = "there is one per forwarded write")]
+enum Unmarked {
+    #[default]
+    None,
+    /// This node has it, and has not replied.
+    Asked(NodeId),
+    /// It has succeeded while another attempt was under way. Its node is asked again, with the mark.
+    Unconfirmed(WriteAnswer),
+}
+
+/// Whether a node has declined because it was [stalled](Reason::Stalled).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::put) enum Stall {
+    #[default]
+    None,
+    /// One has, or this node's own store.
+    Seen,
+    /// One has, and all others have declined too. The write begins anew at `next_ask_at`.
+    Pausing,
 }
 
 impl Forwarding {
-    /// Creates the state from the nodes that may coordinate the write, in the order in which they are asked: reachable
-    /// owners, then fallbacks. Nodes behind `this` are not asked.
-    pub(super) fn new(this: NodeId, candidates: SmallVec<[NodeId; 7]>, begun_max: usize) -> Self {
-        let mut nodes = Forwarder::default();
-        nodes.begin(candidates);
-        Self {
-            this,
-            begun_max,
-            is_own_turn: false,
-            will_pass: false,
-            is_pausing: false,
-            nodes,
-            expired: SmallVec::new(),
-            written: None,
-            unmarked: None,
-            unconfirmed: None,
-            lost_replies: 0,
-            final_failure: None,
-            last_refusal: None,
-        }
+    /// Begins with the nodes that may coordinate the write, in the order in which they are asked. Nodes behind this one are not
+    /// asked.
+    pub(super) fn new(candidates: NodeList, stall: Stall) -> Self {
+        let mut forwarding = Self { stall, ..Self::default() };
+        forwarding.nodes.begin(candidates);
+        forwarding
     }
 
     /// Asks these nodes instead of the candidates, except those that were asked before.
-    pub(super) fn replace_candidates(&mut self, candidates: SmallVec<[NodeId; 7]>) {
-        self.expired.retain(|node| candidates.contains(node));
+    pub(super) fn replace_candidates(&mut self, candidates: NodeList) {
+        self.to_ask_again.retain(|node| candidates.contains(node));
         self.nodes.replace_candidates(candidates);
     }
 
-    /// Asks the next owner or gives up, if the time for that has come. A late wake-up means that this node was stopped
-    /// or starved, and a reply may already be here, unread. So it waits a little longer before it asks another owner to
-    /// repeat the write.
-    pub(super) fn on_wake(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
+    /// Whether a node that was asked may have the write.
+    pub(in crate::put) fn outcome(&self) -> Outcome {
+        let is_unconfirmed = matches!(self.unmarked, Unmarked::Unconfirmed(_));
+        if is_unconfirmed || self.may_have_begun() > 0 { Outcome::Unknown } else { Outcome::NotApplied }
+    }
+
+    /// Takes the answer of the owner that has carried out the write, if the client has not received it yet.
+    pub(in crate::put) fn take_written(&mut self) -> Option<WriteAnswer> {
+        self.written.take()
+    }
+
+    /// Whether the pause after a stall is over.
+    pub(super) fn has_paused(&self, now: Now) -> bool {
+        self.stall == Stall::Pausing && now >= self.nodes.next_ask_at
+    }
+
+    /// Asks the next node or gives up, if the time for that has come.
+    pub(super) fn on_wake(&mut self, context: &Context<'_>) -> Next {
+        // A late wake-up means that this node was stopped or starved. The owner's reply may be here already, unread, and a second
+        // attempt would be in vain.
         let slack = context.timers.retry_pause();
         if context.now >= self.nodes.next_ask_at + slack {
             self.nodes.wait_until(context.now + slack);
         }
         let is_due = self.nodes.advance(context.now);
         if self.written.is_some() {
-            return self.answer(context, actions);
+            return self.succeed();
         }
-        if is_due && self.nodes.candidates.is_empty() {
-            self.nodes.candidates.extend(self.expired.drain(..).rev());
+        if !is_due {
+            return Next::WakeAt(self.wake_at(context));
         }
-        if is_due && self.may_ask() {
-            self.ask_next(context, actions);
-        } else if is_due && (self.is_refused() || self.nodes.waiting.is_empty()) {
-            self.lost_replies += self.nodes.waiting.drain(..).len();
-            self.give_up(context, actions);
+        if self.nodes.candidates.is_empty() {
+            self.give_second_turns();
+        }
+        if self.may_ask_next(context) {
+            self.ask_next(context)
+        } else if self.is_rejected() || self.nodes.waiting.is_empty() {
+            self.in_doubt += self.nodes.waiting.drain(..).len();
+            self.give_up(context)
         } else {
-            self.schedule_wake(context, actions);
+            Next::WakeAt(self.wake_at(context))
         }
     }
 
+    /// Handles the reply of a node that was asked, or the error that replaces it.
     pub(super) fn on_reply(
         &mut self,
         from: NodeId,
         result: Result<ReplicaReply, ReplicaError>,
-        context: &ForwardContext<'_>,
-        actions: &mut Actions,
-    ) {
+        context: &Context<'_>,
+    ) -> Next {
         if !self.nodes.take_reply(from, &result) {
-            return;
+            return Next::Wait;
         }
-        let is_unmarked = self.unmarked.take_if(|node| *node == from).is_some();
-        let has_rival = self.written.is_none() && self.outcome() == Outcome::Unknown;
-        match result {
-            // The owners would soon forget this attempt, and the other one could then surface as a write of its own (C17).
-            Ok(ReplicaReply::Forwarded(Ok(answer))) if is_unmarked && has_rival => {
-                self.unconfirmed = Some(answer);
+        let is_unmarked = matches!(self.unmarked, Unmarked::Asked(node) if node == from);
+        if is_unmarked {
+            self.unmarked = Unmarked::None;
+        }
+        match Report::of(result, context.plan.epoch) {
+            // This node has asked A, and after a silence B. A succeeds, while B's attempt may be stored where no quorum sees it. The
+            // owners soon forget the receipt of an unmarked attempt. B's could then surface as a write of its own, and bring back
+            // a value that the client has replaced. So A is asked again with the mark, which makes the receipt last (C17).
+            Report::Written(answer) if is_unmarked && self.written.is_none() && self.may_have_begun() > 0 => {
+                self.unmarked = Unmarked::Unconfirmed(answer);
                 self.nodes.candidates.push(from);
-                return self.ask_next(context, actions);
+                return self.ask_next(context);
             }
-            Ok(ReplicaReply::Forwarded(Ok(answer))) => {
-                self.written = Some(answer);
-                return self.answer(context, actions);
+            Report::Written(answer) => self.written = Some(answer),
+            Report::Declined(reason) => self.note_declined(from, reason, context),
+            Report::Rejected(failure) => self.final_failure = Some(failure),
+            Report::Failed(failure) => {
+                self.in_doubt += 1;
+                self.final_failure = Some(failure);
             }
-            _ if self.written.is_some() => return self.answer(context, actions),
-            Ok(ReplicaReply::Forwarded(Err(failure))) => {
-                if matches!(&failure, Failure::Moved(owners) if owners.since < context.epoch) {
-                    self.expired.push(from);
-                }
-                self.on_failure(failure, context);
-            }
-            Ok(ReplicaReply::Refused(Refusal::Busy)) => self.last_refusal = Some(Failure::Busy),
-            Ok(ReplicaReply::Refused(refusal)) => {
-                if refusal == Refusal::Expired {
-                    self.expired.push(from);
-                }
-                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
-            }
-            Err(ReplicaError::NotSent) => {
-                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
-            }
-            Err(ReplicaError::Lost | ReplicaError::TimedOut) => self.lost_replies += 1,
-            // This does not answer a forwarded write, so it is unknown what the node did.
-            Ok(
-                ReplicaReply::Merged
-                | ReplicaReply::MergedConcurrent(_)
-                | ReplicaReply::Value(_)
-                | ReplicaReply::Listed(_)
-                | ReplicaReply::Moved(_)
-                | ReplicaReply::Register(_),
-            ) => self.lost_replies += 1,
+            Report::Unknown => self.in_doubt += 1,
         }
-        if self.may_ask() && !self.nodes.may_begin() {
-            self.ask_next(context, actions);
-        } else if self.may_ask() {
-            self.schedule_wake(context, actions);
-        } else if !self.nodes.waiting.is_empty() {
-            if self.is_refused() {
-                self.nodes.wait_until(context.now + context.timers.forward_patience());
-                self.schedule_wake(context, actions);
-            }
-        } else if self.may_ask_again() {
-            // All owners refused because the request came too late, probably after a common stall. It is over soon.
+        if self.written.is_some() { self.succeed() } else { self.go_on(context) }
+    }
+
+    fn note_declined(&mut self, from: NodeId, reason: Reason, context: &Context<'_>) {
+        self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
+        match reason {
+            Reason::BadMoment => self.to_ask_again.push(from),
+            Reason::Stalled => self.stall = Stall::Seen,
+            Reason::Told(failure) => self.last_refusal = Some(failure),
+            Reason::Unavailable => {}
+        }
+    }
+
+    /// Decides after a reply that was no success.
+    fn go_on(&mut self, context: &Context<'_>) -> Next {
+        let is_waiting = !self.nodes.waiting.is_empty();
+        if self.may_ask_next(context) {
+            // A request whose connection broke may still arrive, and its node may begin until its time is over.
+            if self.nodes.may_begin() { Next::WakeAt(self.wake_at(context)) } else { self.ask_next(context) }
+        } else if is_waiting && self.is_rejected() {
+            // B reports that the condition has failed, while A is silent. A's attempt may be the very reason. If A declines
+            // soon, the client can have B's answer. Otherwise the outcome is unknown, and the client need not wait longer for that.
+            self.nodes.wait_until(context.now + context.timers.forward_patience());
+            Next::WakeAt(self.wake_at(context))
+        } else if is_waiting {
+            Next::Wait
+        } else if self.may_ask_again(context) {
+            // The request came too late everywhere, probably after a common stall. That is over soon.
             self.nodes.wait_until(context.now + context.timers.retry_pause());
-            actions.push(Action::WakeAt(self.nodes.next_ask_at.min(context.request.deadline)));
+            Next::WakeAt(self.nodes.next_ask_at)
         } else if self.nodes.may_begin() {
-            self.schedule_wake(context, actions);
+            Next::WakeAt(self.wake_at(context))
         } else {
-            self.give_up(context, actions);
+            self.give_up(context)
         }
     }
 
-    /// Answers the client once no other owner can begin the write.
-    fn answer(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
-        if self.nodes.may_begin() {
-            return actions.push(Action::WakeAt(self.nodes.next_ask_at.min(context.request.deadline)));
-        }
-        actions.extend(self.written.take().map(|answer| Action::AnswerWrite(Ok(answer))));
-    }
-
-    /// Takes the answer of the owner that carried out the write, if the client has not received it yet.
-    pub(crate) fn take_written(&mut self) -> Option<WriteAnswer> {
-        self.written.take()
-    }
-
-    /// Returns whether a node that was asked may have the write.
-    pub(crate) fn outcome(&self) -> Outcome {
-        let is_unknown = matches!(
-            self.final_failure,
-            Some(
-                Failure::Unavailable { outcome: Outcome::Unknown, .. }
-                    | Failure::TimedOut { outcome: Outcome::Unknown, .. }
-            )
-        );
-        if is_unknown || self.unconfirmed.is_some() || self.lost_replies > 0 || !self.nodes.waiting.is_empty() {
-            Outcome::Unknown
-        } else {
-            Outcome::NotApplied
+    /// Answers the client once no other owner can begin the write. That one would replace what the client writes next (C12).
+    fn succeed(&mut self) -> Next {
+        match self.written.take_if(|_| !self.nodes.may_begin()) {
+            Some(answer) => Next::Answer(Ok(answer)),
+            None => Next::WakeAt(self.nodes.next_ask_at),
         }
     }
 
-    /// Records an owner's failure. `not-applied` counts as a refusal: the cause may be that owner's disk, not the
-    /// quorum.
-    fn on_failure(&mut self, failure: Failure, context: &ForwardContext<'_>) {
-        match failure {
-            Failure::LowDisk | Failure::Moved(_) => {
-                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
-            }
-            Failure::Busy | Failure::Unavailable { outcome: Outcome::NotApplied, .. } => {
-                self.last_refusal = Some(failure)
-            }
-            Failure::TimedOut { outcome: Outcome::NotApplied, .. } => {
-                self.will_pass = true;
-                self.last_refusal = Some(context.quorum.unavailable(Outcome::NotApplied));
-            }
-            Failure::TooManySiblings { .. }
-            | Failure::ConditionFailed { .. }
-            | Failure::IdempotencyKeyReused
-            | Failure::OutcomeForgotten
-            | Failure::Document(_) => {
-                self.final_failure = Some(failure);
-            }
-            // This owner may have the write, whatever another owner reports later.
-            Failure::Unavailable { .. } | Failure::TimedOut { .. } => {
-                self.lost_replies += 1;
-                self.final_failure = Some(failure);
-            }
-            // This is never the answer to a write, so it is unknown what the node did.
-            Failure::ContextNotReached | Failure::NotANumber | Failure::IndexBuilding(_) => self.lost_replies += 1,
-        }
+    /// The number of nodes that may have begun the write, and have not reported a success.
+    fn may_have_begun(&self) -> usize {
+        self.nodes.waiting.len() + self.in_doubt
     }
 
-    /// Returns true if an owner has finally refused the write. It has written nothing, but a silent owner may have.
-    fn is_refused(&self) -> bool {
-        let settled = self.final_failure.as_ref();
-        settled.is_some_and(|failure| !matches!(failure, Failure::Unavailable { .. } | Failure::TimedOut { .. }))
+    /// Whether an owner has rejected the write. It has written nothing, but a silent owner may have.
+    fn is_rejected(&self) -> bool {
+        self.final_failure.as_ref().is_some_and(|failure| failure.outcome() == Outcome::NotApplied)
     }
 
-    fn may_ask(&self) -> bool {
-        self.final_failure.is_none()
-            && !self.nodes.candidates.is_empty()
-            && self.nodes.waiting.len() + self.lost_replies < self.begun_max
+    fn may_try_once_more(&self, context: &Context<'_>) -> bool {
+        let begun_max = if context.is_repeatable { BEGUN_MAX } else { 1 };
+        self.final_failure.is_none() && self.may_have_begun() < begun_max
     }
 
-    /// Returns true if there are owners to ask again after a pause, because the request reached them too late.
-    fn may_ask_again(&self) -> bool {
-        self.final_failure.is_none()
-            && !self.expired.is_empty()
-            && self.nodes.waiting.len() + self.lost_replies < self.begun_max
+    fn may_ask_next(&self, context: &Context<'_>) -> bool {
+        !self.nodes.candidates.is_empty() && self.may_try_once_more(context)
     }
 
-    pub(super) fn ask_next(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
-        if self.nodes.candidates.last() == Some(&self.this) {
-            // A node that found the request late is alive, so it gets a second turn before this node takes its place.
-            let was_asked_once = |node: &NodeId| self.nodes.asked.iter().filter(|&asked| asked == node).count() == 1;
-            self.nodes.candidates.extend(self.expired.drain(..).rev().filter(was_asked_once));
+    fn may_ask_again(&self, context: &Context<'_>) -> bool {
+        !self.to_ask_again.is_empty() && self.may_try_once_more(context)
+    }
+
+    fn give_second_turns(&mut self) {
+        self.nodes.candidates.extend(self.to_ask_again.drain(..).rev());
+    }
+
+    pub(super) fn ask_next(&mut self, context: &Context<'_>) -> Next {
+        let this = context.plan.this;
+        if self.nodes.candidates.last() == Some(&this) {
+            // All owners have found the request late. If this node now coordinated as a fallback, it would count none of them, and
+            // could fail although they are alive. So each gets a second turn first.
+            self.to_ask_again.retain(|node| self.nodes.asked.iter().filter(|&asked| asked == node).count() == 1);
+            self.give_second_turns();
         }
         if self.nodes.candidates.is_empty() {
-            return self.give_up(context, actions);
+            return self.give_up(context);
         }
-        let Some(to) = self.take_candidate(context) else {
-            self.nodes.candidates.extend(self.expired.drain(..).rev());
-            self.nodes.wait_until(context.now + context.timers.retry_pause());
-            return self.schedule_wake(context, actions);
-        };
-        if to == self.this {
-            self.is_own_turn = true;
-            return;
+        match self.take_candidate(context) {
+            Some(to) if to == this => Next::CoordinateHere,
+            Some(to) => self.ask(to, context),
+            None => {
+                self.give_second_turns();
+                self.nodes.wait_until(context.now + context.timers.retry_pause());
+                Next::WakeAt(self.wake_at(context))
+            }
         }
-        let is_first = self.nodes.waiting.is_empty() && self.lost_replies == 0 && self.unconfirmed.is_none();
-        if is_first && context.marks && !context.identity.is_repeated {
-            self.unmarked = Some(to);
-        }
-        let deadline = context.request.deadline;
-        let limits = self.nodes.ask(to, context.view, context.timers, context.now, deadline);
-        actions.push(Action::Send {
-            step: Default::default(),
-            to,
-            request: forwarded(context, limits, is_first),
-            deadline,
-        });
-        self.schedule_wake(context, actions);
     }
 
-    /// Takes the first candidate that is not silent. A fallback passes silent ones only if the fallbacks alone can reach W.
-    fn take_candidate(&mut self, context: &ForwardContext<'_>) -> Option<NodeId> {
-        let index = self.nodes.candidates.iter().rposition(|&node| !context.steps.awaits(node, Task::Probe))?;
-        let fallbacks = context.fallbacks.iter().filter(|&&node| !context.steps.awaits(node, Task::Probe)).count();
-        let can_succeed =
-            !context.fallbacks.contains(&self.nodes.candidates[index]) || fallbacks >= context.quorum.required().into();
-        (can_succeed || index + 1 == self.nodes.candidates.len()).then(|| self.nodes.candidates.remove(index))
+    fn ask(&mut self, to: NodeId, context: &Context<'_>) -> Next {
+        let is_first = self.outcome() == Outcome::NotApplied;
+        assert!(is_first || context.is_repeatable, "C1: two owners get a write only if their attempts count as one");
+        if is_first && context.is_first_unmarked {
+            self.unmarked = Unmarked::Asked(to);
+        }
+        let limits = self.nodes.ask(to, &context.plan.scope.view, context.timers, context.now, context.deadline);
+        Next::Ask { to, limits, is_first, wake_at: self.wake_at(context) }
     }
 
-    fn schedule_wake(&self, context: &ForwardContext<'_>, actions: &mut Actions) {
-        let deadline = context.request.deadline;
-        let is_over = self.nodes.waiting.is_empty();
-        let has_next_step = self.may_ask() || self.may_ask_again() || self.is_refused() || is_over;
-        actions.push(Action::WakeAt(if has_next_step { self.nodes.next_ask_at.min(deadline) } else { deadline }));
+    /// Takes the first candidate that is not silent to its probe. Returns `None` if it is better to wait for the probes.
+    fn take_candidate(&mut self, context: &Context<'_>) -> Option<NodeId> {
+        let is_there = |node: &NodeId| !context.steps.awaits(*node, Task::Probe);
+        let index = self.nodes.candidates.iter().rposition(is_there)?;
+        let passes_silent_nodes = index + 1 < self.nodes.candidates.len();
+        // A fallback counts no owner. If too few fallbacks have replied, it would fail a write that a slow owner can still carry out.
+        if passes_silent_nodes && context.fallbacks.contains(&self.nodes.candidates[index]) {
+            let fallbacks = context.fallbacks.iter().filter(|node| is_there(node)).count();
+            if fallbacks < context.plan.quorum.required().into() {
+                return None;
+            }
+        }
+        Some(self.nodes.candidates.remove(index))
     }
 
-    /// Answers with a failure, because no node is left to ask or to wait for. It pauses instead if a refusal will pass.
-    fn give_up(&mut self, context: &ForwardContext<'_>, actions: &mut Actions) {
-        if let Some(answer) = self.unconfirmed.take_if(|_| self.lost_replies == 0) {
+    /// When there is something to do without a further reply.
+    fn wake_at(&self, context: &Context<'_>) -> Now {
+        let may_ask = self.may_ask_next(context) || self.may_ask_again(context);
+        let may_give_up = self.is_rejected() || self.nodes.waiting.is_empty();
+        if may_ask || may_give_up { self.nodes.next_ask_at } else { context.deadline }
+    }
+
+    /// Decides when no node is left to ask or to wait for.
+    fn give_up(&mut self, context: &Context<'_>) -> Next {
+        assert!(self.nodes.waiting.is_empty(), "C3: a silent node counts as one that may have the write");
+        if self.in_doubt > 0 {
+            // A rejection says that nothing was written, but that is true only of its own owner.
+            let failed = self.final_failure.take().filter(|failure| failure.outcome() == Outcome::Unknown);
+            return Next::Answer(Err(failed.unwrap_or_else(|| context.plan.quorum.unavailable(Outcome::Unknown))));
+        }
+        if let Unmarked::Unconfirmed(answer) = std::mem::take(&mut self.unmarked) {
             // No other attempt was carried out after all.
-            return actions.push(Action::AnswerWrite(Ok(answer)));
+            return Next::Answer(Ok(answer));
         }
+        if let Some(rejection) = self.final_failure.take() {
+            return Next::Answer(Err(rejection));
+        }
+        // A bucket is fenced for a moment while its mode changes. Without the pause, every write of that moment would fail.
         let again_at = context.now + context.timers.retry_pause();
-        self.is_pausing = self.will_pass
-            && self.final_failure.is_none()
-            && self.outcome() == Outcome::NotApplied
-            && again_at < context.exclusive_until.min(context.request.deadline);
-        if self.is_pausing {
+        if self.stall != Stall::None && again_at < context.exclusive_until.min(context.deadline) {
+            self.stall = Stall::Pausing;
             self.nodes.wait_until(again_at);
-            return actions.push(Action::WakeAt(again_at));
+            return Next::WakeAt(again_at);
         }
-        let unknown = || context.quorum.unavailable(Outcome::Unknown);
-        // "Nothing was written" is true only of the owner that refused.
-        let refused_by_one = self.is_refused() && self.lost_replies > 0;
-        let failure = match (self.final_failure.take(), self.last_refusal.take()) {
-            (Some(_), _) if refused_by_one => unknown(),
-            (Some(settled), _) => settled,
-            (None, _) if self.lost_replies > 0 => unknown(),
-            (None, Some(refused)) => refused,
-            (None, None) => context.quorum.unavailable(Outcome::NotApplied),
-        };
-        actions.push(Action::AnswerWrite(Err(failure)));
+        let refusal = self.last_refusal.take();
+        Next::Answer(Err(refusal.unwrap_or_else(|| context.plan.quorum.unavailable(Outcome::NotApplied))))
     }
-}
-
-fn forwarded(context: &ForwardContext<'_>, limits: Limits, is_first: bool) -> ReplicaRequest {
-    let WriteRequest { key, n, w, quorum, .. } = context.request;
-    let Limits { remaining_ms, start_within_ms } = limits;
-    let mut change = context.identity.given_to(context.request);
-    change.attempt.is_repeated |= !is_first && context.marks;
-    ReplicaRequest::Forward(Box::new(ForwardedWrite {
-        key: key.clone(),
-        change,
-        n: *n,
-        w: *w,
-        quorum: *quorum,
-        remaining_ms,
-        start_within_ms,
-        is_first,
-        is_local: context.request.stays_in_site(),
-    }))
 }

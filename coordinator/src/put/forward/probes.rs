@@ -11,19 +11,15 @@ use crate::put::{Role, Task, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
-    /// Sends the probes after half of the patience. Before that, it brings the requested wake-up forward.
-    pub(super) fn probe(&mut self, now: Now, actions: &mut Actions) {
+    /// When the probes are due: after half of the patience. `None` if they were sent, or if no fallback may coordinate the write.
+    pub(super) fn probes_due_at(&self) -> Option<Now> {
+        let has_fallbacks = !self.fallbacks.available().is_empty() && !self.kind.is_conditional();
+        (has_fallbacks && !self.has_probed).then(|| self.began + self.timers.forward_patience() / 2)
+    }
+
+    /// Probes the nodes that were not asked yet.
+    pub(super) fn send_probes(&mut self, actions: &mut Actions) {
         let Role::Forwarding(forwarding) = &self.role else { return };
-        if self.answered || self.has_probed || self.fallbacks.available().is_empty() || self.kind.is_conditional() {
-            return;
-        }
-        let due = self.began + self.timers.forward_patience() / 2;
-        if now < due {
-            if let Some(Action::WakeAt(at)) = actions.last_mut() {
-                *at = due.min(*at);
-            }
-            return;
-        }
         self.has_probed = true;
         let owners = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
         let fallbacks = self.fallbacks.available().iter().rev().take(FOR_SILENCE_MAX).map(|&node| (node, Want::Hinted));

@@ -1,0 +1,64 @@
+//! The nodes that may coordinate a write, in the order in which they are asked.
+
+use rondo_ring::view::NodeList;
+use rondo_ring::{Liveness, NodeId};
+
+use crate::bucket::QuorumKind;
+use crate::put::{Origin, Write};
+
+impl Write {
+    /// Whether a client's conditional write goes to another owner although this node is an owner.
+    pub(in crate::put) fn is_judged_elsewhere(&self) -> bool {
+        let is_from_client = matches!(self.request.origin, Origin::Client { .. });
+        self.kind.is_conditional() && is_from_client && self.judges().first() != Some(&self.plan.this)
+    }
+
+    /// Whether another node has sent the write to this node as a fallback. It does so in a sloppy quorum if it has reached no
+    /// owner.
+    pub(in crate::put) fn is_sent_to_fallback(&self) -> bool {
+        matches!(self.request.origin, Origin::Peer { .. }) && self.fallbacks.available().contains(&self.plan.this)
+    }
+
+    /// The nodes that may coordinate the write. The list ends with this node if it is one of them.
+    pub(in crate::put) fn coordinators(&self) -> NodeList {
+        let mut nodes = if self.kind.is_conditional() {
+            self.judges()
+        } else if self.plan.owns() {
+            NodeList::from_slice(&[self.plan.this])
+        } else {
+            let mut nodes = self.reachable_coordinators();
+            nodes.extend(self.fallbacks.available().iter().rev().copied());
+            nodes
+        };
+        if let Some(index) = nodes.iter().position(|&node| node == self.plan.this) {
+            nodes.truncate(index + 1);
+        }
+        nodes
+    }
+
+    /// The owners that may coordinate a write that this node's store has refused.
+    pub(in crate::put) fn other_coordinators(&self) -> NodeList {
+        let mut owners = if self.kind.is_conditional() { self.judges() } else { self.reachable_coordinators() };
+        owners.retain(|owner| *owner != self.plan.this);
+        owners
+    }
+
+    /// The owners that may judge a condition, in an order that is the same on every node (C13).
+    fn judges(&self) -> NodeList {
+        let mut owners = self.plan.read_set.clone();
+        owners.retain(|owner| owner.liveness != Liveness::Down && self.may_coordinate(owner.node));
+        owners.sort_by_key(|owner| (owner.liveness, owner.rank));
+        owners.iter().map(|owner| owner.node).collect()
+    }
+
+    /// The other owners that may coordinate the write, nearest first, without those that are down.
+    fn reachable_coordinators(&self) -> NodeList {
+        self.plan.reachable_in_read_set().into_iter().filter(|&owner| self.may_coordinate(owner)).collect()
+    }
+
+    /// Whether an owner may coordinate the write. One in another site could only pass a local write back, unless fallbacks count.
+    fn may_coordinate(&self, owner: NodeId) -> bool {
+        let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
+        takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(owner)
+    }
+}
