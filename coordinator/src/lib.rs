@@ -4,9 +4,11 @@
 //! [`get::Read`], which takes [`Event`]s and returns [`Action`]s. The driver owns the store, the sockets and the clock:
 //! `node` in production, the simulator in tests.
 //!
-//! - **C1** A client write has exactly one dot. Only an owner coordinates it; in a sloppy quorum a fallback does if no
-//!   owner can be reached. A forwarded write goes to a second owner only if the first cannot have begun it, or if both
-//!   would leave one sibling (`write_id`).
+//! These invariants hold. A write asserts those that follow from its own state, and never relies on a peer or a client for that.
+//!
+//! - **C1** A client write has exactly one dot, unless its second round replaces that by a later one. Only an owner coordinates
+//!   it; in a sloppy quorum a fallback does if no owner can be reached. A forwarded write goes to a second owner only if the first
+//!   cannot have begun it, or if both would leave one sibling (`write_id`).
 //! - **C2** A write succeeds only with W durable acknowledgements of distinct owners. In a sloppy quorum they come from
 //!   distinct nodes, each an owner or a fallback for another owner, and the answer says whether a fallback was counted.
 //! - **C3** `not-applied` is reported only if no replica can have taken the write.

@@ -7,7 +7,7 @@ use rondo_storage::store::{Change, Findings};
 use rondo_storage::versions::{CausalContext, Dot, Metadata, Series};
 
 use super::kind::{Kind, Mark, Rivals};
-use super::{Origin, Write, WriteRequest};
+use super::{Origin, Phase, Write, WriteRequest};
 use crate::Now;
 use crate::plan::Plan;
 use crate::sites::site;
@@ -89,12 +89,14 @@ impl Write {
     }
 
     /// The change that this node's store gets.
-    pub(super) fn change_for_store(&self, rewrite: Option<&Rewrite>) -> Box<Change> {
+    pub(super) fn change_for_store(&self) -> Box<Change> {
         let Instructions { findings, is_overwrite, site } = &self.instructions;
         let mut change = Box::new(self.identity.given_to(&self.request));
         change.findings = findings.clone();
         (change.metadata.is_overwrite, change.metadata.site) = (*is_overwrite, *site);
-        if let Some(Rewrite { first, context }) = rewrite {
+        if let Phase::SecondRound(second) = &self.phase
+            && let Some(Rewrite { first, context }) = &second.rewrite
+        {
             (change.findings.first_round, change.context) = (Some(*first), Some(context.clone()));
         }
         change

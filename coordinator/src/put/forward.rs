@@ -13,10 +13,10 @@
 //! for as long as its client certainly waits.
 //!
 //! In a sloppy quorum the fallbacks are asked after the owners, in the order of the preference list. This node may be
-//! one of them (`hints.rs`). Nodes that seem to be cut off are left out (`forward/probes.rs`).
+//! one of them (`sloppy.rs`). Nodes that seem to be cut off are left out (`forward/probes.rs`).
 //!
 //! Every node sends a conditional write to the same owner: the first in the preference list that is up. That owner
-//! judges the writes of all clients one after the other (`catch_up.rs`). This is exact while the nodes agree on which
+//! judges the writes of all clients one after the other (`reading.rs`). This is exact while the nodes agree on which
 //! owners are up. If they do not, two owners may each accept a write, and the key then has two versions.
 //!
 //! A node that is no owner any more refuses, and names the present owners. They are asked instead. A node that does not
@@ -30,7 +30,7 @@ mod report;
 use rondo_ring::view::NodeList;
 use rondo_ring::{ClusterVersion, NodeId};
 
-use super::{Coordination, LocalState, Origin, Role, Task, Write, WriteRequest};
+use super::{Origin, Phase, Task, Write, WriteRequest};
 use crate::answer::{Failure, Outcome};
 use crate::forwarder::Limits;
 use crate::message::{ForwardedWrite, MovedOwners, ReplicaError, ReplicaReply, ReplicaRequest};
@@ -42,20 +42,20 @@ impl Write {
     /// Forwards the write to one of the candidates, or fails if there are none. A write from another node is refused with the
     /// present owners: its sender decides who else gets it (C1).
     pub(super) fn forward(&mut self, candidates: NodeList, stall: Stall, now: Now, actions: &mut Actions) {
+        assert!(self.outcome() == Outcome::NotApplied, "C1: only a write that no node has begun is handed on");
         let Origin::Client { write_id } = self.request.origin else {
-            self.coordination().local = LocalState::NotStored;
             return self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions);
         };
         self.identity.write_id = write_id.get();
-        self.role = Role::Forwarding(Box::new(Forwarding::new(candidates, stall)));
+        self.pause_doublings = None;
+        self.phase = Phase::Forwarding(Box::new(Forwarding::new(candidates, stall)));
         self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
 
     /// Handles a wake-up before the deadline.
     pub(super) fn on_forward_wake(&mut self, now: Now, actions: &mut Actions) {
-        let has_paused = matches!(&self.role, Role::Forwarding(forwarding) if forwarding.has_paused(now));
-        if has_paused && !self.answered && now < self.exclusive_until {
-            self.role = Role::Coordinating(Coordination::new(LocalState::NotStored));
+        let has_paused = matches!(&self.phase, Phase::Forwarding(forwarding) if forwarding.has_paused(now));
+        if has_paused && !self.is_answered && now < self.exclusive_until {
             return self.begin_anew(now, actions);
         }
         self.advance_forwarding(now, actions, Forwarding::on_wake);
@@ -69,6 +69,10 @@ impl Write {
         now: Now,
         actions: &mut Actions,
     ) {
+        if !matches!(self.phase, Phase::Forwarding(_)) {
+            // This node has taken over. It counts the other one as one that may have the write, whatever that reports.
+            return;
+        }
         if let Ok(ReplicaReply::Forwarded(Err(Failure::Moved(owners)))) = &result {
             self.find_coordinators(owners);
         }
@@ -82,7 +86,7 @@ impl Write {
         if self.plan.epoch > epoch {
             self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<NodeList>());
             let candidates = self.coordinators();
-            if let Role::Forwarding(forwarding) = &mut self.role {
+            if let Phase::Forwarding(forwarding) = &mut self.phase {
                 forwarding.replace_candidates(candidates);
             }
         }
@@ -96,7 +100,7 @@ impl Write {
         decide: impl FnOnce(&mut Forwarding, &Context<'_>) -> Next,
     ) {
         let is_first_unmarked = self.marks_repetitions() && !self.identity.is_repeated;
-        let (Role::Forwarding(forwarding), false) = (&mut self.role, self.answered) else { return };
+        let (Phase::Forwarding(forwarding), false) = (&mut self.phase, self.is_answered) else { return };
         let context = Context {
             plan: &self.plan,
             timers: &self.timers,
@@ -139,13 +143,13 @@ impl Write {
 
     /// Coordinates the write here, because no node that was asked has done so. Some of them may have begun it.
     fn coordinate_here(&mut self, now: Now, actions: &mut Actions) {
-        let Role::Forwarding(forwarding) = &self.role else { return };
+        let Phase::Forwarding(forwarding) = &self.phase else { return };
         self.fallbacks.exclude(&forwarding.nodes.asked);
-        let may_be_elsewhere = forwarding.outcome() == Outcome::Unknown;
-        self.identity.is_repeated |= may_be_elsewhere && self.marks_repetitions();
+        self.elsewhere = forwarding.outcome();
+        self.identity.is_repeated |= self.elsewhere == Outcome::Unknown && self.marks_repetitions();
+        self.phase = Phase::Unwritten;
         self.decide_kind();
-        self.role = Role::Coordinating(Coordination { may_be_elsewhere, ..Coordination::new(LocalState::Updating) });
-        if self.plan.owns() { self.coordinate(now, actions) } else { self.coordinate_as_fallback(now, actions) }
+        if self.plan.owns() { self.coordinate(now, actions) } else { self.coordinate_as_fallback(actions) }
     }
 
     /// Whether the owners understand the mark of a repetition.

@@ -39,17 +39,15 @@ impl WriteRequest {
 }
 
 impl Write {
-    /// Whether the store has asked for a majority of all owners, because a key of a local write is full. It can do without.
-    pub(crate) fn asks_for_room(&self) -> bool {
-        let change = &self.request.change;
-        self.kind.reach == Reach::Site
-            && self.instructions.findings.is_final
-            && change.edit.is_none()
-            && !self.kind.is_conditional()
+    /// Whether the store has asked for a majority of all owners, because a key of a local write is full. A version that has expired
+    /// in this site may have been renewed in another one, so only such a majority can make room. The write can do without it.
+    pub(super) fn asks_for_room(&self) -> bool {
+        let is_plain_value = self.request.change.edit.is_none() && !self.kind.is_conditional();
+        self.kind.reach == Reach::Site && is_plain_value && self.instructions.findings.is_final
     }
 
     /// The votes of a read before the write. They meet every earlier write with the same W from the same site.
-    pub(crate) fn votes_to_read(&self) -> Purpose {
+    pub(super) fn votes_to_read(&self) -> Purpose {
         if self.request.stays_in_site() && !self.asks_for_room() {
             Purpose::Read(ConsistencyLevel::LocalQuorum)
         } else if self.request.w.is_regional() {
@@ -59,9 +57,8 @@ impl Write {
         }
     }
 
-    /// Tells the store how far that read has reached.
-    pub(crate) fn note_reach_of_read(&mut self) {
-        self.instructions.findings.is_local =
-            self.kind.reach == Reach::Site && self.request.stays_in_site() && !self.asks_for_room();
+    /// Whether that read is no majority of all owners. The store must not take it for one.
+    pub(super) fn reads_only_its_site(&self) -> bool {
+        self.kind.reach == Reach::Site && matches!(self.votes_to_read(), Purpose::Read(ConsistencyLevel::LocalQuorum))
     }
 }

@@ -9,13 +9,13 @@
 //! coordinator would give the write a second dot (C1).
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{Epoch, NodeId, Phase, ReplicationFactor};
+use rondo_ring::{Epoch, Phase as MovePhase, ReplicationFactor};
 use rondo_storage::store::StoreError;
-use smallvec::SmallVec;
 
-use super::{Coordination, LocalState, Role, Step, Task, Write};
+use super::phase::{Here, Round};
+use super::{Phase, Step, Task, Write};
 use crate::answer::Outcome;
-use crate::message::{MovedOwners, Refusal, ReplicaError, ReplicaReply};
+use crate::message::MovedOwners;
 use crate::plan::{Fallbacks, Owner, Plan, Purpose};
 use crate::{Actions, Now};
 
@@ -26,11 +26,12 @@ impl Write {
         self.plan.epoch
     }
 
-    /// Handles the refusal of this node's own store. The store may be the last one to learn of a move.
+    /// Handles the refusal of this node's own store.
     pub(super) fn on_moved_here(&mut self, step: Step, owners: &MovedOwners, now: Now, actions: &mut Actions) {
         if self.follow(owners, now, actions) {
             self.repeat_here(now, actions);
-        } else if owners.since <= self.plan.epoch && !self.answered {
+        } else if owners.since <= self.plan.epoch && !self.is_answered {
+            // Another owner has told this node that it is one, and its own store is the last to learn that.
             self.schedule_retry(step, now, actions);
         } else if step.task == Task::Merge {
             self.on_committed(false, now, actions);
@@ -39,9 +40,10 @@ impl Write {
         }
     }
 
-    /// Begins anew for the N that the bucket has got. The owners for the old N may not be those that reads ask.
-    pub(crate) fn on_other_n(&mut self, n: ReplicationFactor, now: Now, actions: &mut Actions) {
-        if self.answered || self.coordination().updated.is_some() {
+    /// Begins anew for the N that the bucket has got. The owners for the old N may not be those that reads ask, so a read could miss
+    /// the acknowledged write.
+    pub(super) fn on_other_n(&mut self, n: ReplicationFactor, now: Now, actions: &mut Actions) {
+        if self.is_answered || self.phase.round().is_some() {
             return self.on_store_error(StoreError::GivenUp, now, actions);
         }
         self.request.follow_n(n);
@@ -52,40 +54,30 @@ impl Write {
     }
 
     /// Repeats the operation that this node's own store has refused.
-    pub(crate) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
-        match self.coordination() {
-            Coordination { updated: None, .. } => self.begin_anew(now, actions),
-            Coordination { local: LocalState::Updating, .. } => self.update(actions),
-            Coordination { updated: Some(updated), .. } => {
-                let object = updated.object.clone();
-                self.merge_here(object, actions);
+    pub(super) fn repeat_here(&mut self, now: Now, actions: &mut Actions) {
+        match self.phase.round() {
+            None => self.begin_anew(now, actions),
+            Some(Round { here: Here::Rewriting, .. }) => self.update(actions),
+            Some(round) => {
+                self.merge_here(round.version.object.clone(), actions);
                 self.send_to_open(now, actions);
             }
         }
     }
 
-    /// Handles another owner's refusal. Returns false if the owner cannot be asked again.
-    pub(super) fn on_moved(&mut self, step: Step, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
-        if self.coordination().local == LocalState::NotStored || !self.follow(owners, now, actions) {
-            return false;
-        }
-        // If the refusal is outdated, the owner was already sent what it needs.
-        if !step.is_outdated {
-            self.plan.quorum.reopen(step.node);
+    /// Follows the refusal of another owner. Returns false if that owner cannot be asked again at once.
+    pub(super) fn follow_refusal(&mut self, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
+        !self.phase.is_lost_here() && self.follow(owners, now, actions)
+    }
+
+    /// Sends the write to the owners that the plan has now, after another owner has refused this step.
+    pub(super) fn ask_present_owners(&mut self, refused: Step, now: Now, actions: &mut Actions) {
+        // If the step is outdated, the owner was already sent what it needs.
+        if !refused.is_outdated {
+            self.plan.quorum.reopen(refused.node);
         }
         self.send_to_open(now, actions);
         self.decide(now, actions);
-        true
-    }
-
-    /// Returns true if an owner that refused may accept the same write later: it has no room at the moment, does not know
-    /// yet that the partition moves, or knows it and has not raised its fences yet.
-    pub(crate) fn may_accept_later(&self, result: &Result<ReplicaReply, ReplicaError>) -> bool {
-        match result {
-            Ok(ReplicaReply::Refused(refusal)) => *refusal == Refusal::Busy,
-            Ok(ReplicaReply::Moved(owners)) => owners.since <= self.plan.epoch,
-            _ => false,
-        }
     }
 
     /// Continues with the present owners. Returns false if the refused operation cannot be repeated. After the deadline
@@ -104,16 +96,17 @@ impl Write {
         can_repeat
     }
 
-    /// Forgets the votes of owners that may have removed the write since, and ignores their outstanding replies. A receiver
-    /// begins with nothing. And any number of moves may have passed: an owner that was coming or going may have gone, and
-    /// returned without the write.
-    fn forget_votes(&mut self, before: &Plan, phase: Phase) {
-        let receives = |node| phase == Phase::Filling && !self.plan.reads_from(node);
+    /// Forgets the votes of owners that may have removed the write since, and outdates their open steps.
+    ///
+    /// Receiver D acknowledges the write. Then the members change again, and D drops its copy and begins anew. If its vote still
+    /// counted, the client would be told of W copies, of which one is gone. And any number of moves may have passed: an owner that was
+    /// coming or going may have gone, and returned without the write.
+    fn forget_votes(&mut self, before: &Plan, phase: MovePhase) {
+        let receives = |node| phase == MovePhase::Filling && !self.plan.reads_from(node);
         let has_fallback = |node| self.fallbacks.asked().iter().any(|(_, owner)| *owner == node);
-        let is_doubtful =
-            |&node: &NodeId| receives(node) || (!before.quorum.is_in_all_sets(node) && !has_fallback(node));
-        let doubtful: NodeList = self.plan.write_set().map(|owner| owner.node).filter(is_doubtful).collect();
-        for node in doubtful {
+        let was_moving = |node| !before.quorum.is_in_all_sets(node) && !has_fallback(node);
+        let owners = self.plan.write_set().map(|owner| owner.node);
+        for node in owners.filter(|&node| receives(node) || was_moving(node)).collect::<NodeList>() {
             if node != self.plan.this {
                 self.steps.outdate(|step| step.node == node && matches!(step.task, Task::Merge | Task::AskAgain));
             }
@@ -124,13 +117,12 @@ impl Write {
     /// Prepares the write for the owners that the plan did not have `before`. Those that are down have missed it.
     fn on_new_owners(&mut self, before: &Plan, now: Now, actions: &mut Actions) {
         let is_new = |owner: &&Owner| !before.takes_writes(owner.node);
-        let new: SmallVec<[NodeId; 2]> = self.plan.write_set().filter(is_new).map(|owner| owner.node).collect();
+        let new: NodeList = self.plan.write_set().filter(is_new).map(|owner| owner.node).collect();
         self.fallbacks.exclude(&new);
-        let Role::Coordinating(coordination) = &mut self.role else { return };
-        if coordination.updated.is_none() {
+        if self.phase.round().is_none() {
             return;
         }
-        coordination.missed_owners.retain(|owner| self.plan.takes_writes(*owner));
+        self.phase.round_mut().missed_owners.retain(|owner| self.plan.takes_writes(*owner));
         for owner in self.plan.down_in_write_set() {
             self.plan.quorum.fail(owner);
         }
@@ -143,11 +135,8 @@ impl Write {
     /// has given the partition up and receives it again. A write that is being replaced by a new version is not sent: all
     /// owners get the new one.
     fn send_to_open(&mut self, now: Now, actions: &mut Actions) {
-        let Coordination { local, updated: Some(updated), .. } = self.coordination() else { return };
-        if matches!(local, LocalState::Updating | LocalState::CatchingUp) {
-            return;
-        }
-        let object = updated.object.clone();
+        let Some(round) = self.phase.round().filter(|round| round.here != Here::Rewriting) else { return };
+        let object = round.version.object.clone();
         let mut owners = self.plan.reachable_in_write_set();
         owners.retain(|owner| self.plan.quorum.is_open(*owner));
         self.send_to(&owners, &object, now, actions);
@@ -157,17 +146,19 @@ impl Write {
     }
 
     /// Begins the write again. This node has not stored it, but a node that was asked before this one may have.
-    pub(crate) fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
+    pub(super) fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
+        assert!(self.phase.round().is_none(), "C1: a write that has a dot does not begin anew");
+        self.phase = Phase::Unwritten;
         self.plan = self.plan.anew(self.plan.scope.purpose);
         self.decide_kind();
         let (view, key) = (&self.plan.scope.view, &self.request.key);
         self.fallbacks = Fallbacks::new(view, key.token(), self.plan.scope.n, self.request.quorum);
-        self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<SmallVec<[NodeId; 7]>>());
-        self.coordination().local = LocalState::NotStored;
-        match self.coordination().outcome() {
+        self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<NodeList>());
+        match self.elsewhere {
             Outcome::NotApplied => self.begin(now, actions),
             Outcome::Unknown if self.plan.owns() => self.coordinate(now, actions),
-            Outcome::Unknown => self.answer(Err(self.plan.quorum.unavailable(Outcome::Unknown)), actions),
+            // Forwarding would begin without knowing of the earlier attempt, and could deny the write (C3).
+            Outcome::Unknown => self.answer_unavailable(actions),
         }
     }
 }

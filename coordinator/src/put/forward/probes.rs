@@ -7,7 +7,7 @@ use rondo_ring::NodeId;
 
 use crate::message::{ReplicaRequest, Want};
 use crate::plan::FOR_SILENCE_MAX;
-use crate::put::{Role, Task, Write};
+use crate::put::{Phase, Task, Write};
 use crate::{Action, Actions, Now};
 
 impl Write {
@@ -19,7 +19,7 @@ impl Write {
 
     /// Probes the nodes that were not asked yet.
     pub(super) fn send_probes(&mut self, actions: &mut Actions) {
-        let Role::Forwarding(forwarding) = &self.role else { return };
+        let Phase::Forwarding(forwarding) = &self.phase else { return };
         self.has_probed = true;
         let owners = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
         let fallbacks = self.fallbacks.available().iter().rev().take(FOR_SILENCE_MAX).map(|&node| (node, Want::Hinted));

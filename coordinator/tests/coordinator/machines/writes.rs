@@ -229,6 +229,26 @@ fn a_refused_second_round_leaves_the_hints_of_the_first() {
     assert_eq!(hints_here(&actions), [(owners[2], object)]);
 }
 
+/// C10: the store refuses the second round before the first one is durable, or the read that it asks for fails. The first version is
+/// durable here in the end, so an owner that has missed it gets a hint.
+#[test]
+fn a_second_round_that_fails_in_another_way_leaves_the_hints_of_the_first() {
+    let (view, _, owners) = views(0);
+    let refused = |error| Event::Updated(Err(error));
+    let lost = || Event::Reply { from: owners[2], result: Err(ReplicaError::Lost) };
+    let early = vec![refused(StoreError::Engine(EngineError::Busy)), Event::Durable(Ok(()))];
+    let failed_read = Event::CaughtUp(Box::new(Err(Failure::Busy)));
+    let unread = vec![Event::Durable(Ok(())), refused(StoreError::Behind(CausalContext::default())), failed_read];
+    for events in [early, unread] {
+        let (mut write, _) = put(&view, 1, client());
+        write.on_event(Event::Updated(Ok(updated())), ms(1));
+        assert!(covers(&concurrent(&mut write, owners[1], ms(2))));
+        write.on_event(lost(), ms(3));
+        let actions: Actions = events.into_iter().flat_map(|event| write.on_event(event, DEADLINE)).collect();
+        assert_eq!(hints_here(&actions), [(owners[2], Object::decode(&updated().object).unwrap())]);
+    }
+}
+
 /// An owner fails while the store gives the write a later dot. Its fallback gets the first version, which must not cover the later
 /// write. So that acknowledgement does not count for the second round either.
 #[test]
