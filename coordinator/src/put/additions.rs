@@ -7,7 +7,7 @@ use rondo_storage::store::{Change, Findings};
 use rondo_storage::versions::{CausalContext, Dot, Metadata, Series};
 
 use super::kind::{Kind, Mark, Rivals};
-use super::{Origin, Phase, Write, WriteRequest};
+use super::{Origin, Phase, Write};
 use crate::Now;
 use crate::plan::Plan;
 use crate::sites::site;
@@ -39,12 +39,10 @@ impl Identity {
         };
     }
 
-    /// The client's change with this identity.
-    pub(super) fn given_to(&self, request: &WriteRequest) -> Change {
-        let mut change = request.change.clone();
+    /// Gives this identity to a copy of the client's change.
+    pub(super) fn give_to(&self, change: &mut Change) {
         change.metadata.write_id = self.write_id;
         (change.attempt.is_repeated, change.attempt.series) = (self.is_repeated, self.series);
-        change
     }
 }
 
@@ -91,7 +89,8 @@ impl Write {
     /// The change that this node's store gets.
     pub(super) fn change_for_store(&self) -> Box<Change> {
         let Instructions { findings, is_overwrite, site } = &self.instructions;
-        let mut change = Box::new(self.identity.given_to(&self.request));
+        let mut change = Box::new(self.request.change.clone());
+        self.identity.give_to(&mut change);
         change.findings = findings.clone();
         (change.metadata.is_overwrite, change.metadata.site) = (*is_overwrite, *site);
         if let Phase::SecondRound(second) = &self.phase

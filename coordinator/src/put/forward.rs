@@ -133,12 +133,13 @@ impl Write {
     fn send_forward(&mut self, to: NodeId, limits: Limits, is_first: bool, actions: &mut Actions) {
         let WriteRequest { ref key, n, w, quorum, deadline, .. } = self.request;
         let Limits { remaining_ms, start_within_ms } = limits;
-        let mut identity = self.identity;
-        identity.is_repeated |= !is_first && self.marks_repetitions();
-        let (key, change, is_local) = (key.clone(), identity.given_to(&self.request), self.request.stays_in_site());
-        let write = ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local };
+        let (key, change, is_local) = (key.clone(), self.request.change.clone(), self.request.stays_in_site());
+        let mut write =
+            Box::new(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local });
+        self.identity.give_to(&mut write.change);
+        write.change.attempt.is_repeated |= !is_first && self.marks_repetitions();
         let step = self.steps.open(to, Task::Forward);
-        actions.push(Action::Send { step, to, request: ReplicaRequest::Forward(Box::new(write)), deadline });
+        actions.push(Action::Send { step, to, request: ReplicaRequest::Forward(write), deadline });
     }
 
     /// Coordinates the write here, because no node that was asked has done so. Some of them may have begun it.
