@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_api::backup::Page;
+use rondo_api::backup::{Page, Surveyed};
 use rondo_api::reports::{self, KeyCopy, NodeReport};
 use rondo_peers::{Identity, fuzzing};
 use rondo_ring::ClusterVersion;
@@ -14,9 +14,10 @@ use crate::background::backup::{self, BackupError, Noted};
 
 const FIRST: &str = include_str!("../../fixtures/wire/167efcc.txt");
 /// The releases from which an upgrade rolls, each with its highest cluster version.
-const ROLLING: [(&str, ClusterVersion); 2] = [
+const ROLLING: [(&str, ClusterVersion); 3] = [
     (include_str!("../../fixtures/wire/f0c303f.txt"), ClusterVersion::FIRST),
     (include_str!("../../fixtures/wire/cd124273.txt"), ClusterVersion::UPGRADES),
+    (include_str!("../../fixtures/wire/1e644291.txt"), ClusterVersion::EXACT_WRITES),
 ];
 
 /// The requests on a route, with their answers.
@@ -78,14 +79,23 @@ fn operations_keep_their_bytes() {
 
 #[test]
 fn control_messages_keep_their_bytes() {
-    for (recorded, _) in ROLLING {
+    for (recorded, version) in ROLLING {
         let mut kinds = BTreeSet::new();
         for (question, answer) in exchanges(recorded, "control") {
             kinds.insert(question[0]);
             check_control(question[0], &question[1..], &answer[1..]);
         }
-        assert_eq!(kinds, [MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS].into());
+        let mut known =
+            BTreeSet::from([MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS]);
+        known.extend((version >= ClusterVersion::EXACT_WRITES).then_some(KEPT_CHANGES));
+        assert_eq!(kinds, known);
     }
+}
+
+/// A page ends with a digest since release 0.3.0.
+fn check_page(bytes: &[u8]) {
+    let page = Page::decode(bytes).unwrap();
+    assert_eq!(if page.digest.is_some() { page.encode() } else { encode(&page) }, bytes);
 }
 
 fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
@@ -108,16 +118,16 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             assert_eq!(asked.encode(), question);
             assert_eq!(asked.encode_answer(asked.decode_answer(answer).unwrap()), answer);
         }
+        KEPT_CHANGES => _ = (recode::<KeptQuestion>(question), recode::<Option<KeptPage>>(answer)),
         EVENTS => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
         BACKUP => match recode(question) {
             backup::Question::Page(..) => {
-                _ = recode::<Result<Bytes, BackupError>>(answer).map(|page| recode::<Page>(&page))
+                _ = recode::<Result<Bytes, BackupError>>(answer).map(|page| check_page(&page))
             }
             backup::Question::Hints(..) => _ = recode::<Option<backup::source::HintedRows>>(answer),
             backup::Question::Last(_) => _ = recode::<Option<Noted>>(answer),
-            later @ (backup::Question::Survey(_) | backup::Question::ManyHints(..)) => {
-                panic!("no release asks {later:?}")
-            }
+            backup::Question::Survey(_) => _ = recode::<Vec<Option<Surveyed>>>(answer),
+            backup::Question::ManyHints(..) => _ = recode::<Option<(usize, backup::source::HintedRows)>>(answer),
         },
         OVERVIEW => match recode(question) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),
