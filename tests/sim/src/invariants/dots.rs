@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use rondo_storage::Key;
 use rondo_storage::store::Updated;
-use rondo_storage::versions::{CausalContext, Object};
+use rondo_storage::versions::{CausalContext, Dot, Object};
 
 use super::name;
 use crate::history::{At, Coordinated, History, Label};
@@ -76,6 +76,9 @@ pub fn on_fallback_update(history: &mut History, key: &Key, known: &CausalContex
     let of_key = history.key(key);
     let unseen = of_key.dots.iter().filter(|(dot, _)| covered.contains(**dot) && !known.contains(**dot));
     let unseen: Vec<String> = unseen.filter(|(dot, _)| **dot != updated.dot).map(|(_, label)| name(label)).collect();
+    let is_forgotten = |dot: &Dot| dot.actor == updated.dot.actor && *dot < updated.dot && !known.contains(*dot);
+    let has_forgotten = of_key.dots.keys().any(is_forgotten);
+    history.add("writes of a fallback that has forgotten its earlier ones", has_forgotten.into());
     for label in unseen {
         history.violated(
             UNSEEN,

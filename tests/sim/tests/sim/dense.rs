@@ -3,7 +3,7 @@
 use rondo_gossip::upgrade::UpgradeOptions;
 use rondo_sim::plan::faults::{Fault, Rates};
 use rondo_sim::plan::members::MemberChange::{Join, Leave, Recover, Remove, Replace, Weight};
-use rondo_sim::{Setup, kinds};
+use rondo_sim::{BucketPlan, Setup, kinds};
 
 use crate::scenes::{ms, quiet, slow_requests, with_changes, with_faults};
 
@@ -15,6 +15,13 @@ pub(crate) fn restarts(seed: u64) -> Setup {
         &[Fault::PowerLoss, Fault::Restart, Fault::Pause, Fault::ClockJump, Fault::BlockedFile, Fault::Partition],
         Rates { disk: 20, ..Rates::default() },
     )
+}
+
+/// Each of two nodes is the only fallback of the other's keys, and their link is down for a moment again and again.
+pub(crate) fn fallbacks(seed: u64) -> Setup {
+    let buckets = vec![BucketPlan::new("fruit", 1, 12)];
+    let setup = Setup { kind: "scene", nodes: 2, n: 2, buckets, clients: 6, think: ms(300), ..kinds::fallbacks(seed) };
+    with_faults(setup, &[Fault::Flap], Rates::default())
 }
 
 pub(crate) fn resizes(seed: u64) -> Setup {

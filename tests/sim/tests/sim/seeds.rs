@@ -84,11 +84,13 @@ fn older_copies_of_disks_hide_nothing() {
     ]);
 }
 
+/// The danger is a fallback that has delivered its writes of a key and takes a further one, whose context may cover them.
 #[test]
 fn no_write_is_lost_behind_a_stand_in() {
     let summary = run_these([first(kinds::fallbacks, 1)]);
     summary.check(&["sloppy acknowledgements"]);
     assert!(summary.happened["writes without any owner"] > 50 * summary.runs as u64, "{summary:?}");
+    run_these([first(dense::fallbacks, 6)]).check(&["writes of a fallback that has forgotten its earlier ones"]);
 }
 
 #[test]
