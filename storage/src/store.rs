@@ -29,6 +29,7 @@
 mod buckets;
 mod directory;
 mod error;
+mod facts;
 mod hints;
 mod indexes;
 pub mod kept;
@@ -76,7 +77,7 @@ pub use recovery::peer_disks::DiskRecord;
 pub use recovery::quarantine::PartitionSyncStatus;
 pub use recovery::rebuild::Rebuild;
 pub use recovery::troubled_keys::KeyTrouble;
-pub use register::{Consulted, Judgement, Operation, Proposal, Proposed};
+pub use register::{Consulted, Proposal, Proposed};
 pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
 pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
 pub use rows::in_flight::EarlierWrites;
@@ -84,6 +85,7 @@ pub use rows::observer::WriteObserver;
 pub use scan::{IoMode, ScanPage};
 pub use status::StoreStatus;
 
+pub use crate::versions::row::register::{Judgement, Operation};
 pub use crate::versions::{
     Attempt, BlindPut, Change, Condition, Findings, LARGE_ROW_BYTES, Lifetime, MergeOutcome, StableContext, Ttl,
     TtlError, Updated, siblings_bytes_max,

@@ -37,6 +37,7 @@ use super::{Change, Findings, Hints, Inner, Session, StoreError, Stored, Updated
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
 use crate::versions::Object;
+use crate::versions::row::apply_to_hints;
 use ledger::HintEntry;
 use row::StoredHint;
 
@@ -131,7 +132,9 @@ impl Hints<'_> {
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         // No owner can be asked for what the hints lack.
         let change = &Change { findings: Findings { is_final: true, ..change.findings.clone() }, ..change.clone() };
-        let (mut updated, _) = inner.change(key, standing_in, held.clone(), change)?;
+        let knowledge = inner.knowledge_of(key)?;
+        let facts = knowledge.facts(standing_in, inner.clock.now_us());
+        let mut updated = apply_to_hints(held.clone(), change, &facts).map_err(|it| inner.refused(it))?;
         let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
         for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {
             match inner.hint(target, key, &updated.object, None, hint) {

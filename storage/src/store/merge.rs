@@ -1,16 +1,16 @@
-//! A replica's write: an envelope is merged into the stored object.
+//! A replica's write: an envelope is [merged](row::merge) into the stored object.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, ReplicationFactor};
+use rondo_ring::Epoch;
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
-use super::StableContext;
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
 use super::partitions::merkle::ReplacedRow;
+use super::partitions::stable::KeyContexts;
 use super::rows::index::{IndexChange, IndexEntries};
 use super::scan::IoMode;
 use super::status::add_one;
@@ -18,7 +18,8 @@ use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use super::{Inner, MergeOutcome, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
-use crate::versions::{ConcurrentDots, Object, Round};
+use crate::versions::row::{self, Merged, Row, Sender};
+use crate::versions::{ConcurrentDots, Object};
 
 impl Store {
     /// Performs a replica's write: merges an envelope into the stored object. A damaged row is replaced. Versions that
@@ -62,28 +63,11 @@ impl Store {
     }
 }
 
-/// Who sends an object to be merged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sender {
-    Any,
-    /// The owner from which this node copies the partition.
-    Source,
-    /// The leader of a linearizable bucket's keys (S8).
-    Leader {
-        n: ReplicationFactor,
-        round: Round,
-    },
-    /// A node that knows that a majority has this version of a register.
-    Witness,
-}
-
-impl Sender {
-    fn writer(self, planned: Epoch) -> Writer {
-        match self {
-            Self::Leader { n, .. } => Writer::Leader(n),
-            Self::Any if planned != Epoch::ANY => Writer::Eventual,
-            Self::Any | Self::Source | Self::Witness => Writer::Background,
-        }
+fn writer(sender: Sender, planned: Epoch) -> Writer {
+    match sender {
+        Sender::Leader { n, .. } => Writer::Leader(n),
+        Sender::Any if planned != Epoch::ANY => Writer::Eventual,
+        Sender::Any | Sender::Source | Sender::Witness => Writer::Background,
     }
 }
 
@@ -101,9 +85,9 @@ impl Inner {
     ) -> Result<MergeOutcome, StoreError> {
         let (inner, mut object) = (self, Object::decode(incoming)?);
         // Another replica may drop an expired value later than this one. Here it would be dropped again.
-        let mut is_changed = object.drop_expired(inner.dropped_until_us());
+        let has_dropped_values = object.drop_expired(inner.dropped_until_us());
         inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
-        let (access, mut state) = inner.admit(key, sender.writer(planned), Some(object.generation), planned, mode)?;
+        let (access, state) = inner.admit(key, writer(sender, planned), Some(object.generation), planned, mode)?;
         if access.gate.has_ended(&object) {
             inner.keep_late_write(&access, key, &object, claim(None).ok_or(StoreError::GivenUp)?)?;
             return Ok(MergeOutcome::Unchanged);
@@ -115,28 +99,21 @@ impl Inner {
         }
         let is_register = access.gate.is_register(&object);
         let contexts = &inner.serving.get().ok_or(StoreError::NotBegun)?.stable;
-        if matches!(sender, Sender::Any | Sender::Witness)
-            && contexts.may_be_replaced(key.token(), &object, state.object())
-        {
-            return Err(StoreError::Late);
-        }
-        let stable = contexts.of(key);
-        is_changed |= !mutant("takes what was replaced") && state.drop_replaced(&stable, sender, &mut object);
-        if matches!(state, StoredState::Nothing) && object.dots().next().is_none() {
-            // Every version that arrived was replaced, and the row is gone.
+        let KeyContexts { stable, expected } = contexts.with_expected(key);
+        let (row, old) = OldRow::take_apart(state);
+        let merged = row::merge(row, object, sender, &stable, expected.as_deref()).map_err(|it| inner.refused(it))?;
+        let as_sent = || match sender {
+            _ if has_dropped_values => None,
+            // Rows of a page have buffers of their own.
+            Sender::Source => Some(incoming.clone()),
+            // A copy, because the bytes are a slice of a large network buffer and would keep it in memory.
+            _ => Some(Bytes::copy_from_slice(incoming)),
+        };
+        let Some(joined) = MergedObject::new(old, merged, as_sent) else {
             claim(None).ok_or(StoreError::GivenUp)?(Ok(()));
             add_one(&inner.counters.unchanged);
             return Ok(MergeOutcome::Unchanged);
-        }
-        let changed = is_changed.then(|| object.encode());
-        let keep_incoming = || match changed {
-            Some(changed) => changed,
-            // Rows of a page have buffers of their own.
-            None if sender == Sender::Source => incoming.clone(),
-            // A copy, because the bytes are a slice of a large network buffer and would keep it in memory.
-            None => Bytes::copy_from_slice(incoming),
         };
-        let joined = MergedObject::new(state, object, keep_incoming);
         if is_register && sender == Sender::Any && joined.already_stored.is_none() {
             return Err(StoreError::Undecided);
         }
@@ -208,29 +185,27 @@ impl Inner {
     }
 }
 
-impl StoredState {
-    fn object(&self) -> Option<&Object> {
-        if let Self::Found { object, .. } = self { Some(object) } else { None }
-    }
+/// What the store needs of the row that a merge replaces.
+struct OldRow {
+    replaced: ReplacedRow,
+    /// Empty unless the row was found.
+    envelope: Bytes,
+    /// `None` if the row is unreadable.
+    entries: Option<IndexEntries>,
+    queued_write: Option<(u64, Durability)>,
+}
 
-    /// Removes from an object that arrives what this node has seen and what was replaced since (S7). Returns whether the
-    /// object has changed.
-    fn drop_replaced(&mut self, stable: &StableContext, sender: Sender, incoming: &mut Object) -> bool {
-        match (self, sender) {
-            (Self::Found { object, is_outdated, .. }, sender) => {
-                *is_outdated = stable.forget_actors(object, incoming);
-                match sender {
-                    Sender::Any => stable.drop_replaced(incoming, object),
-                    Sender::Leader { .. } | Sender::Witness if object.register().is_none() => {
-                        stable.drop_replaced(incoming, object)
-                    }
-                    Sender::Source | Sender::Leader { .. } | Sender::Witness => stable.forget_actors(incoming, object),
-                }
+impl OldRow {
+    /// Separates the row, which goes to the rules, from the rest.
+    fn take_apart(state: StoredState) -> (Row, Self) {
+        let without_object = |replaced, entries| Self { replaced, envelope: Bytes::new(), entries, queued_write: None };
+        match state {
+            StoredState::Nothing => (Row::Missing, without_object(ReplacedRow::Nothing, Some(IndexEntries::default()))),
+            StoredState::Unreadable => (Row::Unreadable, without_object(ReplacedRow::Unreadable, None)),
+            StoredState::Found { envelope, object, queued_write } => {
+                let (replaced, entries) = (digest_of(&envelope), Some(IndexEntries::of(&object)));
+                (Row::Found(object), Self { replaced, envelope, entries, queued_write })
             }
-            (Self::Nothing, Sender::Source) | (Self::Unreadable, _) => {
-                stable.forget_actors(incoming, &Object::default())
-            }
-            (Self::Nothing, _) => stable.drop_replaced(incoming, &Object::default()),
         }
     }
 }
@@ -247,40 +222,21 @@ struct MergedObject {
 }
 
 impl MergedObject {
-    /// `keep_incoming` returns the envelope of `object`, if that is to be stored as it is.
-    fn new(state: StoredState, object: Object, keep_incoming: impl FnOnce() -> Bytes) -> Self {
-        let as_it_came = |replaced, before| Self {
-            replaced,
-            object: keep_incoming(),
-            concurrent: None,
-            index: IndexChange { before, after: IndexEntries::of(&object) },
-            already_stored: None,
+    /// `None` if the key has no row afterwards either. `as_sent` returns the envelope that has arrived, if that may be stored.
+    fn new(old: OldRow, merged: Merged, as_sent: impl FnOnce() -> Option<Bytes>) -> Option<Self> {
+        let (object, after, concurrent, already_stored) = match merged {
+            Merged::Missing => return None,
+            Merged::Unchanged { concurrent } => {
+                let entries = old.entries.clone().expect("invariant: only a row that was found has all of an object");
+                (old.envelope, entries, concurrent, Some(old.queued_write))
+            }
+            Merged::Replaced { ref row, is_as_sent } => {
+                let envelope = is_as_sent.then(as_sent).flatten().unwrap_or_else(|| row.encode());
+                (envelope, IndexEntries::of(row), None, None)
+            }
+            Merged::Joined { ref row, concurrent } => (row.encode(), IndexEntries::of(row), concurrent, None),
         };
-        match state {
-            StoredState::Nothing => as_it_came(ReplacedRow::Nothing, Some(IndexEntries::default())),
-            StoredState::Unreadable => as_it_came(ReplacedRow::Unreadable, None),
-            StoredState::Found { envelope, object: held, queued_write, is_outdated: false }
-                if held.dominates(&object) =>
-            {
-                let entries = IndexEntries::of(&held);
-                Self {
-                    replaced: digest_of(&envelope),
-                    object: envelope,
-                    concurrent: held.concurrent_with(&object),
-                    index: IndexChange { before: Some(entries.clone()), after: entries },
-                    already_stored: Some(queued_write),
-                }
-            }
-            StoredState::Found { envelope, object: held, .. } if object.dominates(&held) => {
-                as_it_came(digest_of(&envelope), Some(IndexEntries::of(&held)))
-            }
-            StoredState::Found { envelope, object: mut held, .. } => {
-                let before = Some(IndexEntries::of(&held));
-                held.merge(object.clone());
-                let index = IndexChange { before, after: IndexEntries::of(&held) };
-                let (object, concurrent) = (held.encode(), held.concurrent_with(&object));
-                Self { replaced: digest_of(&envelope), object, concurrent, index, already_stored: None }
-            }
-        }
+        let index = IndexChange { before: old.entries, after };
+        Some(Self { replaced: old.replaced, object, concurrent, index, already_stored })
     }
 }

@@ -1,9 +1,6 @@
 //! A client's write that this node coordinates, and what it has in common with a replica's write ([`merge`](super::merge)).
-//! Both read the stored object under the key's lock, change it, and queue the result for the engine's writer.
-
-mod document;
-mod repetition;
-mod value;
+//! Both read the stored object under the key's lock, let the [rules of a row](row) change it, and queue the result for the engine's
+//! writer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,16 +23,11 @@ use super::rows::stripes::{StripeGuard, notify};
 use super::rows::sync_progress::SyncPoint;
 use super::scan::IoMode;
 use super::status::add_one;
-use super::{Change, DirectoryError, Inner, Session, StableContext, Store, StoreError, Updated, WriteCallback};
+use super::{Change, DirectoryError, Inner, Session, Store, StoreError, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
-use crate::versions::{CausalContext, Dot, EnvelopeError, Object, Sibling};
-pub(super) use repetition::Memory;
-
-/// The maximum distance, in µs, by which new counters follow the counters of other instances ahead of the local wall
-/// clock. With clocks that agree to a minute, a write that follows another has the higher counter. A wrong clock does
-/// not spread.
-const DRIFT_US_MAX: u64 = 60_000_000;
+use crate::versions::row::{self, Applied};
+use crate::versions::{EnvelopeError, Object};
 
 /// The exclusive right to change a key. A write holds it from the read until the write is queued (S1).
 pub(super) struct KeyAccess<'a> {
@@ -59,8 +51,6 @@ pub(super) enum StoredState {
         envelope: Bytes,
         object: Object,
         queued_write: Option<(u64, Durability)>,
-        /// Whether the object has lost something since, so that the envelope has to be written anew.
-        is_outdated: bool,
     },
     Unreadable,
 }
@@ -103,25 +93,6 @@ struct WriteInFlight {
     /// The hints in the same batch, for owners that are down.
     hints: SmallVec<[QueuedHint; 1]>,
     cause: Cause,
-}
-
-/// A write that is to be carried out, and what this node knows beside the row.
-struct Writing<'a> {
-    change: &'a Change,
-    session: Session,
-    stable: &'a StableContext,
-    now_us: u64,
-    memory: Option<Memory>,
-}
-
-impl Writing<'_> {
-    /// Stores the receipt of the write in the object, if it needs one.
-    fn sign(&mut self, object: &mut Object, dot: Dot) {
-        if let Some(memory) = &mut self.memory {
-            memory.note(self.change, dot, None);
-            object.set_receipts(&memory.receipts);
-        }
-    }
 }
 
 /// Decodes an envelope, either with or without verifying its checksum.
@@ -168,20 +139,17 @@ impl Inner {
         change: &Change,
         done: WriteCallback,
     ) -> Result<Updated, StoreError> {
-        let (replaced, mut object) = match state {
+        let (replaced, object) = match state {
             StoredState::Nothing => (ReplacedRow::Nothing, Object::empty(access.gate.generation())),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), object),
             StoredState::Unreadable => return Err(StoreError::Damaged),
         };
         let before = IndexEntries::of(&object);
-        self.learn(key, &mut object, change)?;
-        let change = &*change.under_stored_id(&object);
-        if object.reuses_write_id(change.metadata.write_id) {
-            return Err(StoreError::IdempotencyKeyReused);
-        }
-        let (mut updated, after) = self.change(key, access.session, object, change)?;
-        let mut index = IndexChange { before: Some(before), after };
-        index.forget_unless(self.eligibility.covers(key.token()));
+        let knowledge = self.knowledge_of(key)?;
+        let facts = knowledge.facts(access.session, self.clock.now_us());
+        let Applied { row, mut updated } = row::apply(object, change, &facts).map_err(|it| self.refused(it))?;
+        let mut index = IndexChange { before: Some(before), after: IndexEntries::of(&row) };
+        index.forget_unless(facts.is_trusted);
         let hints = self.hints_for_batch(key, &updated.object, hints);
         updated.hinted = u8::try_from(hints.len()).unwrap_or(u8::MAX);
         let (object, durability) = (updated.object.clone(), change.durability);
@@ -189,86 +157,6 @@ impl Inner {
         add_one(&self.counters.updates);
         tell(|| (key.clone(), change.clone(), updated.clone()));
         Ok(updated)
-    }
-
-    /// Merges what the other owners have told the coordinator.
-    fn learn(&self, key: &Key, held: &mut Object, change: &Change) -> Result<(), StoreError> {
-        let Some(learnt) = change.findings.learnt.as_deref() else { return Ok(()) };
-        let contexts = &self.serving.get().ok_or(StoreError::NotBegun)?.stable;
-        if learnt.generation != held.generation || held.dominates(learnt) {
-            return Ok(());
-        }
-        if contexts.may_be_replaced(key.token(), learnt, Some(held)) {
-            return Err(StoreError::Late);
-        }
-        let mut learnt = learnt.clone();
-        contexts.of(key).drop_replaced(&mut learnt, held);
-        held.merge(learnt);
-        Ok(())
-    }
-
-    /// Judges the write's condition. A node that may lack writes of the key cannot judge it and returns an error.
-    fn judge<'a>(&self, key: &Key, held: &'a Object, change: &Change, now_us: u64) -> Result<Verdict<'a>, StoreError> {
-        let Some(condition) = &change.condition else {
-            return self.check_edit(key, held, change, now_us).map(|()| Verdict::Write);
-        };
-        if !self.eligibility.covers(key.token()) {
-            return Err(StoreError::Distrusted);
-        }
-        if condition.holds(held, now_us, change.conflict) {
-            return Ok(Verdict::Write);
-        }
-        let earlier = held.written_as(change.metadata.write_id);
-        if let Some(earlier) = earlier.filter(|earlier| change.would_write(earlier)) {
-            return Ok(Verdict::AlreadyWritten(earlier));
-        }
-        add_one(&self.counters.conditions_failed);
-        let (etag, context) =
-            (held.etag(now_us, change.conflict), held.seen_after(change.context.as_ref()).into_owned());
-        Err(StoreError::ConditionFailed { etag, context, citations: held.weak_citations(now_us) })
-    }
-
-    /// Applies the change to the object, unless an earlier attempt has. Also returns the entries of the new object in the
-    /// index.
-    pub(super) fn change(
-        &self,
-        key: &Key,
-        session: Session,
-        mut held: Object,
-        change: &Change,
-    ) -> Result<(Updated, IndexEntries), StoreError> {
-        let now_us = self.clock.now_us();
-        let now_us = change.edit.as_ref().map_or(now_us, |edit| edit.time(&held, now_us));
-        let mut memory = self.memory_for(key, &held, change, now_us);
-        if let Some(memory) = &mut memory
-            && let Some(repeated) = memory.repeat(&mut held, change)?
-        {
-            return Ok((repeated, IndexEntries::of(&held)));
-        }
-        if let Verdict::AlreadyWritten(earlier) = self.judge(key, &held, change, now_us)? {
-            return Ok((change.already_written(&held, earlier, now_us), IndexEntries::of(&held)));
-        }
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
-        let stable = serving.stable.of(key);
-        stable.forget_actors(&mut held, &Object::default());
-        serving.used_partitions.note(serving.trees.partitions().partition_of(key.token()));
-        let writing = Writing { change, session, stable: &stable, now_us, memory };
-        let updated = match &change.edit {
-            Some(edit) => self.change_document(key, &mut held, edit, writing)?,
-            None => self.change_value(&mut held, writing)?,
-        };
-        Ok((updated, IndexEntries::of(&held)))
-    }
-
-    /// Creates a dot that was never used for this key (S2). Its counter is above every counter that this instance used,
-    /// including those in the client's context.
-    fn fresh_dot(&self, session: Session, held: &Object, seen: &CausalContext, now_us: u64) -> Result<Dot, StoreError> {
-        let actor = session.actor;
-        let own = held.context.highest(actor).max(seen.highest(actor));
-        let others = held.context.actors().chain(seen.actors()).map(|(_, counter)| counter).max().unwrap_or(0);
-        let above = own.max(others.min(now_us.saturating_add(DRIFT_US_MAX)));
-        let counter = self.dots.next(above, now_us).ok_or(StoreError::Damaged)?;
-        Ok(Dot { actor, counter })
     }
 
     pub(super) fn save_untrusted(&self, untrusted: &UntrustedPartitions) -> Result<(), DirectoryError> {
@@ -324,7 +212,7 @@ impl Inner {
         };
         let Ok(object) = decode(&envelope) else { return self.unreadable(mode) };
         access.indexing.iter().for_each(|indexing| indexing.builds_on(&envelope));
-        Ok(StoredState::Found { envelope, object, queued_write, is_outdated: false })
+        Ok(StoredState::Found { envelope, object, queued_write })
     }
 
     /// Counts a damaged row. The write will have to record the loss on disk.
@@ -433,13 +321,6 @@ impl Inner {
         done(if mutant("acknowledges failed writes") { Ok(()) } else { result.clone() });
         notify(waiters, result);
     }
-}
-
-/// The decision on a client's write.
-enum Verdict<'a> {
-    Write,
-    /// The condition failed because an earlier attempt of the same request wrote this version.
-    AlreadyWritten(&'a Sibling),
 }
 
 pub(super) fn digest_of(envelope: &[u8]) -> ReplacedRow {

@@ -1,6 +1,5 @@
 //! The input and the results of writes to the store.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,7 +7,7 @@ use rondo_simulation::mutant;
 
 use super::{Condition, Lifetime};
 use crate::document::{Action, Edit};
-use crate::{CausalContext, Citations, Conflict, Dot, Metadata, Object, Receipt, Series, Sibling};
+use crate::{CausalContext, Citations, Conflict, Dot, Metadata, Object, Series};
 use rondo_storage_engine::Durability;
 
 /// What a bucket does with writes without a context.
@@ -98,125 +97,24 @@ impl Change {
             && !self.attempt.is_repeated
     }
 
-    /// Whether a renewal with this receipt is carried out once more. It must find the same version, and it must not be a first
-    /// attempt that the client's own repetition has overtaken. A series tells the requests apart even then.
-    pub fn renews_again(&self, held: &Object, earlier: &Receipt) -> bool {
-        let is_overtaken = earlier.series.zip(self.attempt.series).map_or(earlier.is_resent, |(its, own)| its == own);
-        self.may_renew_again() && !is_overtaken && held.siblings.iter().all(|version| earlier.follows(version))
-    }
-
     /// Whether the write only gives a version a new lifetime.
     pub fn renews(&self) -> bool {
         matches!(self.condition, Some(Condition::Renewing(_))) && !mutant("renews as a new version")
     }
 
-    /// When a value that is written now expires, in µs since 1970. 0 means never.
-    pub fn expires_us(&self, now_us: u64) -> u64 {
-        self.ttl.filter(|_| self.value.is_some()).map_or(0, |ttl| ttl.after(now_us))
-    }
-
-    /// This write with the id under which the object already has it. Migrated versions have the whole hash of their
-    /// `Idempotency-Key` as their id, without the first bit and the content.
-    pub fn under_stored_id(&self, held: &Object) -> Cow<'_, Self> {
-        let own = &self.metadata;
-        let repeated = held.siblings.iter().find(|stored| {
-            let Metadata { write_id, content_type, content_encoding, user, .. } = &stored.metadata;
-            Metadata::is_same_request(own.write_id, write_id | 1 << 63)
-                && (content_type, content_encoding, user) == (&own.content_type, &own.content_encoding, &own.user)
-                && stored.value == self.value
-        });
-        match repeated.map(|stored| stored.metadata.write_id).filter(|&id| id != 0 && id != own.write_id) {
-            Some(write_id) => Cow::Owned(Self { metadata: Metadata { write_id, ..own.clone() }, ..self.clone() }),
-            None => Cow::Borrowed(self),
-        }
-    }
-
-    /// The versions that the client of the write counts as having seen. A blind write counts as having seen the stored
-    /// versions, unless the bucket makes it concurrent with everything and its condition does not name the versions
-    /// that it replaces.
-    pub fn seen(&self, held: &Object) -> CausalContext {
-        let names_versions = self.condition.as_ref().is_some_and(Condition::names_versions);
-        let mut seen = match (&self.context, self.conflict, self.blind) {
-            (Some(context), Conflict::Siblings | Conflict::Merge, _) => context.clone(),
-            (Some(context), Conflict::Lww, _) => {
-                let mut all = held.context.clone();
-                all.join(context);
-                all
-            }
-            (None, Conflict::Siblings, BlindPut::Sibling) if self.value.is_some() && !names_versions => {
-                CausalContext::default()
-            }
-            (None, _, _) => held.context.clone(),
-        };
-        // The first attempt may be out of reach, and a later version may have replaced it. That one must outlast the merge (V11).
-        let Attempt { is_repeated, since_us, .. } = self.attempt;
-        let is_weak = self.findings.is_weak;
-        let has_key = Metadata::is_chosen_by_client(self.metadata.write_id);
-        if is_weak && is_repeated && has_key && self.conflict == Conflict::Lww && self.condition.is_none() {
-            let later = held.siblings.iter().filter(|version| version.metadata.modified_us > since_us);
-            let unseen = later.filter(|version| self.context.as_ref().is_none_or(|it| !it.contains(version.dot)));
-            unseen.for_each(|version| held.withhold(version.dot, &mut seen));
-        }
-        seen
-    }
-
-    /// Returns true if the version is what this request would write. The write id alone is not enough, since a client
-    /// may use it twice.
-    pub fn would_write(&self, earlier: &Sibling) -> bool {
-        let (written, sent) = (&earlier.metadata, &self.metadata);
-        // A document does not keep the text of a request. A part of the id stands for it.
-        self.edit.is_some()
-            || earlier.value == self.value
-                && written.content_type == sent.content_type
-                && written.content_encoding == sent.content_encoding
-                && written.user == sent.user
+    /// The lifetime of the version that the write makes. A tombstone has none.
+    pub(crate) fn lifetime(&self) -> Option<Lifetime> {
+        self.ttl.filter(|_| self.value.is_some())
     }
 
     /// Whether the store has all that a quorum of the owners held when the attempt began.
-    pub fn knows_quorum(&self) -> bool {
+    pub(crate) fn knows_quorum(&self) -> bool {
         self.has_read_owners() && !self.findings.is_local
     }
 
     /// Whether it has all that the quorum of this write held then.
-    pub fn has_read_owners(&self) -> bool {
+    pub(crate) fn has_read_owners(&self) -> bool {
         self.condition.is_some() || self.findings.learnt.is_some()
-    }
-
-    /// The result of a request that has this receipt. A later write may have replaced its version.
-    pub fn repeated(&self, held: &Object, earlier: &Receipt, now_us: u64) -> Updated {
-        let (modified_us, expires_us) = (earlier.at_us, self.expires_us(earlier.at_us));
-        let metadata = Metadata { modified_us, expires_us, ..Metadata::default() };
-        let replaced = Sibling { dot: earlier.dot, value: None, metadata };
-        let version = match self.renews() {
-            true => held.shown(now_us, self.conflict).find(|version| earlier.follows(version)),
-            false => held.siblings.iter().find(|version| version.metadata.write_id == earlier.id),
-        };
-        if !held.is_document() {
-            return self.already_written(held, version.unwrap_or(&replaced), now_us);
-        }
-        // The version of a document may stand for concurrent writes too, and its lifetime is that of all of them.
-        let context = held.context_of_repetition(self.context.as_ref(), earlier);
-        let expires_us = held.expiries_us().next().unwrap_or(0);
-        Updated { context, expires_us, ..self.already_written(held, &replaced, now_us) }
-    }
-
-    /// The result of a request whose version the object already has. The object is written again even if it is unchanged,
-    /// to get an acknowledgement, and goes to the other owners, which may lack it.
-    pub fn already_written(&self, held: &Object, earlier: &Sibling, now_us: u64) -> Updated {
-        // The versions that the first attempt replaced are gone. Of the concurrent versions the client has seen only
-        // those in its context.
-        let seen = self.context.clone().unwrap_or_default();
-        Updated {
-            object: held.encode(),
-            dot: earlier.dot,
-            context: held.answer_context(&seen, earlier.dot),
-            siblings: held.shown(now_us, self.conflict).count(),
-            modified_us: earlier.metadata.modified_us,
-            expires_us: earlier.metadata.expires_us,
-            hinted: 0,
-            has_counters: held.has_counters(),
-            citations: held.citations(),
-        }
     }
 }
 

@@ -18,7 +18,7 @@
 //!   and none whose majority was that of another site.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
 //!
-//! V10 to V15 are about repeated requests ([`receipts`]).
+//! V10 to V15 are about repeated requests ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
 
 mod change;
 mod condition;
@@ -34,6 +34,7 @@ pub mod key;
 mod object;
 pub mod receipts;
 pub mod register;
+pub mod row;
 mod sibling;
 mod size;
 mod stable;
@@ -54,7 +55,7 @@ pub use object::{Concurrent, ConcurrentDots, Object};
 pub use receipts::{Citations, Receipt, Receipts, Series};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};
-pub use size::{ALONE_BYTES_MAX, LARGE_ROW_BYTES, siblings_bytes_max};
+pub use size::{LARGE_ROW_BYTES, siblings_bytes_max};
 pub use stable::StableContext;
 pub use token::{ContextTokens, TokenError};
 pub use ttl::{Lifetime, Ttl, TtlError};

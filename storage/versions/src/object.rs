@@ -79,7 +79,7 @@ impl Object {
 
     /// Like [`update`](Self::update), for an instance that may have lost its writes up to the counter `after` and knows
     /// all later ones. The new dot covers nothing up to `after`.
-    pub fn update_knowing(&mut self, after: u64, context: &CausalContext, written: Sibling) {
+    pub(crate) fn update_knowing(&mut self, after: u64, context: &CausalContext, written: Sibling) {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
         self.rejoin_twins();
         let seen: SmallVec<[u64; 1]> =
@@ -96,8 +96,8 @@ impl Object {
         self.set_twins_apart();
     }
 
-    /// Gives a version another lifetime (V9), and returns it. `renewal` is a new dot, as for
-    /// [`update_knowing`](Self::update_knowing). Only the context gets it, so that it tells this state from the one before.
+    /// Gives a version another lifetime (V9), and returns it. `renewal` is a new dot, and `after` the counter above which the object
+    /// has all writes of its instance. Only the context gets the dot, so that it tells this state from the one before.
     pub fn renew(
         &mut self,
         version: Dot,
@@ -263,7 +263,7 @@ impl Object {
     }
 
     /// Returns true if a request with the same client-chosen id wrote something else here.
-    pub fn reuses_write_id(&self, write_id: u64) -> bool {
+    pub(crate) fn reuses_write_id(&self, write_id: u64) -> bool {
         self.all().any(|s| s.metadata.write_id != write_id && Metadata::is_same_request(s.metadata.write_id, write_id))
     }
 

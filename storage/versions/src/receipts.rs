@@ -119,7 +119,7 @@ impl Receipts {
     const INCREMENT_US: u64 = 300_000_000;
 
     /// The receipts for the past writes of a register from before cluster version 8.
-    pub fn of_past_writes(past_writes: &[PastWrite]) -> Self {
+    pub(crate) fn of_past_writes(past_writes: &[PastWrite]) -> Self {
         let mut receipts = Self::default();
         if let Some(first) = past_writes.first().filter(|_| PastWrite::may_be_forgotten(past_writes, 0)) {
             receipts.forgotten = [Horizon { at_us: first.at_ms.saturating_mul(1_000), counter: first.counter }; 2];
@@ -147,7 +147,7 @@ impl Receipts {
     }
 
     /// Whether a client has used the `Idempotency-Key` of this request for another one.
-    pub fn has_other_content(&self, id: u64) -> bool {
+    pub(crate) fn has_other_content(&self, id: u64) -> bool {
         self.iter().any(|receipt| receipt.id != id && Metadata::is_same_request(receipt.id, id))
     }
 
@@ -157,12 +157,12 @@ impl Receipts {
     }
 
     /// Whether an attempt of this request with a counter above this one may be forgotten.
-    pub fn may_lack_after(&self, id: u64, counter: u64) -> bool {
+    pub(crate) fn may_lack_after(&self, id: u64, counter: u64) -> bool {
         self.forgotten[chooser(id)].counter > counter
     }
 
     /// Whether there is no room for a further repeated request.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.iter().filter(|it| it.is_repeated && it.at_us > self.settled_us).count() >= Self::REPEATED_MAX
     }
 
@@ -175,12 +175,12 @@ impl Receipts {
     }
 
     /// Notes that the attempt with this dot has taken the place of the request's other attempts.
-    pub fn supersede(&mut self, id: u64, by: Dot) {
+    pub(crate) fn supersede(&mut self, id: u64, by: Dot) {
         self.kept.iter_mut().filter(|it| it.id == id && it.dot != by).for_each(|it| it.is_superseded = true);
     }
 
     /// Forgets the receipts that are too old or too many (V12). `settled_us`: every owner has seen what was written before.
-    pub fn forget(&mut self, now_us: u64, settled_us: u64) {
+    pub(crate) fn forget(&mut self, now_us: u64, settled_us: u64) {
         let is_answered = self.answered();
         for (chosen_by, horizon) in self.forgotten.iter_mut().enumerate() {
             let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by && !is_answered(receipt));

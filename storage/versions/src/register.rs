@@ -73,7 +73,7 @@ impl PastWrite {
     pub const RECENT_MS: u64 = 10_000;
 
     /// Adds a write, and forgets those that need not be remembered any more.
-    pub fn remember(earlier: &[Self], write: Self) -> Vec<Self> {
+    pub(crate) fn remember(earlier: &[Self], write: Self) -> Vec<Self> {
         let is_recent = |past: &Self| past.at_ms.saturating_add(Self::RECENT_MS) >= write.at_ms;
         let recent = earlier.iter().rev().take_while(|past| is_recent(past)).count();
         let kept = recent.clamp(Self::KEPT - 1, Self::MAX - 1).min(earlier.len());
@@ -83,7 +83,7 @@ impl PastWrite {
     }
 
     /// Whether a write with a counter above this one may be forgotten by now.
-    pub fn may_be_forgotten(remembered: &[Self], after: u64) -> bool {
+    pub(crate) fn may_be_forgotten(remembered: &[Self], after: u64) -> bool {
         remembered.len() >= Self::KEPT && remembered[0].counter > after
     }
 }
@@ -113,7 +113,7 @@ impl Object {
     }
 
     /// Whether the register is as a client with this context has seen it. A context above the version is from before a restore.
-    pub fn is_register_as_seen(&self, seen: &CausalContext) -> bool {
+    pub(crate) fn is_register_as_seen(&self, seen: &CausalContext) -> bool {
         let highest = seen.highest(ActorId::REGISTER);
         let version = self.register();
         // A refusal can leave a version that no client wrote, to shut out an earlier attempt.
@@ -131,7 +131,7 @@ impl Object {
 }
 
 /// The value of a register that holds this number.
-pub fn number_text(number: i64) -> Bytes {
+pub(crate) fn number_text(number: i64) -> Bytes {
     Bytes::from(number.to_string())
 }
 

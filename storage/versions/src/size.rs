@@ -3,12 +3,10 @@
 
 use rondo_storage_engine::VALUE_BYTES_MAX;
 
-use crate::Change;
-
 /// The operator is told of rows above this size. Before cluster version 8, none can be stored or sent.
 pub const LARGE_ROW_BYTES: usize = 64 << 20;
 /// The size of a key's values up to which a node adds siblings without asking a quorum.
-pub const ALONE_BYTES_MAX: usize = 16 << 20;
+pub(crate) const ALONE_BYTES_MAX: usize = 16 << 20;
 
 /// The size of a key's values up to which clients can add siblings, in a bucket with this limit on their number. A restore
 /// sets the highest limit, because it must also write what has met in merges.
@@ -16,17 +14,4 @@ pub fn siblings_bytes_max(siblings_max: u16) -> usize {
     const SIBLINGS_MAX: u16 = 1_000;
     const METADATA_BYTES: usize = 1 << 20;
     if siblings_max < SIBLINGS_MAX { LARGE_ROW_BYTES - METADATA_BYTES } else { VALUE_BYTES_MAX - LARGE_ROW_BYTES }
-}
-
-impl Change {
-    /// The size of the value, in bytes.
-    pub fn value_bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, |value| value.len())
-    }
-
-    /// Whether the write may change the size of the key's values like this. One that resolves siblings always may.
-    pub fn may_grow(&self, before: usize, after: usize) -> bool {
-        let max = if self.knows_quorum() { siblings_bytes_max(self.siblings_max) } else { ALONE_BYTES_MAX };
-        after <= max.max(before).max(self.value_bytes())
-    }
 }

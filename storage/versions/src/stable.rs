@@ -33,7 +33,7 @@ impl StableContext {
 
     /// Removes from an object that arrives what this owner has seen and `held` does not have: it was replaced. Returns
     /// whether the object has changed.
-    pub fn drop_replaced(&self, incoming: &mut Object, held: &Object) -> bool {
+    pub(crate) fn drop_replaced(&self, incoming: &mut Object, held: &Object) -> bool {
         let is_late = incoming.drop_replaced(&self.seen, held);
         self.forget_actors(incoming, held) | is_late
     }
@@ -41,7 +41,7 @@ impl StableContext {
     /// Removes instances that write no more from the context of an object that is about to be merged with `other`. Returns
     /// whether there were any. Every owner must have seen all that the object has: one that lacks a write may still hold
     /// what that write has replaced.
-    pub fn forget_actors(&self, object: &mut Object, other: &Object) -> bool {
+    pub(crate) fn forget_actors(&self, object: &mut Object, other: &Object) -> bool {
         !self.gone.is_empty()
             && self.seen.covers(&object.context)
             && object.forget_actors(&self.gone, &self.seen, other)

@@ -4,7 +4,7 @@
 //!   here, or what replaced it is, or it is dead. So a row that is not here is an empty object with this context.
 //!
 //! That is what lets a dead row go ([`reap`](crate::store::reclaim::reap)): a late hint, a repair or an old disk may still bring the
-//! value that was deleted, and [`StableContext::drop_replaced`] recognises it. After "causal stability" (Wuu and
+//! value that was deleted, and [the merge](crate::versions::row::merge) recognises it. After "causal stability" (Wuu and
 //! Bernstein, PODC 1984; Gonçalves et al., "DottedDB", SRDS 2017). `antientropy/src/stability.rs` finds the contexts.
 //!
 //! A context only grows while this node owns the partition: it may be all that is left of a delete. While this node may lack
@@ -16,13 +16,13 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use rondo_ring::{PartitionCount, PartitionId, Token};
+use rondo_ring::{PartitionCount, PartitionId};
 use rondo_simulation::mutant;
 
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::{Inner, ServingState, Stability, StoreError, WriteCallback};
-use crate::versions::{ActorId, CausalContext, Dot, Object, StableContext};
+use crate::versions::{ActorId, CausalContext, Dot, StableContext};
 
 /// The beginning of the rows in [`Keyspace::Meta`] that hold a partition's stable context. The partition follows.
 const ROW: &[u8] = b"stable/";
@@ -45,6 +45,12 @@ impl Partition {
     fn expect(&mut self, context: &StableContext) {
         Arc::make_mut(self.expected.get_or_insert_default()).join(context);
     }
+}
+
+/// The contexts by which a write or a merge of one key is judged.
+pub(in crate::store) struct KeyContexts {
+    pub(in crate::store) stable: Arc<StableContext>,
+    pub(in crate::store) expected: Option<Arc<StableContext>>,
 }
 
 /// A moment. Contexts that were forgotten after it cannot be joined any more.
@@ -125,13 +131,13 @@ impl StableContexts {
         place < self.smallest_n.load(Ordering::Acquire) || place < n_of(&self.replication.lock(), bucket)
     }
 
-    /// Whether an object may be a late one, whose versions were replaced, although this node lacks what has replaced them.
-    /// If not, the copy that is under way brings it.
-    pub(in crate::store) fn may_be_replaced(&self, token: Token, incoming: &Object, held: Option<&Object>) -> bool {
-        let partition = self.partitions[usize::from(self.count.partition_of(token).0)].read();
-        let is_old = |expected: &Arc<StableContext>| incoming.dots().all(|dot| expected.seen.contains(dot));
-        partition.expected.as_ref().is_some_and(is_old)
-            && !held.is_some_and(|held| incoming.dots().all(|dot| held.context.contains(dot)))
+    /// Like [`of`](Self::of), together with the context that a copy under way will bring.
+    pub(in crate::store) fn with_expected(&self, key: &Key) -> KeyContexts {
+        let id = self.count.partition_of(key.token());
+        let is_owner = self.owns(id, key.bucket());
+        let partition = self.partitions[usize::from(id.0)].read();
+        let stable = if is_owner { partition.context.clone() } else { Arc::default() };
+        KeyContexts { stable, expected: partition.expected.clone() }
     }
 
     /// Takes the context of a partition out of force until it is refilled: what this node has lost was not replaced.

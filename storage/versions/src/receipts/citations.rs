@@ -68,7 +68,7 @@ impl Receipts {
 
 impl Receipt {
     /// Reads [citations](Citations), as receipts of this time.
-    pub fn cited(citations: &[u8], at_us: u64) -> impl Iterator<Item = Self> {
+    pub(crate) fn cited(citations: &[u8], at_us: u64) -> impl Iterator<Item = Self> {
         let mut reader = Reader::new(citations);
         let mut number = move || reader.u64().ok();
         let next = move || Some(Self::new(number()?, Dot { actor: ActorId(number()?), counter: number()? }, at_us));

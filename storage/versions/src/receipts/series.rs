@@ -34,12 +34,12 @@ impl Receipts {
     pub const ANSWERED_KEPT: usize = 4;
 
     /// Whether the client has gone on to a later request.
-    pub fn has_passed(&self, series: Series) -> bool {
+    pub(crate) fn has_passed(&self, series: Series) -> bool {
         self.iter().filter_map(|receipt| receipt.series).any(|it| it.name == series.name && it.number > series.number)
     }
 
     /// Forgets the receipts of answered requests, except the latest. `kept` returns their number.
-    pub fn forget_answered(&mut self, kept: impl FnOnce() -> usize) {
+    pub(crate) fn forget_answered(&mut self, kept: impl FnOnce() -> usize) {
         let is_answered = self.answered();
         let mut answered = self.iter().rev().filter(|receipt| is_answered(receipt)).peekable();
         let last_us = answered.peek().is_some().then(|| answered.nth(kept())).flatten().map(|last| last.at_us);

@@ -1,0 +1,78 @@
+//! Connects the store with the [rules of a row](crate::versions::row): gives them their facts, and takes their refusals.
+
+use std::sync::atomic::Ordering;
+
+use super::partitions::stable::KeyContexts;
+use super::status::add_one;
+use super::{Inner, ServingState, Session, StoreError};
+use crate::Key;
+use crate::versions::row::{Facts, Node, Refusal};
+
+/// What this node knows of a key beside its row.
+pub(super) struct Knowledge<'a> {
+    store: &'a Inner,
+    serving: &'a ServingState,
+    key: &'a Key,
+    contexts: KeyContexts,
+}
+
+impl Inner {
+    /// Call it while the key is locked, and after its row was read (S7).
+    pub(super) fn knowledge_of<'a>(&'a self, key: &'a Key) -> Result<Knowledge<'a>, StoreError> {
+        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
+        Ok(Knowledge { store: self, serving, key, contexts: serving.stable.with_expected(key) })
+    }
+
+    /// Counts a refusal, and returns it as an error.
+    pub(super) fn refused(&self, refusal: Refusal) -> StoreError {
+        match refusal {
+            Refusal::TooManySiblings { count, max, context, citations } => {
+                add_one(&self.counters.too_many_siblings);
+                StoreError::TooManySiblings { count, max, context, citations }
+            }
+            Refusal::ConditionFailed { etag, context, citations } => {
+                add_one(&self.counters.conditions_failed);
+                StoreError::ConditionFailed { etag, context, citations }
+            }
+            Refusal::Document(error) => StoreError::Document(error),
+            Refusal::Behind(missing) => StoreError::Behind(missing),
+            Refusal::IdempotencyKeyReused => StoreError::IdempotencyKeyReused,
+            Refusal::OutcomeForgotten => StoreError::OutcomeForgotten,
+            Refusal::Distrusted => StoreError::Distrusted,
+            Refusal::Late => StoreError::Late,
+            Refusal::NoDotLeft => StoreError::Damaged,
+        }
+    }
+}
+
+impl Knowledge<'_> {
+    /// The facts for a write of this session's instance at this time.
+    pub(super) fn facts(&self, session: Session, now_us: u64) -> Facts<'_> {
+        Facts {
+            now_us,
+            actor: session.actor,
+            knows_after: session.knows_after,
+            stable: &self.contexts.stable,
+            expected: self.contexts.expected.as_deref(),
+            has_exact_writes: self.store.has_exact_writes.load(Ordering::Relaxed),
+            is_trusted: self.store.eligibility.covers(self.key.token()),
+            node: self,
+        }
+    }
+}
+
+impl Node for Knowledge<'_> {
+    fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
+        // If the partition is lost later, this instance must not go on (S2).
+        self.serving.used_partitions.note(self.serving.trees.partitions().partition_of(self.key.token()));
+        self.store.dots.next(above, now_us)
+    }
+
+    fn lifetime_begins_us(&self, now_us: u64) -> u64 {
+        self.store.clock.latest_us(now_us)
+    }
+
+    fn keeps_hints(&self) -> bool {
+        self.store.keeps_hints(self.key)
+    }
+}

@@ -1,0 +1,124 @@
+//! The rules of a row: what a write or a merge makes of the object that one owner holds of a key.
+//!
+//! The rules are pure functions of the row, the input and a few [`Facts`]. The store calls them under the key's lock, and queues
+//! the result. So tests can try every order of writes and merges without a store (`storage/versions/tests/versions/orders.rs`).
+//!
+//! | input | function |
+//! |---|---|
+//! | a client's write in an eventual bucket | [`apply`] |
+//! | an object from another node | [`merge()`] |
+//! | a client's request in a linearizable bucket | [`register::judge`] |
+//!
+//! A client's write takes these steps:
+//!
+//! 1. The row takes in what the coordinator has read from the other owners.
+//! 2. A request that was carried out before gets its first answer (`row/repetition.rs`).
+//! 3. The condition is judged.
+//! 4. The write adds a version or renews one (`row/value.rs`), or edits the document (`row/document.rs`).
+
+mod answer;
+mod document;
+mod facts;
+mod merge;
+mod refusal;
+pub mod register;
+mod repetition;
+mod value;
+
+pub use facts::{Facts, Node};
+pub use merge::{Merged, Row, Sender, merge};
+pub use refusal::Refusal;
+
+use crate::{Change, Condition, Object, Sibling, Updated};
+use repetition::Memory;
+
+/// A write that the rules have accepted.
+#[derive(Clone, Debug)]
+pub struct Applied {
+    /// The new row.
+    pub row: Object,
+    /// Its envelope, and the answer for the client.
+    pub updated: Updated,
+}
+
+/// Carries out a client's write on the row of its coordinating owner. A key without a row is an [empty](Object::empty) object.
+#[inline]
+pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Applied, Refusal> {
+    let updated = write_as_owner(&mut row, change, facts)?;
+    Ok(Applied { row, updated })
+}
+
+/// Like [`apply`], for a fallback that reaches no owner. `hinted` is the merge of its hints for the key.
+pub fn apply_to_hints(mut hinted: Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
+    write(&mut hinted, change, facts)
+}
+
+fn write_as_owner(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
+    if let Some(learnt) = change.findings.learnt.as_deref() {
+        merge::learn(row, learnt, facts)?;
+    }
+    let change = &*repetition::under_stored_id(change, row);
+    if row.reuses_write_id(change.metadata.write_id) {
+        return Err(Refusal::IdempotencyKeyReused);
+    }
+    write(row, change, facts)
+}
+
+fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
+    let now_us = change.edit.as_ref().map_or(facts.now_us, |edit| edit.time(row, facts.now_us));
+    let facts = &Facts { now_us, ..*facts };
+    let mut memory = Memory::if_needed(row, change, facts);
+    if let Some(memory) = &mut memory
+        && let Some(first_answer) = memory.repeat(row, change)?
+    {
+        return Ok(first_answer);
+    }
+    match &change.condition {
+        Some(condition) => {
+            if let Verdict::AlreadyWritten(version) = judge(condition, row, change, facts)? {
+                return Ok(answer::of_version(row, change, version, now_us));
+            }
+        }
+        None => document::check_is_current(row, change, facts)?,
+    }
+    facts.stable.forget_actors(row, &Object::default());
+    let updated = match &change.edit {
+        Some(edit) => document::write(row, change, edit, memory, facts)?,
+        None => value::write(row, change, memory, facts)?,
+    };
+    debug_assert!(row.context.contains(updated.dot), "a row's context covers its writes");
+    Ok(updated)
+}
+
+/// The decision on a write with a condition.
+enum Verdict<'a> {
+    Holds,
+    /// The condition fails only because an earlier attempt of the same request wrote this version.
+    AlreadyWritten(&'a Sibling),
+}
+
+fn judge<'a>(
+    condition: &Condition,
+    row: &'a Object,
+    change: &Change,
+    facts: &Facts<'_>,
+) -> Result<Verdict<'a>, Refusal> {
+    // This node has lost a disk with an acknowledged value. It would let `If-None-Match: *` succeed a second time.
+    if !facts.is_trusted {
+        return Err(Refusal::Distrusted);
+    }
+    if condition.holds(row, facts.now_us, change.conflict) {
+        return Ok(Verdict::Holds);
+    }
+    // A client creates a key with `If-None-Match: *`, loses the answer and repeats the request. If the row has no receipt, the
+    // client would get 412 for the key that it has created itself.
+    let earlier = row.written_as(change.metadata.write_id);
+    if let Some(earlier) = earlier.filter(|earlier| repetition::would_write(change, earlier)) {
+        return Ok(Verdict::AlreadyWritten(earlier));
+    }
+    Err(Refusal::ConditionFailed {
+        etag: row.etag(facts.now_us, change.conflict),
+        context: row.seen_after(change.context.as_ref()).into_owned(),
+        citations: row.weak_citations(facts.now_us),
+    })
+}

@@ -1,0 +1,40 @@
+//! The answer to a write that adds no version: a repetition or a renewal. The row is still stored and sent to the other owners,
+//! because the client needs their acknowledgements, and they may lack the first attempt.
+
+use crate::{Change, Metadata, Object, Receipt, Sibling, Updated};
+
+/// The answer to a request that has this receipt. A later write may have replaced its version.
+pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_us: u64) -> Updated {
+    let (modified_us, expires_us) = (earlier.at_us, change.lifetime().map_or(0, |it| it.after(earlier.at_us)));
+    let metadata = Metadata { modified_us, expires_us, ..Metadata::default() };
+    let replaced = Sibling { dot: earlier.dot, value: None, metadata };
+    if row.is_document() {
+        // The version of a document may stand for concurrent writes too, and its lifetime is that of all of them.
+        let context = row.context_of_repetition(change.context.as_ref(), earlier);
+        let expires_us = row.expiries_us().next().unwrap_or(0);
+        return Updated { context, expires_us, ..of_version(row, change, &replaced, now_us) };
+    }
+    let version = match change.renews() {
+        true => row.shown(now_us, change.conflict).find(|version| earlier.follows(version)),
+        false => row.siblings.iter().find(|version| version.metadata.write_id == earlier.id),
+    };
+    of_version(row, change, version.unwrap_or(&replaced), now_us)
+}
+
+/// The answer to a request whose version the row already has.
+pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_us: u64) -> Updated {
+    // The versions that the first attempt replaced are gone. Of the concurrent versions the client has seen only
+    // those in its context.
+    let seen = change.context.clone().unwrap_or_default();
+    Updated {
+        object: row.encode(),
+        dot: version.dot,
+        context: row.answer_context(&seen, version.dot),
+        siblings: row.shown(now_us, change.conflict).count(),
+        modified_us: version.metadata.modified_us,
+        expires_us: version.metadata.expires_us,
+        hinted: 0,
+        has_counters: row.has_counters(),
+        citations: row.citations(),
+    }
+}

@@ -1,0 +1,67 @@
+//! What the rules know beside the row and the write.
+
+use super::Refusal;
+use crate::{ActorId, CausalContext, Dot, Lifetime, Object, StableContext};
+
+/// The maximum distance, in µs, by which new counters follow the counters of other instances ahead of the local wall
+/// clock. With clocks that agree to a minute, a write that follows another has the higher counter. A wrong clock does
+/// not spread.
+const DRIFT_US_MAX: u64 = 60_000_000;
+
+/// What the node that carries out a write knows at that moment.
+#[derive(Clone, Copy)]
+pub struct Facts<'a> {
+    /// The time in µs since 1970.
+    pub now_us: u64,
+    /// The storage instance under which the node makes dots.
+    pub actor: ActorId,
+    /// The row has every write of this instance with a higher counter. 0 for an owner, which keeps all that it wrote.
+    pub knows_after: u64,
+    /// What every owner of the key has seen.
+    pub stable: &'a StableContext,
+    /// The stable context that will hold once the node has copied the key's partition, if it is copying that.
+    pub expected: Option<&'a StableContext>,
+    /// Whether rows may have the formats of cluster version 8.
+    pub has_exact_writes: bool,
+    /// Whether the node has every write of the key that it once acknowledged.
+    pub is_trusted: bool,
+    /// The facts that have a cost.
+    pub node: &'a dyn Node,
+}
+
+/// The facts that take a lock or a look at a clock. The rules ask for them only if a write needs them.
+pub trait Node {
+    /// A counter for a new dot: above `above` and all earlier ones, and near `now_us` if that is higher. `None` if none is left.
+    fn next_counter(&self, above: u64, now_us: u64) -> Option<u64>;
+
+    /// The time from which the lifetime of a write at `now_us` counts. It is later while the members disagree on the time.
+    fn lifetime_begins_us(&self, now_us: u64) -> u64;
+
+    /// Whether the node keeps a hint in the key's partition. Then an owner misses writes.
+    fn keeps_hints(&self) -> bool;
+}
+
+impl Facts<'_> {
+    /// Whether the row may have receipts. Another owner may have learnt of cluster version 8 first, and have sent a row in its
+    /// format. A write in the earlier format would then leave no receipt, and its repetition would be carried out again.
+    pub(super) fn keeps_receipts(&self, row: &Object) -> bool {
+        row.has_receipts() || self.has_exact_writes || row.has_lineage()
+    }
+
+    /// Creates a dot that was never used for this key. Its counter is above every counter that this instance used, including
+    /// those in the client's context `seen`.
+    pub(super) fn fresh_dot(&self, row: &Object, seen: &CausalContext) -> Result<Dot, Refusal> {
+        let own = row.context.highest(self.actor).max(seen.highest(self.actor));
+        let others = row.context.actors().chain(seen.actors()).map(|(_, counter)| counter).max().unwrap_or(0);
+        let above = own.max(others.min(self.now_us.saturating_add(DRIFT_US_MAX)));
+        let counter = self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?;
+        // Every owner would take a write under a used dot for one that it has seen, and drop it.
+        assert!(counter > own, "invariant: a dot is never used twice");
+        Ok(Dot { actor: self.actor, counter })
+    }
+
+    /// When a value with this lifetime expires if it is written now, in µs since 1970. 0 means never.
+    pub(super) fn expires_us(&self, lifetime: Option<Lifetime>) -> u64 {
+        lifetime.map_or(0, |lifetime| lifetime.after(self.node.lifetime_begins_us(self.now_us)))
+    }
+}

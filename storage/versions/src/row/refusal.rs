@@ -1,0 +1,43 @@
+//! Why the rules refuse a write or a merge.
+
+use crate::document::DocumentError;
+use crate::{CausalContext, Citations, ETag};
+
+/// The reason why a row stays as it was. The store turns it into one of its errors.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Refusal {
+    /// The key would have too many siblings, or too large ones.
+    TooManySiblings {
+        /// How many it would have.
+        count: usize,
+        /// The bucket's limit.
+        max: u16,
+        /// The context with which a write resolves them.
+        context: CausalContext,
+        /// The receipts that the token of that context cites (V14).
+        citations: Citations,
+    },
+    /// The write's condition does not hold.
+    ConditionFailed {
+        /// The ETag of the present versions.
+        etag: Option<ETag>,
+        /// Their context.
+        context: CausalContext,
+        /// The receipts that the token of that context cites (V14).
+        citations: Citations,
+    },
+    /// The edit of a document is not possible.
+    Document(DocumentError),
+    /// The write needs what the other owners hold, at least this context. The coordinator reads them, and tries again.
+    Behind(CausalContext),
+    /// An earlier request had the same `Idempotency-Key` and another content.
+    IdempotencyKeyReused,
+    /// An earlier attempt of the request may have been carried out, and its receipt is forgotten (V12).
+    OutcomeForgotten,
+    /// The node may lack writes of the key, so it cannot judge a condition.
+    Distrusted,
+    /// The object that arrives may have been replaced. The node cannot tell until it has copied the partition.
+    Late,
+    /// The counters in the row or in the client's context are so high that no dot is left above them.
+    NoDotLeft,
+}

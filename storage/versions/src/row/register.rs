@@ -1,0 +1,292 @@
+//! A client's request in a linearizable bucket. The leader judges it on the latest version of the [register](crate::register).
+//!
+//! The store makes sure that it leads and has that version, and it gives the next version its dot.
+
+use bytes::Bytes;
+use rondo_simulation::mutant;
+
+use super::{Facts, Memory, Refusal, repetition};
+use crate::document::DocumentError;
+use crate::register::{Bounds, number_text};
+use crate::{
+    ActorId, CausalContext, Change, Conflict, Dot, ETag, Metadata, Object, PastWrite, Receipt, Round, Sibling,
+};
+
+/// What a client wants from a register.
+#[derive(Clone, Debug)]
+pub enum Operation {
+    /// The present value.
+    Read,
+    /// The present value, and let all owners that can be reached have it. For anti-entropy.
+    Settle,
+    /// A write or a delete. Its context, if it has one, must cover the present version.
+    Write(Box<Change>),
+    /// Add to the number that the register holds, if the sum is within the bounds. The change has the metadata; its value is
+    /// not used. If it has an edit, that makes the addition.
+    Add(i64, Bounds, Box<Change>),
+}
+
+impl Operation {
+    /// Whether the operation can change the register.
+    #[inline]
+    pub fn writes(&self) -> bool {
+        self.change().is_some()
+    }
+
+    /// Whether its client has said that an earlier attempt may have been carried out, or has named a series. Both need
+    /// cluster version 8.
+    #[inline]
+    pub fn is_marked(&self) -> bool {
+        self.change().is_some_and(|change| change.attempt.is_repeated || change.attempt.series.is_some())
+    }
+
+    /// The change of an operation that writes.
+    #[inline]
+    pub fn change(&self) -> Option<&Change> {
+        match self {
+            Self::Read | Self::Settle => None,
+            Self::Write(change) | Self::Add(.., change) => Some(change),
+        }
+    }
+}
+
+/// The leader's decision on a request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Judgement {
+    /// The client gets the present version.
+    Read,
+    /// The write was carried out, now or by an earlier attempt.
+    Written {
+        /// The name of the version.
+        dot: Dot,
+        /// The new number after an addition.
+        sum: Option<i64>,
+    },
+    /// The condition does not hold, or there is a later version than the client has seen. Nothing was written.
+    Refused {
+        /// The ETag of the present value.
+        etag: Option<ETag>,
+        /// The context of the present version.
+        context: CausalContext,
+    },
+    /// The value is not a whole number, or the sum is out of range. Nothing was written.
+    NotANumber,
+    /// The edit of the JSON is not possible, or the sum is out of bounds. Nothing was written.
+    Invalid(DocumentError),
+}
+
+/// What a request does to the register.
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "one value lives on the stack of a request for a short time")]
+pub enum Verdict<'a> {
+    /// The present version stays.
+    Keep(Kept),
+    /// The register gets another version.
+    Write(NextVersion<'a>),
+}
+
+/// The decision on a request that leaves the register as it is.
+#[derive(Debug)]
+pub struct Kept {
+    /// The answer.
+    pub judgement: Judgement,
+    memory: Option<Memory>,
+}
+
+/// The next version of a register. It only lacks its dot.
+#[derive(Debug)]
+pub struct NextVersion<'a> {
+    version: Sibling,
+    origin: Origin<'a>,
+    /// `None` if the row keeps its receipts as they are, or may have none.
+    memory: Option<Memory>,
+}
+
+/// Where the next version comes from.
+#[derive(Debug)]
+enum Origin<'a> {
+    /// It is the value of this write.
+    Write(&'a Change),
+    /// It is the present version with the lifetime of this renewal. It keeps its name.
+    Renewal(&'a Change, Judgement),
+    /// It is the present version, in another round or with other receipts. It keeps its name.
+    Present(Judgement),
+}
+
+impl Verdict<'_> {
+    /// The verdict on an operation that does not write. It needs no facts.
+    pub const READ: Self = Self::Keep(Kept { judgement: Judgement::Read, memory: None });
+}
+
+impl Kept {
+    /// The present version once more, so that a majority accepts it in this round. A register that was never written gets a
+    /// version without a value.
+    pub fn write_again(self, current: &Object) -> NextVersion<'static> {
+        let version = current.register().cloned().unwrap_or_else(|| without_dot(None, Metadata::default()));
+        NextVersion { version, origin: Origin::Present(self.judgement), memory: self.memory }
+    }
+}
+
+impl NextVersion<'_> {
+    /// Puts the version into the register under this dot, with the receipt of its request. Returns the answer.
+    pub fn write(self, current: &mut Object, dot: Dot) -> Judgement {
+        assert_eq!(dot.actor, ActorId::REGISTER, "invariant: all versions of a register have one actor");
+        let Self { mut version, origin, mut memory } = self;
+        version.dot = dot;
+        let judgement = match origin {
+            Origin::Write(change) => {
+                let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
+                own.counter = dot.counter;
+                memory.iter_mut().for_each(|memory| memory.note(change, dot, own.sum));
+                Judgement::Written { dot, sum: own.sum }
+            }
+            Origin::Renewal(change, judgement) => {
+                // A script that uses one key for all its renewals keeps the receipt of the first one.
+                let is_first = |memory: &&mut Memory| memory.receipts.of(change.metadata.write_id).is_none();
+                memory.iter_mut().filter(is_first).for_each(|memory| memory.note(change, dot, None));
+                judgement
+            }
+            Origin::Present(judgement) => judgement,
+        };
+        memory.iter().for_each(|memory| current.set_receipts(&memory.receipts));
+        current.update(&current.context.clone(), version);
+        debug_assert_eq!(current.siblings.len(), 1, "a register has one version");
+        judgement
+    }
+}
+
+/// Decides what an operation does to the register `current`.
+///
+/// `attempted_after` is set if a node has sent the request before: a counter that the key had reached by then.
+pub fn judge<'a>(
+    current: &Object,
+    operation: &'a Operation,
+    attempted_after: Option<u64>,
+    facts: &Facts<'_>,
+) -> Result<Verdict<'a>, Refusal> {
+    let Some(change) = operation.change() else { return Ok(Verdict::READ) };
+    let mut memory = Memory::of(current, facts);
+    let earlier = recall(&memory, current, change, attempted_after)?;
+    let repeated = earlier.filter(|_| change.attempt.is_repeated).zip(current.register());
+    if let Some((earlier, _)) = repeated {
+        memory.note_repetition(earlier);
+    }
+    // Before cluster version 8, the version itself remembers the past writes.
+    let memory = facts.keeps_receipts(current).then_some(memory);
+    let keep = |judgement, memory| Ok(Verdict::Keep(Kept { judgement, memory }));
+    let write = |version, origin, memory| Ok(Verdict::Write(NextVersion { version, origin, memory }));
+
+    if let Some(earlier) = earlier {
+        let renewed = current.register().filter(|version| change.renews() && earlier.follows(version));
+        let judgement = Judgement::Written { dot: renewed.map_or(earlier.dot, Sibling::name), sum: earlier.sum };
+        return match repeated {
+            // A majority must learn that the request was repeated, so that the receipt outlasts a further attempt.
+            Some((_, version)) => write(version.clone(), Origin::Present(judgement), memory),
+            None => keep(judgement, memory),
+        };
+    }
+    if !is_as_expected(current, change, facts.now_us) {
+        let (etag, context) = (current.etag(facts.now_us, Conflict::Siblings), current.context.clone());
+        return keep(Judgement::Refused { etag, context }, memory);
+    }
+    if let Some(mut version) = current.register().filter(|_| change.renews()).cloned() {
+        version.metadata.expires_us = facts.expires_us(change.lifetime());
+        let judgement = Judgement::Written { dot: version.name(), sum: None };
+        return write(version, Origin::Renewal(change, judgement), memory);
+    }
+    match new_value(operation, change, current, facts.now_us) {
+        Ok(value) => write(new_version(value, change, current, facts), Origin::Write(change), memory),
+        Err(NoValue::NotANumber) => keep(Judgement::NotANumber, memory),
+        Err(NoValue::Invalid(error)) => keep(Judgement::Invalid(error), memory),
+    }
+}
+
+/// The receipt of an earlier attempt whose outcome this one gets. `None` if the request is to be judged now.
+fn recall(
+    memory: &Memory,
+    current: &Object,
+    change: &Change,
+    attempted_after: Option<u64>,
+) -> Result<Option<Receipt>, Refusal> {
+    let id = change.metadata.write_id;
+    if let Some(earlier) = memory.recall(change)? {
+        // What a node sends again is the same request, whatever its client does with its keys.
+        let is_new_renewal = attempted_after.is_none() && repetition::renews_again(change, current, &earlier);
+        let is_overlooked = change.renews() && mutant("recalls no renewal");
+        if !is_new_renewal && !is_overlooked {
+            return Ok(Some(earlier));
+        }
+    }
+    if memory.receipts.has_other_content(id) {
+        return Err(Refusal::IdempotencyKeyReused);
+    }
+    // A leader carries out an addition and fails. Many writes later, the node that had sent it asks the next leader. If the
+    // receipt is forgotten by then, the addition would count twice.
+    if attempted_after.is_some_and(|after| memory.receipts.may_lack_after(id, after)) {
+        return Err(Refusal::OutcomeForgotten);
+    }
+    Ok(None)
+}
+
+/// Whether the write's condition holds, and its client has seen the present version if it has sent a context.
+fn is_as_expected(current: &Object, change: &Change, now_us: u64) -> bool {
+    change.condition.as_ref().is_none_or(|condition| condition.holds(current, now_us, Conflict::Siblings))
+        && change.context.as_ref().is_none_or(|seen| current.is_register_as_seen(seen))
+}
+
+struct NewValue {
+    /// `None` for a delete.
+    value: Option<Bytes>,
+    /// The number after an addition.
+    sum: Option<i64>,
+}
+
+enum NoValue {
+    NotANumber,
+    Invalid(DocumentError),
+}
+
+/// Computes the value of a write whose conditions hold.
+fn new_value(operation: &Operation, change: &Change, current: &Object, now_us: u64) -> Result<NewValue, NoValue> {
+    let (value, sum) = match (&change.edit, operation) {
+        (Some(edit), _) => {
+            let json = current.live(now_us).next().and_then(|version| version.value.as_deref());
+            let (json, sum) = edit.applied_to(json).map_err(NoValue::Invalid)?;
+            (Some(json), sum)
+        }
+        (None, Operation::Add(summand, ..)) => {
+            let sum = current.number(now_us).and_then(|it| it.checked_add(*summand)).ok_or(NoValue::NotANumber)?;
+            (Some(number_text(sum)), Some(sum))
+        }
+        (None, _) => (change.value.clone(), None),
+    };
+    match (operation, sum) {
+        (Operation::Add(_, bounds, _), Some(sum)) if !bounds.allow(sum) && !mutant("ignores bounds") => {
+            Err(NoValue::Invalid(DocumentError::OutOfBounds(sum)))
+        }
+        _ => Ok(NewValue { value, sum }),
+    }
+}
+
+fn new_version(NewValue { value, sum }: NewValue, change: &Change, current: &Object, facts: &Facts<'_>) -> Sibling {
+    let now_us = facts.now_us;
+    let earlier = match current.register() {
+        Some(version) if !facts.keeps_receipts(current) => &version.metadata.past_writes[..],
+        _ => &[],
+    };
+    let write = PastWrite { id: change.metadata.write_id, counter: 0, sum, at_ms: now_us / 1_000 };
+    let past_writes = PastWrite::remember(earlier, write);
+    let expires_us = facts.expires_us(change.ttl.filter(|_| value.is_some()));
+    let mut metadata =
+        Metadata { modified_us: now_us, expires_us, write_id: 0, past_writes, ..change.metadata.clone() };
+    // An edit changes a part of the value, so the rest of the version stays.
+    if let (Some(edit), Some(before)) = (&change.edit, current.live(now_us).next()) {
+        metadata.user.clone_from(&before.metadata.user);
+        metadata.expires_us = if edit.keeps_lifetime { before.metadata.expires_us } else { expires_us };
+    }
+    without_dot(value, metadata)
+}
+
+fn without_dot(value: Option<Bytes>, metadata: Metadata) -> Sibling {
+    Sibling { dot: Round(0).dot(0), value, metadata }
+}
