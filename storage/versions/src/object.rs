@@ -3,6 +3,7 @@
 mod twins;
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 
 use bytes::Bytes;
 use rondo_simulation::mutant;
@@ -84,16 +85,18 @@ impl Object {
         self.rejoin_twins();
         let seen: SmallVec<[u64; 1]> =
             self.siblings.iter().filter(|s| s.is_seen_in(context)).map(|s| s.metadata.write_id).collect();
-        let replaced = |s: &Sibling| {
-            let request_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
-            s.is_tombstone() || request_seen || s.is_seen_in(context)
+        let is_replaced = |s: &Sibling| {
+            // Two owners have carried out one request. Its client has read one attempt, and would get the other as a sibling.
+            let is_twin_of_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
+            s.is_tombstone() || is_twin_of_seen || s.is_seen_in(context)
         };
-        self.siblings.retain(|s| !replaced(s));
+        self.siblings.retain(|s| !is_replaced(s));
         self.context.join(context);
         self.context.insert_range(after, written.dot);
         let place = self.siblings.partition_point(|s| s.dot < written.dot);
         self.siblings.insert(place, written);
         self.set_twins_apart();
+        debug_assert!(self.all().all(|s| self.context.contains(s.dot)), "the context covers each version");
     }
 
     /// Gives a version another lifetime (V9), and returns it. `renewal` is a new dot, and `after` the counter above which the object
@@ -113,15 +116,16 @@ impl Object {
     }
 
     /// Merges another state of the object (V1). A version stays if both have it, or if only one has it and the other's
-    /// context does not cover it. It has the lifetime that was set last. If only one of them has dropped the value after its
-    /// expiry, it comes back: the clock of that replica may be wrong. Of two generations, only the later one stays.
-    /// If each has replaced all versions of the other, the latest one stays.
+    /// context does not cover it.
     pub fn merge(&mut self, other: Self) {
-        if other.generation != self.generation {
-            if other.generation > self.generation {
+        // The bucket has changed its mode. An owner that was away still has a row from before, whose value clients must not get.
+        match other.generation.cmp(&self.generation) {
+            Ordering::Less => return,
+            Ordering::Greater => {
                 *self = other;
+                return;
             }
-            return;
+            Ordering::Equal => {}
         }
         let mut receipts = self.receipts_with(&other);
         if self.is_document() || other.is_document() {
@@ -138,7 +142,9 @@ impl Object {
         self.rejoin_twins();
         other.rejoin_twins();
         let survivor = self.survivor_of_cycle(&other);
-        self.siblings.retain(|s| other.holds(s.dot) || !other.context.contains(s.dot));
+        self.siblings.retain(|s| !other.has_replaced(s.dot));
+        // Both have the version, but only the other has its renewal. Or this replica has dropped the value after its expiry, by a
+        // clock that may be wrong. Either way, readers would lose a value that is alive.
         for held in &mut self.siblings {
             if let Some(later) = other.siblings.iter().find(|s| s.has_more_than(held)) {
                 held.clone_from(later);
@@ -150,6 +156,7 @@ impl Object {
         if self.siblings.len() > before {
             self.siblings.sort_unstable_by_key(|s| s.dot);
         }
+        debug_assert!(self.siblings.is_sorted_by(|a, b| a.dot < b.dot), "an object has each version once");
         self.context.join(&other.context);
         self.set_twins_apart();
     }
@@ -284,9 +291,8 @@ impl Object {
         if self.is_document() || other.is_document() {
             return !self.has_replaced_entries(&other.context, other);
         }
-        let replaced_there = |s: &Sibling| other.context.contains(s.dot) && !other.holds(s.dot);
         let has_more = |s: &Sibling| other.all().any(|there| there.has_more_than(s));
-        !self.all().any(|s| replaced_there(s) || has_more(s))
+        !self.all().any(|s| other.has_replaced(s.dot) || has_more(s))
     }
 
     /// Whether any version has a value, expired or not.
@@ -435,5 +441,10 @@ impl Object {
 
     fn holds(&self, dot: Dot) -> bool {
         self.all().any(|s| s.dot == dot)
+    }
+
+    /// Whether the object has seen this version, and has it no longer.
+    fn has_replaced(&self, dot: Dot) -> bool {
+        !self.holds(dot) && self.context.contains(dot)
     }
 }

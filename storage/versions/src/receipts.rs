@@ -16,7 +16,7 @@ mod series;
 pub use citations::Citations;
 pub use series::Series;
 
-use super::{ActorId, Dot, Metadata, PastWrite, Sibling};
+use super::{ActorId, Dot, Metadata, Object, PastWrite, Sibling};
 
 /// One attempt of a request that was carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,9 +73,33 @@ impl Receipt {
         version.name().counter <= self.dot.counter
     }
 
-    /// Whether the request is still within its [window](Self::window_us). Its row is not reaped until then.
-    pub fn may_be_repeated(&self, now_us: u64) -> bool {
-        self.at_us.saturating_add(Self::window_us(self.id)) >= now_us
+    /// Whether the row may forget this receipt. It has `later` ones of the same kind of id. `settled_us`: every owner has seen what
+    /// was written before.
+    fn may_go(&self, later: usize, now_us: u64, settled_us: u64) -> bool {
+        if later >= Receipts::KEPT {
+            return true;
+        }
+        let has_key = Metadata::is_chosen_by_client(self.id);
+        let is_needed = match self.dot.actor {
+            // A register recognises its last writes however old they are.
+            ActorId::REGISTER => later < PastWrite::KEPT,
+            // A client need not say that it repeats a request, so any of its receipts may have a twin on an absent owner. Without
+            // the receipt, that twin would come back as a sibling of the write that has replaced this attempt.
+            _ => has_key && self.at_us > settled_us,
+        };
+        let is_increment = has_key && self.amount.is_some();
+        let window_us = if is_increment { Receipts::INCREMENT_US } else { Self::window_us(self.id) };
+        !is_needed && self.at_us.saturating_add(window_us) <= now_us
+    }
+}
+
+impl Object {
+    /// Whether a request of this row is still within its [window](Receipt::window_us). The row is not reaped until then.
+    ///
+    /// A client writes a value and loses the answer, and another one deletes it. If the receipt went with the row, the first client
+    /// could not learn the outcome of its write.
+    pub fn awaits_repetition(&self, now_us: u64) -> bool {
+        self.receipts().iter().any(|receipt| receipt.at_us.saturating_add(Receipt::window_us(receipt.id)) >= now_us)
     }
 }
 
@@ -166,15 +190,16 @@ impl Receipts {
         self.iter().filter(|it| it.is_repeated && it.at_us > self.settled_us).count() >= Self::REPEATED_MAX
     }
 
-    /// Notes an attempt. It becomes the latest receipt even if this node's clock is behind. Otherwise it could be forgotten
-    /// at once.
+    /// Notes an attempt. It becomes the latest receipt even if this node's clock is behind. Otherwise it could fall below what
+    /// another owner has forgotten, the next merge would drop it, and the request's repetition would be carried out again.
     pub fn add(&mut self, mut receipt: Receipt) {
         let times = self.kept.last().map(|last| last.at_us).into_iter().chain(self.forgotten.map(|it| it.at_us));
         receipt.at_us = receipt.at_us.max(times.fold(self.settled_us, u64::max).saturating_add(1));
         self.insert(receipt);
     }
 
-    /// Notes that the attempt with this dot has taken the place of the request's other attempts.
+    /// Notes that the attempt with this dot has taken the place of the request's other attempts. Otherwise a merge would take the
+    /// missing version of one of them for replaced by a client, and would remove this one too (V11).
     pub(crate) fn supersede(&mut self, id: u64, by: Dot) {
         self.kept.iter_mut().filter(|it| it.id == id && it.dot != by).for_each(|it| it.is_superseded = true);
     }
@@ -184,16 +209,7 @@ impl Receipts {
         let is_answered = self.answered();
         for (chosen_by, horizon) in self.forgotten.iter_mut().enumerate() {
             let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by && !is_answered(receipt));
-            let is_due = |(receipt, later): &(&Receipt, usize)| {
-                let is_register = receipt.dot.actor == ActorId::REGISTER;
-                let has_key = Metadata::is_chosen_by_client(receipt.id);
-                let is_increment = has_key && receipt.amount.is_some();
-                let window_us = if is_increment { Self::INCREMENT_US } else { Receipt::window_us(receipt.id) };
-                // A client need not say that it repeats a request, so any of its receipts may have a twin on an absent owner.
-                let may_have_twin = has_key && receipt.at_us > settled_us;
-                let is_needed = if is_register { *later < PastWrite::KEPT } else { may_have_twin };
-                *later >= Self::KEPT || !is_needed && receipt.at_us.saturating_add(window_us) <= now_us
-            };
+            let is_due = |(receipt, later): &(&Receipt, usize)| receipt.may_go(*later, now_us, settled_us);
             let due = own().zip((0..own().count()).rev()).take_while(is_due);
             due.for_each(|(receipt, _)| horizon.raise(receipt.at_us, receipt.dot.counter));
         }
@@ -222,7 +238,8 @@ impl Receipts {
             self.kept.extract_if(.., |kept| kept.id == receipt.id).chain([receipt]).collect();
         // The receipts of a request are forgotten together. One that stayed alone could be taken for a replaced attempt.
         let at_us = attempts.iter().fold(0, |latest, attempt| latest.max(attempt.at_us));
-        let is_repeated = attempts.iter().any(|attempt| attempt.is_repeated || attempt.dot.actor != receipt.dot.actor);
+        let has_twin = attempts.iter().any(|attempt| attempt.dot.actor != receipt.dot.actor);
+        let is_repeated = has_twin || attempts.iter().any(|attempt| attempt.is_repeated);
         let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
         // An instance carries out a request again only to replace its own earlier version. A cited receipt lacks its series.
         attempts.sort_unstable_by_key(|it| std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series)));
@@ -230,6 +247,7 @@ impl Receipts {
         let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
         let attempts = attempts.into_iter().rev().map(|attempt| Receipt { at_us, is_repeated, is_resent, ..attempt });
         self.kept.splice(place..place, attempts);
+        debug_assert_eq!(self.kept[place].id, receipt.id, "a request keeps at least one receipt");
     }
 
     fn drop_forgotten(&mut self) {
@@ -238,7 +256,11 @@ impl Receipts {
         kept.retain(|receipt| receipt.at_us > *answered_us || !is_answered(receipt));
         kept.retain(|receipt| {
             let horizon = &mut forgotten[chooser(receipt.id)];
-            let stays = receipt.at_us > horizon.at_us || receipt.is_repeated && receipt.at_us > *settled_us;
+            let is_recent = receipt.at_us > horizon.at_us;
+            // A request was carried out at owner A, which is away since, and again at B. However many writes follow at B, its
+            // receipt must tell A that the value was replaced. Otherwise that comes back as a sibling (V12).
+            let awaits_owner = receipt.is_repeated && receipt.at_us > *settled_us;
+            let stays = is_recent || awaits_owner;
             if !stays {
                 horizon.raise(0, receipt.dot.counter);
             }

@@ -117,11 +117,11 @@ impl Sibling {
     /// Whether both are plain overwrites that have raced each other, and this one has won (V8).
     pub fn hides(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.metadata, &other.metadata);
-        own.is_overwrite
-            && (theirs.is_overwrite || mutant("hides any write"))
-            && own.site == theirs.site
-            && self.rank() > other.rank()
-            && own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX
+        // A client that writes with a context, or without a majority, expects to get its value back as a sibling.
+        let are_overwrites = own.is_overwrite && (theirs.is_overwrite || mutant("hides any write"));
+        // The majorities of two sites share no owner, so neither write could learn of the other.
+        let have_raced = || own.site == theirs.site && own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX;
+        are_overwrites && self.rank() > other.rank() && have_raced()
     }
 
     /// Removes the value, and the metadata that only its readers need.

@@ -82,8 +82,7 @@ impl Inner {
             let entry = Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(entry), value };
             return self.write_entries(smallvec![entry], access.session.generation, Durability::Interval);
         }
-        let now_us = self.clock.now_us();
-        if object.receipts().iter().any(|receipt| receipt.may_be_repeated(now_us)) {
+        if object.awaits_repetition(self.clock.now_us()) {
             return Ok(());
         }
         let index = IndexChange { before: Some(IndexEntries::of(&object)), after: IndexEntries::default() };

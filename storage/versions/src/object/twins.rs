@@ -9,7 +9,8 @@ impl Object {
     /// The receipts that this object has after a merge with `other`. `None` if neither has any.
     pub(crate) fn receipts_with(&self, other: &Self) -> Option<Receipts> {
         self.receipts.as_ref().or(other.receipts.as_ref())?;
-        // The lesser version of a register may be one that no majority has accepted, so its receipts do not count.
+        // A leader writes an addition on one disk only, and fails. Its successor goes on without it. If that receipt counted, the
+        // client's repetition would get a success for an addition that is not in the sum.
         let (own, theirs) = (self.context.highest(ActorId::REGISTER), other.context.highest(ActorId::REGISTER));
         let mut receipts = if theirs > own { other.receipts() } else { self.receipts() };
         if own == theirs && self.receipts != other.receipts {
@@ -20,13 +21,17 @@ impl Object {
 
     /// Whether a merge with `other` would leave the receipts as they are.
     pub(super) fn has_receipts_of(&self, other: &Self) -> bool {
-        other.receipts.is_none()
-            || self.receipts == other.receipts
-            || self.context.highest(ActorId::REGISTER) > other.context.highest(ActorId::REGISTER)
-            || self.receipts_with(other) == Some(self.receipts())
+        if other.receipts.is_none() || self.receipts == other.receipts {
+            return true;
+        }
+        let is_later_register = self.context.highest(ActorId::REGISTER) > other.context.highest(ActorId::REGISTER);
+        is_later_register || self.receipts_with(other) == Some(self.receipts())
     }
 
     /// Removes the versions of each request that has a replaced attempt (V11).
+    ///
+    /// A request is carried out at owner A, which is then cut off, and again at B. A client reads the value at B and deletes it.
+    /// Its context does not cover the attempt at A, so the value would come back with A.
     pub(super) fn drop_replaced_twins(&mut self, receipts: &mut Receipts) {
         let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
         let replaced = receipts.twins().filter(|attempts| attempts.iter().any(is_replaced));
@@ -35,8 +40,10 @@ impl Object {
             return;
         }
         reached("replaced twins");
-        // Two owners can carry out two blind writes in opposite orders, so that each has replaced the other. The last one stays.
-        if let Some(last) = self.all().max_by_key(|s| s.rank()).filter(|_| void.len() == self.all().count()) {
+        // Two owners carry out two blind writes in opposite orders, so each write has a replaced attempt. Both would go, and readers
+        // would get 404 although no client has deleted the key. So the last one stays.
+        let are_all_void = void.len() == self.all().count();
+        if let Some(last) = self.all().max_by_key(|s| s.rank()).filter(|_| are_all_void) {
             receipts.supersede(last.metadata.write_id, last.dot);
             void.retain(|dot| *dot != last.dot);
         }
@@ -47,9 +54,7 @@ impl Object {
     /// come both before and after another write, so writes can replace each other in a circle. Without a survivor, the key would
     /// lose its value although no client has deleted it.
     pub(super) fn survivor_of_cycle(&self, other: &Self) -> Option<Sibling> {
-        let is_replaced = |one: &Self, by: &Self| {
-            !one.siblings.is_empty() && one.all().all(|s| by.context.contains(s.dot) && !by.holds(s.dot))
-        };
+        let is_replaced = |one: &Self, by: &Self| !one.siblings.is_empty() && one.all().all(|s| by.has_replaced(s.dot));
         if !is_replaced(self, other) || !is_replaced(other, self) {
             return None;
         }
