@@ -17,6 +17,11 @@ pub(crate) trait Hooks: Send + Sync + 'static {
         self.inner().get(keyspace, key)
     }
 
+    /// By default nothing is in memory, so every read of a row passes [`get`](Self::get).
+    fn get_from_memory(&self, _: Keyspace, _key: &[u8]) -> Option<Result<Option<Bytes>, EngineError>> {
+        None
+    }
+
     fn submit(&self, generation: u64, batch: Batch, mode: Durability, done: BatchCallback) -> Result<(), EngineError> {
         self.inner().submit(generation, batch, mode, done)
     }
@@ -29,7 +34,7 @@ pub(crate) trait Hooks: Send + Sync + 'static {
     fn on_scan(&self, _: Keyspace, _examined: Option<usize>) {}
 }
 
-/// Returns an engine with these hooks. It never answers from memory alone, so every read of a row passes [`Hooks::get`].
+/// Returns an engine with these hooks.
 pub(crate) fn hooked(hooks: Arc<dyn Hooks>) -> Arc<dyn Engine> {
     Arc::new(Hooked(hooks))
 }
@@ -39,6 +44,10 @@ struct Hooked(Arc<dyn Hooks>);
 impl Engine for Hooked {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.0.get(keyspace, key)
+    }
+
+    fn get_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, EngineError>> {
+        self.0.get_from_memory(keyspace, key)
     }
 
     fn scan_bytes(

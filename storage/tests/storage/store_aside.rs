@@ -52,7 +52,7 @@ impl Node {
         let store =
             Store::open_with(Arc::new(directory), &options, TestClock::at(NOW_US), move |path| disk.lock().open(path))?;
         store.begin(StartVerdict::Confirmed, q(8))?;
-        Ok(store)
+        Ok(upgraded(store))
     }
 
     /// Ends the process. From now on its engine does not open.

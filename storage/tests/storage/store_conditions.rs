@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::store_support::*;
 use bytes::Bytes;
+use rondo_ring::ClusterVersion;
 use rondo_storage::Key;
 use rondo_storage::engine::{Batch, Durability, Engine, Keyspace, MemoryEngine, Write};
 use rondo_storage::store::{Change, Condition, IoMode, StartVerdict, Store, StoreError, Stored, Ttl, Updated};
@@ -120,27 +121,37 @@ fn a_last_writers_bucket_compares_what_it_shows() {
 
 #[test]
 fn a_repeated_request_recognises_its_own_value() {
-    let store = store_over(&engine(), 1);
+    repeat_conditional_writes(&store_over(&engine(), 1));
+}
+
+#[test]
+fn a_repeated_request_recognises_its_own_value_before_there_are_receipts() {
+    let store = store_held_at(ClusterVersion::FIRST, &engine(), &TestClock::at(NOW_US));
+    repeat_conditional_writes(&store);
+    write(&store, &key("b"), named(7, only_if(Condition::Absent, put("1"))));
+    failed(&store, &key("b"), named(7, only_if(Condition::Absent, put("2"))));
+}
+
+fn repeat_conditional_writes(store: &Store) {
     let create = |value: &str| only_if(Condition::Absent, put(value));
-    let first = write(&store, &key("a"), named(7, create("1")));
-    let repeated = write(&store, &key("a"), named(7, create("1")));
+    let first = write(store, &key("a"), named(7, create("1")));
+    let repeated = write(store, &key("a"), named(7, create("1")));
     assert_eq!((repeated.dot, repeated.siblings, repeated.modified_us), (first.dot, 1, first.modified_us));
     assert_eq!((&repeated.object, &repeated.context), (&first.object, &first.context), "nothing new was written");
-    failed(&store, &key("a"), named(8, create("1")));
-    failed(&store, &key("a"), named(7, create("2")));
-    failed(&store, &key("a"), create("1"));
+    failed(store, &key("a"), named(8, create("1")));
+    failed(store, &key("a"), create("1"));
 
-    let second = write(&store, &key("a"), named(9, only_if(any_of(&[&etag(&first)]), put("2"))));
-    let concurrent = write(&store, &key("a"), Change { context: Some(CausalContext::default()), ..put("3") });
-    let repeated = write(&store, &key("a"), named(9, only_if(any_of(&[&etag(&first)]), put("2"))));
+    let second = write(store, &key("a"), named(9, only_if(any_of(&[&etag(&first)]), put("2"))));
+    let concurrent = write(store, &key("a"), Change { context: Some(CausalContext::default()), ..put("3") });
+    let repeated = write(store, &key("a"), named(9, only_if(any_of(&[&etag(&first)]), put("2"))));
     assert_eq!((repeated.dot, repeated.siblings), (second.dot, 2));
     assert!(!repeated.context.contains(concurrent.dot) && repeated.context.contains(second.dot), "V6");
 
-    let all = object(&store, &key("a")).context;
+    let all = object(store, &key("a")).context;
     let gone = only_if(any_of(&[&ETag::of([second.dot, concurrent.dot]).unwrap()]), delete());
     let gone = named(11, Change { context: Some(all), ..gone });
-    let first = write(&store, &key("a"), gone.clone());
-    assert_eq!(write(&store, &key("a"), gone).dot, first.dot, "a repeated delete finds its tombstone");
+    let first = write(store, &key("a"), gone.clone());
+    assert_eq!(write(store, &key("a"), gone).dot, first.dot, "a repeated delete finds its tombstone");
 }
 
 /// The acknowledgement of a repeated request is as durable as that of the first one.

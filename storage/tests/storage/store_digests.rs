@@ -10,7 +10,6 @@ use rondo_ring::{Epoch, PartitionId};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{IoMode, Rebuild, StartVerdict, Store};
-use rondo_storage::versions::ActorId;
 
 fn rebuild(store: &Store) {
     for _ in 0..1_000 {
@@ -35,7 +34,7 @@ fn rebuilt(engine: &Arc<MemoryEngine>) -> Digests {
         let batch = rondo_storage::engine::Batch::from_iter([row]);
         copy.submit(0, batch, Default::default(), Box::new(|result| result.unwrap())).unwrap();
     }
-    let store = Store::over(copy, TestClock::at(NOW_US), ActorId(77), q(8));
+    let store = store_on(copy, TestClock::at(NOW_US), 77);
     rebuild(&store);
     digests(&store)
 }

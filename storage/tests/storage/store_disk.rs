@@ -34,8 +34,13 @@ fn open(path: &Path) -> Result<Store, DirectoryError> {
 }
 
 pub(crate) fn start(path: &Path) -> Store {
+    start_held_at(ClusterVersion::HIGHEST, path)
+}
+
+pub(crate) fn start_held_at(version: ClusterVersion, path: &Path) -> Store {
     let store = open(path).unwrap();
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
+    store.follow_cluster_version(version);
     store
 }
 
@@ -125,8 +130,7 @@ fn a_clean_end_keeps_everything_and_the_trees() {
 fn large_values_are_kept_apart_from_version_7_on_and_give_the_same_trees() {
     for (version, format) in [(ClusterVersion::FIRST, 2), (ClusterVersion::VALUE_TABLES, 3)] {
         let dir = tempfile::tempdir().unwrap();
-        let store = start(dir.path());
-        store.follow_cluster_version(version);
+        let store = start_held_at(version, dir.path());
         // More than may wait for a flush.
         (0..150).for_each(|n| put_durably(&store, &(n % 100).to_string(), &format!("{n:4}").repeat(1_000)));
         let digests = rebuild(&store);
@@ -135,7 +139,7 @@ fn large_values_are_kept_apart_from_version_7_on_and_give_the_same_trees() {
         fs::remove_file(dir.path().join("digests")).unwrap();
         let mut files = fs::read_dir(dir.path().join("engine")).unwrap().map(|entry| entry.unwrap().path());
         assert_eq!(fs::read(files.find(|path| path.is_file()).unwrap()).unwrap()[8], format);
-        assert_eq!(rebuild(&start(dir.path())), digests);
+        assert_eq!(rebuild(&start_held_at(version, dir.path())), digests);
     }
 }
 
@@ -207,6 +211,7 @@ fn a_damaged_engine_is_moved_aside_and_read_back() {
         }
         Ok(Arc::new(DiskEngine::open(path, &options())?))
     })
+    .map(upgraded)
     .unwrap();
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert_ne!(store.actor(), before);

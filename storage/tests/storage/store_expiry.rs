@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use crate::store_support::*;
 use bytes::Bytes;
-use rondo_ring::ClusterVersion;
 use rondo_storage::engine::{Engine, Keyspace, MemoryEngine};
 use rondo_storage::store::{BucketRule, BucketRules, Change, Findings, StableContext, Store, Ttl};
 use rondo_storage::versions::Conflict;
@@ -141,7 +140,6 @@ fn document(seconds: u64) -> Change {
 
 fn store_of_documents(engine: &Arc<MemoryEngine>, clock: &Arc<TestClock>, actor: u64) -> Store {
     let store = store_at(engine, clock, actor);
-    store.follow_cluster_version(ClusterVersion::EXACT_WRITES);
     let rule = BucketRule { holds_documents: true, ..BucketRule::default() };
     store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
     store

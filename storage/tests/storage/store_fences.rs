@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
 use rondo_storage::engine::{Durability, Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{Fence, IoMode, ListRange, StartVerdict, Store, StoreError, Stored, Updated};
-use rondo_storage::versions::ActorId;
 
 /// Fences for all partitions that accept this epoch and later ones.
 fn fences(from: u64) -> impl Iterator<Item = (PartitionId, Fence)> {
@@ -94,7 +93,7 @@ struct Interruptible {
 impl Interruptible {
     fn open() -> (Arc<Self>, Arc<Store>) {
         let engine = Arc::new(Self { engine: MemoryEngine::new(), interruption: Mutex::default() });
-        let store = Store::over(hooked(engine.clone()), TestClock::at(NOW_US), ActorId(1), q(8));
+        let store = store_on(hooked(engine.clone()), TestClock::at(NOW_US), 1);
         store.partitions().install(Epoch(1), fences(1)).unwrap();
         (engine, Arc::new(store))
     }

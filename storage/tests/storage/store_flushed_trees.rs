@@ -11,18 +11,12 @@ use rondo_storage::engine::EngineError;
 use rondo_storage::store::{IoMode, PartitionSyncStatus, Rebuild, Store, WriteCallback};
 
 use crate::engine_support::within;
-use crate::store_disk::{copy, crash, crash_dir, crashed, put_durably, start};
+use crate::store_disk::{copy, crash, crash_dir, crashed, put_durably, start, start_held_at};
 use crate::store_support::*;
 
 const FILE: &str = "digests-flushed";
 
 type Leaves = Vec<Vec<u64>>;
-
-fn upgraded(path: &Path) -> Store {
-    let store = start(path);
-    store.follow_cluster_version(ClusterVersion::EXACT_WRITES);
-    store
-}
 
 /// Stores, overwrites and deletes small and large values.
 fn change(store: &Store, random: &mut Random, count: u64) {
@@ -63,7 +57,7 @@ fn interrupt(store: Store) {
 #[test]
 fn after_a_crash_no_partition_is_scanned() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(1));
-    let mut store = upgraded(dir.path());
+    let mut store = start(dir.path());
     for round in 0..8 {
         // Enough for the file to begin anew now and then.
         change(&store, random, [300, 3_000][usize::from(round == 2)]);
@@ -74,12 +68,12 @@ fn after_a_crash_no_partition_is_scanned() {
             // The commit log then has the writes of two processes.
             store.close().unwrap();
             drop(store);
-            store = upgraded(dir.path());
+            store = start(dir.path());
             change(&store, random, 3);
         }
         interrupt(store);
         let expected = scanned(dir.path());
-        store = upgraded(dir.path());
+        store = start(dir.path());
         assert_eq!(build(&store), (expected, false), "round {round}");
     }
     assert!(fs::metadata(dir.path().join(FILE)).unwrap().len() < 100 << 10);
@@ -88,22 +82,22 @@ fn after_a_crash_no_partition_is_scanned() {
 #[test]
 fn writes_and_flushes_may_come_before_the_commit_log_is_counted() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(2));
-    let store = upgraded(dir.path());
+    let store = start(dir.path());
     change(&store, random, 500);
     interrupt(store);
-    let store = upgraded(dir.path());
+    let store = start(dir.path());
     change(&store, random, 800);
     assert_eq!(store.status().digests_ready, 0);
     let built = build(&store);
     interrupt(store);
     assert_eq!(built, (scanned(dir.path()), false));
-    assert_eq!(build(&upgraded(dir.path())).0, built.0);
+    assert_eq!(build(&start(dir.path())).0, built.0);
 }
 
 #[test]
 fn a_file_that_does_not_describe_the_tables_leads_to_a_scan() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(3));
-    let store = upgraded(dir.path());
+    let store = start(dir.path());
     change(&store, random, 300);
     let older = fs::read(dir.path().join(FILE)).unwrap();
     change(&store, random, 300);
@@ -115,32 +109,31 @@ fn a_file_that_does_not_describe_the_tables_leads_to_a_scan() {
         let image = tempfile::tempdir().unwrap();
         copy(dir.path(), image.path());
         fs::write(image.path().join(FILE), content).unwrap();
-        assert_eq!(build(&upgraded(image.path())), (expected.clone(), true), "{} bytes", content.len());
+        assert_eq!(build(&start(image.path())), (expected.clone(), true), "{} bytes", content.len());
     }
 }
 
 #[test]
 fn nothing_is_saved_while_an_earlier_release_may_come_back() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(4));
-    let store = start(dir.path());
-    store.follow_cluster_version(ClusterVersion::VALUE_TABLES);
+    let store = start_held_at(ClusterVersion::VALUE_TABLES, dir.path());
     change(&store, random, 300);
     interrupt(store);
     assert!(!dir.path().join(FILE).exists());
-    assert_eq!(build(&start(dir.path())), (scanned(dir.path()), true));
+    assert_eq!(build(&start_held_at(ClusterVersion::VALUE_TABLES, dir.path())), (scanned(dir.path()), true));
 }
 
 /// Otherwise the trees would equal those of the other owners, who would never send the rows again.
 #[test]
 fn rows_that_were_given_up_are_not_in_the_trees_after_a_crash() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(5));
-    let store = upgraded(dir.path());
+    let store = start(dir.path());
     (0..300).for_each(|_| put_durably(&store, &random.below(1 << 30).to_string(), &"x".repeat(500)));
     let before = build(&store).0;
     interrupt(store);
     let tables = fs::read_dir(dir.path().join("engine/tables")).unwrap().map(|entry| entry.unwrap().path());
     fs::remove_file(tables.max_by_key(|path| fs::metadata(path).unwrap().len()).unwrap()).unwrap();
-    let store = upgraded(dir.path());
+    let store = start(dir.path());
     within(60, "the damaged table is replaced", || {
         seconds(&store, 1);
         store.status().digests_ready == 8
@@ -149,14 +142,14 @@ fn rows_that_were_given_up_are_not_in_the_trees_after_a_crash() {
     drop(store);
     let expected = scanned(dir.path());
     assert_ne!(expected, before);
-    assert_eq!(build(&upgraded(dir.path())).0, expected);
+    assert_eq!(build(&start(dir.path())).0, expected);
 }
 
 #[test]
 #[ignore = "the child process of the test below"]
 fn child_is_killed_amid_writes() {
     let dir = crash_dir();
-    let (store, seed) = (&upgraded(&dir.join("data")), u64::from(fs::read(dir.join("seed")).unwrap()[0]));
+    let (store, seed) = (&start(&dir.join("data")), u64::from(fs::read(dir.join("seed")).unwrap()[0]));
     build(store);
     std::thread::scope(|scope| {
         for thread in 1..4 {
@@ -176,7 +169,7 @@ fn a_kill_at_any_moment_leaves_the_trees_of_a_scan() {
         let (data, image) = (dir.path().join("data"), tempfile::tempdir().unwrap());
         fs::remove_file(dir.path().join("said")).unwrap();
         copy(&data, image.path());
-        let (leaves, is_scanned) = build(&upgraded(image.path()));
+        let (leaves, is_scanned) = build(&start(image.path()));
         assert_eq!(leaves, scanned(&data), "kill {seed}");
         scans += usize::from(is_scanned);
     }

@@ -140,6 +140,7 @@ fn beyond_the_bound_none_is_kept_and_the_write_goes_on() {
         std::fs::create_dir_all(path).unwrap();
         Ok(engine.clone() as _)
     })
+    .map(upgraded)
     .unwrap();
     store.begin(StartVerdict::Unconfirmed, machine.partitions).unwrap();
     let large = "x".repeat(900);
@@ -276,7 +277,7 @@ fn the_oldest_hint_is_never_overlooked() {
     engine.hold();
     store.hints().remove(A, &k, hint.digest, WriteResults::default().done()).unwrap();
     assert_eq!(store.hints().oldest(None), Some(NOW_US), "the removal is not on disk yet");
-    let found = Store::over(Arc::new(engine.crash(CrashLoss::Power)), clock, rondo_storage::versions::ActorId(9), q(8));
+    let found = store_on(Arc::new(engine.crash(CrashLoss::Power)), clock, 9);
     assert_eq!((found.hints().oldest(None), page(&found, A).hints.len()), (Some(NOW_US), 1));
 }
 
@@ -355,7 +356,7 @@ fn hints_are_there_after_a_restart() {
         let options = StoreOptions { reserve_bytes: Some(0), ..Default::default() };
         let store = Store::open(directory, &options, &engine, TestClock::at(NOW_US)).unwrap();
         store.begin(StartVerdict::Confirmed, q(8)).unwrap();
-        store
+        upgraded(store)
     };
     let wait = |act: &dyn Fn(rondo_storage::store::WriteCallback)| {
         let (done, acknowledged) = mpsc::channel();

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use rondo_ring::{ClusterVersion, PartitionId, PartitionSet};
+use rondo_ring::{PartitionId, PartitionSet};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::index::{ENTRIES_MAX, IndexFields, Literal, Range, Search, TERM_BYTES_MAX};
 use rondo_storage::store::{
     BucketRule, BucketRules, Change, Findings, IndexId, IndexState, ListPage, ListRange, Rebuild, Selection, Store, Ttl,
 };
+use rondo_storage::versions::Conflict;
 use rondo_storage::versions::document::{Action, Edit, Fields};
-use rondo_storage::versions::{ActorId, Conflict};
 use serde_json::json;
 
 use crate::engine_hooks::{Hooks, hooked};
@@ -197,7 +197,7 @@ impl Hooks for Counting {
 #[test]
 fn a_range_over_arrays_reads_each_row_once() {
     let engine = Arc::new(Counting(MemoryEngine::new(), AtomicUsize::new(0)));
-    let store = Store::over(hooked(engine.clone()), TestClock::at(NOW_US), ActorId(1), q(8));
+    let store = store_on(hooked(engine.clone()), TestClock::at(NOW_US), 1);
     want(&store);
     finish(&store);
     // Equal values are one entry.
@@ -215,7 +215,6 @@ fn a_range_over_arrays_reads_each_row_once() {
 fn an_expired_document_gets_its_entries_although_it_has_no_name() {
     let (engine, clock) = (Arc::new(MemoryEngine::new()), TestClock::at(NOW_US));
     let store = store_at(&engine, &clock, 1);
-    store.follow_cluster_version(ClusterVersion::HIGHEST);
     let rule = BucketRule { holds_documents: true, ..BucketRule::default() };
     store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
     let edit = Some(Edit::new(Action::Replace(Fields::of_document(br#"{"status":"open"}"#).unwrap())).into());

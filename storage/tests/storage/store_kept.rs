@@ -12,10 +12,9 @@ use rondo_storage::engine::{
 };
 use rondo_storage::store::kept::{KeptPage, KeptQuestion, KeptSince};
 use rondo_storage::store::{BucketRule, BucketRules, Change, IoMode, StableContext, Store, Stored, Ttl};
-use rondo_storage::versions::ActorId;
 
 use crate::store_support::{
-    ANY, NOW_US, TestClock, WriteResults, delete, key, object, put, q, seconds, store_at, store_over, write,
+    ANY, NOW_US, TestClock, WriteResults, delete, key, object, put, q, seconds, store_at, store_on, store_over, write,
 };
 
 const SECOND_US: u64 = 1_000_000;
@@ -151,7 +150,7 @@ impl Engine for Counting {
 fn ten_changes_cost_ten_rows_however_many_keys_there_are() {
     let rows_read = |stored: usize| {
         let (engine, clock) = (Arc::<Counting>::default(), TestClock::at(NOW_US));
-        let store = Store::over(engine.clone(), clock.clone(), ActorId(1), q(8));
+        let store = store_on(engine.clone(), clock.clone(), 1);
         keep(&store, Some("1h"));
         let write_first =
             |count| (0..count).for_each(|number| drop(write(&store, &key(&format!("k{number}")), put("1"))));

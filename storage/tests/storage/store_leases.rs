@@ -5,12 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::store_support::{ANY, NOW_US, TestClock, WriteResults, key, put, store_at};
+use crate::engine_hooks::{Hooks, hooked};
+use crate::store_support::{ANY, NOW_US, TestClock, WriteResults, key, put, q, store_at, upgraded};
+use bytes::Bytes;
+use parking_lot::Mutex;
 use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
-use rondo_storage::engine::MemoryEngine;
+use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
 use rondo_storage::store::{
-    Candidacy, Consulted, Group, IoMode, LEASE, Operation, Proposal, StartHistory, Store, StoreError,
+    Candidacy, Consulted, Group, IoMode, LEASE, Operation, Proposal, StartHistory, Store, StoreError, WallClock,
 };
 use rondo_storage::versions::{ActorId, Metadata, Round};
 
@@ -41,14 +44,18 @@ fn write(store: &Store, key: &Key, value: &str) {
     store.registers().note_version(key, object.register().unwrap().dot, Round(1));
 }
 
-/// A store that leads round 1 with a lease.
-fn leader(clock: &Arc<TestClock>) -> Store {
-    let store = store_at(&Arc::<MemoryEngine>::default(), clock, 1);
+/// Lets the store lead round 1 with a lease.
+fn lead(store: &Store, clock: &TestClock) {
     store.registers().follow_leases([n()]);
     clock.pass(LEASE);
-    promise(&store, 1, Candidacy::New).unwrap();
-    store.registers().lead(group(&store), Round(1), ANY);
-    store.registers().begin_lease(group(&store), Round(1), store.clock().steady());
+    promise(store, 1, Candidacy::New).unwrap();
+    store.registers().lead(group(store), Round(1), ANY);
+    store.registers().begin_lease(group(store), Round(1), store.clock().steady());
+}
+
+fn leader(clock: &Arc<TestClock>) -> Store {
+    let store = store_at(&Arc::<MemoryEngine>::default(), clock, 1);
+    lead(&store, clock);
     store
 }
 
@@ -104,14 +111,74 @@ fn a_leader_reads_nothing_after_its_lease() {
     assert_eq!(read(&store), None, "it follows another leader");
 }
 
-/// The process is stopped between any two steps of a read. Each look at the clock shows that much time has passed.
+/// A step of a read that a test can observe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Clock,
+    Row,
+}
+
+/// The clock and the engine of a process that is stopped once, before one of its steps.
+struct Stopping {
+    clock: Arc<TestClock>,
+    engine: MemoryEngine,
+    steps: Mutex<Vec<Step>>,
+    /// The number of steps before the stop, and its length.
+    stop: Mutex<Option<(usize, Duration)>>,
+}
+
+impl Stopping {
+    fn take(&self, step: Step) {
+        let mut steps = self.steps.lock();
+        if let Some((_, length)) = self.stop.lock().take_if(|(before, _)| *before == steps.len()) {
+            self.clock.pass(length);
+        }
+        steps.push(step);
+    }
+}
+
+impl WallClock for Stopping {
+    fn now_us(&self) -> u64 {
+        self.clock.now_us()
+    }
+
+    fn steady(&self) -> Duration {
+        self.take(Step::Clock);
+        self.clock.steady()
+    }
+}
+
+impl Hooks for Stopping {
+    fn inner(&self) -> &dyn Engine {
+        &self.engine
+    }
+
+    fn get_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, EngineError>> {
+        self.take(Step::Row);
+        self.engine.get_from_memory(keyspace, key)
+    }
+}
+
+/// The process is stopped before each step of a read in turn. If its lease ends meanwhile, another leader may have written the key.
 #[test]
 fn a_stopped_leader_looks_at_the_clock_after_it_has_the_value() {
-    let clock = TestClock::at(NOW_US);
-    let store = leader(&clock);
-    write(&store, &key("pear"), "a");
-    clock.pass_at_each_look(LEASE / 2);
-    assert_eq!(read(&store), None);
+    let stopped_read = |stop| {
+        let (clock, engine) = (TestClock::at(NOW_US), MemoryEngine::new());
+        let process = Arc::new(Stopping { clock, engine, steps: Mutex::default(), stop: Mutex::default() });
+        let store = upgraded(Store::over(hooked(process.clone()), process.clone(), ActorId(1), q(8)));
+        lead(&store, &process.clock);
+        write(&store, &key("pear"), "a");
+        process.steps.lock().clear();
+        *process.stop.lock() = stop;
+        (read(&store), std::mem::take(&mut *process.steps.lock()))
+    };
+    let (value, steps) = stopped_read(None);
+    assert_eq!(value.as_deref(), Some("a"));
+    assert!(steps.contains(&Step::Row) && steps.last() == Some(&Step::Clock), "{steps:?}");
+    for before in 0..steps.len() {
+        assert_eq!(stopped_read(Some((before, LEASE))).0, None, "step {before} of {steps:?}");
+        assert_eq!(stopped_read(Some((before, LEASE / 2))).0, value, "the lease outlasts a stop at step {before}");
+    }
 }
 
 /// Reads renew a lease. Without this rule, a busy leader could not be replaced by the node that should lead.
@@ -135,13 +202,7 @@ fn an_owner_that_lacks_rows_grants_no_lease() {
     let mut starts = StartHistory::default();
     starts.count(ActorId(1));
     let partition = group(&leader(&clock)).partition;
-    let store = Store::over_distrusting(
-        Arc::<MemoryEngine>::default(),
-        clock.clone(),
-        starts,
-        crate::store_support::q(8),
-        &[partition],
-    );
+    let store = upgraded(Store::over_distrusting(Arc::<MemoryEngine>::default(), clock, starts, q(8), &[partition]));
     store.registers().follow_leases([n()]);
     promise(&store, 1, Candidacy::Elected).unwrap();
     assert!(matches!(store.registers().grant_lease(group(&store), Round(1), ANY), Err(StoreError::Distrusted)));

@@ -124,7 +124,7 @@ fn a_page_among_a_million_keys_reads_about_as_many_rows_as_it_returns() {
     }
     let object = build(&[(1, 0, Some(1), 0)], 1).encode();
     let engine = Arc::new(Counting { names, object, rows_read: AtomicUsize::new(0) });
-    let store = Store::over(hooked(engine.clone()), TestClock::at(NOW_US), ActorId(1), q(8));
+    let store = store_on(hooked(engine.clone()), TestClock::at(NOW_US), 1);
     for (order, delimiter, after, end, first, rows) in [
         (Order::Ascending, "/", None, None, "00/0000", 100),
         (Order::Descending, "/", None, None, "99/9999", 100),

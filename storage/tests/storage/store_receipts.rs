@@ -17,7 +17,6 @@ const SECOND_US: u64 = 1_000_000;
 fn owners() -> ([Store; 3], Arc<TestClock>) {
     let clock = TestClock::at(NOW_US);
     let stores = [1, 2, 3].map(|actor| store_at(&Arc::default(), &clock, actor));
-    stores.iter().for_each(|store| store.follow_cluster_version(ClusterVersion::EXACT_WRITES));
     (stores, clock)
 }
 
@@ -302,8 +301,7 @@ fn a_forwarded_overwrite_is_finished_by_its_next_attempt() {
 
 #[test]
 fn rows_have_no_receipts_before_their_cluster_version() {
-    let store = store_over(&Arc::default(), 1);
-    store.follow_cluster_version(ClusterVersion::UPGRADES);
+    let store = store_held_at(ClusterVersion::UPGRADES, &Arc::default(), &TestClock::at(NOW_US));
     assert_eq!(write(&store, &key("a"), keyed(1, put("v"))).object[0], 1);
 }
 

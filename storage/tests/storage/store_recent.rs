@@ -71,6 +71,7 @@ fn store_with_queue(machine: &Machine, queued: &[&str]) -> (Store, Arc<SteppedEn
         Store::open_with(machine.directory().unwrap(), &StoreOptions::default(), machine.clock.clone(), move |_| {
             Ok(opened.clone())
         })
+        .map(upgraded)
         .unwrap();
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     for value in queued {

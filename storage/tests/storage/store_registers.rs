@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use crate::store_reaping::settle;
 use crate::store_support::{
-    ANY, Machine, NOW_US, TestClock, WriteResults, delete, key, put, seconds, store_at, store_over, values,
+    ANY, Machine, NOW_US, TestClock, WriteResults, delete, key, put, seconds, store_at, store_held_at, store_over,
+    values,
 };
 use bytes::Bytes;
 use rondo_ring::{ClusterVersion, NodeId, ReplicationFactor};
@@ -18,7 +19,7 @@ use rondo_storage::store::{
     Store, StoreError, Stored, Ttl,
 };
 use rondo_storage::versions::register::{Bounds, NO_VALUE};
-use rondo_storage::versions::{CausalContext, ETag, Metadata, Round};
+use rondo_storage::versions::{CausalContext, ETag, Metadata, PastWrite, Receipts, Round};
 
 fn n() -> ReplicationFactor {
     ReplicationFactor::new(3).unwrap()
@@ -139,7 +140,17 @@ fn repairs_copy_no_version_that_no_majority_may_have() {
 
 #[test]
 fn a_repeated_request_gets_its_first_outcome() {
-    let (store, visits) = (store_over(&Arc::default(), 1), key("visits"));
+    repeat_additions(ClusterVersion::HIGHEST, Receipts::KEPT);
+}
+
+#[test]
+fn a_repeated_request_gets_its_first_outcome_before_there_are_receipts() {
+    repeat_additions(ClusterVersion::FIRST, PastWrite::MAX);
+}
+
+/// `remembered`: the number of writes that a register remembers at this version.
+fn repeat_additions(version: ClusterVersion, remembered: usize) {
+    let (store, visits) = (store_held_at(version, &Arc::default(), &TestClock::at(NOW_US)), key("visits"));
     lead(&store, &visits, 1);
     let add = |id| proposal(&visits, Operation::Add(1, Bounds::NONE, named(id, put(""))));
     let sum = |proposed: Proposed| match proposed.judgement {
@@ -155,15 +166,16 @@ fn a_repeated_request_gets_its_first_outcome() {
     assert_eq!(sum(propose(&store, &add(4), None).unwrap()), Some(1), "a deleted number counts as 0");
 
     // Many writes later, the node no longer knows. A node that had sent the request before gets no second addition.
-    (10..90).for_each(|id| drop(propose(&store, &add(id), None).unwrap()));
     let again = Proposal { attempted_after: Some(0), ..add(4) };
+    (1..remembered as u64).for_each(|later| drop(propose(&store, &add(10 + later), None).unwrap()));
+    assert_eq!(sum(propose(&store, &again, None).unwrap()), Some(1));
+    propose(&store, &add(10), None).unwrap();
     assert!(matches!(propose(&store, &again, None), Err(StoreError::OutcomeForgotten)));
 }
 
 #[test]
 fn a_renewal_whose_answer_was_lost_is_neither_repeated_nor_refused() {
     let (store, door) = (store_over(&Arc::default(), 1), key("door"));
-    store.follow_cluster_version(ClusterVersion::EXACT_WRITES);
     lead(&store, &door, 1);
     let written = decide(&store, &proposal(&door, write("ann")), 1, None).judgement;
     let Judgement::Written { dot, .. } = written else { panic!("{written:?}") };
@@ -206,11 +218,23 @@ fn counter(proposed: &Proposed) -> u64 {
 
 #[test]
 fn no_late_message_brings_a_reaped_register_back() {
-    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    // A row stays while a request with a receipt may be repeated.
+    reap_register(ClusterVersion::HIGHEST, NOW_US + 6_000_000);
+}
+
+#[test]
+fn no_late_message_brings_a_reaped_register_back_before_there_are_receipts() {
+    reap_register(ClusterVersion::FIRST, NOW_US);
+}
+
+fn reap_register(version: ClusterVersion, reaped_us: u64) {
+    let clock = TestClock::at(NOW_US);
+    let (store, pear) = (store_held_at(version, &Arc::default(), &clock), key("pear"));
     lead(&store, &pear, 4);
     let old = decide(&store, &proposal(&pear, write("old")), 4, None).object.unwrap();
     decide(&store, &proposal(&pear, Operation::Write(named(101, delete()))), 4, None);
-    settle(&store, &pear, 0, &[]);
+    clock.set(reaped_us);
+    settle(&store, &pear, reaped_us, &[]);
     seconds(&store, 3);
     accept(&store, &pear, 4, &old).unwrap();
     store.merge_decided(&pear, &old, ANY, IoMode::Blocking, || Some(WriteResults::default().done())).unwrap();

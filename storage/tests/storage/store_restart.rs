@@ -249,6 +249,7 @@ fn the_mark_never_runs_ahead_of_the_disk() {
             machine.clock.clone(),
             move |_| Ok(hooked(Arc::new(CutTo(engine.clone(), on_disk)))),
         )
+        .map(upgraded)
         .unwrap();
         store.begin(StartVerdict::Confirmed, q(8)).unwrap();
         store.recovery().untrusted().len()

@@ -33,7 +33,7 @@ fn siblings_are_bounded_in_bytes_and_more_so_without_a_quorum() {
 #[test]
 fn a_large_row_needs_cluster_version_8_and_is_named_until_it_is_resolved() {
     let (engine, key) = (Arc::default(), key("a"));
-    let store = store_over(&engine, 1);
+    let store = store_held_at(ClusterVersion::UPGRADES, &engine, &TestClock::at(NOW_US));
     write(&store, &key, alone(32));
     let theirs = write(&store_over(&Arc::default(), 2), &key, alone(32)).object;
     assert!(store.merge_copy(&key, &theirs, Durability::Fsync, Box::new(drop)).is_err());

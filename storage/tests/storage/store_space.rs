@@ -23,7 +23,7 @@ fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<St
     })?;
     let verdict = judge_start(&store.directory().unwrap().starts(), []);
     store.begin(verdict, q(8))?;
-    Ok(store)
+    Ok(upgraded(store))
 }
 
 #[test]

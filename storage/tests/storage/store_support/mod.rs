@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proptest::test_runner::{RngAlgorithm, TestRng};
-use rondo_ring::{Epoch, PartitionCount, PartitionId};
+use rondo_ring::{ClusterVersion, Epoch, PartitionCount, PartitionId};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, Engine, EngineError, MemoryEngine};
@@ -28,13 +28,11 @@ pub(crate) const NOW_US: u64 = 1_750_000_000_000_000;
 pub(crate) struct TestClock {
     now_us: AtomicU64,
     steady_ms: AtomicU64,
-    /// What passes whenever somebody looks at the steady clock.
-    look_ms: AtomicU64,
 }
 
 impl TestClock {
     pub(crate) fn at(now_us: u64) -> Arc<Self> {
-        Arc::new(Self { now_us: now_us.into(), steady_ms: AtomicU64::new(0), look_ms: AtomicU64::new(0) })
+        Arc::new(Self { now_us: now_us.into(), steady_ms: AtomicU64::new(0) })
     }
 
     pub(crate) fn set(&self, now_us: u64) {
@@ -44,10 +42,6 @@ impl TestClock {
     pub(crate) fn pass(&self, time: Duration) {
         self.steady_ms.fetch_add(time.as_millis() as u64, Ordering::SeqCst);
     }
-
-    pub(crate) fn pass_at_each_look(&self, time: Duration) {
-        self.look_ms.store(time.as_millis() as u64, Ordering::SeqCst);
-    }
 }
 
 impl WallClock for TestClock {
@@ -56,8 +50,7 @@ impl WallClock for TestClock {
     }
 
     fn steady(&self) -> Duration {
-        let look_ms = self.look_ms.load(Ordering::SeqCst);
-        Duration::from_millis(self.steady_ms.fetch_add(look_ms, Ordering::SeqCst) + look_ms)
+        Duration::from_millis(self.steady_ms.load(Ordering::SeqCst))
     }
 }
 
@@ -79,7 +72,24 @@ pub(crate) fn store_over(engine: &Arc<MemoryEngine>, actor: u64) -> Store {
 }
 
 pub(crate) fn store_at(engine: &Arc<MemoryEngine>, clock: &Arc<TestClock>, actor: u64) -> Store {
-    Store::over(engine.clone(), clock.clone(), ActorId(actor), q(8))
+    store_on(engine.clone(), clock.clone(), actor)
+}
+
+pub(crate) fn store_on(engine: Arc<dyn Engine>, clock: Arc<TestClock>, actor: u64) -> Store {
+    upgraded(Store::over(engine, clock, ActorId(actor), q(8)))
+}
+
+/// The store at the cluster version that users have. Every test runs at it, unless it names another one.
+pub(crate) fn upgraded(store: Store) -> Store {
+    store.follow_cluster_version(ClusterVersion::HIGHEST);
+    store
+}
+
+/// A store in a cluster that is held at this version.
+pub(crate) fn store_held_at(version: ClusterVersion, engine: &Arc<MemoryEngine>, clock: &Arc<TestClock>) -> Store {
+    let store = Store::over(engine.clone(), clock.clone(), ActorId(1), q(8));
+    store.follow_cluster_version(version);
+    store
 }
 
 /// A blind overwrite. The functions below change one field each.
@@ -210,11 +220,11 @@ impl Machine {
     pub(crate) fn open(&self) -> Store {
         let options = StoreOptions { reserve_bytes: Some(0), ..Default::default() };
         let engine = self.engine.lock().clone();
-        Store::open_with(self.directory().unwrap(), &options, self.clock.clone(), move |path| {
+        let opened = Store::open_with(self.directory().unwrap(), &options, self.clock.clone(), move |path| {
             fs::create_dir_all(path).unwrap();
             Ok(engine.clone() as Arc<dyn Engine>)
-        })
-        .unwrap()
+        });
+        upgraded(opened.unwrap())
     }
 
     pub(crate) fn start(&self, verdict: StartVerdict) -> Store {
