@@ -299,6 +299,36 @@ fn a_forwarded_overwrite_is_finished_by_its_next_attempt() {
     assert_eq!(heal(&[&stale, &b]), ["new", "other"]);
 }
 
+/// A part of the id is a short hash of the content, so two requests under one key can have the same id.
+#[test]
+fn a_key_that_is_used_for_another_value_is_refused_even_if_the_ids_are_equal() {
+    let typed = Metadata { content_type: "text/plain".into(), ..keyed(1, put("")).metadata };
+    let cases = [
+        (put("first"), keyed(1, put("second"))),
+        (put("first"), keyed(1, delete())),
+        (put("first"), Change { metadata: typed, ..put("first") }),
+        (put("first"), keyed(1, Change { condition: Some(Condition::Absent), ..put("second") })),
+        (delete(), keyed(1, put("second"))),
+    ];
+    for (first, second) in cases {
+        let ([a, ..], _) = owners();
+        let answer = write(&a, &key("a"), keyed(1, first.clone()));
+        assert_eq!(refused(&a, &key("a"), second), StoreError::IdempotencyKeyReused);
+        assert_eq!(write(&a, &key("a"), keyed(1, first)).dot, answer.dot);
+    }
+}
+
+#[test]
+fn a_repetition_is_recognised_after_its_value_was_dropped() {
+    let ([a, ..], clock) = owners();
+    let first = keyed(1, Change { ttl: Some(Ttl::new(1).unwrap().into()), ..put("brief") });
+    let answer = write(&a, &key("a"), first.clone());
+    clock.set(NOW_US + 100 * SECOND_US);
+    seconds(&a, 12);
+    assert!(!held(&a).has_value());
+    assert_eq!(write(&a, &key("a"), first).dot, answer.dot);
+}
+
 #[test]
 fn rows_have_no_receipts_before_their_cluster_version() {
     let store = store_held_at(ClusterVersion::UPGRADES, &Arc::default(), &TestClock::at(NOW_US));

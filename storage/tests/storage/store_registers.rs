@@ -173,6 +173,19 @@ fn repeat_additions(version: ClusterVersion, remembered: usize) {
     assert!(matches!(propose(&store, &again, None), Err(StoreError::OutcomeForgotten)));
 }
 
+/// A part of the id is a short hash of the content, so two requests under one key can have the same id.
+#[test]
+fn a_key_that_is_used_for_another_value_is_refused_even_if_the_ids_are_equal() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    lead(&store, &pear, 1);
+    let keyed = |change| proposal(&pear, Operation::Write(named(1 << 63, change)));
+    let first = decide(&store, &keyed(put("first")), 1, None).judgement;
+    for other in [put("second"), delete()] {
+        assert_eq!(propose(&store, &keyed(other), None).unwrap_err(), StoreError::IdempotencyKeyReused);
+    }
+    assert_eq!(propose(&store, &keyed(put("first")), None).unwrap().judgement, first);
+}
+
 #[test]
 fn a_renewal_whose_answer_was_lost_is_neither_repeated_nor_refused() {
     let (store, door) = (store_over(&Arc::default(), 1), key("door"));

@@ -167,6 +167,9 @@ pub fn judge<'a>(
     let Some(change) = operation.change() else { return Ok(Verdict::READ) };
     let mut memory = Memory::of(current, facts);
     let earlier = recall(&memory, current, change, attempted_after)?;
+    if earlier.is_some_and(|earlier| has_only_id_of(current, operation, &earlier)) {
+        return Err(Refusal::IdempotencyKeyReused);
+    }
     let repeated = earlier.filter(|_| change.attempt.is_repeated).zip(current.register());
     if let Some((earlier, _)) = repeated {
         memory.note_repetition(earlier);
@@ -226,6 +229,14 @@ fn recall(
         return Err(Refusal::OutcomeForgotten);
     }
     Ok(None)
+}
+
+/// Whether the register still has the version of this receipt, and that shows another request under the same id.
+fn has_only_id_of(current: &Object, operation: &Operation, earlier: &Receipt) -> bool {
+    // An addition stores its sum, which does not tell what was sent.
+    let Operation::Write(change) = operation else { return false };
+    let written = current.register().filter(|version| version.name() == earlier.dot);
+    written.is_some_and(|version| repetition::has_only_id_of(change, version))
 }
 
 /// Whether the write's condition holds, and its client has seen the present version if it has sent a context.

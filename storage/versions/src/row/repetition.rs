@@ -105,6 +105,9 @@ impl Memory {
             let is_reused = adds && self.receipts.has_other_content(change.metadata.write_id);
             return if is_reused { Err(Refusal::IdempotencyKeyReused) } else { Ok(None) };
         };
+        if row.written_as(earlier.id).is_some_and(|version| has_only_id_of(change, version)) {
+            return Err(Refusal::IdempotencyKeyReused);
+        }
         if row.is_document() {
             // Two owners have carried out an increment, and only the receipts show that one attempt is void. An edit stores that
             // in the document before it forgets them. A repetition does not, so the increment would count twice.
@@ -189,6 +192,17 @@ pub(super) fn under_stored_id<'a>(change: &'a Change, row: &Object) -> Cow<'a, C
         }
         _ => Cow::Borrowed(change),
     }
+}
+
+/// Whether a version that was written under the id of this request is that of another one.
+///
+/// A client uses one `Idempotency-Key` for two values, whose short hashes in the id happen to be equal. The second write would get
+/// the answer of the first one, and its value would be lost.
+pub(super) fn has_only_id_of(change: &Change, version: &Sibling) -> bool {
+    let sends_whole_value = change.edit.is_none() && !change.renews();
+    let has_dropped_value = version.value.is_none() && !version.is_tombstone();
+    let is_comparable = sends_whole_value && !has_dropped_value;
+    Metadata::is_chosen_by_client(change.metadata.write_id) && is_comparable && !has_content_of(change, version)
 }
 
 /// Whether the version is what this request would write. The write id alone is not enough, since a client may use it twice.
