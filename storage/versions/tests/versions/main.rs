@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod orders;
+mod rows;
 mod versions_context;
 mod versions_document;
 mod versions_envelope;

@@ -1,0 +1,150 @@
+//! Every order of a few requests at the leader of a register, compared with a single copy that carries out each request once.
+
+use std::collections::BTreeMap;
+
+use rondo_storage_versions::document::{Action, Edit, JsonPatch};
+use rondo_storage_versions::register::Bounds;
+use rondo_storage_versions::row::Facts;
+use rondo_storage_versions::row::register::{Judgement, Operation, Verdict, judge};
+use rondo_storage_versions::{Change, Condition, ETag, Lifetime, Object, Round, StableContext};
+
+use crate::rows::{Instance, SECOND, change, check_and_catch, id_of_key};
+
+const NOW_US: u64 = 1 << 50;
+const SUM_MAX: i64 = 3;
+
+/// A request for a register that holds a number. Equal requests are attempts of one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Request {
+    Put(i64),
+    Delete,
+    /// An addition whose sum must not exceed [`SUM_MAX`].
+    Add(i64),
+    /// A JSON Patch that tests for the first number, and writes the second.
+    Swap(i64, i64),
+    /// Gives the first version this lifetime in seconds.
+    Renew(u64),
+}
+
+/// What a client is told: the sum of an addition, or `Err` if nothing was written.
+type Answer = Result<Option<i64>, ()>;
+
+/// The number, and its lifetime in seconds.
+type Content = Option<(i64, Option<u64>)>;
+
+#[derive(Clone, Default)]
+struct SingleCopy {
+    content: Content,
+    /// The number of versions so far.
+    versions: usize,
+    answers: BTreeMap<Request, Option<i64>>,
+}
+
+impl SingleCopy {
+    fn send(&mut self, request: Request) -> Answer {
+        if let Some(first) = self.answers.get(&request) {
+            return Ok(*first);
+        }
+        let (number, lifetime) = self.content.unzip();
+        let sum = if let Request::Add(amount) = request { Some(number.unwrap_or(0) + amount) } else { None };
+        self.content = match request {
+            Request::Put(new) => Some((new, None)),
+            Request::Delete => None,
+            Request::Add(_) if sum <= Some(SUM_MAX) => sum.map(|sum| (sum, None)),
+            Request::Swap(old, new) if number == Some(old) => Some((new, lifetime.flatten())),
+            Request::Renew(seconds) if self.versions == 1 => number.map(|number| (number, Some(seconds))),
+            Request::Add(_) | Request::Swap(..) | Request::Renew(_) => return Err(()),
+        };
+        self.versions += usize::from(!matches!(request, Request::Renew(_)));
+        self.answers.insert(request, sum);
+        Ok(sum)
+    }
+}
+
+#[derive(Clone, Default)]
+struct Leader {
+    row: Object,
+    has_exact_writes: bool,
+    /// The requests so far.
+    sent: Vec<Request>,
+}
+
+impl Leader {
+    fn send(&mut self, request: Request) -> Answer {
+        let is_repeated = self.sent.contains(&request);
+        self.sent.push(request);
+        let operation = self.operation(request, is_repeated);
+        let (instance, stable) = (Instance::new(1, 0), StableContext::default());
+        let facts = Facts { has_exact_writes: self.has_exact_writes, ..instance.facts(NOW_US, &stable) };
+        let judgement = match judge(&self.row, &operation, None, &facts).unwrap() {
+            Verdict::Keep(kept) => kept.judgement,
+            Verdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.sent.len() as u32)),
+        };
+        self.row = Object::decode(&self.row.encode()).unwrap();
+        if let Judgement::Written { sum, .. } = judgement { Ok(sum) } else { Err(()) }
+    }
+
+    fn operation(&self, request: Request, is_repeated: bool) -> Operation {
+        let mut change = match request {
+            Request::Put(number) => change(Some(&number.to_string())),
+            Request::Delete => change(None),
+            Request::Add(_) => change(Some("")),
+            Request::Swap(old, new) => {
+                let patch =
+                    format!(r#"[{{"op":"test","path":"","value":{old}}},{{"op":"replace","path":"","value":{new}}}]"#);
+                let edit = Edit::new(Action::JsonPatch(JsonPatch::parse(patch.as_bytes()).unwrap()));
+                Change { edit: Some(Box::new(edit)), ..change(Some(&patch)) }
+            }
+            Request::Renew(seconds) => {
+                let condition = ETag::of([Round(1).dot(1)]).map(Condition::Renewing);
+                Change { condition, ttl: Lifetime::until(NOW_US + seconds * SECOND, NOW_US).ok(), ..change(Some("")) }
+            }
+        };
+        change.metadata.write_id = id_of_key(1 + self.sent.iter().position(|it| *it == request).unwrap() as u64);
+        change.attempt.is_repeated = is_repeated && self.has_exact_writes;
+        change.attempt.since_us = NOW_US;
+        match request {
+            Request::Add(amount) => Operation::Add(amount, Bounds { max: SUM_MAX, ..Bounds::NONE }, Box::new(change)),
+            _ => Operation::Write(Box::new(change)),
+        }
+    }
+
+    fn content(&self) -> Content {
+        let expires_us = self.row.live(NOW_US).next()?.metadata.expires_us;
+        Some((self.row.number(NOW_US)?, (expires_us != 0).then(|| (expires_us - NOW_US) / SECOND)))
+    }
+}
+
+/// Tries every sequence of this many of the requests. One that comes twice is a repetition.
+fn every_order(leader: &Leader, copy: &SingleCopy, requests: &[Request], length: usize) -> Result<(), String> {
+    for &request in requests.iter().filter(|_| length > 0) {
+        let (mut leader, mut copy) = (leader.clone(), copy.clone());
+        let (got, expected) = ((leader.send(request), leader.content()), (copy.send(request), copy.content));
+        if got != expected {
+            return Err(format!("after {:?}: {got:?} instead of {expected:?}", leader.sent));
+        }
+        every_order(&leader, &copy, requests, length - 1)?;
+    }
+    Ok(())
+}
+
+fn after_a_first_put(has_exact_writes: bool, requests: &[Request]) -> Result<(), String> {
+    let (mut leader, mut copy) = (Leader { has_exact_writes, ..Leader::default() }, SingleCopy::default());
+    assert_eq!(leader.send(Request::Put(1)), copy.send(Request::Put(1)));
+    every_order(&leader, &copy, requests, 4)
+}
+
+#[test]
+fn a_register_is_a_single_copy_that_carries_out_each_request_once() {
+    use Request::{Add, Delete, Put, Renew, Swap};
+    let requests = [Put(1), Put(2), Delete, Add(1), Add(2), Swap(2, 0), Renew(10), Renew(20)];
+    let mutants = ["ignores bounds", "passes every test", "recalls no renewal", "recalls no request"];
+    check_and_catch(&mutants, || after_a_first_put(true, &requests));
+}
+
+/// The version itself remembers the past writes, but no renewals.
+#[test]
+fn a_register_carries_out_each_write_once_at_version_7() {
+    use Request::{Add, Delete, Put};
+    check_and_catch(&["recalls no request"], || after_a_first_put(false, &[Put(1), Put(2), Delete, Add(1), Add(2)]));
+}
