@@ -1,11 +1,14 @@
 //! Three owners of one document, with clocks of their own. A test decides what each of them learns, and when.
 
-use rondo_storage_versions::StableContext;
-use rondo_storage_versions::document::{Action, Author, DocumentError, Edit, Fields, Footing, Path, note_counters};
-use rondo_storage_versions::{ActorId, CausalContext, Dot, Metadata, Object};
+use std::sync::Arc;
+
+use rondo_storage_versions::document::{Action, DocumentError, Edit, Fields, Path, note_counters};
+use rondo_storage_versions::row::{self, Applied, Facts, Refusal};
+use rondo_storage_versions::{CausalContext, Change, Conflict, Findings, Metadata, Object, StableContext, Ttl};
 use serde_json::Value;
 
-pub(super) const SECOND: u64 = 1_000_000;
+pub(super) use crate::rows::SECOND;
+use crate::rows::{Instance, change, id_of_key, received};
 
 /// A context with its sight.
 pub(super) type Token = (CausalContext, Vec<u8>);
@@ -41,7 +44,7 @@ impl Request {
     }
 
     pub(super) fn keyed(mut self, key: u64) -> Self {
-        self.metadata.write_id = 1 << 63 | key << Metadata::CONTENT_BITS;
+        self.metadata.write_id = id_of_key(key);
         self
     }
 
@@ -57,8 +60,7 @@ pub(super) struct Owners {
     /// The cluster version is 8.
     pub is_exact: bool,
     pub has_quorum: bool,
-    /// The last dot of each owner.
-    dots: [Dot; 3],
+    instances: [Instance; 3],
     stable: StableContext,
 }
 
@@ -66,14 +68,13 @@ impl Owners {
     /// The clocks are some milliseconds apart. That of the first owner was once a day ahead, and its counters still are.
     pub(super) fn new() -> Self {
         let now_us = 1 << 50;
-        let dots =
-            [(1, now_us + 86_400 * SECOND), (2, 0), (3, 0)].map(|(id, counter)| Dot { actor: ActorId(id), counter });
+        let instances = [Instance::new(1, now_us + 86_400 * SECOND), Instance::new(2, 0), Instance::new(3, 0)];
         Self {
             copies: Default::default(),
             now_us,
             is_exact: true,
             has_quorum: false,
-            dots,
+            instances,
             stable: StableContext::default(),
         }
     }
@@ -86,33 +87,31 @@ impl Owners {
         owners
     }
 
-    /// Carries out a request at one owner, as its store does.
+    /// Carries out a request at one owner, with what that holds.
     pub(super) fn try_write(&mut self, at: usize, request: &Request) -> Result<Token, DocumentError> {
         self.now_us += 10_000;
-        let (copy, now_us, id) = (&mut self.copies[at], self.now_us + 3_000 * at as u64, request.metadata.write_id);
-        let now_us = request.edit.time(copy, now_us);
+        let change = Change {
+            context: request.seen.clone(),
+            conflict: Conflict::Merge,
+            metadata: request.metadata.clone(),
+            ttl: request.ttl_s.map(|seconds| Ttl::new(seconds).unwrap().into()),
+            edit: Some(Box::new(request.edit.clone())),
+            findings: Findings { learnt: self.has_quorum.then(Arc::default), is_final: true, ..Findings::default() },
+            ..change(Some(""))
+        };
+        let facts = self.instances[at].facts(self.now_us + 3_000 * at as u64, &self.stable);
+        let facts = Facts { has_exact_writes: self.is_exact, ..facts };
+        let Applied { row, updated } = match row::apply(self.copies[at].clone(), &change, &facts) {
+            Ok(applied) => applied,
+            Err(Refusal::Document(error)) => return Err(error),
+            Err(refusal) => panic!("{refusal:?}"),
+        };
+        self.copies[at] = row;
         let mut sight = if let Action::Replace(fields) = &request.edit.action { fields.sight() } else { Vec::new() };
-        let mut receipts = copy.receipts();
-        if let Some(earlier) = receipts.of(id) {
-            return Ok((copy.context_of_repetition(request.seen.as_ref(), &earlier), sight));
-        }
-        let others = copy.context.actors().map(|(_, counter)| counter).max().unwrap_or(0).min(now_us + 60 * SECOND);
-        self.dots[at].counter = self.dots[at].counter.max(others).max(now_us) + 2;
-        let expires_us = request.ttl_s.map_or(0, |ttl| now_us + ttl * SECOND);
-        let blind = Author::new(self.dots[at], &request.metadata, &self.stable.seen);
-        let author = Author { now_us, expires_us, seen: request.seen.as_ref(), gone: &self.stable.gone, ..blind };
-        let footing =
-            Footing { is_exact: self.is_exact, has_quorum: self.has_quorum, agreed_us: self.stable.expired_us };
-        let (context, receipt) = copy.edit_on(&request.edit, &author, footing)?;
-        receipts.forget(now_us, self.stable.expired_us);
-        if id != 0 && self.is_exact {
-            receipts.add(receipt);
-        }
-        copy.set_receipts(&receipts);
-        if copy.has_counters() {
+        if updated.has_counters {
             note_counters(&mut sight);
         }
-        Ok((context, sight))
+        Ok((updated.context, sight))
     }
 
     #[track_caller]
@@ -121,11 +120,12 @@ impl Owners {
     }
 
     pub(super) fn send(&mut self, from: usize, to: usize) {
-        let mut sent = Object::decode(&self.copies[from].encode()).unwrap();
-        sent.drop_replaced(&self.stable.seen, &self.copies[to]);
-        let reverse = super::merged(&sent, &self.copies[to]);
-        self.copies[to].merge(sent.clone());
-        assert!(self.copies[to] == reverse && reverse.dominates(&sent));
+        let (held, mut sent) = (self.copies[to].clone(), Object::decode(&self.copies[from].encode()).unwrap());
+        self.copies[to] = received(&held, sent.clone(), &self.stable);
+        // V1.
+        sent.drop_replaced(&self.stable.seen, &held);
+        let reverse = super::merged(&sent, &held);
+        assert!(super::merged(&held, &sent) == reverse && reverse.dominates(&sent));
     }
 
     pub(super) fn heal(&mut self) {
@@ -137,13 +137,14 @@ impl Owners {
     pub(super) fn agree(&mut self) {
         self.heal();
         let seen = self.copies[0].context.clone();
-        let gone = seen.actors().map(|(actor, _)| actor).filter(|actor| self.dots.iter().all(|it| it.actor != *actor));
+        let gone =
+            seen.actors().map(|(actor, _)| actor).filter(|actor| self.instances.iter().all(|it| it.actor != *actor));
         self.stable.join(&StableContext { gone: gone.collect(), seen, expired_us: self.now_us });
     }
 
     /// Gives an owner a new storage instance.
     pub(super) fn crash(&mut self, at: usize) {
-        self.dots[at].actor.0 += 3;
+        self.instances[at].actor.0 += 3;
     }
 
     /// The document at an owner, or `null`.
