@@ -3,7 +3,7 @@
 //!
 //! A voter that forgets its votes is not here. It does harm only if two members propose at once, which they hardly ever do
 //! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the owners is tested beside
-//! `antientropy/src/stability.rs`.
+//! `antientropy/src/stability.rs`. The mutants of the rules of a row need no seed: `storage/versions/tests/versions/orders.rs` finds them.
 
 #![allow(clippy::print_stdout, reason = "shows which seed found a mutant")]
 
@@ -86,7 +86,6 @@ mutants! {
     serves_old_readers: "serves old readers", hurried_moves_of_one_owner 1, read_your_writes::NAME;
     compares_the_fence_first: "compares the fence first", hurried_moves 21, read_your_writes::NAME;
     stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 3, read_your_writes::NAME;
-    takes_what_was_replaced: "takes what was replaced", late_writes 8, resurrection::NAME;
     skips_rounds: "skips rounds", missed_writes 0, acknowledged::NAME;
     tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
@@ -133,39 +132,16 @@ mutants! {
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 3, planned::NAME;
-    ignores_bounds: "ignores bounds", guarded_edits 0, contract::NAME;
-    passes_every_test: "passes every test", guarded_edits 0, contract::NAME;
-    recalls_no_renewal: "recalls no renewal", guarded_edits 18, contract::NAME;
     releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 0, hints::NAME;
-    unites_documents: "unites documents", edits 0, contract::NAME;
-    keeps_values_above_a_field: "keeps values above a field", edits 1, contract::NAME;
-    replaces_unseen_fields: "replaces unseen fields", edits 0, contract::NAME;
-    writes_unchanged_fields: "writes unchanged fields", edits 1, contract::NAME;
     edits_without_reading: "edits without reading", edits 3, contract::NAME;
-    continues_the_tallies_of_others: "continues the tallies of others", edits 1, contract::NAME;
-    notes_nothing_taken: "notes nothing taken", edits 5, contract::NAME;
-    forgets_receipts_at_once: "forgets receipts at once", upgraded_counters 0, contract::NAME;
     repeats_increments: "repeats increments", upgraded_counters 4, contract::NAME;
     takes_a_repetition_for_instant: "takes a repetition for instant", forgetful_counter 8, contract::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 3, contract::NAME;
-    counts_twins_twice: "counts twins twice", edits 31, contract::NAME;
-    restores_no_objects: "restores no objects", edits 7, contract::NAME;
-    keeps_fragments: "keeps fragments", racing 6, contract::NAME;
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
-    trusts_its_own_expiry: "trusts its own expiry", expiring 20, contract::NAME;
-    recalls_no_request: "recalls no request", renewals 11, contract::NAME;
-    cites_no_repetitions: "cites no repetitions", stranded_attempts 21, contract::NAME;
-    saves_over_ended_lives: "saves over ended lives", split_lives 3, contract::NAME;
     writes_for_the_former_n: "writes for the former N", first_writes 109, read_your_writes::NAME;
-    keeps_replaced_twins: "keeps replaced twins", split 10, contract::NAME;
-    keeps_no_cited_receipts: "keeps no cited receipts", read_attempts 111, contract::NAME;
-    answers_with_what_others_replaced: "answers with what others replaced", split 12, contract::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
-    hides_any_write: "hides any write", hot_key 0, overwrites::HIDDEN;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
-    renews_as_a_new_version: "renews as a new version", renewals 0, contract::NAME;
     renews_late: "renews late", late_renewals 14, contract::NAME;
-    merges_no_lifetimes: "merges no lifetimes", renewals 9, contract::NAME;
     believes_entries: "believes the entries of an index", queried_edits 1, queries::NAME;
     searches_an_unfinished_index: "searches an unfinished index", queried_edits 29, queries::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_model::{Bucket, Kind, Usage, Workload};
-pub(crate) use rondo_sim::kinds::{expiring, forks, links, racing, split};
+pub(crate) use rondo_sim::kinds::{forks, links, racing, split};
 use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
 use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,

@@ -144,6 +144,12 @@ fn overwrites_and_new_lifetimes_conflict_with_nothing() {
 }
 
 #[test]
+fn what_an_absent_owner_holds_undoes_nothing() {
+    let scenes = [scenes::late_writes, scenes::split_lives, scenes::stranded_attempts, scenes::read_attempts];
+    run_these(scenes.map(|scene| first(scene, 1))).check(&["calls that wrote", "hints kept"]);
+}
+
+#[test]
 fn every_history_is_linearizable() {
     run_these([
         first(kinds::registers, 2),
