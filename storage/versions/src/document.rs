@@ -279,7 +279,7 @@ impl Object {
     }
 
     /// Whether an owner has written the document in the form of cluster version 8.
-    pub fn has_lineage(&self) -> bool {
+    pub(crate) fn has_lineage(&self) -> bool {
         Life::of(self.as_document().entries.iter()).all_heads().any(|head| head.lineage.is_some())
     }
 

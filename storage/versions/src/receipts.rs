@@ -161,7 +161,7 @@ impl Receipts {
     }
 
     /// The receipts of each request that several storage instances have carried out.
-    pub fn twins(&self) -> impl Iterator<Item = &[Receipt]> {
+    pub(crate) fn twins(&self) -> impl Iterator<Item = &[Receipt]> {
         self.kept.chunk_by(|one, other| one.id == other.id).filter(|attempts| attempts.len() > 1)
     }
 

@@ -10,7 +10,7 @@ pub struct Author<'a> {
     pub dot: Dot,
     /// A later dot, for the head. A client that has not seen all fields does not get it, so it cannot remove their head.
     pub head: Dot,
-    /// See [`update_knowing`](crate::Object::update_knowing).
+    /// See [`Facts::knows_after`](crate::row::Facts::knows_after).
     pub knows_after: u64,
     /// The time in µs since 1970.
     pub now_us: u64,

@@ -62,7 +62,7 @@ impl Edit {
 
     /// Whether the edit could do harm, or be refused wrongly, if the other owners have more than `held`. Expired fields may
     /// have got a longer life there.
-    pub fn needs_other_owners(&self, held: &Object, now_us: u64) -> bool {
+    pub(crate) fn needs_other_owners(&self, held: &Object, now_us: u64) -> bool {
         let is_alive = held.live(now_us).next().is_some();
         match &self.action {
             _ if held.has_value() && !is_alive => true,
@@ -74,7 +74,7 @@ impl Edit {
 
     /// The time at which the edit happens. If a node with a faster clock has told its client that the document has expired, it
     /// has expired here too. Otherwise the fields would live on beside those of a client that has begun anew (D4).
-    pub fn time(&self, held: &Object, now_us: u64) -> u64 {
+    pub(crate) fn time(&self, held: &Object, now_us: u64) -> u64 {
         let expires_us = held.siblings.first().map_or(0, |version| version.metadata.expires_us);
         let is_near = (now_us..=now_us.saturating_add(CLOCKS_APART_US_MAX)).contains(&expires_us);
         if is_near && Sight::read(&self.sight).has_expired(expires_us) { expires_us } else { now_us }
