@@ -8,8 +8,7 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use bytes::Bytes;
-use rondo_storage::Key;
-use rondo_storage_versions::{ActorId, CausalContext, ContextTokens, Dot, Metadata, Object, Sibling};
+use rondo_storage_versions::{ActorId, CausalContext, ContextTokens, Dot, Key, Metadata, Object, Sibling};
 
 const ROUNDS: u32 = 200_000;
 const NOW_US: u64 = 1_700_000_000_000_000;
