@@ -93,7 +93,7 @@ impl Proxy {
         for (values, counters, metadata) in [(256, 0, 1), (2_000, 0, 2_000), (150, 100, 1)] {
             let ask = |method, query: &str| request(method, &self.url(&format!("/v1/kv/docs/{values}{query}")));
             let put = |document: &Value| {
-                let with_metadata = ask("PUT", "?ttl=1h").header("Rondo-Meta-note", &"m".repeat(metadata));
+                let with_metadata = ask("PUT", "?ttl=1h").header("Rondo-Meta-note", "m".repeat(metadata));
                 with_metadata.header("Prefer", "return=representation").body(document.to_string())
             };
             put(&Value::from_iter((0..values).map(|name| (format!("f{name}"), 1)))).send().expect(200);
@@ -103,7 +103,7 @@ impl Proxy {
             let read = ask("GET", "").send().expect(200);
             let mut document = read.json();
             document["f0"] = 2.into();
-            put(&document).header("Rondo-Context", &read.context()).send().expect(200);
+            put(&document).header("Rondo-Context", read.context()).send().expect(200);
             assert_eq!(ask("GET", "").send().json(), document);
         }
     }
